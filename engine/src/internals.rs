@@ -31,6 +31,12 @@ pub fn http_request(bytes: &[u8]) {
     crate::http::fuzz_request(bytes);
 }
 
+/// Reads where nodes are discovered.
+#[cfg(fuzzing)]
+pub fn discovery_source(text: &str) {
+    crate::peers::seeds::assert_read_again(text);
+}
+
 /// Finds the parameters of a statement, and asserts that they are those that SQLite finds.
 #[cfg(fuzzing)]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {

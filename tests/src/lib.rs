@@ -10,6 +10,7 @@ pub mod guarding;
 pub mod history;
 pub mod lone_node;
 pub mod machine;
+pub mod names;
 pub mod netns;
 pub mod nodes;
 pub mod oracle;

@@ -24,7 +24,7 @@ pub struct Node {
     /// Where it is reached.
     pub address: String,
     /// Where it listens.
-    listen: String,
+    pub listen: String,
     /// Its data directory.
     pub data: PathBuf,
     log: PathBuf,
@@ -48,16 +48,21 @@ impl Nodes {
     /// # Panics
     /// If the node does not come to serve.
     pub fn start(program: &str, directory: &Path, arguments: &[&str]) -> Self {
-        let mut nodes = Self {
-            program: program.to_owned(),
-            directory: directory.to_owned(),
-            arguments: arguments.iter().map(|text| (*text).to_owned()).collect(),
-            nodes: Vec::new(),
-        };
+        let mut nodes = Self::none(program, directory, arguments);
         nodes.add(str::to_owned);
         nodes.run(0, &[]);
         drop(nodes.leader());
         nodes
+    }
+
+    /// The same without a first node.
+    pub fn none(program: &str, directory: &Path, arguments: &[&str]) -> Self {
+        Self {
+            program: program.to_owned(),
+            directory: directory.to_owned(),
+            arguments: arguments.iter().map(|text| (*text).to_owned()).collect(),
+            nodes: Vec::new(),
+        }
     }
 
     /// Nodes that are started from now on run this program.

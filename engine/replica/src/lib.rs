@@ -75,8 +75,8 @@ use log_window::LogWindow;
 use member::Member;
 use members::Members;
 pub use members::{
-    Caller, FormatLevels, Guidance, GuidanceStamp, MemberStatus, OwnCluster, RoleTargets, follows,
-    gives_way, member,
+    Caller, FormatLevels, Guidance, GuidanceStamp, MemberStatus, OwnCluster, RoleTargets,
+    discovery, follows, gives_way, member,
 };
 pub use positions::Positions;
 use request::{MayWrite, SessionId};

@@ -21,7 +21,7 @@ const ADDRESS_ALONE: &str = "127.0.0.1:9001";
 /// A thread that looks for work for longer is a core that is lost.
 const SPIN_MAX: Duration = Duration::from_millis(10);
 
-/// Run a node: alone, as a member of a fixed cluster, or joining a running one
+/// Run a node: alone, or in a cluster that it begins, joins or discovers
 ///
 /// Sizes are written like 64MiB or 512KiB, times like 30s or 250ms.
 #[derive(Debug, Args)]
@@ -61,6 +61,17 @@ pub(crate) struct ServeArgs {
     /// without --join a new node is a cluster of its own, which others can join.
     #[arg(long, value_name = "MEMBERS", value_delimiter = ',', help_heading = CLUSTER)]
     cluster: Vec<Member>,
+    /// Find the other nodes under a name: dns:NAME:PORT or dns-srv:NAME
+    ///
+    /// All nodes are started alike, in any order. A new one joins the cluster that it finds. If
+    /// there is none, they begin one as soon as the name leads to --expect nodes or more, and all
+    /// of these answer and agree.
+    #[arg(long, value_name = "SOURCE", help_heading = CLUSTER, requires = "expect")]
+    #[arg(conflicts_with_all = ["join", "cluster", "id"])]
+    discover: Option<String>,
+    /// With --discover: how many nodes begin the cluster, and vote. Give all nodes the same
+    #[arg(long, value_name = "N", help_heading = CLUSTER, requires = "discover")]
+    expect: Option<usize>,
     /// The node's number in its cluster, from 1 [default: 1, or what the leader chooses]
     ///
     /// No other node may ever have had it.
@@ -320,6 +331,9 @@ impl ServeArgs {
             .idle_time(self.idle_time.into())
             .tls_allow_plain(self.tls_allow_plain)
             .tls_ask_clients(self.tls_ask_clients);
+        if let Some((expect, source)) = self.expect.zip(self.discover) {
+            builder = builder.discover(expect, source);
+        }
         if let Some(files) = tls {
             builder = builder.tls(files);
         }

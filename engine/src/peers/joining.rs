@@ -113,6 +113,7 @@ pub(crate) async fn introduce(
     let mut identity = identity.clone();
     identity.node = joined.id;
     identity.cluster = Some(joined.cluster);
+    identity.pledge = None;
     identity.shards = u32::try_from(joined.shards)
         .unwrap_or(0)
         .clamp(1, SHARDS_MAX);

@@ -13,6 +13,7 @@ use ringlite_replica::NodeAddress;
 use rustix::net::sockopt;
 
 use super::handshake::{HELLO_BYTES, Hello, Purpose, Verdict};
+use super::seeds::Seed;
 use super::{Incoming, Peers};
 use crate::executor::{self, Signal};
 use crate::tls::{self, Stream, Tls};
@@ -180,7 +181,16 @@ pub(crate) async fn dial(
     asks: &Hello,
     tls: Option<&Arc<Tls>>,
 ) -> std::io::Result<(Stream, Hello)> {
-    let mut stream = tls::connect(&peer.address, HANDSHAKE_TIMEOUT, tls).await?;
+    dial_at(&Seed::at(&peer.address), asks, tls).await
+}
+
+/// The same with whoever is at a place.
+pub(super) async fn dial_at(
+    seed: &Seed,
+    asks: &Hello,
+    tls: Option<&Arc<Tls>>,
+) -> std::io::Result<(Stream, Hello)> {
+    let mut stream = tls::connect_as(&seed.address, &seed.host, HANDSHAKE_TIMEOUT, tls).await?;
     // A snapshot's receiver may take longer for a sync, and acknowledge nothing meanwhile.
     if asks.purpose == Purpose::Link {
         let time = UNACKNOWLEDGED_TIME_MAX.as_millis() as u32;

@@ -5,12 +5,15 @@
 //! is called by a leader that it does not know yet, and one that was removed asks what has become
 //! of it. Whether a node belongs to the cluster is for consensus to say, not for the handshake.
 
+pub(crate) mod discovery;
 pub(crate) mod formation;
 pub(crate) mod frame;
 pub(crate) mod giving_way;
 pub(crate) mod handshake;
 pub(crate) mod joining;
 pub(crate) mod link;
+pub(crate) mod seeds;
+mod srv;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -26,6 +29,7 @@ use crate::storage::{Identity, KnownMember};
 use crate::tls::{Stream, Tls};
 use handshake::{Hello, Purpose, Verdict, version_at};
 use link::PeerLink;
+use seeds::Seed;
 
 /// Another node.
 struct Peer {
@@ -246,22 +250,18 @@ impl Peers {
         }
     }
 
-    /// Asks who is at `address`. If that is a member which was known elsewhere, returns the new
-    /// link with it.
-    pub(crate) async fn look_at(&self, address: &str) -> Option<Rc<PeerLink>> {
+    /// Asks who is at a place. If that is a member which was known elsewhere, returns the new link
+    /// with it.
+    pub(crate) async fn look_at(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
         // Whoever it is says that nobody was meant, and who it is itself.
-        let nobody = NodeAddress {
-            id: NodeId(0),
-            address: address.to_owned(),
-        };
-        let asks = self.hello(nobody.id, Purpose::Link);
-        let (_, answer) = link::dial(&nobody, &asks, self.tls.as_ref()).await.ok()?;
+        let asks = self.hello(NodeId(0), Purpose::Link);
+        let (_, answer) = link::dial_at(seed, &asks, self.tls.as_ref()).await.ok()?;
         let mut peers = self.peers.borrow_mut();
         let peer = peers.get_mut(&answer.sender)?;
         let is_member = Some(answer.cluster) == self.identity.cluster
             && peer.is_member
             && peer.incarnation == answer.incarnation;
-        is_member.then(|| peer.relink(address, self.shard))?
+        is_member.then(|| peer.relink(seed.address_of(&answer.address), self.shard))?
     }
 
     /// Answers a hello.

@@ -19,6 +19,7 @@ use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::executor::{self, TcpListener, TcpStream, in_time};
 use crate::machine::cores::WorkerCores;
+use crate::peers::discovery::Seeking;
 use crate::peers::formation::{self, SharedIdentity};
 use crate::peers::handshake::{HELLO_BYTES, Hello, PEER_MAGIC, Purpose, Verdict};
 use crate::shard::Shard;
@@ -36,6 +37,8 @@ use logins::Logins;
 /// the cluster has formed.
 pub(crate) struct Gateway {
     pub(crate) identity: SharedIdentity,
+    /// The node's search for its cluster, while that goes on.
+    pub(crate) seeking: Seeking,
     /// The shard of this executor.
     pub(crate) shard: RefCell<Option<Rc<Shard>>>,
     /// All shards of the node.
@@ -58,6 +61,7 @@ impl Gateway {
         Rc::new(Self {
             logins: Logins::new(Arc::clone(shards.users()), cores),
             identity,
+            seeking: Seeking::default(),
             shard: RefCell::default(),
             shards,
             doors,
@@ -81,6 +85,9 @@ impl Gateway {
         let identity = self.identity.borrow();
         match (identity.cluster, identity.joins) {
             (Some(_), _) => "not leader: this node is starting",
+            (None, true) if self.seeking.goes_on() => {
+                "not leader: this node looks for the others (--discover), and its log says more"
+            }
             (None, true) => "not leader: this node waits for a place in the cluster that it joins",
             (None, false) => {
                 "not leader: the cluster is at its first start and waits for its members"
@@ -250,6 +257,7 @@ async fn greet_peer(
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
         let answer = formation::answer_while_forming(&gateway.identity.borrow(), &asks);
+        let answer = gateway.seeking.complete(answer);
         return stream.write_all(&answer.encode()).await;
     };
     let wanted = u32::from(asks.shard);

@@ -12,6 +12,7 @@ mod fetch;
 mod files;
 pub(crate) mod handles;
 mod lending;
+mod members;
 mod pages;
 pub(crate) mod readers;
 mod reads;
@@ -30,25 +31,17 @@ use std::time::{Duration, Instant};
 
 use ringlite_raft::{Entry, IoId, LogIndex, NodeId};
 use ringlite_replica::{
-    DatabaseId, Driver, Effect, Error, GuidanceStamp, Input, NodeAddress, Replica, ShardPlace,
-    Status,
-    member::Member,
-    request::{MayWrite, Outcome, Request, RequestId, SessionOptions, Work},
+    DatabaseId, Driver, Effect, GuidanceStamp, Input, Replica, ShardPlace, Status,
+    request::{MayWrite, Outcome, RequestId, Work},
 };
 
-use crate::client::ClientError;
 use crate::executor::{self, Signal};
 use crate::machine::awake::Awake;
 use crate::machine::cores::WorkerCores;
-use crate::peers::giving_way;
-use crate::peers::handshake::Hello;
-use crate::peers::joining::{self, Introduction};
-use crate::peers::link::{self, PeerLink};
-use crate::peers::{Incoming, Peers};
+use crate::peers::Peers;
 use crate::sql::workers::{Back, Workers};
 use crate::sql::{Paused, Sql, Started};
 use crate::storage::{self, Log, LogStart, LogWriter, ManifestFile, WriteDone};
-use crate::tls::Stream;
 use crate::wire::DatabaseEntry;
 use clock::Clock;
 use handles::Shards;
@@ -64,9 +57,6 @@ const TICK: Duration = Duration::from_millis(10);
 /// While nothing happens the timer fires only once in so many ticks, which are then given to the
 /// replica together: a leader's heartbeats need no more, and an idle node takes no CPU time.
 const QUIET_TICKS: u32 = 5;
-
-/// How often a node without a leader looks for the others where it was told to.
-const LOOK_FOR_MEMBERS_EVERY: Duration = Duration::from_secs(1);
 
 /// How many ticks `time` is; at least one.
 pub(crate) fn ticks(time: Duration) -> u64 {
@@ -276,147 +266,6 @@ impl Shard {
     /// The other nodes.
     pub(crate) fn peers(&self) -> &Peers {
         &self.peers
-    }
-
-    /// This node as the configuration has it; `None` if it is no member.
-    pub(crate) fn own_member(&self) -> Option<Member> {
-        self.with_replica(Replica::own_member)
-    }
-
-    /// The node that leads and serves. Its address comes from the link with it, which knows of a
-    /// move before the log does; a spare gets no log at all.
-    pub(crate) fn leader(&self) -> Option<NodeAddress> {
-        let driver = self.driver.borrow();
-        let leader = driver.replica().serving_leader()?;
-        let known = || driver.replica().leader();
-        self.peers.address_of(leader).or_else(known)
-    }
-
-    /// Tells the leader, whichever node that is, what has changed about this node.
-    pub(crate) async fn introduce(
-        &self,
-        introduction: &Introduction,
-    ) -> std::result::Result<(), ClientError> {
-        let identity = self.peers.identity();
-        if self.with_replica(Replica::leader_id) == Some(NodeId(identity.node)) {
-            // The request does not go by way of this node's address, which may be what has changed.
-            let wanted = Request::Members(introduction.wanted(identity));
-            let asked = self.ask(self.new_session(), SessionOptions::default(), wanted);
-            let refused = |error: Error| ClientError::Failure {
-                code: u64::try_from(error.code()).unwrap_or(1),
-                message: error.to_string(),
-            };
-            return asked.reply().await.map(drop).map_err(refused);
-        }
-        // Only the leader is asked, and no other member: one that was recovered leads another
-        // cluster.
-        let leader = self.leader().map(|leader| leader.address);
-        let leader: Vec<String> = leader.into_iter().collect();
-        let tls = self.peers.tls();
-        joining::introduce(identity, introduction, &leader, tls).await?;
-        Ok(())
-    }
-
-    /// Takes note of the members, and links with new ones.
-    fn set_members(self: &Rc<Self>, members: &[Member]) {
-        if self.place().is_first() {
-            let addresses = members.iter().map(|member| member.address.clone());
-            self.shards.set_members(addresses);
-        }
-        let described = members
-            .iter()
-            .map(|member| format!("{} ({})", member.node_address(), member.role));
-        let described = described.collect::<Vec<_>>().join(", ");
-        // Members also change in ways that no operator reads about.
-        if *self.members_told.borrow() != described {
-            tracing::info!("{}the members are {described}", self.place().prefix());
-            self.members_told.replace(described);
-        }
-        let format_level = self.with_replica(Replica::format_level);
-        if self.peers.set_format_level(format_level) {
-            tracing::info!(
-                "{}the format level has risen to {format_level}: versions of Ringlite that do not \
-                 understand it are refused",
-                self.place().prefix()
-            );
-        }
-        let members: Vec<_> = members.iter().map(storage::KnownMember::from).collect();
-        self.run_links(self.peers.set(&members));
-    }
-
-    /// Hands leadership over, if this node has it and somebody can take it, and waits for the end
-    /// of that.
-    pub(crate) async fn hand_over_leadership(&self) {
-        self.answer(Input::HandOver);
-        self.work.raise();
-        while self.with_replica(Replica::is_handing_over) && self.halted.borrow().is_none() {
-            executor::sleep(TICK / 10).await;
-        }
-    }
-
-    /// Hears who calls: perhaps a cluster to which this node has to give way.
-    pub(crate) fn answer_peer(&self, asks: &Hello) -> Hello {
-        let members = self.with_replica(|replica| replica.members().len());
-        let claim = giving_way::claim(self.peers.identity(), members, asks, storage::now());
-        if let Some(claim) = claim
-            && self.claim.borrow().is_none()
-        {
-            self.halt(format!(
-                "{} takes this node for a member of its cluster, and this node has just begun a \
-                 cluster of its own: was its disk replaced, or is it not mounted? It gives way, so \
-                 that nobody writes into an empty database. Start it again to learn more",
-                claim.member
-            ));
-            self.claim.replace(Some(claim));
-        }
-        self.peers.answer(asks)
-    }
-
-    /// To whom this node has given way.
-    pub(crate) fn claim(&self) -> Option<storage::Claim> {
-        self.claim.take()
-    }
-
-    /// Takes note that a peer has dialled which is welcome.
-    pub(crate) fn accept_peer(self: &Rc<Self>, asks: &Hello) -> Rc<Incoming> {
-        let (incoming, new) = self.peers.accept(asks);
-        self.push(Input::PeerConnected {
-            peer: asks.sender,
-            format_level_max: asks.format_level_max(),
-        });
-        self.run_links(new);
-        incoming
-    }
-
-    /// Takes the messages of a peer that was accepted, until its connection ends.
-    pub(crate) async fn hear_peer(&self, stream: Stream, from: NodeId, incoming: &Rc<Incoming>) {
-        let take = |message| self.push(Input::Receive { from, message });
-        link::receive(stream, from, incoming, take).await;
-        // The peer may have dialled another connection meanwhile.
-        if self.peers.ended(from, incoming) {
-            self.push(Input::PeerLost { peer: from });
-        }
-    }
-
-    /// Runs new links. One of them may be with the leader, whose address is then published anew.
-    fn run_links(self: &Rc<Self>, links: impl IntoIterator<Item = Rc<PeerLink>>) {
-        for link in links {
-            executor::spawn_urgent(link.run(Rc::clone(&self.peers))).detach();
-            self.published.set(None);
-        }
-    }
-
-    /// Looks for the members at these addresses while no leader is known: all of them may have
-    /// moved since they heard of each other.
-    pub(crate) async fn look_for_members(self: Rc<Self>, addresses: Vec<String>) {
-        while self.halted.borrow().is_none() {
-            executor::sleep(LOOK_FOR_MEMBERS_EVERY).await;
-            for address in &addresses {
-                if self.with_replica(Replica::leader_id).is_none() {
-                    self.run_links(self.peers.look_at(address).await);
-                }
-            }
-        }
     }
 
     /// Gives the replica its ticks until the shard has halted. (With leases turns take the ticks,

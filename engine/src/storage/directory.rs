@@ -11,12 +11,12 @@ use ringlite_raft::{FormatLevel, LogIndex, NodeId, Term};
 use ringlite_replica::{NodeAddress, SHARDS_MAX, ShardPlace};
 use rustix::fs::{FlockOperation, OFlags};
 
-use super::StorageError;
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
-use super::identity::{self, Claim, Identity, KnownMember};
+use super::identity::{self, Claim, Identity, KeptPledge, KnownMember};
 use super::manifest::{self, Stamp};
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
+use super::StorageError;
 
 /// For how long a lock is waited for. It belongs to an open file, which a program's child has, too,
 /// from its fork to its exec: also when the node that the program has run is gone.
@@ -165,6 +165,17 @@ impl DataDirectory {
     pub(crate) fn give_way(&mut self, claim: Claim) -> Result<(), StorageError> {
         self.identity.gave_way = Some(claim);
         self.identity.save(&self.root)
+    }
+
+    /// The node stands by this pledge from now on, or by none.
+    pub(crate) fn keep_pledge(&mut self, pledge: Option<KeptPledge>) -> Result<(), StorageError> {
+        self.identity.pledge = pledge;
+        self.identity.save(&self.root)
+    }
+
+    /// A number that nobody else draws.
+    pub(crate) fn random(&self) -> Result<u64, StorageError> {
+        random(&self.root).map(u64::from_le_bytes)
     }
 
     /// The cluster has formed: from now on the node may vote. The hard state comes first, as a

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ringlite_raft::{FormatLevel, NodeId, RecordIdentity};
+use ringlite_replica::discovery::{Newcomer, Pledge, Proposal};
 use serde::{Deserialize, Serialize};
 
 use super::{StorageError, directory};
@@ -53,6 +54,45 @@ pub(crate) struct Claim {
     pub(crate) is_of_this_directory: bool,
 }
 
+/// A [`Pledge`], as it is kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeptPledge {
+    view: u64,
+    attempt: u64,
+    pub(crate) founders: Vec<KnownMember>,
+}
+
+impl From<&Pledge> for KeptPledge {
+    fn from(pledge: &Pledge) -> Self {
+        let member = |(id, founder): (u64, &Newcomer)| KnownMember {
+            id,
+            address: founder.address.clone(),
+            incarnation: founder.incarnation,
+        };
+        Self {
+            view: pledge.proposal.view,
+            attempt: pledge.proposal.attempt,
+            founders: (1..).zip(&pledge.founders).map(member).collect(),
+        }
+    }
+}
+
+impl From<&KeptPledge> for Pledge {
+    fn from(kept: &KeptPledge) -> Self {
+        let founder = |member: &KnownMember| Newcomer {
+            address: member.address.clone(),
+            incarnation: member.incarnation,
+        };
+        Self {
+            proposal: Proposal {
+                view: kept.view,
+                attempt: kept.attempt,
+            },
+            founders: kept.founders.iter().map(founder).collect(),
+        }
+    }
+}
+
 /// Where a node lives: its machine and its data directory, which outlast what is in it.
 pub(crate) fn home(data: &Path) -> u32 {
     let mut hash = crc32fast::Hasher::new();
@@ -67,6 +107,12 @@ pub(crate) fn home(data: &Path) -> u32 {
 pub(crate) fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.map_or(0, |now| now.as_secs())
+}
+
+/// What all formats of an identity have.
+#[derive(Deserialize)]
+struct Versioned {
+    format: u32,
 }
 
 /// The identity of a data directory.
@@ -104,6 +150,9 @@ pub(crate) struct Identity {
     /// must not go on alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gave_way: Option<Claim>,
+    /// What the node stands by while it discovers its cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pledge: Option<KeptPledge>,
     /// An operator's decree (see [`Forced`](super::force::Forced)) is carried out in part: no node
     /// may start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -179,6 +228,7 @@ impl Identity {
             lease_promise_ms: 0,
             begun: 0,
             gave_way: None,
+            pledge: None,
             is_half_forced: false,
             shards: 1,
             is_concluded: false,
@@ -243,15 +293,18 @@ impl Identity {
         if crc.trim() != format!("{:08x}", crc32fast::hash(json.as_bytes())) {
             return Err(lost("its checksum is wrong"));
         }
-        let identity: Self = serde_json::from_str(json)
-            .map_err(|error| bad(format!("it cannot be read: {error}")))?;
-        if identity.format != FORMAT {
-            return Err(bad(format!(
-                "it has format {}, and this version knows format {FORMAT}",
-                identity.format
-            )));
+        let unreadable = |error| bad(format!("it cannot be read: {error}"));
+        // Of a newer one nothing else is known.
+        match serde_json::from_str(json).map_err(unreadable)? {
+            Versioned { format: FORMAT } => {
+                serde_json::from_str(json).map(Some).map_err(unreadable)
+            }
+            Versioned { format } => Err(StorageError::Newer {
+                path,
+                found: format,
+                known: FORMAT,
+            }),
         }
-        Ok(Some(identity))
     }
 
     /// Writes the identity durably.

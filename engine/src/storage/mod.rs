@@ -44,7 +44,7 @@ use rustix::io::Errno;
 #[cfg(feature = "cli")]
 pub(crate) use directory::is_in_use;
 pub(crate) use directory::{DataDirectory, Owner, disk_use};
-pub(crate) use identity::{Claim, Identity, KnownMember, now};
+pub(crate) use identity::{Claim, Identity, KeptPledge, KnownMember, now};
 pub(crate) use log::Log;
 #[cfg(fuzzing)]
 pub(crate) use manifest::fuzz as fuzz_manifest;
@@ -104,13 +104,27 @@ pub enum StorageError {
         /// The data directory.
         data: PathBuf,
     },
-    /// The identity file is of another format, or of a node that holds nothing.
+    /// The identity file cannot be read, or is of a node that holds nothing.
     #[error("{} does not say whose directory this is: {what}", path.display())]
     Identity {
         /// The file.
         path: PathBuf,
         /// What is wrong with it.
         what: String,
+    },
+    /// A newer version has written the file.
+    #[error(
+        "{} has format {found}, and this version of Ringlite reads formats up to {known}: start \
+         the newer version that has written it (nothing is damaged, and nothing was changed)",
+        path.display()
+    )]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// The version of its format.
+        found: u32,
+        /// The newest one that this version reads.
+        known: u32,
     },
     /// The directory is another node's.
     #[error("{} belongs to {found}, but {wanted} is to be started", path.display())]

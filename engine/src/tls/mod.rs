@@ -23,7 +23,7 @@ pub(crate) use carried::Carried;
 pub use error::TlsError;
 pub use files::TlsFiles;
 pub(crate) use files::{Tls, TlsPolicy};
-pub(crate) use stream::{Detached, Stream, connect};
+pub(crate) use stream::{Detached, Stream, connect, connect_as};
 pub(crate) use subject::Subject;
 
 /// The first bytes of TLS: a handshake record, of version 3.

@@ -25,11 +25,21 @@ pub(crate) async fn connect(
     time: Duration,
     tls: Option<&Arc<Tls>>,
 ) -> Result<Stream> {
+    connect_as(address, host_of(address), time, tls).await
+}
+
+/// The same with a node whose certificate is for `host`.
+pub(crate) async fn connect_as(
+    address: &str,
+    host: &str,
+    time: Duration,
+    tls: Option<&Arc<Tls>>,
+) -> Result<Stream> {
     let socket = connect_socket(address, time).await?;
     let Some(tls) = tls else {
         return Ok(Stream::plain(socket));
     };
-    let secured = Stream::connect(socket, host_of(address), tls);
+    let secured = Stream::connect(socket, host, tls);
     match executor::in_time(time, secured).await {
         // It may be of a version that has no TLS, or not be told yet.
         Err(error) if tls.allows_plain() => {

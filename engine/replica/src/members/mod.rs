@@ -1,6 +1,7 @@
 //! The room of the members: who they are, who leads, and what their disks take.
 
 mod changes;
+pub mod discovery;
 mod following;
 mod giving_way;
 mod handover;

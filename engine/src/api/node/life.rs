@@ -18,12 +18,15 @@ use tracing::Span;
 use super::expiry;
 use super::timeouts::Timeouts;
 use super::{NodeError, settings, stopped};
+use crate::client::ClientError;
 use crate::executor::{self, Receiver, Spin};
 use crate::machine::awake::{self, Awake};
 use crate::machine::cores::WorkerCores;
 use crate::peers::Peers;
+use crate::peers::discovery::Discovery;
 use crate::peers::formation;
 use crate::peers::joining::{self, Introduction};
+use crate::peers::seeds::Seeds;
 use crate::server::{self, Door, Doors, Gateway, Listeners};
 use crate::shard::commands::{Commands, ShardCommand, refuse_until_stopped};
 use crate::shard::handles::{ShardHandle, Shards};
@@ -87,8 +90,8 @@ impl Default for ShardSettings {
 #[derive(Clone)]
 pub(super) struct ShardSetup {
     pub(super) introduction: Introduction,
-    /// Where to ask for a place in the cluster.
-    pub(super) seeds: Vec<String>,
+    /// Where to look for the other members.
+    pub(super) seeds: Seeds,
     pub(super) settings: ShardSettings,
     /// Where `VACUUM INTO` may write.
     pub(super) vacuum_directory: Option<PathBuf>,
@@ -309,24 +312,31 @@ async fn form(
     if directory.identity().cluster.is_some() {
         return Ok(());
     }
-    let formed = if directory.identity().joins {
-        let identity = directory.identity().clone();
-        let joined = joining::join(
-            &identity,
-            &setup.introduction,
-            &setup.seeds,
-            setup.tls.as_ref(),
-        );
-        let joined = joined.await.map_err(|error| NodeError::Join {
-            reason: error.to_string(),
-        })?;
-        tracing::info!("joined the cluster as node {}", joined.node);
-        joined
-    } else {
-        formation::form(&gateway.identity, setup.tls.as_ref())
-            .await
-            .map_err(|error| settings(error.to_string()))?
+    let (introduction, tls) = (&setup.introduction, setup.tls.as_ref());
+    let refused = |error: ClientError| NodeError::Join {
+        reason: error.to_string(),
     };
+    let formed = match &setup.seeds {
+        _ if !directory.identity().joins => formation::form(&gateway.identity, tls)
+            .await
+            .map_err(|error| settings(error.to_string()))?,
+        Seeds::Named(seeds) => joining::join(directory.identity(), introduction, seeds, tls)
+            .await
+            .map_err(refused)?,
+        Seeds::Discovered { source, expected } => {
+            let discovery = Discovery {
+                source,
+                expected: *expected,
+                introduction,
+                tls,
+            };
+            let found = discovery.run(directory, &gateway.seeking).await?;
+            found.map_err(refused)?
+        }
+    };
+    if formed.joins {
+        tracing::info!("joined the cluster as node {}", formed.node);
+    }
     directory.form(formed.clone())?;
     gateway.identity.replace(formed);
     Ok(())

@@ -1,0 +1,375 @@
+//! How nodes that know nothing but a name to look up become one cluster, and never two.
+//!
+//! A [`Seeker`] works in rounds. In each it looks the name up, asks all who are found, and takes a
+//! [`Decision`] from their answers. The next round asks only when that is carried out.
+//!
+//! 1. If enough newcomers are found, and all answer, the first of them by its address makes a
+//!    [`Proposal`].
+//! 2. Each other one that finds the very same newcomers gives its [`Pledge`], durably.
+//! 3. When all have pledged, the first one founds the cluster. The others see that, and follow.
+//!
+//! The proposer gives up as soon as it finds anything else, and with a restart; a proposal never
+//! comes back. A pledge binds until its proposer is seen without the proposal. So a node is a
+//! founder of one cluster at the most, whatever the name server tells whom. Two clusters take two
+//! groups of the expected size, each of which the name shows without the other.
+
+use std::collections::BTreeSet;
+
+use xxhash_rust::xxh3::Xxh3;
+
+/// A node that has no cluster yet.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Newcomer {
+    /// Where it says that it is reached.
+    pub address: String,
+    /// That of its data directory.
+    pub incarnation: u64,
+}
+
+/// An attempt to found a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Proposal {
+    /// A digest of the newcomers that the proposer has found, and of what all have to agree on.
+    pub view: u64,
+    /// Tells it from all other proposals of its proposer. Never 0.
+    pub attempt: u64,
+}
+
+/// A node stands by a proposal, and by no other.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pledge {
+    /// By which one.
+    pub proposal: Proposal,
+    /// The first members, whose ids count from 1. The first of them is the proposer.
+    pub founders: Vec<Newcomer>,
+}
+
+impl Pledge {
+    /// The id of the cluster, should it be founded.
+    pub fn cluster(&self) -> u128 {
+        u128::from(self.proposer().incarnation) << 64 | u128::from(self.proposal.attempt)
+    }
+
+    /// Who has made the proposal.
+    pub fn proposer(&self) -> &Newcomer {
+        &self.founders[0]
+    }
+}
+
+/// What was heard at an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// Nothing that counts.
+    None,
+    /// A node that seeks, too.
+    Seeks {
+        /// Who it is.
+        node: Newcomer,
+        /// What it has made or stands by.
+        proposal: Option<Proposal>,
+    },
+    /// A member of a cluster.
+    Member {
+        /// That of its data directory.
+        incarnation: u64,
+        /// Its cluster.
+        cluster: u128,
+    },
+}
+
+/// What a node has to do after a round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Nothing.
+    Wait(Obstacle),
+    /// To keep [`Seeker::pledge`] durably, before anybody is answered again.
+    KeepPledge,
+    /// To become a founder of this cluster durably, before anybody is answered again.
+    Found(Pledge),
+    /// To ask the members that have answered for a place.
+    Join,
+}
+
+/// What a node waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// Somebody who was found has given no answer.
+    Silence,
+    /// Fewer newcomers were found than are expected.
+    TooFew {
+        /// So many.
+        found: usize,
+    },
+    /// The node itself was not found.
+    Unlisted,
+    /// Two newcomers have one address, or copies of one data directory.
+    Twins(Newcomer, Newcomer),
+    /// Not all find the same, as yet.
+    Disagreement,
+    /// The node to whose proposal this one has pledged has not decided.
+    Proposer(Newcomer),
+    /// There is a cluster, none of whose members answers now.
+    ClusterGone,
+    /// Members of several clusters were found.
+    SeveralClusters,
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    Looking,
+    Proposing(Proposal),
+    Pledged(Pledge),
+    /// It has seen a cluster, and will not found another one.
+    Joining,
+}
+
+/// A node that looks for its cluster.
+#[derive(Clone, Debug)]
+pub struct Seeker {
+    own: Newcomer,
+    expected: usize,
+    shards: u32,
+    attempt: u64,
+    state: State,
+}
+
+impl Seeker {
+    /// One that founds a cluster of `expected` nodes with so many `shards`, unless it finds one.
+    /// `pledge` is what it has kept, and `random` is drawn anew for each start.
+    pub fn new(
+        own: Newcomer,
+        expected: usize,
+        shards: u32,
+        pledge: Option<Pledge>,
+        random: u64,
+    ) -> Self {
+        assert!(expected > 0, "a cluster has a member");
+        Self {
+            own,
+            expected,
+            shards,
+            attempt: random,
+            state: pledge.map_or(State::Looking, State::Pledged),
+        }
+    }
+
+    /// What it answers with.
+    pub fn proposal(&self) -> Option<Proposal> {
+        match &self.state {
+            State::Proposing(proposal) => Some(*proposal),
+            State::Pledged(pledge) => Some(pledge.proposal),
+            State::Looking | State::Joining => None,
+        }
+    }
+
+    /// What binds it. Each round asks the proposer, also if the name does not lead there.
+    pub fn pledge(&self) -> Option<&Pledge> {
+        match &self.state {
+            State::Pledged(pledge) => Some(pledge),
+            _ => None,
+        }
+    }
+
+    /// Takes the answers of a round, one for each address.
+    pub fn decide(&mut self, answers: &[Answer]) -> Decision {
+        let cluster = |answer: &Answer| match answer {
+            Answer::Member { cluster, .. } => Some(*cluster),
+            _ => None,
+        };
+        let clusters: BTreeSet<u128> = answers.iter().filter_map(cluster).collect();
+        if let Some(pledge) = self.pledge().cloned() {
+            return self.stand_by(pledge, answers, &clusters);
+        }
+        if !clusters.is_empty() {
+            self.state = State::Joining;
+        }
+        match (&self.state, clusters.len()) {
+            (State::Joining, 0) => Decision::Wait(Obstacle::ClusterGone),
+            (State::Joining, 1) => Decision::Join,
+            (State::Joining, _) => Decision::Wait(Obstacle::SeveralClusters),
+            _ => self.seek(answers).unwrap_or_else(|obstacle| {
+                self.state = State::Looking;
+                Decision::Wait(obstacle)
+            }),
+        }
+    }
+
+    fn stand_by(
+        &mut self,
+        pledge: Pledge,
+        answers: &[Answer],
+        clusters: &BTreeSet<u128>,
+    ) -> Decision {
+        let is_founded = clusters.contains(&pledge.cluster());
+        if is_founded && pledge.founders.contains(&self.own) {
+            return Decision::Found(pledge);
+        }
+        let proposer = pledge.proposer();
+        let has_given_up = |answer: &Answer| match answer {
+            Answer::None => mutation!(PledgeEndsWithSilence),
+            Answer::Seeks { node, proposal } => {
+                node.incarnation == proposer.incarnation && *proposal != Some(pledge.proposal)
+            }
+            Answer::Member { incarnation, .. } => *incarnation == proposer.incarnation,
+        };
+        if !is_founded && !answers.iter().any(has_given_up) {
+            return Decision::Wait(Obstacle::Proposer(proposer.clone()));
+        }
+        self.state = match clusters.is_empty() {
+            true => State::Looking,
+            false => State::Joining,
+        };
+        Decision::KeepPledge
+    }
+
+    fn seek(&mut self, answers: &[Answer]) -> Result<Decision, Obstacle> {
+        let found = self.newcomers(answers)?;
+        let view = self.digest(&found);
+        let founders = found.iter().take(self.expected);
+        let founders = founders.map(|(node, _)| (*node).clone()).collect();
+        let (first, proposed) = found[0];
+        if *first != self.own {
+            let proposal = proposed.filter(|proposal| proposal.view == view);
+            let proposal = proposal.ok_or(Obstacle::Disagreement)?;
+            self.state = State::Pledged(Pledge { proposal, founders });
+            return Ok(Decision::KeepPledge);
+        }
+        let proposal = match self.state {
+            State::Proposing(proposal) if proposal.view == view => proposal,
+            _ => {
+                self.attempt = self.attempt.wrapping_add(1).max(1);
+                let attempt = self.attempt;
+                Proposal { view, attempt }
+            }
+        };
+        self.state = State::Proposing(proposal);
+        let stands_by = |(_, told): &(_, Option<Proposal>)| {
+            *told == Some(proposal) || mutation!(FoundedWithoutPledges)
+        };
+        Ok(match found[1..].iter().all(stands_by) {
+            true => Decision::Found(Pledge { proposal, founders }),
+            false => Decision::Wait(Obstacle::Disagreement),
+        })
+    }
+
+    /// All that were found, by their addresses, if they can found a cluster.
+    fn newcomers<'a>(
+        &self,
+        answers: &'a [Answer],
+    ) -> Result<Vec<(&'a Newcomer, Option<Proposal>)>, Obstacle> {
+        let seeks = |answer: &'a Answer| match answer {
+            Answer::Seeks { node, proposal } => Ok((node, *proposal)),
+            _ => Err(Obstacle::Silence),
+        };
+        let mut found = answers.iter().map(seeks).collect::<Result<Vec<_>, _>>()?;
+        found.sort_by_key(|(node, _)| *node);
+        // A name may lead to a node in several ways.
+        found.dedup_by_key(|(node, _)| *node);
+        for (position, (node, _)) in found.iter().enumerate() {
+            let is_twin = |other: &&Newcomer| {
+                other.address == node.address || other.incarnation == node.incarnation
+            };
+            if let Some(twin) = found[..position].iter().map(|at| at.0).find(is_twin) {
+                return Err(Obstacle::Twins(twin.clone(), (*node).clone()));
+            }
+        }
+        if found.len() < self.expected {
+            return Err(Obstacle::TooFew { found: found.len() });
+        }
+        match found.iter().any(|(node, _)| **node == self.own) {
+            true => Ok(found),
+            false => Err(Obstacle::Unlisted),
+        }
+    }
+
+    fn digest(&self, found: &[(&Newcomer, Option<Proposal>)]) -> u64 {
+        let mut hash = Xxh3::new();
+        hash.update(&(self.expected as u64).to_le_bytes());
+        hash.update(&self.shards.to_le_bytes());
+        for (node, _) in found {
+            hash.update(&node.incarnation.to_le_bytes());
+            hash.update(&(node.address.len() as u64).to_le_bytes());
+            hash.update(node.address.as_bytes());
+        }
+        hash.digest()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: u64) -> Newcomer {
+        Newcomer {
+            address: format!("host{number}:1"),
+            incarnation: number * 10,
+        }
+    }
+
+    fn seeker(number: u64) -> Seeker {
+        Seeker::new(node(number), 2, 1, None, 100)
+    }
+
+    fn answer(seeker: &Seeker) -> Answer {
+        Answer::Seeks {
+            node: seeker.own.clone(),
+            proposal: seeker.proposal(),
+        }
+    }
+
+    fn member(cluster: u128) -> Answer {
+        Answer::Member {
+            incarnation: 99,
+            cluster,
+        }
+    }
+
+    #[test]
+    fn it_tells_what_it_waits_for() {
+        let [one, two, three] = [1, 2, 3].map(|number| answer(&seeker(number)));
+        let twin = Newcomer {
+            incarnation: 11,
+            ..node(1)
+        };
+        let of_twin = Answer::Seeks {
+            node: twin.clone(),
+            proposal: None,
+        };
+        for (answers, obstacle) in [
+            (vec![], Obstacle::TooFew { found: 0 }),
+            (vec![&one, &one], Obstacle::TooFew { found: 1 }),
+            (vec![&one, &two, &Answer::None], Obstacle::Silence),
+            (vec![&two, &three], Obstacle::Unlisted),
+            (vec![&one, &of_twin], Obstacle::Twins(node(1), twin)),
+            (vec![&one, &two], Obstacle::Disagreement),
+            (vec![&member(7), &member(8)], Obstacle::SeveralClusters),
+        ] {
+            let answers: Vec<_> = answers.into_iter().cloned().collect();
+            assert_eq!(seeker(1).decide(&answers), Decision::Wait(obstacle));
+        }
+    }
+
+    #[test]
+    fn who_has_seen_a_cluster_founds_no_other() {
+        let mut alone = Seeker::new(node(1), 1, 1, None, 100);
+        let answers = [answer(&alone)];
+        assert!(matches!(alone.clone().decide(&answers), Decision::Found(_)));
+        assert_eq!(alone.decide(&[member(7)]), Decision::Join);
+        let gone = Decision::Wait(Obstacle::ClusterGone);
+        assert_eq!(alone.decide(&answers), gone);
+    }
+
+    #[test]
+    fn only_those_pledge_who_find_and_expect_the_same() {
+        let mut first = seeker(1);
+        first.decide(&[answer(&first), answer(&seeker(2))]);
+        let answers = [answer(&first), answer(&seeker(2)), answer(&seeker(3))];
+        assert_eq!(seeker(2).decide(&answers[..2]), Decision::KeepPledge);
+        let waits = Decision::Wait(Obstacle::Disagreement);
+        assert_eq!(seeker(2).decide(&answers), waits);
+        for (expected, shards) in [(1, 1), (2, 4)] {
+            let mut other = Seeker::new(node(2), expected, shards, None, 100);
+            assert_eq!(other.decide(&answers[..2]), waits);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! SRV records (RFC 2782), asked of the name servers of this machine. The standard library looks up
+//! addresses only.
+
+use std::io::{Error, ErrorKind, Read as _, Result, Write as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use rustix::rand::{GetRandomFlags, getrandom};
+use simple_dns::rdata::RData;
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE};
+
+const SETTINGS: &str = "/etc/resolv.conf";
+const PORT: u16 = 53;
+/// For each answer. Whoever looks a name up does so again and again.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The `HOST:PORT` of each record of a name. It blocks.
+///
+/// # Errors
+/// There is none, or no name server answers.
+pub(super) fn look_up(name: &str) -> Result<Vec<String>> {
+    // As with the C library, a line that is wrong does not count, and the file may be missing.
+    let settings = std::fs::read(SETTINGS).unwrap_or_default();
+    let (settings, _) = resolv_conf::Config::parse_with_errors(&settings);
+    let servers = settings.get_nameservers_or_local();
+    for name in whole_names(name, &settings) {
+        let mut answer = Err(Error::from(ErrorKind::NotFound));
+        for server in &servers {
+            answer = answer.or_else(|_| {
+                let told = |error| Error::other(format!("the name server {server}: {error}"));
+                ask(SocketAddr::new(server.into(), PORT), &name).map_err(told)
+            });
+        }
+        // A failure is no reason to go on: a later name may be that of another cluster.
+        let found = answer?;
+        if !found.is_empty() {
+            return Ok(found);
+        }
+    }
+    Err(Error::new(ErrorKind::NotFound, "it has no SRV record"))
+}
+
+/// What a name may stand for, in the order of resolv.conf(5).
+fn whole_names(name: &str, settings: &resolv_conf::Config) -> Vec<String> {
+    if let Some(whole) = name.strip_suffix('.') {
+        return vec![whole.to_owned()];
+    }
+    let domains = settings.get_last_search_or_domain();
+    let mut names: Vec<_> = domains.map(|domain| format!("{name}.{domain}")).collect();
+    let is_first = name.matches('.').count() >= settings.ndots as usize;
+    names.insert(if is_first { 0 } else { names.len() }, name.to_owned());
+    names
+}
+
+/// The records that a server has of a name.
+fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
+    let mut id = [0; 2];
+    getrandom(&mut id, GetRandomFlags::empty())?;
+    let mut query = Packet::new_query(u16::from_le_bytes(id));
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    let name = Name::new_unchecked(name);
+    let question = Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false);
+    query.questions.push(question);
+    let asked = query.build_bytes_vec().map_err(Error::other)?;
+    let mut bytes = by_datagram(server, &asked)?;
+    // An answer that is cut may end in the middle of a record, so only its header is read.
+    let is_cut = simple_dns::header_buffer::has_flags(&bytes, PacketFlag::TRUNCATION);
+    if is_cut.map_err(Error::other)? {
+        bytes = by_stream(server, &asked)?;
+    }
+    let answer = Packet::parse(&bytes).map_err(Error::other)?;
+    if answer.id() != query.id() || !answer.has_flags(PacketFlag::RESPONSE) {
+        return Err(Error::other("it answers another question"));
+    }
+    let address = |record: &ResourceRecord<'_>| match &record.rdata {
+        // The root as a target says that there is no such service.
+        RData::SRV(at) if !at.target.get_labels().is_empty() => {
+            Some(format!("{}:{}", at.target, at.port))
+        }
+        _ => None,
+    };
+    match answer.rcode() {
+        RCODE::NoError | RCODE::NameError => {
+            Ok(answer.answers.iter().filter_map(address).collect())
+        }
+        code => Err(Error::other(format!("it answers {code:?}"))),
+    }
+}
+
+fn by_datagram(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
+    let any: IpAddr = match server {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(server)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.send(asked)?;
+    let mut answer = vec![0; usize::from(u16::MAX)];
+    let bytes = socket.recv(&mut answer)?;
+    answer.truncate(bytes);
+    Ok(answer)
+}
+
+fn by_stream(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
+    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(&[&(asked.len() as u16).to_be_bytes(), asked].concat())?;
+    let mut bytes = [0; 2];
+    stream.read_exact(&mut bytes)?;
+    let mut answer = vec![0; usize::from(u16::from_be_bytes(bytes))];
+    stream.read_exact(&mut answer)?;
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_names_are_looked_for_in_the_domains_first() {
+        let settings = resolv_conf::Config::parse("search a b\noptions ndots:2").unwrap();
+        assert_eq!(whole_names("x.y", &settings), ["x.y.a", "x.y.b", "x.y"]);
+        let long = whole_names("x.y.z", &settings);
+        assert_eq!(long, ["x.y.z", "x.y.z.a", "x.y.z.b"]);
+        assert_eq!(whole_names("x.", &settings), ["x"]);
+    }
+}

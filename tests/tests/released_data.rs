@@ -156,3 +156,67 @@ fn rows(connection: &Connection, sql: &str) -> Vec<Vec<Value>> {
     });
     rows.unwrap().collect::<Result<_, _>>().unwrap()
 }
+
+/// Every file of a directory, by its path.
+fn files_in(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for path in fs::read_dir(directory)
+        .unwrap()
+        .map(|at| at.unwrap().path())
+    {
+        match fs::read(&path) {
+            Ok(bytes) => drop(files.insert(path, bytes)),
+            Err(_) => files.extend(files_in(&path)),
+        }
+    }
+    files
+}
+
+/// Gives a file of the second shard the version 9 at these offsets (`docs/FORMAT.md`).
+fn make_newer(data: &Path, file: &str, offsets: &[usize]) {
+    let path = data.join("shard-1").join(file);
+    let mut bytes = fs::read(&path).unwrap();
+    offsets.iter().for_each(|offset| bytes[*offset] = 9);
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn what_a_newer_version_has_written_is_refused_and_left_as_it_is() {
+    type Change = fn(&Path);
+    let changes: [(&str, Change); 3] = [
+        ("hard-state has format 9", |data| {
+            make_newer(data, "hard-state", &[8, 4096 + 8]);
+        }),
+        ("manifest.a has format 9", |data| {
+            make_newer(data, "manifest.a", &[8]);
+            make_newer(data, "manifest.b", &[8]);
+        }),
+        ("has format version 9", |data| {
+            let segments = files_in(&data.join("shard-1/log")).into_iter();
+            let mut segments = segments.filter(|(_, bytes)| bytes.starts_with(b"RLRECORD"));
+            let (path, mut bytes) = segments.next_back().unwrap();
+            bytes[8] = 9;
+            let crc = crc32fast::hash(&bytes[..140]);
+            bytes[140..144].copy_from_slice(&crc.to_le_bytes());
+            fs::write(path, bytes).unwrap();
+        }),
+    ];
+    let archive = "testdata/ee7340a/two-shards-killed.tar.gz";
+    for (words, change) in changes {
+        let directory = unpacked(&Path::new(env!("CARGO_MANIFEST_DIR")).join(archive));
+        let data = directory.path().join("data");
+        change(&data);
+        let before = files_in(&data.join("shard-1"));
+        for command in [
+            &["recover", "--yes"][..],
+            &["serve", "--listen", "127.0.0.1:0"],
+        ] {
+            let mut program = Command::new(PROGRAM);
+            let finished = process::run(program.args(command).arg(&data), b"", LIMIT);
+            let refusal = finished.refusal();
+            let names_remedy = refusal.contains("start the newer version");
+            assert!(refusal.contains(words) && names_remedy, "{refusal}");
+            assert!(files_in(&data.join("shard-1")) == before, "{command:?}");
+        }
+    }
+}

@@ -145,8 +145,8 @@ fn an_identity_of_another_format_or_with_damage_is_refused() {
     assert_eq!(with_crc(json), written);
     for (text, words) in [
         (
-            with_crc(&json.replace("\"format\":1", "\"format\":9")),
-            "has format 9",
+            with_crc(r#"{"format":9,"node":"what is to come"}"#),
+            "has format 9, and this version of Ringlite reads formats up to 1",
         ),
         (
             json.replace("\"node\":1", "\"node\":2") + "\n00000000\n",

@@ -62,6 +62,7 @@ impl Forced {
     /// nothing can be concluded from it.
     pub(crate) fn plan(root: &Path) -> Result<Vec<Self>, StorageError> {
         let lock = Arc::new(directory::lock_existing(root)?);
+        super::newer::refuse(root, directory::count_shards(root))?;
         let identity = match Identity::load(root) {
             Err(StorageError::IdentityLost { .. }) if directory::has_hard_state(root) => {
                 Some(Self::conclude_identity(root, &lock)?)

@@ -13,8 +13,8 @@ use super::{StorageError, twin};
 pub const COPY_BYTES: usize = 4096;
 const RECORD_BYTES: usize = 104;
 
-const MAGIC: [u8; 8] = *b"RNGLHARD";
-const VERSION: u32 = 2;
+pub(super) const MAGIC: [u8; 8] = *b"RNGLHARD";
+pub(super) const VERSION: u32 = 2;
 
 const AT_VERSION: usize = 8;
 const AT_ZERO: usize = AT_VERSION + 4;

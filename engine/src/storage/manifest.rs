@@ -17,8 +17,8 @@ use super::direct_file::DirectFile;
 use super::{DataDirectory, StorageError, twin};
 use crate::executor;
 
-const MAGIC: [u8; 8] = *b"RNGLMANI";
-const VERSION: u32 = 2;
+pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
+pub(super) const VERSION: u32 = 2;
 /// Files are written in whole blocks.
 const BLOCK_BYTES: usize = 4096;
 

@@ -27,6 +27,7 @@ mod identity;
 pub(crate) mod inspect;
 mod log;
 mod manifest;
+mod newer;
 mod recovery;
 mod segment;
 pub mod shard_directory;

@@ -153,7 +153,7 @@ pub enum RecoveryError {
     /// A record that another version of this program wrote.
     #[error(
         "the record at offset {offset} of segment {segment} has format version {found}, which this \
-         program does not read"
+         program does not read: start the newer version that has written it"
     )]
     UnknownVersion {
         /// The segment.

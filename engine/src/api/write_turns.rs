@@ -4,6 +4,9 @@
 //! waits here gets the connection from it, for some time. To the shard all this is one request that
 //! commits several times, as a script does: its answer says that all of it is committed, and each
 //! thread waits for that.
+//!
+//! If nobody waits, but turns follow each other closely, the next connection is asked for at once.
+//! So it is there when a thread comes back from the wait for its commit.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,11 +19,15 @@ use ringlite_replica::{
 };
 
 use crate::shard::commands::{Commands, ShardCommand};
+use crate::shard::lending::Offer;
 use crate::shard::waiting::{Asker, SharedAnswer};
 use crate::sql::lent::Lent;
 
 /// For how long threads pass a connection on. Others wait that long for their turn.
 const PASSED_ON_MAX: Duration = Duration::from_millis(2);
+/// Turns follow each other closely if one begins so soon after the other. The shard keeps no offer
+/// for longer.
+const CLOSELY: Duration = Duration::from_millis(10);
 
 /// Who writes next, of those who have a clone of one handle.
 pub(super) struct WriteTurns {
@@ -43,6 +50,10 @@ struct Queue {
     round: u64,
     /// The session at the shard that is open for this.
     session: Option<SessionId>,
+    /// When the last connection went back.
+    returned: Option<Instant>,
+    /// What was asked for ahead, and for which round.
+    ahead: Option<(u64, Asked)>,
 }
 
 /// A connection of the shard's, and where its answer comes.
@@ -146,13 +157,17 @@ impl WriteTurns {
 
     /// Stops what runs in a turn.
     pub(super) fn interrupt(&self) {
-        if let Some(session) = self.lock().session {
+        let mut queue = self.lock();
+        // It would be stopped in advance.
+        queue.ahead = None;
+        if let Some(session) = queue.session {
             drop(self.commands.send(ShardCommand::Interrupt(session)));
         }
     }
 
     /// The next one that waits has its turn, unless the shard has taken it from this one.
-    fn pass_on(&self, Passed { round, connection }: Passed) {
+    fn pass_on(self: &Arc<Self>, Passed { round, connection }: Passed) {
+        let since = connection.as_ref().map(|connection| connection.since);
         let is_fresh = |at: &Connection| at.since.elapsed() < PASSED_ON_MAX;
         let (connection, returned) = match connection {
             Some(connection) if is_fresh(&connection) => (Some(connection), None),
@@ -178,8 +193,22 @@ impl WriteTurns {
         }
         queue.is_taken = false;
         queue.round += 1;
-        drop(queue);
+        // Before another one is asked for.
         drop(passed);
+        if let Some(since) = since {
+            self.ask_ahead(&mut queue, since);
+        }
+    }
+
+    /// Asks for the next connection, if the one that was lent at `since` has followed closely on
+    /// the one before.
+    fn ask_ahead(self: &Arc<Self>, queue: &mut Queue, since: Instant) {
+        let before = queue.returned.replace(Instant::now());
+        let is_close = before.is_some_and(|before| since.duration_since(before) < CLOSELY);
+        if let Some(session) = queue.session.filter(|_| is_close) {
+            let asked = self.ask_for_connection(session, queue.round, true);
+            queue.ahead = asked.ok().map(|asked| (queue.round, asked));
+        }
     }
 
     /// Takes the turn, or a place in the queue for it.
@@ -222,22 +251,23 @@ impl WriteTurns {
                 self.turn(passed.map_err(|_| Error::Stopped)?)
             }
         };
+        let ahead = self.lock().ahead.take();
+        if let Some((_, asked)) = ahead.filter(|(round, _)| *round == turn.round) {
+            // Why it was refused may hold no longer.
+            turn.connection = asked.connection().await;
+        }
         while turn.connection.is_none() {
             let asked = match self.session() {
-                Ok(session) => self.ask_for_connection(session, turn.round)?,
+                Ok(session) => self.ask_for_connection(session, turn.round, false)?,
                 Err(new) => {
                     let opened = self.open(new)?.recv_async().await;
                     self.opened(new, opened)?;
                     continue;
                 }
             };
-            turn.connection = match asked.lent.recv_async().await {
-                Ok(lent) => Some(Connection {
-                    lent,
-                    answer: asked.answer,
-                    since: Instant::now(),
-                }),
-                Err(_) => self.refused(asked.told.recv_async().await)?,
+            turn.connection = match asked.connection().await {
+                None => self.refused(asked.told.recv_async().await)?,
+                connection => connection,
             };
         }
         Ok(turn)
@@ -265,8 +295,14 @@ impl WriteTurns {
         opened.map(drop)
     }
 
-    fn ask_for_connection(self: &Arc<Self>, session: SessionId, round: u64) -> Result<Asked> {
+    fn ask_for_connection(
+        self: &Arc<Self>,
+        session: SessionId,
+        round: u64,
+        is_ahead: bool,
+    ) -> Result<Asked> {
         let (borrower, lent) = flume::bounded(1);
+        let lent = Offer::new(lent);
         let (reply, told) = flume::bounded(1);
         // An answer that comes while the turn goes on means that it was taken away.
         let turns = Arc::downgrade(self);
@@ -279,6 +315,7 @@ impl WriteTurns {
         let answer = Arc::new(SharedAnswer::and_then(pass_on));
         let asker = Asker {
             borrower: Some(borrower),
+            offer: is_ahead.then(|| lent.clone()),
             shared: Some(Arc::clone(&answer)),
             ..Asker::of(reply)
         };
@@ -317,10 +354,27 @@ type Answered = std::result::Result<Result<Reply>, flume::RecvError>;
 
 /// A connection that was asked for.
 struct Asked {
-    lent: flume::Receiver<Lent>,
+    lent: Offer,
     /// Why there is none.
     told: flume::Receiver<Result<Reply>>,
     answer: Arc<SharedAnswer>,
+}
+
+impl Asked {
+    /// `None` if it is refused, or the shard has taken it back.
+    async fn connection(&self) -> Option<Connection> {
+        Some(Connection {
+            lent: self.lent.take()?.recv_async().await.ok()?,
+            answer: Arc::clone(&self.answer),
+            since: Instant::now(),
+        })
+    }
+}
+
+impl Drop for Asked {
+    fn drop(&mut self) {
+        drop(self.lent.take());
+    }
 }
 
 impl Drop for WriteTurns {

@@ -13,6 +13,7 @@ use ringlite_replica::{
 };
 
 use super::Shard;
+use super::lending::Offer;
 use crate::executor::Signal;
 use crate::sql::lent::Lent;
 
@@ -61,6 +62,8 @@ pub(crate) struct Asker {
     pub(crate) reply: flume::Sender<Result<Reply>>,
     /// Takes the connection that was asked for, if one was.
     pub(crate) borrower: Option<flume::Sender<Lent>>,
+    /// Where that arrives, if no thread wants it yet.
+    pub(crate) offer: Option<Offer>,
     /// Others who wait for the same answer.
     pub(crate) shared: Option<Arc<SharedAnswer>>,
     /// What becomes of its session, for those who want to know.
@@ -130,6 +133,7 @@ impl Asker {
         Self {
             reply,
             borrower: None,
+            offer: None,
             shared: None,
             session: None,
         }

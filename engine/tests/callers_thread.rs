@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use futures_lite::future::{block_on, poll_once, zip};
+use ringlite::local_cluster::free_addresses;
 use ringlite::{Database, Error, Node, ReadLevel, Statements, Tx};
 
 fn node() -> (tempfile::TempDir, Node) {
@@ -184,6 +185,28 @@ fn a_closure_that_stands_still_gives_way() {
     assert_eq!(count(&database), 1);
 }
 
+/// Who writes again and again has the next connection ahead. Others would wait for it in vain.
+#[test]
+fn a_connection_that_is_lent_ahead_holds_nobody_up() {
+    let (_data, node) = node();
+    let [busy, other] = ["app"; 2].map(|name| node.database(name).unwrap());
+    let write_on = || (0..20).for_each(|x| busy.write(|tx| insert(tx, x)).unwrap());
+    for _ in 0..10 {
+        write_on();
+        other.write(|tx| insert(tx, 0)).unwrap();
+        write_on();
+        other.execute("INSERT INTO t (x) VALUES (0)", ()).unwrap();
+        write_on();
+        // Nothing runs that it could stop.
+        busy.interrupt_handle().interrupt();
+    }
+    write_on();
+    assert_eq!(count(&other), 640);
+    node.drop_database("app").unwrap();
+    assert!(busy.write(|tx| insert(tx, 0)).is_err());
+    node.stop().unwrap();
+}
+
 #[test]
 fn tasks_write_and_read_without_blocking() {
     let (_data, node) = node();
@@ -204,4 +227,45 @@ fn tasks_write_and_read_without_blocking() {
         tx.commit_async().await.unwrap();
     });
     assert_eq!(count(&database), 1);
+}
+
+/// On one thread, which has to be free for the call that ends the first one's wait.
+#[test]
+fn no_call_of_a_node_has_to_block_its_thread() {
+    fn can_be_spawned<T: Send>(future: T) -> T {
+        future
+    }
+    let data = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let members: Vec<_> = (1..).zip(free_addresses(2).unwrap()).collect();
+    let start = |id: u64| {
+        let node = Node::builder(data.path().join(id.to_string())).id(id);
+        let node = node.listen(&members[id as usize - 1].1);
+        node.cluster(members.clone()).start_async()
+    };
+    block_on(can_be_spawned(async {
+        let first = start(1).await.unwrap();
+        let led = first.wait_for_leader_async(Duration::from_secs(60));
+        let (leader, second) = zip(led, start(2)).await;
+        let (leader, second) = (leader.unwrap(), second.unwrap());
+        assert_eq!(first.status_async().await.unwrap().members.len(), 2);
+        assert_eq!(first.shard_statuses_async().await.unwrap().len(), 1);
+        let (leads, follows) = match leader.id.0 {
+            1 => (first, second),
+            _ => (second, first),
+        };
+        follows.create_database_async("a", 512).await.unwrap();
+        let database = follows.database_async("a").await.unwrap();
+        let transaction = database.begin_async().await.unwrap();
+        let tables = "CREATE TABLE t (x); CREATE TABLE u (x)";
+        transaction.execute_batch_async(tables).await.unwrap();
+        transaction.commit_async().await.unwrap();
+        let copy = database.backup_async(data.path().join("copy")).await;
+        assert_eq!(copy.unwrap().bytes(), 3 * 512);
+        assert!(!leads.stages_async().await.unwrap().is_empty());
+        follows.drop_database_async("a").await.unwrap();
+        assert!(leads.databases_async().await.unwrap().is_empty());
+        follows.stop_async().await.unwrap();
+        let stop = leads.stopper();
+        zip(leads.wait_async(), async { stop() }).await.0.unwrap();
+    }));
 }

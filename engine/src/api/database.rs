@@ -12,6 +12,7 @@ use ringlite_replica::{
     rows::Value,
 };
 
+use super::on_thread::on_thread;
 use super::parameters::Parameters;
 use super::requests::{begins_read, execute_request, executed, query_request, query_values, rows};
 use super::rows::Rows;
@@ -348,6 +349,15 @@ impl Database {
             }
             result => result,
         }
+    }
+
+    /// [`Database::backup`], without blocking the thread. It goes on if the future is dropped.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn backup_async(&self, path: impl AsRef<Path>) -> Result<BackupHead> {
+        let (database, path) = (self.clone(), path.as_ref().to_owned());
+        on_thread(move || database.backup(path)).await?
     }
 
     fn back_up_here(&self, path: &Path) -> Result<BackupHead> {

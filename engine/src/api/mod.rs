@@ -5,6 +5,7 @@ mod database;
 pub(crate) mod extensions;
 mod lent_session;
 mod node;
+mod on_thread;
 mod open_transaction;
 mod parameters;
 mod params;

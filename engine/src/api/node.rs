@@ -5,34 +5,28 @@ mod expiry;
 mod first_cores;
 mod life;
 mod listening;
+mod remote;
 mod timeouts;
+mod twins;
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{
-    Error, NodeAddress, Result, Status,
-    request::{Admin, Request, RequestId, SessionId, SessionOptions},
-};
-use ringlite_vfs::PageSize;
+use futures_lite::future::block_on;
+#[cfg(doc)]
+use ringlite_replica::Error;
+use ringlite_replica::{NodeAddress, Result, Status};
 
 pub use self::builder::NodeBuilder;
+pub(crate) use self::remote::Remote;
 use super::database::Database;
-use crate::client::leadership::LEADER_TIMEOUT;
-use crate::deadline;
-use crate::machine::cores::WorkerCores;
+use crate::server::Doors;
 use crate::server::http::HttpCaller;
-use crate::server::{Admission, Doors};
-use crate::shard::commands::{Commands, ShardCommand};
-use crate::shard::handles::{ShardHandle, Shards};
-use crate::shard::waiting::Asker;
+use crate::shard::commands::ShardCommand;
 use crate::stages::StageTimes;
 use crate::storage::StorageError;
-use crate::tls::Tls;
 use crate::wire::DatabaseEntry;
 
 /// Sessions of callers in this process; those of connections count from 1.
@@ -120,42 +114,11 @@ fn stopped() -> NodeError {
 /// A running node. Dropping it stops it, and waits for that as [`Node::stop`] does: up to some ten
 /// seconds, since what is committed goes into the database files first.
 pub struct Node {
-    /// Those of its first shard, which forms the cluster and lives as long as the node.
-    commands: Commands,
     thread: Option<life::ShardThread>,
     others: life::OtherShards,
     listens_at: Option<SocketAddr>,
     doors: Doors,
     remote: Remote,
-}
-
-/// A node as other parts of its process reach it, which do not keep it alive.
-#[derive(Clone)]
-pub(crate) struct Remote {
-    pub(crate) shards: Shards,
-    /// Counts the sessions of this process.
-    pub(crate) sessions: Arc<AtomicU64>,
-    /// Counts the connections.
-    pub(crate) admission: Arc<Admission>,
-    /// The data directory.
-    pub(crate) data: PathBuf,
-    pub(crate) tls: Option<Arc<Tls>>,
-    /// For threads beside the shards.
-    pub(crate) cores: WorkerCores,
-}
-
-impl Remote {
-    /// Where this node is reached, if it leads the shard of a database.
-    pub(crate) fn serves_at(&self, database: &str) -> Option<String> {
-        let is_serving = self.shards.of(database)?.readers.leadership().is_serving();
-        is_serving.then(|| self.leader_of(database)).flatten()
-    }
-
-    /// Where the node is reached that leads the shard of a database.
-    pub(crate) fn leader_of(&self, database: &str) -> Option<String> {
-        let leader = self.shards.of(database)?.readers.leadership().leader()?;
-        Some(leader.address)
-    }
 }
 
 impl Node {
@@ -173,17 +136,7 @@ impl Node {
     /// # Errors
     /// [`Error::NotLeader`] if this node has no such database, and no leader is found within 10 s.
     pub fn database(&self, name: &str) -> Result<Database> {
-        let session = SessionId(self.remote.sessions.fetch_add(1, Ordering::Relaxed));
-        let shard = self.shard_of(name)?;
-        let database = Database::new(
-            shard.commands.clone(),
-            Arc::clone(&self.remote.sessions),
-            session,
-            name,
-            Arc::clone(&shard.readers),
-        );
-        database.open()?;
-        Ok(database)
+        self.remote.database(name)
     }
 
     /// Creates a database with pages of a certain size, which stays what it is for ever.
@@ -194,10 +147,7 @@ impl Node {
     /// [`Error::NotLeader`] if no leader is found within 10 s; after [`Error::OutcomeUnknown`] it
     /// may be there or not.
     pub fn create_database(&self, name: &str, page_size_bytes: u32) -> Result<()> {
-        let page_size = PageSize::new(page_size_bytes)
-            .map_err(|error| Error::misuse(rusqlite::ffi::SQLITE_MISUSE, error.to_string()))?;
-        let name = name.to_owned();
-        self.administer(self.shard_of(&name)?, &Admin::Create { name, page_size })
+        self.remote.create_database(name, page_size_bytes)
     }
 
     /// Drops a database: what is open on it is ended, its file is removed on every node, and its
@@ -207,42 +157,7 @@ impl Node {
     /// If there is none of this name; [`Error::NotLeader`] if no leader is found within 10 s; after
     /// [`Error::OutcomeUnknown`] it may be there or not.
     pub fn drop_database(&self, name: &str) -> Result<()> {
-        let name = name.to_owned();
-        self.administer(self.shard_of(&name)?, &Admin::Drop { name })
-    }
-
-    /// The shard that a database of this name is in. A node whose cluster has not formed waits for
-    /// that as for a leader.
-    fn shard_of(&self, name: &str) -> Result<&ShardHandle> {
-        let deadline = Instant::now() + LEADER_TIMEOUT;
-        loop {
-            if let Some(shard) = self.remote.shards.of(name) {
-                return Ok(shard);
-            }
-            if self.commands.is_closed() {
-                return Err(Error::Stopped);
-            }
-            if Instant::now() >= deadline {
-                return Err(Error::NotLeader { leader: None });
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-    }
-
-    fn administer(&self, shard: &ShardHandle, admin: &Admin) -> Result<()> {
-        let (reply, answer) = flume::bounded(1);
-        let session = SessionId(self.remote.sessions.fetch_add(1, Ordering::Relaxed));
-        let asked = shard.commands.send(ShardCommand::Ask {
-            id: RequestId { session, serial: 0 },
-            options: SessionOptions::default(),
-            request: Request::Admin(admin.clone()),
-            asker: Asker::of(reply),
-        });
-        asked.map_err(|_| Error::Stopped)?;
-        match answer.recv().map_err(|_| Error::Stopped)? {
-            Err(Error::NotLeader { .. }) => shard.readers.leadership().administer(admin),
-            reply => reply.map(|_| ()),
-        }
+        self.remote.drop_database(name)
     }
 
     /// The databases as this node has applied them, by name.
@@ -250,17 +165,13 @@ impl Node {
     /// # Errors
     /// [`Error::Stopped`].
     pub fn databases(&self) -> Result<Vec<DatabaseEntry>> {
-        let mut databases = self.ask_all(ShardCommand::Databases)?.concat();
-        databases.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(databases)
+        block_on(self.databases_async())
     }
 
     /// Where the node stands, as its first shard has it; `None` before it has started and after it
     /// has stopped.
     pub fn status(&self) -> Option<Status> {
-        let (reply, status) = flume::bounded(1);
-        self.commands.send(ShardCommand::Status(reply)).ok()?;
-        status.recv().ok()
+        self.remote.status()
     }
 
     /// Where each of its shards stands, in order.
@@ -268,7 +179,7 @@ impl Node {
     /// # Errors
     /// [`Error::Stopped`], also before it has started.
     pub fn shard_statuses(&self) -> Result<Vec<Status>> {
-        self.ask_all(ShardCommand::Status)
+        block_on(self.shard_statuses_async())
     }
 
     /// How long each stage of the commits that this node led has taken, since it was started: those
@@ -278,19 +189,7 @@ impl Node {
     /// # Errors
     /// [`Error::Stopped`].
     pub fn stages(&self) -> Result<Vec<StageTimes>> {
-        Ok(self.ask_all(ShardCommand::Stages)?.concat())
-    }
-
-    /// Asks each shard, in order.
-    fn ask_all<T>(&self, ask: impl Fn(flume::Sender<T>) -> ShardCommand) -> Result<Vec<T>> {
-        let all = self.remote.shards.all().ok_or(Error::Stopped)?;
-        let ask_one = |shard: &ShardHandle| {
-            let (reply, answer) = flume::bounded(1);
-            let asked = shard.commands.send(ask(reply));
-            asked.map_err(|_| Error::Stopped)?;
-            answer.recv().map_err(|_| Error::Stopped)
-        };
-        all.iter().map(ask_one).collect()
+        block_on(self.stages_async())
     }
 
     /// Waits until a leader serves.
@@ -301,19 +200,7 @@ impl Node {
         &self,
         timeout: Duration,
     ) -> std::result::Result<NodeAddress, NodeError> {
-        let start = Instant::now();
-        let deadline = deadline::after(timeout);
-        loop {
-            if let Some(leader) = self.status().and_then(|status| status.leader) {
-                return Ok(leader);
-            }
-            if Instant::now() >= deadline || self.commands.is_closed() {
-                return Err(NodeError::NoLeader {
-                    waited: start.elapsed(),
-                });
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        self.remote.wait_for_leader(timeout)
     }
 
     /// Waits until each shard has a leader that serves.
@@ -325,7 +212,7 @@ impl Node {
             if statuses.is_ok_and(|statuses| statuses.iter().all(is_led)) {
                 return Ok(());
             }
-            if start.elapsed() >= timeout || self.commands.is_closed() {
+            if start.elapsed() >= timeout || self.remote.commands.is_closed() {
                 return Err(NodeError::NoLeader {
                     waited: start.elapsed(),
                 });
@@ -351,7 +238,7 @@ impl Node {
 
     /// A handle that stops the node from elsewhere.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
-        let commands = self.commands.clone();
+        let commands = self.remote.commands.clone();
         move || drop(commands.send(ShardCommand::Stop))
     }
 
@@ -368,7 +255,7 @@ impl Node {
     /// # Errors
     /// If it could not go on before.
     pub fn stop(mut self) -> std::result::Result<(), NodeError> {
-        drop(self.commands.send(ShardCommand::Stop));
+        drop(self.remote.commands.send(ShardCommand::Stop));
         self.join()
     }
 
@@ -386,7 +273,7 @@ impl fmt::Debug for Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        drop(self.commands.send(ShardCommand::Stop));
+        drop(self.remote.commands.send(ShardCommand::Stop));
         let _logs = self.remote.cores.logs();
         if let Err(error) = self.join() {
             tracing::error!("{error}");

@@ -86,6 +86,14 @@ impl OpenTransaction {
         self.0.execute_async(sql, values).await
     }
 
+    /// [`Statements::execute_batch`], without blocking the thread.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn execute_batch_async(&self, sql: &str) -> Result<()> {
+        self.0.execute_async(sql, ()).await.map(drop)
+    }
+
     /// [`Statements::query_map`], without blocking the thread.
     ///
     /// # Errors

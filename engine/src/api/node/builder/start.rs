@@ -381,11 +381,11 @@ fn launch(
     };
     Ok(Node {
         thread: Some(life::start_executor(setup, 0, lock, life)?),
-        commands,
         others,
         listens_at,
         doors: setup.doors.clone(),
         remote: Remote {
+            commands,
             shards: setup.shards.clone(),
             admission: setup.doors.admission(),
             data: data.to_owned(),
@@ -406,7 +406,7 @@ fn serving(node: Node, data: PathBuf) -> std::result::Result<Node, NodeError> {
         return Ok(node);
     };
     // It has stopped, and tells why.
-    if node.commands.is_closed() {
+    if node.remote.commands.is_closed() {
         return Err(node.wait().err().unwrap_or_else(stopped));
     }
     let statuses = node.shard_statuses().unwrap_or_default();

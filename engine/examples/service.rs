@@ -1,20 +1,24 @@
-//! An HTTP service that goes on when a node of it stops.
+//! An HTTP service of three processes, which goes on when one of them is killed.
 //!
-//! Three nodes run in this process, to try it; in earnest each has a machine. Each has an HTTP
-//! address of its own, and all of them take orders, whichever leads.
+//! Each has a node in it, and all of them take orders, whichever leads. In earnest each has a
+//! machine. They are told their number, their directory, their port for HTTP, and where all nodes
+//! are:
 //!
 //! ```sh
-//! cargo run --example service
-//! curl -X PUT --json '{"item": "tea", "count": 2}' http://127.0.0.1:PORT/orders/1
-//! curl http://127.0.0.1:PORT/orders
+//! NODES=127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
+//! for n in 1 2 3; do cargo run --example service -- $n shop-$n 127.0.0.1:800$n $NODES & done
+//! curl -X PUT --json '{"item": "tea", "count": 2}' http://127.0.0.1:8001/orders/1
+//! kill -9 %1
+//! curl http://127.0.0.1:8002/orders
 //! ```
+
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
-use ringlite::local_cluster::free_addresses;
 use ringlite::{Database, Error, Node, ReadLevel, Statements, Tx};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
@@ -39,43 +43,31 @@ struct Order {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let directory = tempfile::tempdir_in(".")?;
-    let members: Vec<_> = (1..).zip(free_addresses(3)?).collect();
-    let start = |(id, address): &(u64, String)| {
-        Node::builder(directory.path().join(id.to_string()))
-            .id(*id)
-            .listen(address)
-            .cluster(members.clone())
-            .start()
-    };
-    let mut nodes = members.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    run(&std::env::args().skip(1).collect::<Vec<_>>())
+}
 
-    let runtime = tokio::runtime::Runtime::new()?;
-    for node in &nodes {
-        let database = node.database("shop")?;
-        database.write(|tx| tx.execute_batch(SCHEMA))?;
-        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
-        println!("http://{}/orders", listener.local_addr()?);
+pub(crate) fn run(arguments: &[String]) -> Result<(), Box<dyn std::error::Error>> {
+    let [id, directory, http, nodes] = arguments else {
+        return Err("say: NUMBER DIRECTORY HOST:PORT NODE,NODE,NODE".into());
+    };
+    let id: u64 = id.parse()?;
+    let members: Vec<(u64, String)> = (1..).zip(nodes.split(',').map(Into::into)).collect();
+    let own = members.iter().find(|(number, _)| *number == id);
+    let (_, address) = own.ok_or("NUMBER counts the nodes from 1")?;
+    let builder = Node::builder(directory).id(id).listen(address);
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let node = builder.cluster(members).start_async().await?;
+        // The first start takes all three.
+        node.wait_for_leader_async(Duration::MAX).await?;
+        let database = node.database_async("shop").await?;
+        database.write_async(|tx| tx.execute_batch(SCHEMA)).await?;
         let service = Router::new()
             .route("/orders", get(list))
             .route("/orders/{number}", put(place))
             .with_state(database);
-        runtime.spawn(async move { axum::serve(listener, service).await });
-    }
-
-    println!("Enter stops the node that leads.");
-    std::io::stdin().read_line(&mut String::new())?;
-    let leads = |node: &Node| {
-        let status = node.status();
-        status.is_some_and(|status| status.leader.is_some_and(|leader| leader.id == status.id))
-    };
-    if let Some(leader) = nodes.iter().position(leads) {
-        nodes.remove(leader).stop()?;
-    }
-    println!("The others go on. Enter ends the program.");
-    std::io::stdin().read_line(&mut String::new())?;
-    nodes.into_iter().try_for_each(Node::stop)?;
-    Ok(())
+        axum::serve(TcpListener::bind(http).await?, service).await?;
+        Ok(node.stop_async().await?)
+    })
 }
 
 /// The client has chosen the number. So it may repeat the request when it has no answer, or a

@@ -333,7 +333,8 @@ impl Raft {
     /// ever if this node is the only voter. 0 if it does not lead, or has to ask the others.
     pub fn leads_alone_for(&self) -> u64 {
         match self.is_serving() {
-            true if self.is_sole_voter() => u64::MAX,
+            true if self.is_sole_voter() || mutation!(AloneWithOthers) => u64::MAX,
+            true if mutation!(LeaseIsAFlag) && self.lease.ticks_left() > 0 => u64::MAX,
             true => self.lease.ticks_left(),
             false => 0,
         }

@@ -113,6 +113,34 @@ const MISTAKES: &[Mistake] = &[
         ],
     },
     Mistake {
+        what: "a thread of the program reads while the core stands still, and another node leads",
+        made_by: "",
+        bugs: &[
+            (
+                "AloneWithOthers",
+                "a leader takes itself for the only voter",
+            ),
+            (
+                "LeaseIsAFlag",
+                "threads take a lease to last until the core takes it back",
+            ),
+        ],
+    },
+    Mistake {
+        what: "nodes that discover each other begin two clusters",
+        made_by: "",
+        bugs: &[
+            (
+                "FoundedWithoutPledges",
+                "the first node founds a cluster as soon as it has found enough others",
+            ),
+            (
+                "PledgeEndsWithSilence",
+                "a node takes its pledge back when somebody does not answer",
+            ),
+        ],
+    },
+    Mistake {
         what: "a connection that a thread of the program has counts for one that does not write",
         made_by: "",
         bugs: &[(

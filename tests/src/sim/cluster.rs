@@ -95,6 +95,7 @@ impl Cluster {
                     _ if !is_focused => Role::Any,
                     0 if client == 0 => Role::Writer,
                     1 => Role::Reader,
+                    2 if client == 2 => Role::Embedded,
                     _ => Role::Other,
                 };
                 Client::new(&mut random, size, role)
@@ -264,6 +265,7 @@ impl Cluster {
                 Some(leader) => Some(leader),
                 None => return,
             },
+            Role::Embedded => None,
             // Also nodes that do not lead any more have to be asked.
             _ if self.random.per_mille(150) => {
                 Some(self.random.below(self.nodes.len() as u64) as usize)
@@ -323,7 +325,8 @@ impl Cluster {
                 Some(process) => {
                     assert!(process.pending.insert(id));
                     let in_thread = self.clients[client].database_alone();
-                    let in_thread = in_thread.filter(|_| self.random.per_mille(300));
+                    let is_embedded = self.clients[client].role == Role::Embedded;
+                    let in_thread = in_thread.filter(|_| is_embedded || self.random.per_mille(300));
                     let request = match in_thread {
                         Some(name) => self.nodes[at].take_in_thread((id, request), name, self.now),
                         None => Some(request),
@@ -363,10 +366,11 @@ impl Cluster {
     fn run(&mut self, at: usize) {
         let now = self.now;
         let node = &mut self.nodes[at];
-        if now < node.stands_still_until {
-            return;
-        }
         sqlite::set_time(node.clock.julian_day(now));
+        if now < node.stands_still_until {
+            node.read_in_threads(now);
+            return self.tell_replies(at);
+        }
         node.gather(now);
         let ticks = node.clock.ticks(now);
         node.disk.tick(ticks);
@@ -487,6 +491,20 @@ impl Cluster {
             self.network.send((at, to), &message, self.now, tools);
         }
         self.note((status.term.0, status.last.0, status.commit.0));
+        self.tell_replies(at);
+        if !self.nodes[at].disk.owes() && self.faults.atlas.settled(at) {
+            self.tally.count(Kind::Repaired);
+        }
+        if let Some(trouble) = self.nodes[at].trouble {
+            // The runtime stops a node whose disk fails.
+            self.note(("trouble", at, trouble));
+            self.nodes[at].disk.kill(&mut self.tally);
+            self.end_process(at);
+        }
+    }
+
+    /// Those who have asked a node hear its answers.
+    fn tell_replies(&mut self, at: usize) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let directory_name = self.directory.path().display().to_string();
         for (id, reply) in std::mem::take(&mut self.nodes[at].replies) {
@@ -521,15 +539,6 @@ impl Cluster {
                 self.fulfil(client, wish);
                 self.clients[client].node = after;
             }
-        }
-        if !self.nodes[at].disk.owes() && self.faults.atlas.settled(at) {
-            self.tally.count(Kind::Repaired);
-        }
-        if let Some(trouble) = self.nodes[at].trouble {
-            // The runtime stops a node whose disk fails.
-            self.note(("trouble", at, trouble));
-            self.nodes[at].disk.kill(&mut self.tally);
-            self.end_process(at);
         }
     }
 

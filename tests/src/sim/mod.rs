@@ -16,6 +16,7 @@ mod client;
 mod clock;
 mod cluster;
 mod databases;
+mod discovery;
 mod disk;
 mod faults;
 mod healing;
@@ -74,6 +75,7 @@ pub fn run(seed: u64) -> Outcome {
         cluster.check();
     }
     let mut tally = cluster.harvest();
+    discovery::run(seed, &mut tally);
     tally.add(Kind::BeyondAtlas, u64::from(mode != Mode::Recoverable));
     Outcome {
         trace: cluster.trace,

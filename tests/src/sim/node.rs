@@ -450,20 +450,7 @@ impl Node {
             let due = now + self.threads.below(12);
             process.away.push(Away { due, stage });
         }
-        for read in process.program.read(now, &process.databases) {
-            match read {
-                Read::Done(id, reply) => {
-                    self.tally.count(Kind::ReadInThread);
-                    process.pending.remove(&id);
-                    self.replies.push((id, Ok(reply)));
-                }
-                Read::Fails(id, request) => process.inbox.push_back(Input::Asked {
-                    id,
-                    options: SessionOptions::default(),
-                    request,
-                }),
-            }
-        }
+        self.read_in_threads(now);
         for away in due as Vec<Away> {
             match away.stage {
                 Stage::Runs(paused) => {
@@ -476,6 +463,27 @@ impl Node {
                     process.returns.push_back(back);
                     process.driver.push_return();
                 }
+            }
+        }
+    }
+
+    /// What threads of the program have read since. They need no core for it.
+    pub(crate) fn read_in_threads(&mut self, now: u64) {
+        let process = self.process.as_mut().expect("a running node");
+        for read in process.program.read(now, &process.databases) {
+            match read {
+                Read::Done(id, reply) => {
+                    self.tally.count(Kind::ReadInThread);
+                    let stands_still = u64::from(now < self.stands_still_until);
+                    self.tally.add(Kind::ReadBesideStandstill, stands_still);
+                    process.pending.remove(&id);
+                    self.replies.push((id, Ok(reply)));
+                }
+                Read::Fails(id, request) => process.inbox.push_back(Input::Asked {
+                    id,
+                    options: SessionOptions::default(),
+                    request,
+                }),
             }
         }
     }

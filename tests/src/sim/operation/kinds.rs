@@ -51,6 +51,7 @@ impl Operation {
             Role::Other => (0, random.below(REGISTERS), random.below(KINDS)),
             Role::Writer => (1, 0, 28),
             Role::Reader => (1, 0, random.one_of(&[42, 42, 42, 85])),
+            Role::Embedded => (1, 0, 42),
         };
         let mut operation = Operation::empty(database as usize);
         match kind {

@@ -125,6 +125,8 @@ pub(crate) enum Role {
     Writer,
     /// Reads that register.
     Reader,
+    /// The same in a thread of the program that embeds a node, for as long as that node leads.
+    Embedded,
 }
 
 /// One request.

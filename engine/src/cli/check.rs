@@ -132,6 +132,17 @@ fn loopback() -> io::Result<Finding> {
 
 fn cores_found() -> Finding {
     let count = cores::allowed().len();
+    // The standard library knows the quota of the control group, too.
+    let usable = std::thread::available_parallelism().map_or(count, usize::from);
+    if usable < count {
+        let advice = "whenever the quota is used up, the node stands still for up to 100 ms: give \
+                      it cores of its own in its place, as by `docker run --cpuset-cpus`";
+        let found = format!(
+            "{count} for this process, with a quota for less than {}",
+            usable + 1
+        );
+        return Finding::new("cores", found, Some(advice));
+    }
     let advice = "give the node a second core: else long statements are in the way of short ones";
     let found = format!("{count} for this process");
     Finding::new("cores", found, (count < 2).then_some(advice))

@@ -15,7 +15,7 @@ use super::client::{Client, Wish};
 use super::clock::{TICK, UNIT_MICROSECONDS};
 use super::faults::Faults;
 use super::invariants::{
-    Invariants, acknowledged_entries, durable_quorum, kept_log, leader_completeness,
+    Invariants, acknowledged_entries, durable_quorum, kept_log, leader_completeness, lone_leader,
 };
 use super::members::Newcomers;
 use super::network::{Network, Weather};
@@ -309,6 +309,7 @@ impl Cluster {
                 self.run(at);
             }
         }
+        lone_leader::check(&self.nodes, self.now);
     }
 
     fn fulfil(&mut self, client: usize, wish: Option<Wish>) {

@@ -98,6 +98,11 @@ impl Threads {
         };
     }
 
+    /// Whether they take this node for the only one that can lead.
+    pub(super) fn is_alone(&self, clock: &Clock, now: u64) -> bool {
+        clock.reads(now) < self.alone_until
+    }
+
     /// Takes a request of a program that has nothing else open in its session. Returns what is left
     /// for the core.
     pub(super) fn take(
@@ -115,9 +120,10 @@ impl Threads {
             return Some(Request::Sql(Work::Lend));
         }
         match database {
-            Some(database) if clock.reads(now) < self.alone_until => {
+            Some(database) if self.is_alone(clock, now) => {
                 // The thread may stand still before it reads.
-                let due = now + random.one_of(&[0, 0, 1, 5, 60, 400]);
+                let stands_still = u64::from(random.per_mille(100));
+                let due = now + stands_still * random.one_of(&[1, 5, 60, 400]);
                 self.reading.push(Reading {
                     due,
                     id,

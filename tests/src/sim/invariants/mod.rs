@@ -17,6 +17,7 @@
 //! | what was acknowledged to a client stays | promise 1 | `acknowledged_writes` |
 //! | what was refused, or never sent, is never seen | promise 2 | `no_phantom` |
 //! | a read sees all that was told to anybody before it was asked | promise 2 | `fresh_reads` |
+//! | who reads without asking has all that is committed | promise 2 | `lone_leader` |
 //! | short histories of registers are linearizable | promise 2 | `linearizable` |
 
 pub(crate) mod acknowledged_entries;
@@ -31,6 +32,7 @@ pub(crate) mod kept_promises;
 pub(crate) mod leader_completeness;
 pub(crate) mod linearizable;
 pub(crate) mod log_matching;
+pub(crate) mod lone_leader;
 pub(crate) mod monotone;
 pub(crate) mod no_phantom;
 pub(crate) mod state_machine_safety;

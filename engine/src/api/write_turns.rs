@@ -19,7 +19,7 @@ use ringlite_replica::{
 };
 
 use crate::shard::commands::{Commands, ShardCommand};
-use crate::shard::lending::Offer;
+use crate::shard::lending::{Asked, Offer};
 use crate::shard::waiting::{Asker, SharedAnswer};
 use crate::sql::lent::Lent;
 
@@ -53,7 +53,7 @@ struct Queue {
     /// When the last connection went back.
     returned: Option<Instant>,
     /// What was asked for ahead, and for which round.
-    ahead: Option<(u64, Asked)>,
+    ahead: Option<(u64, Offer)>,
 }
 
 /// A connection of the shard's, and where its answer comes.
@@ -159,7 +159,7 @@ impl WriteTurns {
     pub(super) fn interrupt(&self) {
         let mut queue = self.lock();
         // It would be stopped in advance.
-        queue.ahead = None;
+        drop(queue.ahead.take().and_then(|(_, offer)| offer.take()));
         if let Some(session) = queue.session {
             drop(self.commands.send(ShardCommand::Interrupt(session)));
         }
@@ -206,19 +206,27 @@ impl WriteTurns {
         let before = queue.returned.replace(Instant::now());
         let is_close = before.is_some_and(|before| since.duration_since(before) < CLOSELY);
         if let Some(session) = queue.session.filter(|_| is_close) {
-            let asked = self.ask_for_connection(session, queue.round, true);
-            queue.ahead = asked.ok().map(|asked| (queue.round, asked));
+            let (mut asker, asked) = self.borrowing(queue.round);
+            let offer = Offer::new(asked);
+            asker.offer = Some(offer.clone());
+            let sent = self.ask(session, Request::Sql(Work::Lend), asker);
+            queue.ahead = sent.ok().map(|()| (queue.round, offer));
         }
     }
 
-    /// Takes the turn, or a place in the queue for it.
-    fn enter(self: &Arc<Self>) -> std::result::Result<Turn, Place> {
+    /// Takes the turn, with what was asked for it ahead; or a place in the queue for it.
+    fn enter(self: &Arc<Self>) -> std::result::Result<(Turn, Option<Asked>), Place> {
         let mut queue = self.lock();
         if !std::mem::replace(&mut queue.is_taken, true) {
-            return Ok(self.turn(Passed {
-                round: queue.round,
-                connection: None,
-            }));
+            let ahead = queue
+                .ahead
+                .take()
+                .filter(|(round, _)| *round == queue.round);
+            let ahead = ahead.and_then(|(_, offer)| offer.take());
+            // The answer to what was taken back must not end this turn.
+            queue.round += u64::from(ahead.is_none());
+            let (round, connection) = (queue.round, None);
+            return Ok((self.turn(Passed { round, connection }), ahead));
         }
         let (sender, turn) = flume::bounded(1);
         queue.tickets += 1;
@@ -244,30 +252,34 @@ impl WriteTurns {
     /// # Errors
     /// Those of the replica; nothing was done.
     pub(super) async fn take(self: &Arc<Self>) -> Result<Turn> {
-        let mut turn = match self.enter() {
-            Ok(turn) => turn,
+        let (mut turn, mut ahead) = match self.enter() {
+            Ok(entered) => entered,
             Err(place) => {
                 let passed = place.turn.recv_async().await;
-                self.turn(passed.map_err(|_| Error::Stopped)?)
+                (self.turn(passed.map_err(|_| Error::Stopped)?), None)
             }
         };
-        let ahead = self.lock().ahead.take();
-        if let Some((_, asked)) = ahead.filter(|(round, _)| *round == turn.round) {
-            // Why it was refused may hold no longer.
-            turn.connection = asked.connection().await;
-        }
         while turn.connection.is_none() {
-            let asked = match self.session() {
-                Ok(session) => self.ask_for_connection(session, turn.round, false)?,
-                Err(new) => {
+            let asked = match (ahead.take(), self.session()) {
+                (Some(asked), _) => asked,
+                (None, Ok(session)) => {
+                    let (asker, asked) = self.borrowing(turn.round);
+                    self.ask(session, Request::Sql(Work::Lend), asker)?;
+                    asked
+                }
+                (None, Err(new)) => {
                     let opened = self.open(new)?.recv_async().await;
                     self.opened(new, opened)?;
                     continue;
                 }
             };
-            turn.connection = match asked.connection().await {
-                None => self.refused(asked.told.recv_async().await)?,
-                connection => connection,
+            turn.connection = match asked.lent.recv_async().await {
+                Ok(lent) => Some(Connection {
+                    lent,
+                    answer: asked.answer,
+                    since: Instant::now(),
+                }),
+                Err(_) => self.refused(asked.told.recv_async().await)?,
             };
         }
         Ok(turn)
@@ -295,14 +307,9 @@ impl WriteTurns {
         opened.map(drop)
     }
 
-    fn ask_for_connection(
-        self: &Arc<Self>,
-        session: SessionId,
-        round: u64,
-        is_ahead: bool,
-    ) -> Result<Asked> {
+    /// Both ends of a request for a connection.
+    fn borrowing(self: &Arc<Self>, round: u64) -> (Asker, Asked) {
         let (borrower, lent) = flume::bounded(1);
-        let lent = Offer::new(lent);
         let (reply, told) = flume::bounded(1);
         // An answer that comes while the turn goes on means that it was taken away.
         let turns = Arc::downgrade(self);
@@ -315,12 +322,10 @@ impl WriteTurns {
         let answer = Arc::new(SharedAnswer::and_then(pass_on));
         let asker = Asker {
             borrower: Some(borrower),
-            offer: is_ahead.then(|| lent.clone()),
             shared: Some(Arc::clone(&answer)),
             ..Asker::of(reply)
         };
-        self.ask(session, Request::Sql(Work::Lend), asker)?;
-        Ok(Asked { lent, told, answer })
+        (asker, Asked { lent, told, answer })
     }
 
     /// What it means that no connection was lent: an error, unless another session may get one.
@@ -351,31 +356,6 @@ impl WriteTurns {
 }
 
 type Answered = std::result::Result<Result<Reply>, flume::RecvError>;
-
-/// A connection that was asked for.
-struct Asked {
-    lent: Offer,
-    /// Why there is none.
-    told: flume::Receiver<Result<Reply>>,
-    answer: Arc<SharedAnswer>,
-}
-
-impl Asked {
-    /// `None` if it is refused, or the shard has taken it back.
-    async fn connection(&self) -> Option<Connection> {
-        Some(Connection {
-            lent: self.lent.take()?.recv_async().await.ok()?,
-            answer: Arc::clone(&self.answer),
-            since: Instant::now(),
-        })
-    }
-}
-
-impl Drop for Asked {
-    fn drop(&mut self) {
-        drop(self.lent.take());
-    }
-}
 
 impl Drop for WriteTurns {
     fn drop(&mut self) {

@@ -4,25 +4,33 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use ringlite_replica::{
-    Effect, Input,
-    request::{MayWrite, RequestId, SessionId},
+    Effect, Input, Result,
+    request::{MayWrite, Outcome, Reply, RequestId, SessionId},
 };
 
-use super::waiting::Waiter;
+use super::waiting::{SharedAnswer, Waiter};
 use super::{Shard, time_of};
 use crate::sql::lent::Lent;
 
-/// Where a connection arrives that was asked for ahead of its use. It is for whoever takes this
-/// first: a thread that wants to write, or the shard, which so has it back.
+/// A connection that was asked for.
+pub(crate) struct Asked {
+    pub(crate) lent: flume::Receiver<Lent>,
+    /// Why there is none.
+    pub(crate) told: flume::Receiver<Result<Reply>>,
+    pub(crate) answer: Arc<SharedAnswer>,
+}
+
+/// One that was asked for ahead of its use. It is for whoever takes this first: a thread that wants
+/// to write, or the shard, which so has it back.
 #[derive(Clone)]
-pub(crate) struct Offer(Arc<Mutex<Option<flume::Receiver<Lent>>>>);
+pub(crate) struct Offer(Arc<Mutex<Option<Asked>>>);
 
 impl Offer {
-    pub(crate) fn new(lent: flume::Receiver<Lent>) -> Self {
-        Self(Arc::new(Mutex::new(Some(lent))))
+    pub(crate) fn new(asked: Asked) -> Self {
+        Self(Arc::new(Mutex::new(Some(asked))))
     }
 
-    pub(crate) fn take(&self) -> Option<flume::Receiver<Lent>> {
+    pub(crate) fn take(&self) -> Option<Asked> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -41,9 +49,18 @@ impl Shard {
                     writes: true,
                 });
                 self.hand_over(request, lent);
+                let offer = self.offer_of(request).map(|offer| (request.session, offer));
+                self.offers.borrow_mut().extend(offer);
                 Input::Captured { captures }
             }
-            Err(ran) => Input::Ran(*ran),
+            Err(mut ran) => {
+                // Nobody queues for a turn that he may never want.
+                let offer = self.offer_of(request);
+                if offer.and_then(|offer| offer.take()).is_some() {
+                    ran.outcome = Outcome::Reply(Reply::Done);
+                }
+                Input::Ran(*ran)
+            }
         };
         self.answer(input);
     }
@@ -73,8 +90,13 @@ impl Shard {
             && let Some(borrower) = asker.borrower.take()
         {
             drop(borrower.send(lent));
-            let offer = asker.offer.take().map(|offer| (request.session, offer));
-            self.offers.borrow_mut().extend(offer);
+        }
+    }
+
+    fn offer_of(&self, request: RequestId) -> Option<Offer> {
+        match &self.waiters.borrow().get(&request)?.waiter {
+            Waiter::Remote(asker) => asker.offer.clone(),
+            Waiter::Local(_) => None,
         }
     }
 

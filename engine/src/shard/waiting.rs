@@ -62,7 +62,7 @@ pub(crate) struct Asker {
     pub(crate) reply: flume::Sender<Result<Reply>>,
     /// Takes the connection that was asked for, if one was.
     pub(crate) borrower: Option<flume::Sender<Lent>>,
-    /// Where that arrives, if no thread wants it yet.
+    /// If it is asked for ahead of its use.
     pub(crate) offer: Option<Offer>,
     /// Others who wait for the same answer.
     pub(crate) shared: Option<Arc<SharedAnswer>>,

@@ -200,7 +200,7 @@ impl Node {
         &self,
         timeout: Duration,
     ) -> std::result::Result<NodeAddress, NodeError> {
-        self.remote.wait_for_leader(timeout)
+        self.remote.wait_for_leader(timeout, || true)
     }
 
     /// Waits until each shard has a leader that serves.

@@ -129,9 +129,11 @@ impl Remote {
         Ok(answers)
     }
 
+    /// Gives up as soon as the leader is not wanted any more.
     pub(super) fn wait_for_leader(
         &self,
         timeout: Duration,
+        is_wanted: impl Fn() -> bool,
     ) -> std::result::Result<NodeAddress, NodeError> {
         let start = Instant::now();
         let deadline = deadline::after(timeout);
@@ -139,7 +141,7 @@ impl Remote {
             if let Some(leader) = self.status().and_then(|status| status.leader) {
                 return Ok(leader);
             }
-            if Instant::now() >= deadline || self.commands.is_closed() {
+            if Instant::now() >= deadline || self.commands.is_closed() || !is_wanted() {
                 return Err(NodeError::NoLeader {
                     waited: start.elapsed(),
                 });

@@ -106,7 +106,8 @@ impl Node {
         timeout: Duration,
     ) -> std::result::Result<NodeAddress, NodeError> {
         let node = self.remote();
-        on_thread(move || node.wait_for_leader(timeout)).await?
+        let (_waits, waiting) = flume::bounded::<()>(0);
+        on_thread(move || node.wait_for_leader(timeout, || !waiting.is_disconnected())).await?
     }
 
     /// [`Node::wait`], without blocking the thread. To drop the future stops the node.

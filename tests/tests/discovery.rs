@@ -202,3 +202,31 @@ fn the_pods_of_the_manifest_become_a_cluster() {
     let sql = "CREATE TABLE t AS SELECT 6 * 7; SELECT * FROM t";
     assert!(scene.shell("ringlite:9001", trusting, sql).contains("42"));
 }
+
+#[test]
+fn who_has_other_shards_is_told_and_may_change_them() {
+    let Some(mut scene) = Scene::new(3, BY_ADDRESSES) else {
+        return;
+    };
+    scene.list(&[0, 1, 2]);
+    let start = |scene: &mut Scene, number, shards| {
+        let arguments = [
+            "--expect",
+            "3",
+            "--discover",
+            BY_ADDRESSES,
+            "--shards",
+            shards,
+        ];
+        scene.nodes.set_arguments(&arguments);
+        scene.nodes.kill(number);
+        scene.nodes.restart(number);
+    };
+    for (number, shards) in ["2", "2", "3"].into_iter().enumerate() {
+        start(&mut scene, number, shards);
+    }
+    scene.wait_for_words(2, "the same --expect and --shards");
+    start(&mut scene, 2, "2");
+    scene.assert_one_cluster();
+    assert_eq!(scene.nodes.roles(), [3, 0, 0]);
+}

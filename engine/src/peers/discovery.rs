@@ -249,7 +249,8 @@ fn founder(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
     let own = members.find(|member| member.incarnation == newcomer.incarnation);
     formed.node = own.expect("a founder is one of the founders").id;
     formed.cluster = Some(pledge.cluster());
-    (formed.joins, formed.pledge, formed.shards) = (false, None, shards);
+    (formed.joins, formed.shards) = (false, shards);
+    (formed.pledge, formed.gave_way) = (None, None);
     let addresses: Vec<_> = formed.members.iter().map(|at| &*at.address).collect();
     tracing::info!(
         "the cluster begins with {}; this is node {}",
@@ -257,4 +258,33 @@ fn founder(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
         formed.node
     );
     formed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Claim;
+
+    /// Its next start would set its data aside.
+    #[test]
+    fn a_founder_has_given_way_to_nobody() {
+        let mut newcomer = Identity::new(NodeId(0), 7, Vec::new());
+        newcomer.gave_way = Some(Claim {
+            member: "old:1".into(),
+            is_of_this_directory: true,
+        });
+        let founders = [6, 7].map(|incarnation| Newcomer {
+            address: format!("new:{incarnation}"),
+            incarnation,
+        });
+        let pledge = Pledge {
+            proposal: Proposal {
+                view: 1,
+                attempt: 2,
+            },
+            founders: founders.into(),
+        };
+        let formed = founder(&newcomer, &pledge, 1);
+        assert_eq!((formed.node, formed.gave_way), (2, None));
+    }
 }

@@ -74,6 +74,9 @@ impl DataDirectory {
                 });
             }
             Some(mut identity) => {
+                if identity.is_unbound() {
+                    identity.shards = 0;
+                }
                 if let Some(claim) = identity.gave_way.as_ref().filter(|_| !identity.joins) {
                     identity = begin_again(root, &identity, claim, owner)?;
                 } else {
@@ -98,7 +101,9 @@ impl DataDirectory {
             segment_bytes,
             lock: Arc::new(lock),
         };
-        directory.make_shards()?;
+        if !directory.identity.is_unbound() {
+            directory.make_shards()?;
+        }
         Ok(directory)
     }
 
@@ -107,7 +112,7 @@ impl DataDirectory {
         Arc::clone(&self.lock)
     }
 
-    /// Makes the directories of the shards. A node that has still to join does not know how many.
+    /// Makes the directories of the shards.
     fn make_shards(&self) -> Result<(), StorageError> {
         for directory in self.shards() {
             let shard = directory.shard();
@@ -168,8 +173,11 @@ impl DataDirectory {
         self.identity.save(&self.root)
     }
 
-    /// The node stands by this pledge from now on, or by none.
+    /// The node stands by this pledge from now on, or by none. That binds it to its shards.
     pub(crate) fn keep_pledge(&mut self, pledge: Option<KeptPledge>) -> Result<(), StorageError> {
+        if pledge.is_some() {
+            self.identity.shards = self.identity.shards.max(1);
+        }
         self.identity.pledge = pledge;
         self.identity.save(&self.root)
     }

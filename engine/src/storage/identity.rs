@@ -238,6 +238,11 @@ impl Identity {
         }
     }
 
+    /// Whether it has still to find a cluster, and has promised nobody anything.
+    pub(super) fn is_unbound(&self) -> bool {
+        self.joins && self.cluster.is_none() && self.pledge.is_none()
+    }
+
     /// What the files of a shard name as their owner.
     pub(super) fn owner_of_files(&self, shard: u32) -> RecordIdentity {
         RecordIdentity {

@@ -1,5 +1,5 @@
-//! Nodes that know only a name become one cluster: in any order of starts, with crashes, lost and
-//! late answers, and a name server that tells each of them something else.
+//! Nodes that know only a name become one cluster: in any order of starts, with crashes, new
+//! addresses, lost and late answers, and a name server that tells each of them something else.
 
 use ringlite_replica::discovery::{Answer, Decision, Newcomer, Pledge, Seeker};
 
@@ -64,6 +64,10 @@ pub(super) fn run(seed: u64, tally: &mut Tally) {
 }
 
 impl Node {
+    fn is(&self, newcomer: &Newcomer) -> bool {
+        self.own.incarnation == newcomer.incarnation
+    }
+
     fn cluster(&self) -> Option<u128> {
         match &self.kept {
             Kept::Seeks(_) => None,
@@ -159,6 +163,9 @@ impl Start {
     fn crash(&mut self, at: usize) {
         self.nodes[at].process = None;
         self.nodes[at].starts_at = self.now + self.random.between(1, 30);
+        if self.random.per_mille(100) {
+            self.nodes[at].own.address = format!("node{}:9000", self.random.number());
+        }
     }
 
     /// A node goes on with its round.
@@ -172,7 +179,7 @@ impl Start {
         let mut asked = self.nodes[at].shown.clone();
         let proposer = self.nodes[at].process.as_ref().and_then(|process| {
             let proposer = process.seeker.pledge()?.proposer();
-            self.nodes.iter().position(|node| node.own == *proposer)
+            self.nodes.iter().position(|node| node.is(proposer))
         });
         asked.extend(proposer);
         let (now, random) = (self.now, &mut self.random);
@@ -233,7 +240,7 @@ impl Start {
                 Kept::Founded(pledge) | Kept::Seeks(Some(pledge)) => pledge == founded,
                 Kept::Seeks(None) | Kept::Joined(_) => false,
             };
-            let is_founder = founded.founders.contains(&node.own);
+            let is_founder = founded.founders.iter().any(|founder| node.is(founder));
             assert!(
                 stands_by || !is_founder,
                 "a founder is free to found another cluster"

@@ -201,7 +201,9 @@ impl Seeker {
         clusters: &BTreeSet<u128>,
     ) -> Decision {
         let is_founded = clusters.contains(&pledge.cluster());
-        if is_founded && pledge.founders.contains(&self.own) {
+        // It may have come back at another address.
+        let is_own = |founder: &Newcomer| founder.incarnation == self.own.incarnation;
+        if is_founded && pledge.founders.iter().any(is_own) {
             return Decision::Found(pledge);
         }
         let proposer = pledge.proposer();

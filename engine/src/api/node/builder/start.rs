@@ -215,11 +215,12 @@ impl NodeBuilder {
             );
         }
         let identity = directory.identity();
-        if !self.seeds.is_empty() && identity.cluster.is_some() {
+        if joins && identity.cluster.is_some() {
             tracing::info!(
-                "{} is of a member of a cluster already, so --join only says where the others may \
-                 be found (a node that is to join another cluster starts with an empty directory)",
-                self.data.display()
+                "{} is of a member of a cluster already, so {} only says where the others may be \
+                 found (a node that is to join another cluster starts with an empty directory)",
+                self.data.display(),
+                self.discovery.as_ref().map_or("--join", |_| "--discover")
             );
         }
         let takes_its_place = identity.gave_way.is_some();

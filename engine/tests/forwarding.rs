@@ -488,3 +488,22 @@ fn without_a_leader_a_call_says_so_in_time() {
         .unwrap_err();
     assert_eq!(error, Error::Stopped);
 }
+
+#[test]
+fn a_handle_knows_whether_its_transaction_is_open_wherever_it_runs() {
+    let cluster = start();
+    for node in [cluster.leader(), cluster.followers()[0]] {
+        let database = node.database("open").unwrap();
+        for (sql, succeeds, is_open) in [
+            ("CREATE TABLE IF NOT EXISTS u (a NOT NULL)", true, false),
+            ("BEGIN", true, true),
+            ("INSERT INTO u VALUES (NULL)", false, true),
+            ("INSERT OR ROLLBACK INTO u VALUES (NULL)", false, false),
+            ("SAVEPOINT s", true, true),
+            ("RELEASE s", true, false),
+        ] {
+            assert_eq!(database.execute(sql, ()).is_ok(), succeeds, "{sql}");
+            assert_eq!(database.in_transaction(), is_open, "{sql}");
+        }
+    }
+}

@@ -92,6 +92,12 @@ impl Database {
         &self.session.database
     }
 
+    /// Whether a transaction that was begun with `BEGIN` or `SAVEPOINT` is open in the session of
+    /// this handle, as its last call has left it. That one was lost since, the next call is told.
+    pub fn in_transaction(&self) -> bool {
+        self.session.in_transaction()
+    }
+
     /// Stops what this handle and its clones run.
     pub fn interrupt_handle(&self) -> InterruptHandle {
         InterruptHandle {

@@ -159,6 +159,14 @@ impl CallerSession {
         !self.is_forwarded.load(Ordering::Relaxed) && !self.notes.has_state.load(Ordering::Relaxed)
     }
 
+    /// Whether the last answer has left a transaction open, here or at the leader.
+    pub(super) fn in_transaction(&self) -> bool {
+        match self.is_forwarded.load(Ordering::Relaxed) {
+            true => self.forwarder.get().is_some_and(Forwarder::in_transaction),
+            false => self.notes.in_transaction.load(Ordering::Relaxed),
+        }
+    }
+
     /// Has this node confirmed as the leader, at or after the time of this call.
     pub(super) fn confirm_lead(&self) -> Result<()> {
         if self.readers.leads_alone() {

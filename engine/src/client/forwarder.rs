@@ -8,6 +8,7 @@
 //! committed, has an unknown outcome.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use ringlite_replica::{
@@ -48,6 +49,7 @@ struct Question {
 /// Hands the requests of one session to its thread, which ends when this is dropped.
 pub(crate) struct Forwarder {
     errands: flume::Sender<Errand>,
+    in_transaction: Arc<AtomicBool>,
 }
 
 impl Forwarder {
@@ -62,12 +64,14 @@ impl Forwarder {
         interrupter: Arc<Interrupter>,
     ) -> Result<Self> {
         let (errands, waiting) = flume::unbounded::<Errand>();
+        let in_transaction = Arc::<AtomicBool>::default();
         let mut worker = Worker {
             leadership,
             database: database.to_owned(),
             options,
             leader: None,
             begun_by: None,
+            in_transaction: Arc::clone(&in_transaction),
             interrupter,
         };
         let spawned = std::thread::Builder::new()
@@ -82,7 +86,10 @@ impl Forwarder {
                 }
             });
         match spawned {
-            Ok(_) => Ok(Self { errands }),
+            Ok(_) => Ok(Self {
+                errands,
+                in_transaction,
+            }),
             Err(error) => Err(Error::misuse(
                 rusqlite::ffi::SQLITE_NOMEM,
                 format!("no thread can be started to ask the leader: {error}"),
@@ -107,6 +114,11 @@ impl Forwarder {
         receiver
     }
 
+    /// Whether the last answer has left a transaction open at the leader.
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.in_transaction.load(Ordering::Relaxed)
+    }
+
     /// Nobody awaits the answer to this request any more.
     pub(crate) fn unheard(&self, request: RequestId) {
         drop(self.errands.send(Errand::Unheard(request)));
@@ -121,6 +133,8 @@ struct Worker {
     leader: Option<LeaderSession>,
     /// The request that has begun the transaction which is open there.
     begun_by: Option<RequestId>,
+    /// Whether one is open there. It is noted before an answer is given.
+    in_transaction: Arc<AtomicBool>,
     interrupter: Arc<Interrupter>,
 }
 
@@ -131,6 +145,9 @@ impl Worker {
             let Some(forwarded) = self.try_once(question) else {
                 continue;
             };
+            let leader = self.leader.as_ref();
+            let is_open = leader.is_some_and(LeaderSession::in_transaction);
+            self.in_transaction.store(is_open, Ordering::Relaxed);
             if question.answer.send(forwarded).is_err() {
                 self.abandon(question.id);
             }
@@ -148,6 +165,7 @@ impl Worker {
     fn disconnect(&mut self) {
         self.leader = None;
         self.begun_by = None;
+        self.in_transaction.store(false, Ordering::Relaxed);
         self.interrupter.connected(None);
     }
 

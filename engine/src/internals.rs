@@ -31,8 +31,9 @@ pub fn http_request(bytes: &[u8]) {
     crate::http::fuzz_request(bytes);
 }
 
-/// Finds the parameters of a statement, and asserts that they are those that SQLite finds.
+/// Finds the parameters of a statement, and its kind, and asserts that SQLite finds the same.
 #[cfg(fuzzing)]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
     crate::api::assert_as_sqlite(connection, sql);
+    crate::api::assert_kind_as_sqlite(connection, sql);
 }

@@ -58,7 +58,8 @@ pub mod wire;
 
 pub use api::{
     ColumnIndex, Database, Given, InterruptHandle, Node, NodeBuilder, NodeError, OpenTransaction,
-    Parameters, Params, Prepared, Row, Rows, Statements, ToValue, Transaction, Tx, from_sql,
+    Parameters, Params, Prepared, Row, Rows, StatementKind, StatementText, Statements, ToValue,
+    Transaction, Tx, from_sql,
 };
 pub use client::{Client, ClientError, ClientOptions};
 pub use machine::{cores::cores, probe};

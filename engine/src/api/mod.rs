@@ -12,6 +12,7 @@ mod requests;
 mod row_as;
 mod rows;
 mod session;
+mod statement_text;
 mod statements;
 mod transaction;
 mod tx;
@@ -28,6 +29,9 @@ pub use params::{Given, Params};
 pub use row_as::from_sql;
 pub use rows::{ColumnIndex, Row, Rows};
 pub use session::InterruptHandle;
+#[cfg(fuzzing)]
+pub(crate) use statement_text::assert_kind_as_sqlite;
+pub use statement_text::{StatementKind, StatementText};
 pub use statements::{Prepared, Statements};
 pub use transaction::Transaction;
 pub use tx::Tx;

@@ -10,13 +10,10 @@ const PARAMETERS_MAX: usize = 32_766;
 ///
 /// # Errors
 /// In SQLite's words, if there are too many.
-pub(super) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
+pub(in crate::api) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
     let mut names = Vec::new();
     let mut has_begun = false;
-    let mut rest = sql;
-    while !rest.is_empty() {
-        let (token, tail) = rest.split_at(token_bytes(rest.as_bytes()));
-        rest = tail;
+    for token in tokens(sql) {
         match token.as_bytes() {
             b";" if has_begun => break,
             b"?" => names.push(None),
@@ -38,12 +35,22 @@ pub(super) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
         if names.len() > PARAMETERS_MAX {
             return Err(refused("too many SQL variables".into()));
         }
-        has_begun |= !matches!(
-            token.as_bytes(),
-            b";" | b"\xef\xbb\xbf" | [b'-', b'-', ..] | [b'/', b'*', ..]
-        ) && !token.trim().is_empty();
+        has_begun |= token != ";";
     }
     Ok(names)
+}
+
+/// The tokens of a text, without blanks and comments.
+pub(in crate::api) fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
+    let all = std::iter::from_fn(move || {
+        let token;
+        (token, sql) = sql.split_at_checked(token_bytes(sql.as_bytes()))?;
+        Some(token)
+    });
+    all.filter(|token| match token.as_bytes() {
+        b"\xef\xbb\xbf" | [b'-', b'-', ..] | [b'/', b'*', ..] => false,
+        _ => !token.trim().is_empty(),
+    })
 }
 
 fn refused(message: String) -> Error {

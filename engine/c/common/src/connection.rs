@@ -1,0 +1,268 @@
+//! A session in one database, used as a connection of SQLite is.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ringlite::replica::request::Executed;
+use ringlite::rusqlite::ffi;
+use ringlite::{Database, InterruptHandle, ReadLevel, Rows, StatementKind, StatementText, Value};
+
+use crate::{Error, ErrorKind, Node, Result, Waiting};
+
+/// A session that runs one statement at a time, in a transaction if it has begun one.
+///
+/// A transaction can be lost at any moment, with its leader. Whoever overlooks that error must not
+/// commit the rest without the beginning. So all later statements fail too, up to a rollback or to
+/// a commit, which fails.
+#[derive(Debug)]
+pub struct Connection {
+    node: Node,
+    name: String,
+    /// `None` from a statement that was given up, which ends the session, to the next one.
+    database: Option<Database>,
+    interrupter: Interrupter,
+    is_transaction_lost: bool,
+    read_level: ReadLevel,
+}
+
+/// Stops what a connection runs, from any thread.
+#[derive(Clone, Debug, Default)]
+pub struct Interrupter {
+    statement: Arc<Mutex<Option<InterruptHandle>>>,
+    /// For a script that is between two statements.
+    was_asked: Arc<AtomicBool>,
+}
+
+impl Interrupter {
+    /// Stops the statement or the script that runs at this moment, if one does.
+    pub fn interrupt(&self) {
+        self.was_asked.store(true, Ordering::Relaxed);
+        if let Some(statement) = &*self.statement() {
+            statement.interrupt();
+        }
+    }
+
+    fn statement(&self) -> MutexGuard<'_, Option<InterruptHandle>> {
+        let statement = self.statement.lock();
+        statement.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Connection {
+    /// Opens the database of this name, which is created if there is none.
+    ///
+    /// # Errors
+    /// If the name is not allowed, or a leader is needed and not found within 10 s.
+    pub fn open(node: &Node, name: &str) -> Result<Self> {
+        let mut connection = Self {
+            node: node.clone(),
+            name: name.to_owned(),
+            database: None,
+            interrupter: Interrupter::default(),
+            is_transaction_lost: false,
+            read_level: ReadLevel::Linearizable,
+        };
+        connection.database()?;
+        Ok(connection)
+    }
+
+    /// The handle of its session.
+    ///
+    /// # Errors
+    /// Those of [`Connection::open`].
+    pub fn database(&mut self) -> Result<Database> {
+        if let Some(database) = &self.database {
+            return Ok(database.clone());
+        }
+        let database = self.node.database(&self.name)?;
+        *self.interrupter.statement() = Some(database.interrupt_handle());
+        Ok(self.database.insert(database).clone())
+    }
+
+    /// What stops its statements.
+    pub fn interrupter(&self) -> Interrupter {
+        self.interrupter.clone()
+    }
+
+    /// How fresh a `SELECT` outside of a transaction has to be.
+    pub fn set_read_level(&mut self, level: ReadLevel) {
+        self.read_level = level;
+    }
+
+    /// Whether a transaction has begun that its caller has not ended yet.
+    pub fn in_transaction(&self) -> bool {
+        self.is_transaction_lost || self.database.as_ref().is_some_and(Database::in_transaction)
+    }
+
+    /// Runs a statement that gives no rows.
+    ///
+    /// # Errors
+    /// Those of [`Database::execute`], and if it is not given one value for each parameter.
+    pub fn execute(
+        &mut self,
+        text: &StatementText,
+        values: Vec<Value>,
+        waiting: &mut Waiting<'_>,
+    ) -> Result<Executed> {
+        check_count(text, &values)?;
+        self.run(text, |database| match waiting.is_blind() {
+            true => Some(database.execute(text.sql(), values)),
+            false => waiting.until(database.execute_async(text.sql(), values), || {
+                database.interrupt_handle().interrupt();
+            }),
+        })
+        .map(Option::unwrap_or_default)
+    }
+
+    /// Runs any statement, and gives all its rows. `None` stands for no columns and no rows.
+    ///
+    /// # Errors
+    /// Those of [`Database::query_with`], and if it is not given one value for each parameter.
+    pub fn query(
+        &mut self,
+        text: &StatementText,
+        values: Vec<Value>,
+        waiting: &mut Waiting<'_>,
+    ) -> Result<Option<Rows>> {
+        check_count(text, &values)?;
+        let level = match text.kind() == StatementKind::Select && !self.in_transaction() {
+            true => self.read_level,
+            false => ReadLevel::Linearizable,
+        };
+        self.run(text, |database| match waiting.is_blind() {
+            true => Some(database.query_with(level, text.sql(), values)),
+            false => waiting.until(database.query_with_async(level, text.sql(), values), || {
+                database.interrupt_handle().interrupt();
+            }),
+        })
+    }
+
+    /// Runs statements without parameters up to the first that fails, and drops their rows. A
+    /// script that fails leaves no transaction open that it has begun itself.
+    ///
+    /// # Errors
+    /// That of the statement. In place of one which says that nothing was done, the outcome is
+    /// unknown if an earlier statement may have been committed.
+    pub fn execute_script(&mut self, sql: &str, waiting: &mut Waiting<'_>) -> Result<()> {
+        self.interrupter.was_asked.store(false, Ordering::Relaxed);
+        let mut is_callers_transaction = self.in_transaction();
+        let mut may_have_committed = false;
+        let ran = StatementText::all(sql).try_for_each(|text| {
+            if waiting.is_stopped() || self.interrupter.was_asked.load(Ordering::Relaxed) {
+                return Err(interrupted());
+            }
+            let text = text?;
+            self.query(&text, Vec::new(), waiting)?;
+            is_callers_transaction &= self.in_transaction();
+            may_have_committed |= !self.in_transaction() && text.kind() != StatementKind::Select;
+            Ok(())
+        });
+        if ran.is_err() && !is_callers_transaction {
+            self.rollback(waiting);
+        }
+        ran.map_err(|error| match error.kind {
+            ErrorKind::Retry if may_have_committed => Error {
+                message: format!(
+                    "a part of the script is committed, so look at the data before you run it \
+                     again; the next statement has failed: {}",
+                    error.message
+                ),
+                ..ringlite::Error::OutcomeUnknown.into()
+            },
+            _ => error,
+        })
+    }
+
+    /// Begins a transaction, and waits for its turn to write.
+    ///
+    /// # Errors
+    /// Those of [`Database::execute`], and if one is open.
+    pub fn begin(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
+        if self.in_transaction() {
+            return Err(Error::misuse(
+                "a transaction is open already: commit it or roll it back first",
+            ));
+        }
+        self.control("BEGIN IMMEDIATE", waiting)
+    }
+
+    /// Commits the transaction. Unless a constraint is in the way, it has ended afterwards.
+    ///
+    /// # Errors
+    /// Those of [`Database::execute`], and if none is open.
+    pub fn commit(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
+        if !self.in_transaction() {
+            return Err(Error::misuse("no transaction is open: begin one first"));
+        }
+        let committed = self.control("COMMIT", waiting);
+        if matches!(&committed, Err(error) if error.kind != ErrorKind::Constraint) {
+            self.rollback(waiting);
+        }
+        committed
+    }
+
+    /// Rolls back the transaction, if there is one. Where that fails, it ends with its session.
+    pub fn rollback(&mut self, waiting: &mut Waiting<'_>) {
+        if self.in_transaction() && self.control("ROLLBACK", waiting).is_err() {
+            self.database.take_if(|database| database.in_transaction());
+        }
+    }
+
+    fn control(&mut self, sql: &str, waiting: &mut Waiting<'_>) -> Result<()> {
+        let executed = self.execute(&StatementText::new(sql)?, Vec::new(), waiting);
+        executed.map(drop)
+    }
+
+    /// Has `ask` run a statement, and keeps track of the transaction. Gives `None` for the rollback
+    /// of one that is lost, which needs no node.
+    fn run<T>(
+        &mut self,
+        text: &StatementText,
+        ask: impl FnOnce(&Database) -> Option<ringlite::Result<T>>,
+    ) -> Result<Option<T>> {
+        let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
+        if self.is_transaction_lost {
+            self.is_transaction_lost = !ends;
+            return match text.kind() {
+                StatementKind::Rollback => Ok(None),
+                _ => Err(transaction_lost()),
+            };
+        }
+        let was_open = self.in_transaction();
+        let answer = ask(&self.database()?);
+        if answer.is_none() {
+            // Nobody knows what becomes of the session. With it ends all that is open there.
+            self.database = None;
+        }
+        let has_failed = !matches!(answer, Some(Ok(_)));
+        self.is_transaction_lost = has_failed && was_open && !ends && !self.in_transaction();
+        Ok(Some(answer.ok_or(ringlite::Error::OutcomeUnknown)??))
+    }
+}
+
+fn check_count(text: &StatementText, values: &[Value]) -> Result<()> {
+    match (text.parameters().len(), values.len()) {
+        (takes, given) if takes == given => Ok(()),
+        (takes, given) => Err(Error::misuse(format!(
+            "the statement takes {takes} parameters, and {given} were given"
+        ))),
+    }
+}
+
+fn interrupted() -> Error {
+    Error {
+        kind: ErrorKind::Interrupted,
+        code: ffi::SQLITE_INTERRUPT,
+        message: "the script was interrupted".into(),
+    }
+}
+
+fn transaction_lost() -> Error {
+    Error {
+        kind: ErrorKind::Retry,
+        code: ffi::SQLITE_ABORT_ROLLBACK,
+        message: "an earlier error has ended this transaction, and nothing of it is committed: \
+                  roll it back, and run it again"
+            .into(),
+    }
+}

@@ -1,0 +1,113 @@
+//! What every call does on its way in and out: it looks at pointers, and lets no panic pass.
+
+use std::ffi::{CStr, OsStr, c_char, c_int};
+use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt as _;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+
+use ringlite_common::{Error, Result};
+
+use crate::codes::{RINGLITE_BUG, RINGLITE_OK, failed};
+
+/// Does the work of a call, and returns its code.
+pub(crate) fn call(work: impl FnOnce() -> Result<()>) -> c_int {
+    match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(Ok(())) => RINGLITE_OK,
+        Ok(Err(error)) => failed(&error),
+        Err(panic) => {
+            let words = panic.downcast_ref::<String>().map(String::as_str);
+            let words = words.or(panic.downcast_ref::<&str>().copied());
+            failed(&Error::of_node(format!(
+                "Ringlite has met a bug of its own, which is worth a report: {}",
+                words.unwrap_or("it has no words")
+            )));
+            RINGLITE_BUG
+        }
+    }
+}
+
+/// Does the work of a call that makes a handle, and puts that into `place`, or else NULL.
+pub(crate) fn make<T>(
+    place: Option<&mut MaybeUninit<Option<Box<T>>>>,
+    work: impl FnOnce() -> Result<T>,
+) -> c_int {
+    call(|| {
+        let place = given(place, "the place for the handle")?.write(None);
+        *place = Some(Box::new(work()?));
+        Ok(())
+    })
+}
+
+/// Frees a handle.
+pub(crate) fn free<T>(handle: T) {
+    call(|| {
+        drop(handle);
+        Ok(())
+    });
+}
+
+/// An argument that must not be NULL.
+pub(crate) fn given<T>(argument: Option<T>, name: &str) -> Result<T> {
+    argument.ok_or_else(|| Error::misuse(format!("{name} is NULL: pass a valid pointer")))
+}
+
+/// # Safety
+/// `start` is NULL, or points to bytes that end with a NUL and stay for `'a`.
+unsafe fn bytes<'a>(start: *const c_char, name: &str) -> Result<&'a [u8]> {
+    given((!start.is_null()).then_some(()), name)?;
+    // SAFETY: it is not NULL, and the caller vouches for the rest.
+    Ok(unsafe { CStr::from_ptr(start) }.to_bytes())
+}
+
+/// # Safety
+/// As for [`bytes`].
+pub(crate) unsafe fn text<'a>(start: *const c_char, name: &str) -> Result<&'a str> {
+    // SAFETY: the caller vouches for the same.
+    let text = std::str::from_utf8(unsafe { bytes(start, name) }?);
+    text.map_err(|error| Error::misuse(format!("{name} has to be UTF-8: {error}")))
+}
+
+/// # Safety
+/// As for [`bytes`].
+pub(crate) unsafe fn path<'a>(start: *const c_char, name: &str) -> Result<&'a Path> {
+    // SAFETY: the caller vouches for the same.
+    match unsafe { bytes(start, name) }? {
+        [] => Err(Error::misuse(format!("{name} is empty: pass a path"))),
+        path => Ok(OsStr::from_bytes(path).as_ref()),
+    }
+}
+
+/// # Safety
+/// `start` is NULL, or points to `count` items that stay for `'a`.
+pub(crate) unsafe fn items<'a, T>(start: *const T, count: usize, name: &str) -> Result<&'a [T]> {
+    if count == 0 {
+        return Ok(&[]);
+    }
+    given((!start.is_null()).then_some(()), name)?;
+    if std::alloc::Layout::array::<T>(count).is_err() {
+        return Err(Error::misuse(format!(
+            "{name} cannot have the length {count}: pass the true one, which is not negative"
+        )));
+    }
+    // SAFETY: it is not NULL, its size is possible, and the caller vouches for the rest.
+    Ok(unsafe { std::slice::from_raw_parts(start, count) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codes::ringlite_error_message;
+
+    #[test]
+    fn a_panic_becomes_an_error_and_leaves_no_handle() {
+        let mut place = MaybeUninit::new(None::<Box<u8>>);
+        let code = make(Some(&mut place), || panic!("on {}", "purpose"));
+        assert_eq!(code, RINGLITE_BUG);
+        // SAFETY: it was made with a value.
+        assert_eq!(unsafe { place.assume_init() }, None);
+        // SAFETY: the message lasts until the next failure.
+        let message = unsafe { text(ringlite_error_message(), "the message") }.unwrap();
+        assert!(message.ends_with("report: on purpose"), "{message}");
+    }
+}

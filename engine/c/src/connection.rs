@@ -1,0 +1,264 @@
+//! A connection to a database: statements, transactions and backups.
+
+use std::ffi::{c_char, c_int};
+use std::mem::MaybeUninit;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use ringlite::{ReadLevel, StatementText, Value as Stored};
+use ringlite_common::{Error, Interrupter, OfProcess, Result, Waiting};
+
+use crate::border::{self, call, given, items, make, text};
+use crate::node::Node;
+use crate::rows::Rows;
+use crate::value::Value;
+
+/// A read sees all that was acknowledged before it began, on any node.
+pub const RINGLITE_READ_LINEARIZABLE: c_int = 0;
+/// A node that believes that it leads answers without asking the others.
+pub const RINGLITE_READ_LEADER: c_int = 1;
+/// This node answers with what it has, however old, also without a leader.
+pub const RINGLITE_READ_LOCAL: c_int = 2;
+
+/// A session in one database. It runs one call at a time, and the others wait. Threads that share
+/// one share its transaction, so that each usually has its own.
+#[derive(Debug)]
+pub struct Connection {
+    pub(crate) session: Arc<Session>,
+    interrupter: OfProcess<Interrupter>,
+}
+
+/// What SQLite counts in a connection.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub struct Changes {
+    /// How many rows its last INSERT, UPDATE or DELETE has changed.
+    pub count: u64,
+    /// The rowid that it has inserted last.
+    pub last_insert_rowid: i64,
+}
+
+/// What a connection shares with its statements, which may outlive it.
+#[derive(Debug)]
+pub(crate) struct Session(OfProcess<Mutex<Option<ringlite_common::Connection>>>);
+
+impl Session {
+    fn lock(&self) -> Result<MutexGuard<'_, Option<ringlite_common::Connection>>> {
+        Ok(self.0.get()?.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn with<T>(
+        &self,
+        work: impl FnOnce(&mut ringlite_common::Connection, &mut Waiting<'_>) -> Result<T>,
+    ) -> Result<T> {
+        match &mut *self.lock()? {
+            Some(connection) => work(connection, &mut Waiting::blindly()),
+            None => Err(Error::misuse(
+                "the connection of this statement is closed: prepare it on an open one",
+            )),
+        }
+    }
+
+    pub(crate) fn execute(
+        &self,
+        text: &StatementText,
+        values: Vec<Stored>,
+        changes: Option<&mut MaybeUninit<Changes>>,
+    ) -> Result<()> {
+        let executed = self.with(|session, waiting| session.execute(text, values, waiting))?;
+        if let Some(changes) = changes {
+            changes.write(Changes {
+                count: executed.changes,
+                last_insert_rowid: executed.last_insert_rowid,
+            });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn query(&self, text: &StatementText, values: Vec<Stored>) -> Result<Rows> {
+        let rows = self.with(|session, waiting| session.query(text, values, waiting))?;
+        Ok(rows.map(Rows::from).unwrap_or_default())
+    }
+}
+
+fn session(connection: Option<&Connection>) -> Result<&Session> {
+    Ok(&given(connection, "connection")?.session)
+}
+
+/// # Safety
+/// The pointers are NULL, or valid as the header asks.
+unsafe fn read_statement(
+    sql: *const c_char,
+    values: *const Value,
+    count: usize,
+) -> Result<(StatementText, Vec<Stored>)> {
+    // SAFETY: the caller vouches for it.
+    unsafe {
+        let text = StatementText::new(text(sql, "sql")?)?;
+        let values = items(values, count, "values")?.iter();
+        let values = values.map(|value| value.copy());
+        Ok((text, values.collect::<Result<_>>()?))
+    }
+}
+
+/// Opens the database of this name, which is created if there is none. The node need not lead:
+/// statements go to the leader by themselves, and wait up to 10 s for one. Free the connection with
+/// ringlite_close.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_open(
+    node: Option<&Node>,
+    database: *const c_char,
+    connection: Option<&mut MaybeUninit<Option<Box<Connection>>>>,
+) -> c_int {
+    make(connection, || {
+        // SAFETY: the header asks for a valid text.
+        let database = unsafe { text(database, "database") }?;
+        let opened = ringlite_common::Connection::open(&given(node, "node")?.node, database)?;
+        Ok(Connection {
+            interrupter: OfProcess::new(opened.interrupter()),
+            session: Arc::new(Session(OfProcess::new(Mutex::new(Some(opened))))),
+        })
+    })
+}
+
+/// Rolls back its transaction, if it has one, and frees the connection. Its statements return
+/// RINGLITE_MISUSE from then on, and have still to be freed.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_close(connection: Option<Box<Connection>>) {
+    call(|| {
+        if let Some(connection) = connection {
+            connection.session.lock()?.take();
+        }
+        Ok(())
+    });
+}
+
+/// Runs one statement that gives no rows, with one of the `count` values for each parameter.
+/// Outside of a transaction it is on the disks of a majority when this returns RINGLITE_OK.
+/// `values` may be NULL if there are none, and `changes` if it is not wanted.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_execute(
+    connection: Option<&Connection>,
+    sql: *const c_char,
+    values: *const Value,
+    count: usize,
+    changes: Option<&mut MaybeUninit<Changes>>,
+) -> c_int {
+    call(|| {
+        // SAFETY: the header asks for valid pointers.
+        let (text, values) = unsafe { read_statement(sql, values, count) }?;
+        session(connection)?.execute(&text, values, changes)
+    })
+}
+
+/// Runs one statement of any kind, with values as ringlite_execute takes them, and gives all its
+/// rows, up to 64 MiB. Free them with ringlite_rows_free.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_query(
+    connection: Option<&Connection>,
+    sql: *const c_char,
+    values: *const Value,
+    count: usize,
+    rows: Option<&mut MaybeUninit<Option<Box<Rows>>>>,
+) -> c_int {
+    make(rows, || {
+        // SAFETY: the header asks for valid pointers.
+        let (text, values) = unsafe { read_statement(sql, values, count) }?;
+        session(connection)?.query(&text, values)
+    })
+}
+
+/// Runs statements without parameters up to the first that fails, and drops their rows. What was
+/// committed before that one stays. A transaction that a failed script has begun is rolled back.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_execute_script(
+    connection: Option<&Connection>,
+    sql: *const c_char,
+) -> c_int {
+    call(|| {
+        // SAFETY: the header asks for a valid text.
+        let sql = unsafe { text(sql, "sql") }?;
+        session(connection)?.with(|session, waiting| session.execute_script(sql, waiting))
+    })
+}
+
+/// Begins a transaction, and waits for its turn to write. Nobody else writes in the database until
+/// it ends. If an error takes it away, as the loss of the leader does, all its later statements and
+/// its commit return RINGLITE_RETRY, so that no part of it is committed alone.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_begin(connection: Option<&Connection>) -> c_int {
+    call(|| session(connection)?.with(|session, waiting| session.begin(waiting)))
+}
+
+/// Commits the transaction, which is on the disks of a majority when this returns RINGLITE_OK.
+/// After RINGLITE_CONSTRAINT, for a deferred foreign key, it is still open. Else it has ended.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_commit(connection: Option<&Connection>) -> c_int {
+    call(|| session(connection)?.with(|session, waiting| session.commit(waiting)))
+}
+
+/// Rolls back the transaction, and does nothing if there is none.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_rollback(connection: Option<&Connection>) -> c_int {
+    call(|| {
+        session(connection)?.with(|session, waiting| {
+            session.rollback(waiting);
+            Ok(())
+        })
+    })
+}
+
+/// Whether a transaction has begun that has still to be committed or rolled back; false for NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_in_transaction(connection: Option<&Connection>) -> bool {
+    let mut is_open = false;
+    call(|| {
+        is_open = session(connection)?.with(|session, _| Ok(session.in_transaction()))?;
+        Ok(())
+    });
+    is_open
+}
+
+/// Sets how fresh the rows of a SELECT outside of a transaction have to be. At first the level is
+/// RINGLITE_READ_LINEARIZABLE.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level: c_int) -> c_int {
+    call(|| {
+        session(connection)?.with(|session, _| {
+            session.set_read_level(match level {
+                RINGLITE_READ_LINEARIZABLE => ReadLevel::Linearizable,
+                RINGLITE_READ_LEADER => ReadLevel::Leader,
+                RINGLITE_READ_LOCAL => ReadLevel::LOCAL,
+                _ => Err(Error::misuse(format!(
+                    "{level} is no read level: pass one of RINGLITE_READ_LINEARIZABLE to \
+                     RINGLITE_READ_LOCAL"
+                )))?,
+            });
+            Ok(())
+        })
+    })
+}
+
+/// Stops the statement or script that another thread runs on the connection at this moment, if one
+/// does, and does not wait for it. One that writes takes its transaction with it.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_interrupt(connection: Option<&Connection>) -> c_int {
+    call(|| {
+        let connection = given(connection, "connection")?;
+        connection.interrupter.get().map(Interrupter::interrupt)
+    })
+}
+
+/// Writes the database to `path` as a SQLite file, while others go on writing. It has all that was
+/// committed before the call, appears as a whole, and replaces a file that is there.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_backup(
+    connection: Option<&Connection>,
+    path: *const c_char,
+) -> c_int {
+    call(|| {
+        // SAFETY: the header asks for a valid path.
+        let path = unsafe { border::path(path, "path") }?;
+        let database = session(connection)?.with(|session, _| session.database())?;
+        Ok(database.backup(path).map(drop)?)
+    })
+}

@@ -1,0 +1,98 @@
+//! The result of a query.
+
+use std::ffi::{CString, c_char, c_int};
+use std::mem::MaybeUninit;
+
+use ringlite::Value as Stored;
+use ringlite_common::Error;
+
+use crate::border::{call, free, given};
+use crate::codes::c_text;
+use crate::value::{
+    RINGLITE_TEXT, Value, ringlite_blob, ringlite_integer, ringlite_null, ringlite_real,
+};
+
+/// All rows of a query. They never change, and need neither their connection nor its node.
+#[derive(Debug, Default)]
+pub struct Rows {
+    names: Vec<CString>,
+    /// Each text has a NUL behind it.
+    values: Vec<Vec<Stored>>,
+}
+
+impl From<ringlite::Rows> for Rows {
+    fn from(rows: ringlite::Rows) -> Self {
+        let columns = rows.columns().iter();
+        let names = columns.map(|column| c_text(&column.name)).collect();
+        let mut values = rows.into_values();
+        for value in values.iter_mut().flatten() {
+            if let Stored::Text(text) = value {
+                text.reserve_exact(1);
+                text.push('\0');
+            }
+        }
+        Self { names, values }
+    }
+}
+
+/// How many rows there are; 0 for NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_rows_count(rows: Option<&Rows>) -> usize {
+    rows.map_or(0, |rows| rows.values.len())
+}
+
+/// How many columns they have; 0 for NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_rows_column_count(rows: Option<&Rows>) -> usize {
+    rows.map_or(0, |rows| rows.names.len())
+}
+
+/// The name of a column, counted from 0; NULL if there is no such one. The text belongs to the
+/// rows, and lasts as long.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_rows_column_name(rows: Option<&Rows>, column: usize) -> *const c_char {
+    let name = rows.and_then(|rows| rows.names.get(column));
+    name.map_or(std::ptr::null(), |name| name.as_ptr())
+}
+
+/// Puts what stands in a row and a column, both counted from 0, into `value`; after a failure that
+/// is the value NULL. Its bytes belong to the rows, and last as long.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_rows_get(
+    rows: Option<&Rows>,
+    row: usize,
+    column: usize,
+    value: Option<&mut MaybeUninit<Value>>,
+) -> c_int {
+    call(|| {
+        let value = given(value, "value")?.write(ringlite_null());
+        let Rows { names, values } = given(rows, "rows")?;
+        let Some(stored) = values.get(row).and_then(|values| values.get(column)) else {
+            return Err(Error::misuse(format!(
+                "nothing is in row {row}, column {column}: there are {} rows of {} columns, \
+                 counted from 0",
+                values.len(),
+                names.len()
+            )));
+        };
+        *value = match stored {
+            Stored::Null => ringlite_null(),
+            Stored::Integer(integer) => ringlite_integer(*integer),
+            Stored::Real(real) => ringlite_real(*real),
+            Stored::Text(text) => Value {
+                r#type: RINGLITE_TEXT,
+                ..ringlite_blob(text.as_ptr().cast(), text.len() - 1)
+            },
+            // `memcmp` and its like want a true pointer also for no bytes.
+            Stored::Blob(blob) if blob.is_empty() => ringlite_blob(c"".as_ptr().cast(), 0),
+            Stored::Blob(blob) => ringlite_blob(blob.as_ptr().cast(), blob.len()),
+        };
+        Ok(())
+    })
+}
+
+/// Frees rows, with their names and the bytes of their values.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_rows_free(rows: Option<Box<Rows>>) {
+    free(rows);
+}

@@ -1,0 +1,137 @@
+//! A statement that runs many times, with values that are bound one by one.
+
+use std::ffi::{c_char, c_int};
+use std::mem::MaybeUninit;
+use std::sync::Arc;
+
+use ringlite::{StatementKind, StatementText, Value as Stored};
+use ringlite_common::{Error, Result};
+
+use crate::border::{call, free, given, make, text};
+use crate::connection::{Changes, Connection, Session};
+use crate::rows::Rows;
+use crate::value::Value;
+
+/// A prepared statement of a connection, with the values that are bound to it. It outlasts
+/// transactions and leaders: the node that runs it compiles it, and keeps that for the next run.
+#[derive(Debug)]
+pub struct Statement {
+    session: Arc<Session>,
+    text: StatementText,
+    values: Vec<Option<Stored>>,
+}
+
+impl Statement {
+    fn values(&self) -> Result<Vec<Stored>> {
+        let bound = |(number, value): (usize, &Option<Stored>)| {
+            let missing = || format!("parameter {number} has no value: bind one first");
+            value.clone().ok_or_else(|| Error::misuse(missing()))
+        };
+        (1..).zip(&self.values).map(bound).collect()
+    }
+}
+
+/// Prepares one statement. A SELECT, INSERT, UPDATE or DELETE that is wrong fails here, any other
+/// with its first run. Free it with ringlite_statement_free.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_prepare(
+    connection: Option<&Connection>,
+    sql: *const c_char,
+    statement: Option<&mut MaybeUninit<Option<Box<Statement>>>>,
+) -> c_int {
+    make(statement, || {
+        let session = Arc::clone(&given(connection, "connection")?.session);
+        // SAFETY: the header asks for a valid text.
+        let text = StatementText::new(unsafe { text(sql, "sql") }?)?;
+        let count = text.parameters().len();
+        // To compile any other kind may be to run it, as with a PRAGMA.
+        if let StatementKind::Select | StatementKind::Insert | StatementKind::Change = text.kind() {
+            let plan = StatementText::new(&format!("EXPLAIN QUERY PLAN {}", text.sql()))?;
+            session.query(&plan, vec![Stored::Null; count])?;
+        }
+        Ok(Statement {
+            session,
+            text,
+            values: vec![None; count],
+        })
+    })
+}
+
+/// How many parameters it has; 0 for NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_statement_parameter_count(statement: Option<&Statement>) -> usize {
+    statement.map_or(0, |statement| statement.values.len())
+}
+
+/// The number of the parameter of this name, which has its prefix, as ":id" has. 0 if there is no
+/// such one, and for NULL.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_statement_parameter_number(
+    statement: Option<&Statement>,
+    name: *const c_char,
+) -> usize {
+    // SAFETY: the header asks for a valid text.
+    let (Some(statement), Ok(name)) = (statement, unsafe { text(name, "name") }) else {
+        return 0;
+    };
+    let mut names = statement.text.parameters().iter();
+    let place = names.position(|known| known.as_deref() == Some(name));
+    place.map_or(0, |place| place + 1)
+}
+
+/// Copies a value for the parameter of this number, counted from 1. It stays for all later runs,
+/// until another one is bound. No other thread may use the statement meanwhile.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_statement_bind(
+    statement: Option<&mut Statement>,
+    number: usize,
+    value: Value,
+) -> c_int {
+    call(|| {
+        let values = &mut given(statement, "statement")?.values;
+        let count = values.len();
+        let Some(place) = values.get_mut(number.wrapping_sub(1)) else {
+            return Err(Error::misuse(format!(
+                "there is no parameter {number}: the statement has {count}, counted from 1"
+            )));
+        };
+        // A run after a failure must not take the value before for this one.
+        *place = None;
+        // SAFETY: the header asks for valid bytes.
+        *place = Some(unsafe { value.copy() }?);
+        Ok(())
+    })
+}
+
+/// Runs it as ringlite_execute does. Each parameter needs a value. `changes` may be NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_statement_execute(
+    statement: Option<&Statement>,
+    changes: Option<&mut MaybeUninit<Changes>>,
+) -> c_int {
+    call(|| {
+        let statement = given(statement, "statement")?;
+        let values = statement.values()?;
+        statement.session.execute(&statement.text, values, changes)
+    })
+}
+
+/// Runs it as ringlite_query does. Each parameter needs a value. Free the rows with
+/// ringlite_rows_free.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_statement_query(
+    statement: Option<&Statement>,
+    rows: Option<&mut MaybeUninit<Option<Box<Rows>>>>,
+) -> c_int {
+    make(rows, || {
+        let statement = given(statement, "statement")?;
+        let values = statement.values()?;
+        statement.session.query(&statement.text, values)
+    })
+}
+
+/// Frees a statement, with its values.
+#[unsafe(no_mangle)]
+pub extern "C" fn ringlite_statement_free(statement: Option<Box<Statement>>) {
+    free(statement);
+}

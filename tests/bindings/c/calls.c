@@ -1,0 +1,208 @@
+// Each function of the header, called as it should be.
+
+#include "check.h"
+#include <glob.h>
+#include <pthread.h>
+#include <stdatomic.h>
+
+static const char ENDLESS[] =
+    "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
+
+static void values_come_back_as_they_were(ringlite_connection *db) {
+    ringlite_value given[] = {
+        ringlite_null(),        ringlite_integer(INT64_MIN), ringlite_real(-0.25),
+        ringlite_text("größe"), ringlite_blob("\0\xff", 2),  ringlite_blob(NULL, 0),
+        ringlite_text(""),      ringlite_text(NULL)};
+    ringlite_rows *rows;
+    OK(ringlite_query(db, "SELECT ? AS first, ?, ?, ?, ?, ?, ?, ?", given, 8, &rows));
+    CHECK(ringlite_rows_count(rows) == 1 && ringlite_rows_column_count(rows) == 8);
+    CHECK(strcmp(ringlite_rows_column_name(rows, 0), "first") == 0);
+    for (size_t column = 0; column < 8; column++) {
+        ringlite_value got, sent = given[column];
+        OK(ringlite_rows_get(rows, 0, column, &got));
+        CHECK(got.type == sent.type && got.integer == sent.integer && got.real == sent.real);
+        CHECK(got.size == sent.size && (!got.size || !memcmp(got.bytes, sent.bytes, got.size)));
+        CHECK(got.type != RINGLITE_TEXT || got.bytes[got.size] == 0);
+    }
+    ringlite_rows_free(rows);
+}
+
+static void a_statement_runs_again_with_other_values(ringlite_connection *db) {
+    ringlite_statement *insert, *select;
+    ringlite_changes changes;
+    OK(ringlite_prepare(db, "INSERT INTO t VALUES (:id, :name)", &insert));
+    OK(ringlite_prepare(db, "SELECT id FROM t WHERE name = ?", &select));
+    CHECK(integer(db, "SELECT count(*) FROM t") == 0);
+    CHECK(ringlite_statement_parameter_count(insert) == 2);
+    CHECK(ringlite_statement_parameter_number(insert, ":name") == 2);
+    char name[] = "tea";
+    OK(ringlite_statement_bind(insert, 2, ringlite_text(name)));
+    name[0] = 's';
+    for (int id = 5; id < 8; id++) {
+        OK(ringlite_statement_bind(insert, 1, ringlite_integer(id)));
+        OK(ringlite_statement_execute(insert, &changes));
+        CHECK(changes.count == 1 && changes.last_insert_rowid == id);
+    }
+    FAILS(ringlite_statement_execute(insert, NULL), RINGLITE_CONSTRAINT, "UNIQUE");
+    CHECK(ringlite_error_sqlite_code() == 1555);
+    ringlite_rows *rows;
+    OK(ringlite_statement_bind(select, 1, ringlite_text("tea")));
+    OK(ringlite_statement_query(select, &rows));
+    CHECK(ringlite_rows_count(rows) == 3);
+    ringlite_rows_free(rows);
+    ringlite_statement_free(insert);
+    ringlite_statement_free(select);
+    FAILS(ringlite_prepare(db, "DELETE FROM missing", &insert), RINGLITE_ERROR, "no such table");
+    OK(ringlite_execute(db, "DELETE FROM t", NULL, 0, &changes));
+    CHECK(changes.count == 3);
+}
+
+static void a_transaction_is_whole_or_nothing(ringlite_connection *db, ringlite_connection *other) {
+    OK(ringlite_begin(db));
+    OK(run(db, "INSERT INTO t VALUES (1, 'a')"));
+    CHECK(ringlite_in_transaction(db) && integer(db, "SELECT count(*) FROM t") == 1);
+    CHECK(integer(other, "SELECT count(*) FROM t") == 0);
+    OK(ringlite_rollback(db));
+    OK(ringlite_begin(db));
+    OK(run(db, "INSERT INTO t VALUES (2, 'a')"));
+    OK(ringlite_commit(db));
+    CHECK(!ringlite_in_transaction(db) && integer(other, "SELECT sum(id) FROM t") == 2);
+
+    OK(ringlite_begin(db));
+    FAILS(run(db, "INSERT OR ROLLBACK INTO t VALUES (2, 'a')"), RINGLITE_CONSTRAINT, "UNIQUE");
+    FAILS(run(db, "INSERT INTO t VALUES (3, 'a')"), RINGLITE_RETRY, "earlier error");
+    FAILS(ringlite_commit(db), RINGLITE_RETRY, "earlier error");
+    FAILS(ringlite_execute_script(db, "BEGIN; DELETE FROM t; SELECT x"), RINGLITE_ERROR, "column");
+    CHECK(!ringlite_in_transaction(db) && integer(db, "SELECT sum(id) FROM t") == 2);
+}
+
+static atomic_bool has_ended;
+
+static void *run_endless(void *db) {
+    ringlite_rows *rows;
+    CHECK(strcmp(ringlite_error_message(), "") == 0);
+    FAILS(ringlite_query(db, ENDLESS, NULL, 0, &rows), RINGLITE_INTERRUPTED, "interrupted");
+    has_ended = true;
+    return NULL;
+}
+
+static void another_thread_stops_a_statement(ringlite_connection *db) {
+    pthread_t thread;
+    has_ended = false;
+    CHECK(pthread_create(&thread, NULL, run_endless, db) == 0);
+    AWAIT(ringlite_interrupt(db) == RINGLITE_OK && has_ended);
+    pthread_join(thread, NULL);
+    CHECK(integer(db, "SELECT 7") == 7);
+}
+
+static void *insert_many(void *db) {
+    for (int count = 0; count < 25; count++)
+        OK(run(db, "INSERT INTO t (name) VALUES ('shared')"));
+    return NULL;
+}
+
+static void threads_share_a_connection(ringlite_connection *db) {
+    pthread_t threads[4];
+    for (int at = 0; at < 4; at++)
+        CHECK(pthread_create(&threads[at], NULL, insert_many, db) == 0);
+    for (int at = 0; at < 4; at++)
+        pthread_join(threads[at], NULL);
+    CHECK(integer(db, "SELECT count(*) FROM t WHERE name = 'shared'") == 100);
+}
+
+static void use(ringlite_node *node, const char *database) {
+    ringlite_connection *db, *other;
+    OK(ringlite_open(node, database, &db));
+    OK(ringlite_open(node, database, &other));
+    OK(ringlite_execute_script(db, "SELECT 1; CREATE TABLE t (id INTEGER PRIMARY KEY, name);"));
+    values_come_back_as_they_were(db);
+    a_statement_runs_again_with_other_values(db);
+    a_transaction_is_whole_or_nothing(db, other);
+    another_thread_stops_a_statement(db);
+    threads_share_a_connection(db);
+    OK(ringlite_backup(db, database));
+    CHECK(access(database, R_OK) == 0);
+
+    OK(ringlite_begin(db));
+    OK(run(db, "DELETE FROM t"));
+    ringlite_close(db);
+    OK(run(other, "INSERT INTO t (name) VALUES ('behind it')"));
+    CHECK(integer(other, "SELECT count(*) FROM t") == 102);
+    ringlite_close(other);
+}
+
+static void a_transaction_is_lost_with_its_leader(ringlite_node *leader, ringlite_node *follower) {
+    ringlite_connection *db;
+    OK(ringlite_open(follower, "at-follower", &db));
+    OK(ringlite_begin(db));
+    OK(run(db, "INSERT INTO t (name) VALUES ('lost')"));
+    OK(ringlite_node_stop(leader));
+    FAILS(run(db, "INSERT INTO t (name) VALUES ('lost')"), RINGLITE_RETRY, "leader has changed");
+    FAILS(run(db, "INSERT INTO t (name) VALUES ('lost')"), RINGLITE_RETRY, "earlier error");
+    OK(ringlite_rollback(db));
+    CHECK(integer(db, "SELECT count(*) FROM t WHERE name = 'lost'") == 0);
+    ringlite_close(db);
+}
+
+static void count_line(void *count, int level, const char *line) {
+    CHECK(level >= RINGLITE_LOG_ERROR && level <= RINGLITE_LOG_INFO && !strchr(line, '\n'));
+    *(atomic_int *)count += strstr(line, "node{id=2}: ") == line;
+}
+
+static int threads_of_nodes(void) {
+    glob_t found;
+    int count = 0;
+    CHECK(glob("/proc/self/task/*/comm", 0, NULL, &found) == 0);
+    for (size_t at = 0; at < found.gl_pathc; at++) {
+        char name[32] = "";
+        FILE *file = fopen(found.gl_pathv[at], "r");
+        // One that has ended meanwhile has no name.
+        count += file && fgets(name, sizeof name, file) && strstr(name, "ringlite") == name;
+        if (file)
+            fclose(file);
+    }
+    globfree(&found);
+    return count;
+}
+
+static size_t descriptors(void) {
+    glob_t found;
+    CHECK(glob("/proc/self/fd/*", 0, NULL, &found) == 0);
+    size_t count = found.gl_pathc;
+    globfree(&found);
+    return count;
+}
+
+int main(void) {
+    size_t descriptors_before = descriptors();
+    atomic_int lines = 0;
+    OK(ringlite_set_log(RINGLITE_LOG_INFO, count_line, &lines));
+    char members[100], *status;
+    three_members(members);
+    ringlite_node *nodes[3] = {start_member(1, members)};
+    CHECK(strstr(members, ringlite_node_address(nodes[0])) == members + 2);
+    FAILS(ringlite_node_wait_for_leader(nodes[0], 10, NULL), RINGLITE_RETRY, "majority");
+    FAILS(ringlite_node_status(nodes[0], &status), RINGLITE_RETRY, "other members");
+    nodes[1] = start_member(2, members);
+    nodes[2] = start_member(3, members);
+    uint64_t id;
+    OK(ringlite_node_wait_for_leader(nodes[0], 60000, &id));
+    ringlite_node *leader = nodes[id - 1], *follower = nodes[id % 3];
+
+    use(leader, "at-leader");
+    use(follower, "at-follower");
+    OK(ringlite_node_status(leader, &status));
+    CHECK(strstr(status, "\"role\":\"leader\"") && strstr(status, "\"at-follower\""));
+    ringlite_text_free(status);
+    a_transaction_is_lost_with_its_leader(leader, follower);
+
+    CHECK(threads_of_nodes() > 0);
+    for (int at = 0; at < 3; at++)
+        ringlite_node_free(nodes[at]);
+    OK(ringlite_set_log(RINGLITE_LOG_INFO, NULL, NULL));
+    CHECK(lines > 0);
+    AWAIT(threads_of_nodes() == 0);
+    // glommio never closes one eventfd of each shard.
+    AWAIT(descriptors() <= descriptors_before + 3);
+    printf("three nodes have left %zu descriptors\n", descriptors() - descriptors_before);
+}

@@ -1,0 +1,83 @@
+"""Several nodes within this process."""
+
+import contextlib
+import pathlib
+import time
+
+from . import _native
+from ._errors import ProgrammingError, RetryableError, StoppedError
+from ._node import Node, Path
+
+_LOOK_AGAIN_SECONDS = 0.01
+
+
+class Cluster:
+    """Starts nodes 1 to size on the loopback interface, for tests and for trying things out.
+
+    Each has its data in a folder of the directory, and gets the settings. A later start in the same
+    directory finds its data and its ports again. They all stop at the end of a with block.
+    """
+
+    def __init__(self, directory: Path, size: int = 3, **settings: object) -> None:
+        self.nodes: dict[int, Node] = {}
+        """The nodes by their ids, also those that have stopped."""
+        self._directory = pathlib.Path(directory).absolute()
+        self._members = dict(enumerate(_addresses(self._directory, size), start=1))
+        self._settings = settings
+        with contextlib.ExitStack() as started:
+            for node_id in self._members:
+                started.enter_context(self.restart(node_id))
+            for node in self.nodes.values():
+                node.wait_for_leader()
+            started.pop_all()
+
+    def restart(self, node_id: int) -> Node:
+        """Stops a node if it runs, and starts it again. Its connections have to be made anew."""
+        if node_id not in self._members:
+            raise ProgrammingError(f"there is no node {node_id}, only {list(self._members)}")
+        if node_id in self.nodes:
+            self.nodes[node_id].stop()
+        directory = self._directory / f"node-{node_id}"
+        self.nodes[node_id] = Node(directory, id=node_id, cluster=self._members, **self._settings)
+        return self.nodes[node_id]
+
+    def leader(self, timeout: float = 10.0) -> Node:
+        """The node that leads. RetryableError if none does within so many seconds."""
+        deadline = time.monotonic() + timeout
+        while True:
+            for node_id, node in self.nodes.items():
+                with contextlib.suppress(RetryableError, StoppedError):
+                    if node.wait_for_leader(0) == node_id:
+                        return node
+            if time.monotonic() >= deadline:
+                raise RetryableError(f"no leader after {timeout} s: does a majority run?")
+            time.sleep(_LOOK_AGAIN_SECONDS)
+
+    def stop(self) -> None:
+        """Stops all nodes."""
+        with contextlib.ExitStack() as all_nodes:
+            for node in self.nodes.values():
+                all_nodes.enter_context(node)
+
+    def __enter__(self) -> "Cluster":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+
+def _addresses(directory: pathlib.Path, size: int) -> list[str]:
+    """Those of an earlier start, at which the nodes look for each other, or else free ones."""
+    if size < 1:
+        raise ProgrammingError(f"a cluster has at least one node, and not {size}")
+    file = directory / "addresses"
+    if not file.exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        file.write_text("".join(f"{address}\n" for address in _native.free_addresses(size)))
+    addresses = file.read_text().split()
+    if len(addresses) != size:
+        raise ProgrammingError(
+            f"the cluster in {directory} has {len(addresses)} nodes: name that size, or another "
+            "directory"
+        )
+    return addresses

@@ -1,0 +1,66 @@
+"""What the nodes of a process share: the way of their log lines, and their end with it."""
+
+import atexit
+import logging
+import threading
+
+from . import _native
+from ._errors import Error, ProgrammingError
+
+_logger = logging.getLogger("ringlite")
+_running: set[_native.Node] = set()
+_lock = threading.Lock()
+_log_thread: threading.Thread | None = None
+
+
+def start(directory: str, settings: list[tuple[str, str]]) -> _native.Node:
+    """Starts a node, which stops with the interpreter at the latest."""
+    global _log_thread
+    _native.start_log(_logger.isEnabledFor(logging.DEBUG))
+    with _lock:
+        if _log_thread is None:
+            _log_thread = threading.Thread(target=_pass_lines, name="ringlite-log", daemon=True)
+            _log_thread.start()
+    node = _native.Node(directory, settings)
+    _running.add(node)
+    return node
+
+
+def is_forked() -> bool:
+    """Whether this is the child of a process that had started a node."""
+    try:
+        _native.check_process()
+    except ProgrammingError:
+        return True
+    return False
+
+
+def stop(node: _native.Node) -> None:
+    """Stops a node. The child of a fork leaves that to its parent."""
+    if not is_forked():
+        try:
+            node.stop()
+        finally:
+            _running.discard(node)
+
+
+def stop_unheard(node: _native.Node) -> None:
+    """Stops a node where nobody could catch an exception."""
+    try:
+        stop(node)
+    except Error as error:
+        _logger.error("%s", error)
+
+
+def _pass_lines() -> None:
+    while line := _native.next_log_line():
+        _logger.log(line[0], "%s", line[1])
+
+
+@atexit.register
+def _end() -> None:
+    for node in _running.copy():
+        stop_unheard(node)
+    if _log_thread and not is_forked():
+        _native.end_log()
+        _log_thread.join()

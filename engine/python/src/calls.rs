@@ -1,0 +1,79 @@
+//! How a call waits without the interpreter, hears of signals, and fails.
+
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use ringlite_common::{Error, Result, Waiting};
+
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The exception for an error, which `ringlite._errors` chooses.
+pub(crate) fn raised(py: Python<'_>, error: impl Into<Error>) -> PyErr {
+    let error = error.into();
+    let facts = (format!("{:?}", error.kind), error.code, error.message);
+    let errors = py.import("ringlite._errors");
+    let made = errors.and_then(|errors| errors.call_method1("exception_for", facts));
+    made.map_or_else(|failure| failure, PyErr::from_value)
+}
+
+/// Does something while other threads of Python run.
+pub(crate) fn detached<T: Send>(
+    py: Python<'_>,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> PyResult<T> {
+    py.detach(work).map_err(|error| raised(py, error))
+}
+
+/// Runs statements while other threads of Python run. On the thread that `hears_signals`, a handler
+/// that raises an exception, as that of Ctrl-C does, stops them.
+pub(crate) fn interruptible<T: Send>(
+    py: Python<'_>,
+    hears_signals: bool,
+    work: impl FnOnce(&mut Waiting<'_>) -> Result<T> + Send,
+) -> PyResult<T> {
+    if !hears_signals {
+        return detached(py, || work(&mut Waiting::blindly()));
+    }
+    let mut signalled = Ok(());
+    let worked = py.detach(|| {
+        work(&mut Waiting::unless(&mut || {
+            signalled = Python::attach(|py| py.check_signals());
+            signalled.is_err()
+        }))
+    });
+    signalled?;
+    worked.map_err(|error| raised(py, error))
+}
+
+/// Has a thread of its own do what cannot be stopped. After a signal it goes on unheard.
+pub(crate) fn aside<T: Send + 'static>(
+    py: Python<'_>,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> PyResult<T> {
+    check_process(py)?;
+    let (answer, answered) = flume::bounded(1);
+    let thread = std::thread::Builder::new().name("ringlite-python".into());
+    let thread = thread.spawn(move || drop(answer.send(work())))?;
+    loop {
+        match py.detach(|| answered.recv_timeout(LOOK_EVERY)) {
+            Ok(worked) => return worked.map_err(|error| raised(py, error)),
+            Err(flume::RecvTimeoutError::Timeout) => py.check_signals()?,
+            Err(flume::RecvTimeoutError::Disconnected) => {
+                let panic = thread.join().expect_err("it has ended without an answer");
+                std::panic::resume_unwind(panic);
+            }
+        }
+    }
+}
+
+/// Fails in the child of a process that has started a node.
+#[pyfunction]
+pub(crate) fn check_process(py: Python<'_>) -> PyResult<()> {
+    ringlite_common::check_process().map_err(|error| raised(py, error))
+}
+
+/// The version of the SQLite within.
+#[pyfunction]
+pub(crate) fn sqlite_version() -> &'static str {
+    ringlite::rusqlite::version()
+}

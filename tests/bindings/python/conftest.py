@@ -1,0 +1,53 @@
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import ringlite
+
+ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ringlite.Cluster]:
+    with ringlite.Cluster(tmp_path_factory.mktemp("cluster"), election_timeout="1s") as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=["leader", "follower"])
+def node(cluster: ringlite.Cluster, request: pytest.FixtureRequest) -> ringlite.Node:
+    leader = cluster.leader()
+    return leader if request.param == "leader" else follower_of(cluster)
+
+
+@pytest.fixture
+def name(tmp_path: Path) -> str:
+    """That of a database which no other test has."""
+    return tmp_path.name
+
+
+@pytest.fixture
+def db(node: ringlite.Node, name: str) -> Iterator[ringlite.Connection]:
+    db = node.connect(name)
+    db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, name)")
+    yield db
+    db.close()
+
+
+def follower_of(cluster: ringlite.Cluster) -> ringlite.Node:
+    leader = cluster.leader()
+    return next(node for node in cluster.nodes.values() if node is not leader)
+
+
+def ids(db: ringlite.Connection) -> list[int]:
+    return [row[0] for row in db.execute("SELECT id FROM t ORDER BY id")]
+
+
+def output_of(program: str, directory: Path) -> str:
+    """What a program prints that ends well, and says nothing else."""
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", textwrap.dedent(program)]
+    ended = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=60)
+    assert (ended.returncode, ended.stderr) == (0, "")
+    return ended.stdout

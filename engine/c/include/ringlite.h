@@ -239,7 +239,8 @@ bool ringlite_in_transaction(const struct ringlite_connection *connection);
 int ringlite_set_read_level(const struct ringlite_connection *connection, int level);
 
 // Stops the statement or script that another thread runs on the connection at this moment, if one
-// does, and does not wait for it. One that writes takes its transaction with it.
+// does, and does not wait for it. One that writes takes its transaction with it. One that
+// waits for a leader to be elected goes on waiting.
 int ringlite_interrupt(const struct ringlite_connection *connection);
 
 // Writes the database to `path` as a SQLite file, while others go on writing. It has all that was

@@ -239,7 +239,8 @@ pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level
 }
 
 /// Stops the statement or script that another thread runs on the connection at this moment, if one
-/// does, and does not wait for it. One that writes takes its transaction with it.
+/// does, and does not wait for it. One that writes takes its transaction with it. One that
+/// waits for a leader to be elected goes on waiting.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_interrupt(connection: Option<&Connection>) -> c_int {
     call(|| {

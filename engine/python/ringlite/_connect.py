@@ -1,14 +1,13 @@
 """connect(), whose connections to one directory share a node."""
 
 import dataclasses
-import os
 import threading
 import weakref
 
 from . import _native, _process
 from ._connection import Connection, ReadLevel
 from ._errors import ProgrammingError
-from ._node import Node, Path, texts_of
+from ._node import Node, Path, path_of, texts_of
 
 
 @dataclasses.dataclass
@@ -36,7 +35,7 @@ def connect(
     Further calls for the directory use the same node, and name the same settings or none. It stops
     when the last of their connections is closed.
     """
-    path = os.path.realpath(directory)
+    path = path_of(directory)
     node = _take(path, settings)
     try:
         connection = node.connect(database, autocommit=autocommit, read_level=read_level)

@@ -29,6 +29,17 @@ class Connection:
     an exception rolls back, and stays open.
     """
 
+    # So an attribute of sqlite3 that means nothing here, as isolation_level, cannot be set.
+    __slots__ = (
+        "__weakref__",
+        "_lock",
+        "_node",
+        "_on_close",
+        "_session",
+        "autocommit",
+        "row_factory",
+    )
+
     Warning = _errors.Warning
     Error = _errors.Error
     InterfaceError = _errors.InterfaceError

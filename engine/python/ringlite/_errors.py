@@ -66,7 +66,6 @@ _BY_KIND: dict[str, type[Error]] = {
 
 _BY_PRIMARY_CODE: dict[int, type[Error]] = {
     2: InternalError,  # SQLITE_INTERNAL
-    5: DataError,  # SQLITE_BUSY that no retry helps against: the result is too large
     11: DatabaseError,  # SQLITE_CORRUPT
     18: DataError,  # SQLITE_TOOBIG
     20: IntegrityError,  # SQLITE_MISMATCH

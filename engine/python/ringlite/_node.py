@@ -9,6 +9,7 @@ from typing import Any
 
 from . import _native, _process
 from ._connection import Connection, ReadLevel
+from ._errors import NotSupportedError, ProgrammingError
 
 Path = str | os.PathLike[str]
 
@@ -22,7 +23,7 @@ class Node:
     """
 
     def __init__(self, directory: Path, **settings: object) -> None:
-        self._native = _process.start(os.path.abspath(directory), texts_of(settings))
+        self._native = _process.start(path_of(directory), texts_of(settings))
         weakref.finalize(self, _process.stop_unheard, self._native).atexit = False
 
     @property
@@ -64,12 +65,23 @@ class Node:
         self.stop()
 
 
+def path_of(directory: Path) -> str:
+    """The one name of a directory, which stays right when the process changes its own."""
+    if directory in ("", ":memory:"):
+        raise NotSupportedError("a node keeps its data on disk: name a directory")
+    return os.path.realpath(directory)
+
+
 def texts_of(settings: Mapping[str, object]) -> list[tuple[str, str]]:
-    """Settings as the command line has them. None stands for one that is not set."""
+    """Settings as the command line has them."""
+    if "isolation_level" in settings:
+        raise ProgrammingError("there is no isolation_level: for None pass autocommit=True")
     texts = []
     for name, value in settings.items():
+        if value is None:
+            raise ProgrammingError(f"{name} cannot be None: leave it out")
         several = value if name == "extension" and isinstance(value, list | tuple) else [value]
-        texts += [(name.replace("_", "-"), _text(one)) for one in several if one is not None]
+        texts += [(name.replace("_", "-"), _text(one)) for one in several]
     return texts
 
 

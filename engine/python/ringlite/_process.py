@@ -17,12 +17,13 @@ def start(directory: str, settings: list[tuple[str, str]]) -> _native.Node:
     """Starts a node, which stops with the interpreter at the latest."""
     global _log_thread
     _native.start_log(_logger.isEnabledFor(logging.DEBUG))
+    node = _native.Node(directory, settings)
+    _running.add(node)
+    # Only now, when no child of a fork can come to wait for it.
     with _lock:
         if _log_thread is None:
             _log_thread = threading.Thread(target=_pass_lines, name="ringlite-log", daemon=True)
             _log_thread.start()
-    node = _native.Node(directory, settings)
-    _running.add(node)
     return node
 
 

@@ -153,6 +153,7 @@ def test_each_error_has_its_class(db: ringlite.Connection) -> None:
         ("SELEC", (), ringlite.OperationalError, "syntax error"),
         ("INSERT INTO t (id) VALUES ('a')", (), ringlite.IntegrityError, "mismatch"),
         ("SELECT zeroblob(1e9)", (), ringlite.DataError, "too big"),
+        ("VALUES (zeroblob(4e7)), (zeroblob(4e7))", (), ringlite.DataError, "in parts"),
         ("PRAGMA journal_mode = DELETE", (), ringlite.NotSupportedError, "WAL"),
         ("SELECT 1; SELECT 2", (), ringlite.ProgrammingError, "several statements"),
         ("SELECT ?", (), ringlite.ProgrammingError, "takes 1 parameters, and 0"),

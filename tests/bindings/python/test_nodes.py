@@ -33,12 +33,23 @@ def test_connections_to_a_directory_share_a_node_up_to_the_last(tmp_path: Path) 
         ids(db)
 
 
+def test_what_means_something_only_to_sqlite3_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(ringlite.NotSupportedError, match="name a directory"):
+        ringlite.connect(":memory:")
+    with pytest.raises(ringlite.ProgrammingError, match="autocommit=True"):
+        ringlite.connect(tmp_path, isolation_level=None)
+    with pytest.raises(ringlite.ProgrammingError, match="leave it out"):
+        ringlite.connect(tmp_path, factory=None)
+    with pytest.raises(AttributeError):
+        ringlite.connect(tmp_path).isolation_level = None  # type: ignore[attr-defined]
+
+
 def test_settings_take_effect(tmp_path: Path) -> None:
     with pytest.raises(ringlite.ProgrammingError, match='no setting "colour"'):
         ringlite.Node(tmp_path, colour="red")
     limit = datetime.timedelta(milliseconds=200)
     with ringlite.Node(
-        tmp_path, listen="127.0.0.1:0", id=7, shards=2, statement_time=limit, weight=None
+        tmp_path, listen="127.0.0.1:0", id=7, shards=2, statement_time=limit
     ) as node:
         with pytest.raises(ringlite.OperationalError, match="--statement-time"):
             node.connect().execute(ENDLESS)

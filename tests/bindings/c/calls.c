@@ -1,6 +1,7 @@
 // Each function of the header, called as it should be.
 
 #include "check.h"
+#include <execinfo.h>
 #include <glob.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -146,6 +147,9 @@ static void a_transaction_is_lost_with_its_leader(ringlite_node *leader, ringlit
 
 static void count_line(void *count, int level, const char *line) {
     CHECK(level >= RINGLITE_LOG_ERROR && level <= RINGLITE_LOG_INFO && !strchr(line, '\n'));
+    // A panic reaches the border only if the stack can be unwound within the library.
+    void *frames[6];
+    CHECK(backtrace(frames, 6) == 6);
     *(atomic_int *)count += strstr(line, "node{id=2}: ") == line;
 }
 

@@ -31,9 +31,10 @@ pub fn http_request(bytes: &[u8]) {
     crate::http::fuzz_request(bytes);
 }
 
-/// Finds the parameters of a statement, and its kind, and asserts that SQLite finds the same.
+/// Finds the parameters of a statement, and asserts that they are those that SQLite finds.
 #[cfg(fuzzing)]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
     crate::api::assert_as_sqlite(connection, sql);
+    // What else its text tells has to be true as well.
     crate::api::assert_kind_as_sqlite(connection, sql);
 }

@@ -41,4 +41,6 @@ pub fn discovery_source(text: &str) {
 #[cfg(fuzzing)]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
     crate::api::assert_as_sqlite(connection, sql);
+    // What else its text tells has to be true as well.
+    crate::api::assert_kind_as_sqlite(connection, sql);
 }

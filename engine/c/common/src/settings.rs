@@ -32,6 +32,8 @@ struct Together {
     http: Option<String>,
     id: Option<u64>,
     members: Vec<(u64, String)>,
+    expect: Option<usize>,
+    discover: Option<String>,
     heartbeat: Duration,
     election_timeout: Duration,
     tls_ca: Option<PathBuf>,
@@ -49,6 +51,8 @@ impl Settings {
                 http: None,
                 id: None,
                 members: Vec::new(),
+                expect: None,
+                discover: None,
                 heartbeat: Duration::from_millis(50),
                 election_timeout: Duration::from_millis(250),
                 tls_ca: None,
@@ -96,6 +100,8 @@ impl Together {
             "http" => self.http = Some(value.into()),
             "id" => self.id = Some(parse(value)?),
             "cluster" => self.members = list(value, member)?,
+            "expect" => self.expect = Some(parse(value)?),
+            "discover" => self.discover = Some(value.into()),
             "heartbeat" => self.heartbeat = time(value)?,
             "election-timeout" => self.election_timeout = time(value)?,
             "tls-ca" => self.tls_ca = Some(value.into()),
@@ -112,6 +118,11 @@ impl Together {
             .timeouts(self.heartbeat, self.election_timeout);
         if let Some(id) = self.id {
             builder = builder.id(id);
+        }
+        match (self.expect, &self.discover) {
+            (None, None) => {}
+            (Some(expect), Some(source)) => builder = builder.discover(expect, source),
+            _ => return Err(Error::misuse("expect and discover go together: set both")),
         }
         let is_own = |(id, _): &&(u64, String)| *id == self.id.unwrap_or(1);
         let listed = self.members.iter().find(is_own).map(|(_, address)| address);
@@ -286,6 +297,7 @@ mod tests {
             ("heartbeat", "50", "unit"),
             ("spin", "1s", "at most 10ms"),
             ("lease", "yes", "`true` or `false`"),
+            ("expect", "3", "set both"),
             ("tls-ca", "ca.pem", "set all three"),
         ] {
             let Error { message, .. } = described(&[(name, value)]).unwrap_err();

@@ -177,7 +177,7 @@ impl Node {
     /// Whether it has stopped, because it was told to or could not go on. [`Node::wait`] tells
     /// which.
     pub fn has_stopped(&self) -> bool {
-        self.commands.is_closed()
+        self.remote.commands.is_closed()
     }
 
     /// Where each of its shards stands, in order.

@@ -185,26 +185,18 @@ fn a_closure_that_stands_still_gives_way() {
     assert_eq!(count(&database), 1);
 }
 
-/// Who writes again and again has the next connection ahead. Others would wait for it in vain.
+/// Others would wait for it in vain.
 #[test]
-fn a_connection_that_is_lent_ahead_holds_nobody_up() {
+fn a_connection_goes_back_that_has_come_for_a_future_which_is_dropped() {
     let (_data, node) = node();
-    let [busy, other] = ["app"; 2].map(|name| node.database(name).unwrap());
-    let write_on = || (0..20).for_each(|x| busy.write(|tx| insert(tx, x)).unwrap());
-    for _ in 0..10 {
-        write_on();
-        other.write(|tx| insert(tx, 0)).unwrap();
-        write_on();
-        other.execute("INSERT INTO t (x) VALUES (0)", ()).unwrap();
-        write_on();
-        // Nothing runs that it could stop.
-        busy.interrupt_handle().interrupt();
-    }
-    write_on();
-    assert_eq!(count(&other), 640);
-    node.drop_database("app").unwrap();
-    assert!(busy.write(|tx| insert(tx, 0)).is_err());
-    node.stop().unwrap();
+    let [gives_up, other] = ["app"; 2].map(|name| node.database(name).unwrap());
+    gives_up.write(|tx| insert(tx, 1)).unwrap();
+    let mut write = Box::pin(gives_up.write_async(|tx| insert(tx, 2)));
+    assert!(block_on(poll_once(&mut write)).is_none());
+    // The shard answers this after it has lent the connection.
+    other.execute("SELECT 1 WHERE 0", ()).unwrap();
+    drop(write);
+    other.write(|tx| insert(tx, 3)).unwrap();
 }
 
 #[test]

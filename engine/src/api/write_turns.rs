@@ -4,9 +4,6 @@
 //! waits here gets the connection from it, for some time. To the shard all this is one request that
 //! commits several times, as a script does: its answer says that all of it is committed, and each
 //! thread waits for that.
-//!
-//! If nobody waits, but turns follow each other closely, the next connection is asked for at once.
-//! So it is there when a thread comes back from the wait for its commit.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,15 +16,11 @@ use ringlite_replica::{
 };
 
 use crate::shard::commands::{Commands, ShardCommand};
-use crate::shard::lending::{Asked, Offer};
 use crate::shard::waiting::{Asker, SharedAnswer};
 use crate::sql::lent::Lent;
 
 /// For how long threads pass a connection on. Others wait that long for their turn.
 const PASSED_ON_MAX: Duration = Duration::from_millis(2);
-/// Turns follow each other closely if one begins so soon after the other. The shard keeps no offer
-/// for longer.
-const CLOSELY: Duration = Duration::from_millis(10);
 
 /// Who writes next, of those who have a clone of one handle.
 pub(super) struct WriteTurns {
@@ -50,10 +43,6 @@ struct Queue {
     round: u64,
     /// The session at the shard that is open for this.
     session: Option<SessionId>,
-    /// When the last connection went back.
-    returned: Option<Instant>,
-    /// What was asked for ahead, and for which round.
-    ahead: Option<(u64, Offer)>,
 }
 
 /// A connection of the shard's, and where its answer comes.
@@ -157,17 +146,13 @@ impl WriteTurns {
 
     /// Stops what runs in a turn.
     pub(super) fn interrupt(&self) {
-        let mut queue = self.lock();
-        // It would be stopped in advance.
-        drop(queue.ahead.take().and_then(|(_, offer)| offer.take()));
-        if let Some(session) = queue.session {
+        if let Some(session) = self.lock().session {
             drop(self.commands.send(ShardCommand::Interrupt(session)));
         }
     }
 
     /// The next one that waits has its turn, unless the shard has taken it from this one.
-    fn pass_on(self: &Arc<Self>, Passed { round, connection }: Passed) {
-        let since = connection.as_ref().map(|connection| connection.since);
+    fn pass_on(&self, Passed { round, connection }: Passed) {
         let is_fresh = |at: &Connection| at.since.elapsed() < PASSED_ON_MAX;
         let (connection, returned) = match connection {
             Some(connection) if is_fresh(&connection) => (Some(connection), None),
@@ -193,40 +178,18 @@ impl WriteTurns {
         }
         queue.is_taken = false;
         queue.round += 1;
-        // Before another one is asked for.
+        drop(queue);
         drop(passed);
-        if let Some(since) = since {
-            self.ask_ahead(&mut queue, since);
-        }
     }
 
-    /// Asks for the next connection, if the one that was lent at `since` has followed closely on
-    /// the one before.
-    fn ask_ahead(self: &Arc<Self>, queue: &mut Queue, since: Instant) {
-        let before = queue.returned.replace(Instant::now());
-        let is_close = before.is_some_and(|before| since.duration_since(before) < CLOSELY);
-        if let Some(session) = queue.session.filter(|_| is_close) {
-            let (mut asker, asked) = self.borrowing(queue.round);
-            let offer = Offer::new(asked);
-            asker.offer = Some(offer.clone());
-            let sent = self.ask(session, Request::Sql(Work::Lend), asker);
-            queue.ahead = sent.ok().map(|()| (queue.round, offer));
-        }
-    }
-
-    /// Takes the turn, with what was asked for it ahead; or a place in the queue for it.
-    fn enter(self: &Arc<Self>) -> std::result::Result<(Turn, Option<Asked>), Place> {
+    /// Takes the turn, or a place in the queue for it.
+    fn enter(self: &Arc<Self>) -> std::result::Result<Turn, Place> {
         let mut queue = self.lock();
         if !std::mem::replace(&mut queue.is_taken, true) {
-            let ahead = queue
-                .ahead
-                .take()
-                .filter(|(round, _)| *round == queue.round);
-            let ahead = ahead.and_then(|(_, offer)| offer.take());
-            // The answer to what was taken back must not end this turn.
-            queue.round += u64::from(ahead.is_none());
-            let (round, connection) = (queue.round, None);
-            return Ok((self.turn(Passed { round, connection }), ahead));
+            return Ok(self.turn(Passed {
+                round: queue.round,
+                connection: None,
+            }));
         }
         let (sender, turn) = flume::bounded(1);
         queue.tickets += 1;
@@ -252,22 +215,17 @@ impl WriteTurns {
     /// # Errors
     /// Those of the replica; nothing was done.
     pub(super) async fn take(self: &Arc<Self>) -> Result<Turn> {
-        let (mut turn, mut ahead) = match self.enter() {
-            Ok(entered) => entered,
+        let mut turn = match self.enter() {
+            Ok(turn) => turn,
             Err(place) => {
                 let passed = place.turn.recv_async().await;
-                (self.turn(passed.map_err(|_| Error::Stopped)?), None)
+                self.turn(passed.map_err(|_| Error::Stopped)?)
             }
         };
         while turn.connection.is_none() {
-            let asked = match (ahead.take(), self.session()) {
-                (Some(asked), _) => asked,
-                (None, Ok(session)) => {
-                    let (asker, asked) = self.borrowing(turn.round);
-                    self.ask(session, Request::Sql(Work::Lend), asker)?;
-                    asked
-                }
-                (None, Err(new)) => {
+            let asked = match self.session() {
+                Ok(session) => self.ask_for_connection(session, turn.round)?,
+                Err(new) => {
                     let opened = self.open(new)?.recv_async().await;
                     self.opened(new, opened)?;
                     continue;
@@ -307,8 +265,7 @@ impl WriteTurns {
         opened.map(drop)
     }
 
-    /// Both ends of a request for a connection.
-    fn borrowing(self: &Arc<Self>, round: u64) -> (Asker, Asked) {
+    fn ask_for_connection(self: &Arc<Self>, session: SessionId, round: u64) -> Result<Asked> {
         let (borrower, lent) = flume::bounded(1);
         let (reply, told) = flume::bounded(1);
         // An answer that comes while the turn goes on means that it was taken away.
@@ -325,7 +282,8 @@ impl WriteTurns {
             shared: Some(Arc::clone(&answer)),
             ..Asker::of(reply)
         };
-        (asker, Asked { lent, told, answer })
+        self.ask(session, Request::Sql(Work::Lend), asker)?;
+        Ok(Asked { lent, told, answer })
     }
 
     /// What it means that no connection was lent: an error, unless another session may get one.
@@ -356,6 +314,14 @@ impl WriteTurns {
 }
 
 type Answered = std::result::Result<Result<Reply>, flume::RecvError>;
+
+/// A connection that was asked for.
+struct Asked {
+    lent: flume::Receiver<Lent>,
+    /// Why there is none.
+    told: flume::Receiver<Result<Reply>>,
+    answer: Arc<SharedAnswer>,
+}
 
 impl Drop for WriteTurns {
     fn drop(&mut self) {

@@ -1,39 +1,15 @@
 //! Connections for threads of the program: see [`crate::sql::lent`].
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use ringlite_replica::{
-    Effect, Input, Result,
-    request::{MayWrite, Outcome, Reply, RequestId, SessionId},
+    Effect, Input,
+    request::{MayWrite, RequestId},
 };
 
-use super::waiting::{SharedAnswer, Waiter};
+use super::waiting::Waiter;
 use super::{Shard, time_of};
 use crate::sql::lent::Lent;
-
-/// A connection that was asked for.
-pub(crate) struct Asked {
-    pub(crate) lent: flume::Receiver<Lent>,
-    /// Why there is none.
-    pub(crate) told: flume::Receiver<Result<Reply>>,
-    pub(crate) answer: Arc<SharedAnswer>,
-}
-
-/// One that was asked for ahead of its use. It is for whoever takes this first: a thread that wants
-/// to write, or the shard, which so has it back.
-#[derive(Clone)]
-pub(crate) struct Offer(Arc<Mutex<Option<Asked>>>);
-
-impl Offer {
-    pub(crate) fn new(asked: Asked) -> Self {
-        Self(Arc::new(Mutex::new(Some(asked))))
-    }
-
-    pub(crate) fn take(&self) -> Option<Asked> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-}
 
 impl Shard {
     /// Lends a connection to whoever has made a request, if its turn to write has come.
@@ -49,18 +25,9 @@ impl Shard {
                     writes: true,
                 });
                 self.hand_over(request, lent);
-                let offer = self.offer_of(request).map(|offer| (request.session, offer));
-                self.offers.borrow_mut().extend(offer);
                 Input::Captured { captures }
             }
-            Err(mut ran) => {
-                // Nobody queues for a turn that he may never want.
-                let offer = self.offer_of(request);
-                if offer.and_then(|offer| offer.take()).is_some() {
-                    ran.outcome = Outcome::Reply(Reply::Done);
-                }
-                Input::Ran(*ran)
-            }
+            Err(ran) => Input::Ran(*ran),
         };
         self.answer(input);
     }
@@ -90,21 +57,6 @@ impl Shard {
             && let Some(borrower) = asker.borrower.take()
         {
             drop(borrower.send(lent));
-        }
-    }
-
-    fn offer_of(&self, request: RequestId) -> Option<Offer> {
-        match &self.waiters.borrow().get(&request)?.waiter {
-            Waiter::Remote(asker) => asker.offer.clone(),
-            Waiter::Local(_) => None,
-        }
-    }
-
-    /// Takes back what these sessions have borrowed ahead, unless a thread has taken it.
-    pub(super) fn withdraw_offers(&self, of: impl Fn(SessionId) -> bool) {
-        let mut offers = self.offers.borrow_mut();
-        for (_, offer) in offers.extract_if(.., |(session, _)| of(*session)) {
-            drop(offer.take());
         }
     }
 }

@@ -11,7 +11,7 @@ pub(crate) mod commands;
 mod fetch;
 mod files;
 pub(crate) mod handles;
-pub(crate) mod lending;
+mod lending;
 mod members;
 mod pages;
 pub(crate) mod readers;
@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 use ringlite_raft::{Entry, IoId, LogIndex, NodeId};
 use ringlite_replica::{
     DatabaseId, Driver, Effect, GuidanceStamp, Input, Replica, ShardPlace, Status,
-    request::{MayWrite, Outcome, RequestId, SessionId, Work},
+    request::{MayWrite, Outcome, RequestId, Work},
 };
 
 use crate::executor::{self, Signal};
@@ -103,8 +103,6 @@ pub(crate) struct Shard {
     /// What the first shard has told the others, if this is the first one.
     guided: Cell<Option<GuidanceStamp>>,
     waiters: RefCell<HashMap<RequestId, Waiting>>,
-    /// Connections that were lent ahead since the last tick.
-    offers: RefCell<Vec<(SessionId, lending::Offer)>>,
     times: CommitTimes,
     awake: Awake,
     sessions_opened: Cell<u64>,
@@ -186,7 +184,6 @@ impl Shard {
             shards,
             guided: Cell::new(None),
             waiters: RefCell::default(),
-            offers: RefCell::default(),
             awake: cores.awake,
             sessions_opened: Cell::new(0),
             requests_asked: Cell::new(0),
@@ -311,7 +308,6 @@ impl Shard {
                 // The status may not show yet what has disturbed the quiet.
                 before = None;
             }
-            self.withdraw_offers(|_| true);
             self.repair_damaged();
             self.look_for_room();
             self.readers.expire_waiting();
@@ -418,7 +414,6 @@ impl Shard {
         self.halted
             .borrow_mut()
             .get_or_insert_with(|| "it was asked to".into());
-        self.withdraw_offers(|_| true);
         self.sql.borrow().stop_all();
         self.readers.stop();
         self.awake.end();

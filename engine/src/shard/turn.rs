@@ -50,7 +50,6 @@ impl Shard {
                         self.work.raise();
                     }
                     self.publish();
-                    self.withdraw_offers(|id| self.with_replica(|at| at.waits_for_turn_of(id)));
                     executor::expect_answers(self.with_replica(|at| at.awaits_round()));
                     return goes_on;
                 }

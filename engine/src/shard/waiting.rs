@@ -13,7 +13,6 @@ use ringlite_replica::{
 };
 
 use super::Shard;
-use super::lending::Offer;
 use crate::executor::Signal;
 use crate::sql::lent::Lent;
 
@@ -62,8 +61,6 @@ pub(crate) struct Asker {
     pub(crate) reply: flume::Sender<Result<Reply>>,
     /// Takes the connection that was asked for, if one was.
     pub(crate) borrower: Option<flume::Sender<Lent>>,
-    /// If it is asked for ahead of its use.
-    pub(crate) offer: Option<Offer>,
     /// Others who wait for the same answer.
     pub(crate) shared: Option<Arc<SharedAnswer>>,
     /// What becomes of its session, for those who want to know.
@@ -133,7 +130,6 @@ impl Asker {
         Self {
             reply,
             borrower: None,
-            offer: None,
             shared: None,
             session: None,
         }

@@ -107,12 +107,6 @@ impl Replica {
         is_any || self.clients.gate.writers().any(goes_on)
     }
 
-    /// Whether anybody or anything waits for the turn to write that a session has.
-    pub fn waits_for_turn_of(&self, session: SessionId) -> bool {
-        let session = self.clients.sessions.get(&session);
-        session.is_some_and(|session| self.is_waited_for(&session.databases))
-    }
-
     /// Takes connections back that threads of the program have and do not use, if others wait to
     /// write, or leadership waits to leave.
     pub(super) fn end_idle_lending(&mut self) {

@@ -64,6 +64,21 @@ pub fn leader_of(cluster: &mut LocalCluster) -> usize {
     cluster.id_at(&address).expect("the leader is a member")
 }
 
+/// Makes a node the leader, which is refused until it has caught up.
+///
+/// # Panics
+/// If it does not lead after a minute.
+pub fn make_leader(cluster: &mut LocalCluster, id: usize) {
+    let deadline = Instant::now() + START_TIMEOUT;
+    while leader_of(cluster) != id {
+        let asked = connect(cluster).transfer_leadership(id as u64);
+        assert!(Instant::now() < deadline, "node {id}: {asked:?}");
+        if asked.is_err() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
 /// A client of the leader with a database open.
 ///
 /// # Panics

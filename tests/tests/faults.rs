@@ -497,9 +497,7 @@ fn with_small_disks(small: &[usize], act: impl FnOnce(&mut LocalCluster, &[Mount
     client.execute("CREATE TABLE t (a)", &[]).unwrap();
     let insert = "INSERT INTO t VALUES (randomblob(100000))";
     client.execute(insert, &[]).unwrap();
-    if scene::leader_of(&mut cluster) != 1 {
-        client.transfer_leadership(1).unwrap();
-    }
+    scene::make_leader(&mut cluster, 1);
     act(&mut cluster, &mounted);
     assert_eq!(cluster.dead_node(), None);
     cluster.kill_all();

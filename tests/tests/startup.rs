@@ -287,9 +287,7 @@ fn a_node_whose_disk_fills_up_says_so_and_the_others_go_on() {
     client
         .execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)", &[])
         .unwrap();
-    if scene::leader_of(&mut cluster) != 3 {
-        client.transfer_leadership(3).unwrap();
-    }
+    scene::make_leader(&mut cluster, 3);
     let mut acknowledged = 0;
     while cluster.dead_node().is_none() {
         assert!(

@@ -209,6 +209,7 @@ fn database_request() -> impl Strategy<Value = Request> {
         (text(), any::<u32>())
             .prop_map(|(name, page_size)| Request::CreateDatabase { name, page_size }),
         text().prop_map(|name| Request::DropDatabase { name }),
+        text().prop_map(|name| Request::StopWriter { name }),
         Just(Request::Databases),
     ]
 }

@@ -31,7 +31,7 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version understands. Each has a line in `docs/FORMAT.md`.
-    pub const NEWEST: FormatLevel = FormatLevel(2);
+    pub const NEWEST: FormatLevel = FormatLevel(3);
 }
 
 impl std::fmt::Display for FormatLevel {

@@ -333,6 +333,14 @@ impl Nodes {
         Ok((found, wanted))
     }
 
+    /// The id of a node's process.
+    ///
+    /// # Panics
+    /// If it does not run.
+    pub fn process_of(&self, number: usize) -> u32 {
+        self.nodes[number].child.as_ref().expect("it runs").id()
+    }
+
     /// Lets a node stand still, and go on.
     ///
     /// # Panics

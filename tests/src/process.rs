@@ -127,7 +127,15 @@ pub fn resident_bytes(process: u32) -> u64 {
     counter(process, "status", "VmRSS:") << 10
 }
 
-/// The same without pages of files, which the kernel may drop at any time.
+/// The most that it has had there.
+///
+/// # Panics
+/// If there is no such process.
+pub fn peak_bytes(process: u32) -> u64 {
+    counter(process, "status", "VmHWM:") << 10
+}
+
+/// What it has there without pages of files, which the kernel may drop at any time.
 ///
 /// # Panics
 /// If there is no such process.

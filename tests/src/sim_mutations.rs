@@ -256,6 +256,18 @@ const MISTAKES: &[Mistake] = &[
                 "PagesAheadCutOff",
                 "the log is cut behind pages that have come ahead of their transaction",
             ),
+            (
+                "VoidPiecesStay",
+                "no entry discards the pieces of a large transaction that has failed",
+            ),
+            (
+                "PiecesOvertake",
+                "pieces go into the log before what their database has committed earlier",
+            ),
+            (
+                "SentPagesNotKept",
+                "a deposed leader has nothing of its large transaction, which the next commits",
+            ),
         ],
     },
     Mistake {

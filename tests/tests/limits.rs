@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientError, Value};
+use ringlite_tests::nodes::wait_until;
 use ringlite_tests::{process, scene};
 use tempfile::TempDir;
 
@@ -396,9 +397,8 @@ fn a_large_sort_goes_to_disk() {
         "{} bytes of memory",
         most - before
     );
-    assert_eq!(
-        spilled_bytes(&one),
-        0,
-        "the file is gone with the statement"
-    );
+    wait_until("the end of the file", || match spilled_bytes(&one) {
+        0 => Ok(()),
+        bytes => Err(format!("{bytes} bytes are left")),
+    });
 }

@@ -7,6 +7,7 @@ use crate::database::Database;
 use crate::epoch::Epoch;
 use crate::error::VfsError;
 use crate::header::CommitPoint;
+use crate::large::Staged;
 use crate::lock;
 use crate::page::{Page, PageNumber};
 use crate::sync::atomic::Ordering;
@@ -29,6 +30,17 @@ impl Database {
         pages: &[(PageNumber, Page)],
         page_count: u32,
     ) -> Result<CommitPoint, VfsError> {
+        self.apply_staged(None, pages, page_count)
+    }
+
+    /// As [`Database::apply`], of a commit of which `staged` has come ahead. Where both have a
+    /// page, `pages` counts.
+    pub fn apply_staged(
+        &self,
+        staged: Option<Staged>,
+        pages: &[(PageNumber, Page)],
+        page_count: u32,
+    ) -> Result<CommitPoint, VfsError> {
         self.check_pages(pages, page_count)?;
         let inner = &*self.inner;
         let _act = lock(&inner.acts);
@@ -39,33 +51,38 @@ impl Database {
             name: inner.name.clone(),
         })?;
         let live = epoch.live.index.live_header();
-        let pages = if !pages.is_empty() {
+        let staged_frames = staged.as_ref().map_or(0, Staged::frames);
+        let pages = if !pages.is_empty() || staged_frames > 0 {
             Cow::Borrowed(pages)
         } else if live.page_count() == page_count {
             return Ok(lock(&inner.history).commit_point());
         } else {
-            // Even a commit of the size alone ends in a frame, because the last frame of a commit
-            // carries the size and because its position has to be a new one.
+            // Even a commit of the size alone has a frame, because its position has to be new.
             Cow::Owned(vec![(
                 PageNumber(1),
                 self.live_page_one(&epoch, live.max_frame())?,
             )])
         };
-        let max_frame = u32::try_from(pages.len())
+        let max_frame = u32::try_from(staged_frames + pages.len())
             .ok()
             .and_then(|count| live.max_frame().checked_add(count))
             .ok_or_else(|| self.invalid_pages(0, "is one frame more than a WAL can hold"))?;
-        epoch.frames.append(live.max_frame(), &pages, page_count);
-        epoch.live.index.append(
-            live.max_frame() + 1,
-            pages.iter().map(|(number, _)| *number),
-        );
+        let numbers = staged.iter().flat_map(Staged::numbers);
+        let numbers = numbers.chain(pages.iter().map(|(number, _)| *number));
+        epoch.live.index.append(live.max_frame() + 1, numbers);
+        let (spill, ahead) = staged.map_or((None, Vec::new()), |at| (at.spill, at.in_memory));
+        let all = ahead.iter().chain(&*pages);
+        let appended = epoch
+            .frames
+            .replace_behind(live.max_frame() as usize, spill, all);
+        appended.map_err(|fault| inner.ended(fault))?;
         let header = live.next_commit(max_frame, page_count);
         epoch.live.index.publish(&header);
         epoch.show_committed(&header);
         let mut history = lock(&inner.history);
         history.committed = header;
         history.captured = header;
+        history.sent_up_to = None;
         inner.changed.store(false, Ordering::Release);
         let commit_point = history.commit_point();
         drop(history);
@@ -123,11 +140,7 @@ impl Database {
 
     /// The newest image of page 1. The caller holds WRITE.
     fn live_page_one(&self, epoch: &Epoch, max_frame: u32) -> Result<Page, VfsError> {
-        let ended = |fault| self.inner.ended(fault);
-        let newest = epoch.frames.newest(1, max_frame).map_err(ended)?;
-        let first = newest.get(..1).unwrap_or(&[]);
-        let pages = epoch.frames.pages(first).map_err(ended)?;
-        if let Some((PageNumber(1), page)) = pages.into_iter().next() {
+        if let Some(page) = self.inner.page_one_in(epoch, max_frame)? {
             return Ok(page);
         }
         let mut bytes = vec![0; self.page_size().as_usize()];

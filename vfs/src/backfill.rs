@@ -19,6 +19,10 @@ use crate::header::CommitPoint;
 use crate::lock;
 use crate::locks::{CHECKPOINT, READ_FIRST};
 
+/// A slice gives so many times as many pages back to the disk as it would write. A disk that is
+/// told of a GiB at once lets the log wait.
+const FREED_FOR_WRITTEN: u64 = 4;
+
 /// A backfill in progress: [`write_slice`](Backfill::write_slice) until nothing is left,
 /// [`publish`](Backfill::publish), [`sync`](Backfill::sync). Made by [`Database::begin_backfill`].
 ///
@@ -121,8 +125,13 @@ impl Backfill {
         &self.end
     }
 
+    /// How many frames it moves. Of those of one page only the newest is written.
+    pub fn frames(&self) -> usize {
+        (self.end.position.frame - self.backfilled) as usize
+    }
+
     /// Writes up to `pages_max` more pages into the file (at least one if there is any), each as of
-    /// the end. True while there is more to write. With the last slice the file gets the size of
+    /// the end. True while there is more to write. With the last slices the file gets the size of
     /// the database as of the end.
     ///
     /// Fails with what the file system says, or with [`VfsError::Removed`]. The WAL and the log
@@ -142,18 +151,28 @@ impl Backfill {
             return Ok(false);
         };
         let slice = written + pages_max.max(1).min(newest.len() - written);
-        let pages = self.look_up(|frames| frames.pages(&newest[*written..slice]))?;
+        let images = self.look_up(|frames| frames.images(&newest[*written..slice]))?;
+        let pages = self.database.load(images)?;
         for (number, page) in &pages {
             self.database.file.write_page(*number, page)?;
         }
-        let more = slice < newest.len();
+        let more = slice < newest.len() || self.resize_step(pages_max)?;
         if !more {
-            self.database.file.resize(page_count)?;
             self.stage = Stage::Written;
         } else if let Stage::Writing { written, .. } = &mut self.stage {
             *written = slice;
         }
         Ok(more)
+    }
+
+    /// Brings the file nearer to the size of the database; true if it is too long still.
+    fn resize_step(&self, pages_max: usize) -> Result<bool, VfsError> {
+        let (file, page_count) = (&self.database.file, self.end.page_count());
+        let pages = file.bytes() / u64::from(self.database.page_size.bytes());
+        let freed = (pages_max.max(1) as u64).saturating_mul(FREED_FOR_WRITTEN);
+        let left = u32::try_from(pages.saturating_sub(freed)).unwrap_or(u32::MAX);
+        file.resize(left.max(page_count))?;
+        Ok(left > page_count)
     }
 
     /// Tells readers that the file has the frames, and gives the slots back: later readers use the

@@ -17,12 +17,15 @@ pub struct Capture {
     pub page_count: u32,
     /// The last of these commits.
     pub commit_point: CommitPoint,
+    /// Whether the first of them was [sent ahead](crate::Verdict::Sent). Its pages are left out.
+    pub follows_sent: bool,
 }
 
 impl DatabaseInner {
     /// SQLite gives WRITE back: notes what has committed. The caller still holds the slot, so the
-    /// live header is whole and the next writer has not begun.
-    pub(crate) fn note_write_released(&self, epoch: &Epoch) {
+    /// live header is whole and the next writer has not begun. `sent_up_to` is where its commit
+    /// ends if that was sent ahead.
+    pub(crate) fn note_write_released(&self, epoch: &Epoch, sent_up_to: Option<u32>) {
         let header = epoch.live.index.live_header();
         // Frames above the last committed one were spilled by a transaction that rolled back. They
         // would stay until the next commit of that size.
@@ -34,6 +37,7 @@ impl DatabaseInner {
         }
         if history.committed != header {
             history.committed = header;
+            history.sent_up_to = sent_up_to.or(history.sent_up_to);
             self.changed.store(true, Ordering::Release);
         }
     }
@@ -57,22 +61,25 @@ impl Database {
         }
         let commit_point = history.commit_point();
         let epoch = inner.epoch();
-        let first = history.captured.max_frame() + 1;
-        let pages = epoch
+        let sent_up_to = history.sent_up_to.take();
+        let first = sent_up_to.unwrap_or(history.captured.max_frame()) + 1;
+        let images = epoch
             .frames
             .newest(first, commit_point.position.frame)
             .and_then(|mut newest| {
                 newest.retain(|entry| entry.number.0 <= commit_point.page_count());
-                epoch.frames.pages(&newest)
+                epoch.frames.images(&newest)
             });
         // The epoch lives, and frames at or below a committed one are never dropped. To go on
         // without them would lose a commit in silence.
-        let pages = pages.expect("committed frames are in the store of the living epoch");
+        let pages = images.ok().and_then(|images| inner.load(images).ok());
+        let pages = pages.expect("what was not sent ahead is in the memory of the living epoch");
         history.captured = history.committed;
         Some(Capture {
             pages,
             page_count: commit_point.page_count(),
             commit_point,
+            follows_sent: sent_up_to.is_some(),
         })
     }
 }

@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use crate::epoch::Epoch;
 use crate::error::VfsError;
-use crate::frames::{FrameFault, NewestFrame};
+use crate::frames::{FrameFault, Image, NewestFrame};
 use crate::header::{CommitPoint, IndexHeader, WalPosition};
 use crate::history::History;
 use crate::main_file::{self, MainFile};
-use crate::page::{PageNumber, PageSize};
+use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::PooledPage;
 use crate::pin::Pin;
 use crate::registration::VfsInner;
@@ -200,6 +200,36 @@ impl DatabaseInner {
         }
     }
 
+    /// What the system has said of the file of a large transaction.
+    pub(crate) fn unreadable_spill(&self, error: std::io::Error) -> VfsError {
+        let directory = &self.vfs.options.temporary_directory;
+        VfsError::io("read a large transaction in", directory, error)
+    }
+
+    /// Images of frames, of which some may have to come from the disk.
+    pub(crate) fn load(
+        &self,
+        images: Vec<(PageNumber, Image)>,
+    ) -> Result<Vec<(PageNumber, Page)>, VfsError> {
+        let load = |(number, image): (_, Image)| Ok((number, image.load(self.page_size)?));
+        let pages = images.into_iter().map(load).collect::<Result<_, _>>();
+        pages.map_err(|error| self.unreadable_spill(error))
+    }
+
+    /// Page 1 as of frame `max_frame`, if it is in the WAL.
+    pub(crate) fn page_one_in(
+        &self,
+        epoch: &Epoch,
+        max_frame: u32,
+    ) -> Result<Option<Page>, VfsError> {
+        let images = epoch.frames.newest(1, max_frame).and_then(|mut newest| {
+            newest.retain(|entry| entry.number.0 == 1);
+            epoch.frames.images(&newest)
+        });
+        let mut pages = self.load(images.map_err(|fault| self.ended(fault))?)?;
+        Ok(pages.pop().map(|(_, page)| page))
+    }
+
     /// The fault of a frame store that was asked for frames of its own history.
     pub(crate) fn ended(&self, _fault: FrameFault) -> VfsError {
         match self.require_present() {
@@ -272,6 +302,15 @@ impl Database {
         self.inner.epoch().frames.resident_bytes()
     }
 
+    /// The bytes that an open write transaction has put into the WAL; `None` if there is none.
+    pub fn uncommitted_bytes(&self) -> Option<u64> {
+        let epoch = self.inner.epoch();
+        let committed = epoch.live.index.live_max_frame() as usize;
+        let frames = epoch.frames.length().saturating_sub(committed) as u64;
+        let is_open = epoch.live.locks.is_written();
+        is_open.then(|| frames * u64::from(self.page_size().bytes()))
+    }
+
     /// How often SQLite asked to run recovery. It was refused; more than 0 is a defect of this
     /// crate, to be reported.
     pub fn recovery_requests(&self) -> u64 {
@@ -340,8 +379,8 @@ impl Database {
         let in_wal = &past.newest[place(next_number)..place(end.max(next_number))];
         let mut from_file = vec![0; inner.page_size.as_usize()];
         for batch in in_wal.chunks(READ_PAGES_BATCH) {
-            let pages = past.epoch.frames.pages(batch);
-            for (number, page) in pages.map_err(|fault| inner.ended(fault))? {
+            let images = past.epoch.frames.images(batch);
+            for (number, page) in inner.load(images.map_err(|fault| inner.ended(fault))?)? {
                 self.read_file_pages(next_number..number.0, &mut from_file, each)?;
                 each(number, &page);
                 next_number = number.0 + 1;

@@ -59,6 +59,11 @@ fn told() -> Option<Arc<dyn DiskWait>> {
     TOLD.with_borrow(Clone::clone)
 }
 
+/// Whether this thread does not mind waiting for the disk.
+pub(crate) fn may_wait() -> bool {
+    told().is_none()
+}
+
 /// Reads as much as the file has at `offset`, and fills the rest with zeros. Returns the number of
 /// bytes that came from the file. Who is told of a wait is told of the whole blocks of
 /// `block_bytes` that the read lies in.

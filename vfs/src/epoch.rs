@@ -45,7 +45,7 @@ impl Epoch {
         generation: u64,
     ) -> Epoch {
         let mut frames = self.frames.poison_and_take();
-        frames.cut(header.max_frame());
+        frames.cut(header.max_frame() as usize);
         Epoch {
             generation: AtomicU64::new(generation),
             live: View {

@@ -4,15 +4,13 @@
 
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use rusqlite::ffi;
 
-use crate::epoch::Epoch;
-use crate::frames::FrameFault;
 use crate::main_handle::MainHandle;
 use crate::page_pool::PooledPage;
-use crate::sync::atomic::{AtomicBool, Ordering, fence};
+use crate::sync::atomic::{Ordering, fence};
+use crate::wal_handle::WalHandle;
 
 /// What SQLite calls the smallest unit that a power loss can spoil. No file of ours has one, but
 /// the usual value keeps SQLite's arithmetic on trodden paths.
@@ -24,43 +22,6 @@ pub(crate) struct FileSlot {
     pub(crate) base: ffi::sqlite3_file,
     /// A leaked box, whose type belongs to the methods in `base`.
     pub(crate) handle: *mut c_void,
-}
-
-/// The handle of a WAL file: no more than the epoch of its main file, and the bound on one
-/// transaction.
-pub(crate) struct WalHandle {
-    epoch: Arc<Epoch>,
-    transaction_frames_max: usize,
-    transaction_is_too_large: Arc<AtomicBool>,
-}
-
-impl WalHandle {
-    /// The handle for the connection of `main`. The two files are opened at different times and
-    /// have to be of one epoch nevertheless.
-    pub(crate) fn new(main: &MainHandle) -> WalHandle {
-        let database = &main.database;
-        let bytes_max = database.vfs.options.transaction_bytes_max;
-        let frames_max = bytes_max / u64::from(database.page_size.bytes());
-        WalHandle {
-            epoch: main.epoch.clone(),
-            transaction_frames_max: usize::try_from(frames_max).unwrap_or(usize::MAX).max(1),
-            transaction_is_too_large: main.transaction_is_too_large.clone(),
-        }
-    }
-
-    /// `xWrite`.
-    fn write(&self, offset: u64, from: &[u8]) -> c_int {
-        let committed = self.epoch.live.index.live_max_frame() as usize;
-        let frames_max = committed.saturating_add(self.transaction_frames_max);
-        match self.epoch.frames.write(offset, from, frames_max) {
-            Ok(()) => ffi::SQLITE_OK,
-            Err(FrameFault::Full) => {
-                self.transaction_is_too_large.store(true, Ordering::Relaxed);
-                ffi::SQLITE_FULL
-            }
-            Err(_) => ffi::SQLITE_IOERR_WRITE,
-        }
-    }
 }
 
 /// Runs the body of a callback. A panic must not unwind into C: it is a defect of ours, which the
@@ -374,14 +335,7 @@ unsafe extern "C" fn wal_read(
     guarded(ffi::SQLITE_IOERR_READ, || {
         // SAFETY: SQLite passes an open WAL file and a buffer of `count` bytes.
         let (handle, into) = unsafe { (handle_of::<WalHandle>(file), buffer(into, count)) };
-        match handle.epoch.frames.read(offset.cast_unsigned(), into) {
-            Ok(()) => ffi::SQLITE_OK,
-            Err(FrameFault::Missing) => {
-                into.fill(0);
-                ffi::SQLITE_IOERR_SHORT_READ
-            }
-            Err(_) => ffi::SQLITE_IOERR_READ,
-        }
+        handle.read(offset.cast_unsigned(), into)
     })
 }
 

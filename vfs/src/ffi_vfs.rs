@@ -9,14 +9,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rusqlite::ffi;
 
 use crate::extensions;
-use crate::ffi_file::{
-    FileSlot, MAIN_METHODS, WAL_METHODS, WalHandle, fill_slot, guarded, handle_of,
-};
+use crate::ffi_file::{FileSlot, MAIN_METHODS, WAL_METHODS, fill_slot, guarded, handle_of};
 use crate::ffi_temporary::{TEMPORARY_METHODS, TemporaryHandle};
 use crate::main_handle::MainHandle;
 use crate::registration::VfsInner;
 use crate::temporary::TemporaryContent;
 use crate::view::ViewKind;
+use crate::wal_handle::WalHandle;
 
 /// The longest path that SQLite may hand to us, in bytes.
 const PATH_BYTES_MAX: c_int = 1024;

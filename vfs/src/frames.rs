@@ -1,19 +1,31 @@
 //! The frame store: the bytes of the WAL, as SQLite's WAL file has them.
 //!
-//! A frame is its 24-byte header and one page image. Images are immutable and shared: writing a
-//! frame again puts a new image in its place, so whoever captured the old one keeps it.
+//! A frame is its 24-byte header and one page image. Images in memory are immutable and shared:
+//! writing a frame again puts a new image in its place, so whoever captured the old one keeps it.
+//! The frames of a large transaction are in a [`Spill`], which is read and written under no lock.
+//!
+//! Of their headers only the page numbers are kept. The rest is for recovery, which never takes
+//! place. SQLite reads whole frames for one thing only, to renew their checksums before a commit
+//! (`walRewriteChecksums`), and gets zeros for these images: it would else read all of them again.
+
+use std::io;
 
 use crate::page::{Page, PageNumber, PageSize};
-use crate::sync::RwLock;
+use crate::spill::{Slot, Spill, SpilledFrame};
 use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::{read_lock, write_lock};
 
 /// The bytes before the first frame (walformat.html, section 3.1).
 const WAL_HEADER_BYTES: usize = 32;
+
 /// The bytes before each page image.
 const FRAME_HEADER_BYTES: usize = 24;
-/// Frames per chunk. A store grows by whole chunks, so that appending never moves frames.
+
+/// Frames per extent in memory. A store grows by whole ones, so that appending never moves frames.
 const CHUNK_FRAMES: usize = 1024;
+
+type FrameHeader = [u8; FRAME_HEADER_BYTES];
 
 /// Why the store did not serve a request of SQLite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,28 +36,61 @@ pub(crate) enum FrameFault {
     Missing,
     /// An offset or a length that SQLite's WAL code never uses.
     Shape,
-    /// The transaction has written as many frames as one may.
-    Full,
 }
 
-#[derive(Clone)]
+/// What SQLite writes at once. Frames are counted from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    WalHeader,
+    FrameHeader(usize),
+    Page(usize),
+}
+
+/// The image of a frame, as it is found under the lock.
+pub(crate) enum Image {
+    InMemory(Page),
+    Spilled(Slot),
+}
+
+impl Image {
+    /// The image itself, which may have to come from the disk.
+    pub(crate) fn load(self, size: PageSize) -> io::Result<Page> {
+        match self {
+            Image::InMemory(page) => Ok(page),
+            Image::Spilled(slot) => slot.page(size),
+        }
+    }
+}
+
 struct Frame {
-    header: [u8; FRAME_HEADER_BYTES],
+    header: FrameHeader,
     /// None only between the two writes that make a frame.
     page: Option<Page>,
 }
 
-impl Frame {
-    fn number(&self) -> PageNumber {
-        let [a, b, c, d, ..] = self.header;
-        PageNumber(u32::from_be_bytes([a, b, c, d]))
-    }
+fn number_in(header: &FrameHeader) -> PageNumber {
+    let [a, b, c, d, ..] = *header;
+    PageNumber(u32::from_be_bytes([a, b, c, d]))
+}
+
+fn header_of(number: PageNumber) -> FrameHeader {
+    let mut header = [0; FRAME_HEADER_BYTES];
+    header[..4].copy_from_slice(&number.0.to_be_bytes());
+    header
+}
+
+/// Frames that follow each other.
+enum Extent {
+    InMemory(Vec<Frame>),
+    /// All those of one transaction.
+    Spilled(Spill),
 }
 
 /// What a store holds; moves from epoch to epoch in a roll-back.
 pub(crate) struct Frames {
     wal_header: [u8; WAL_HEADER_BYTES],
-    chunks: Vec<Vec<Frame>>,
+    /// Each with the index of its first frame. None is empty.
+    extents: Vec<(usize, Extent)>,
     length: usize,
 }
 
@@ -54,44 +99,72 @@ impl Frames {
     pub(crate) fn empty() -> Frames {
         Frames {
             wal_header: [0; WAL_HEADER_BYTES],
-            chunks: Vec::new(),
+            extents: Vec::new(),
             length: 0,
         }
     }
 
-    /// Drops every frame above `max_frame`.
-    pub(crate) fn cut(&mut self, max_frame: u32) {
-        let length = max_frame as usize;
+    /// Keeps the first `length` frames.
+    pub(crate) fn cut(&mut self, length: usize) {
         if length >= self.length {
             return;
         }
-        self.chunks.truncate(length.div_ceil(CHUNK_FRAMES));
-        if let Some(last) = self.chunks.last_mut() {
-            last.truncate(length - (length - 1) / CHUNK_FRAMES * CHUNK_FRAMES);
+        let kept = self.extents.partition_point(|(first, _)| *first < length);
+        self.extents.truncate(kept);
+        match self.extents.last_mut() {
+            Some((first, Extent::InMemory(frames))) => frames.truncate(length - *first),
+            Some((first, Extent::Spilled(spill))) => spill.frames.truncate(length - *first),
+            None => {}
         }
         self.length = length;
     }
 
-    fn get(&self, index: usize) -> Option<&Frame> {
-        self.chunks
-            .get(index / CHUNK_FRAMES)?
-            .get(index % CHUNK_FRAMES)
+    /// Which extent has a frame, and where in it the frame is.
+    fn place(&self, index: usize) -> Result<(usize, usize), FrameFault> {
+        if index >= self.length {
+            return Err(FrameFault::Missing);
+        }
+        let extent = self.extents.partition_point(|(first, _)| *first <= index) - 1;
+        Ok((extent, index - self.extents[extent].0))
     }
 
-    fn get_mut(&mut self, index: usize) -> Option<&mut Frame> {
-        self.chunks
-            .get_mut(index / CHUNK_FRAMES)?
-            .get_mut(index % CHUNK_FRAMES)
+    fn get(&self, index: usize) -> Result<(&Extent, usize), FrameFault> {
+        let (extent, within) = self.place(index)?;
+        Ok((&self.extents[extent].1, within))
+    }
+
+    fn get_mut(&mut self, index: usize) -> Result<(&mut Extent, usize), FrameFault> {
+        let (extent, within) = self.place(index)?;
+        Ok((&mut self.extents[extent].1, within))
+    }
+
+    fn header(&self, index: usize) -> Result<FrameHeader, FrameFault> {
+        Ok(match self.get(index)? {
+            (Extent::InMemory(frames), at) => frames[at].header,
+            (Extent::Spilled(spill), at) => header_of(spill.frames[at].number),
+        })
+    }
+
+    fn image(&self, index: usize) -> Result<Image, FrameFault> {
+        let image = match self.get(index)? {
+            (Extent::InMemory(frames), at) => frames[at].page.clone().map(Image::InMemory),
+            (Extent::Spilled(spill), at) => spill.slot(at).map(Image::Spilled),
+        };
+        image.ok_or(FrameFault::Missing)
     }
 
     fn push(&mut self, frame: Frame) {
-        if self.length.is_multiple_of(CHUNK_FRAMES) {
-            self.chunks.push(Vec::with_capacity(CHUNK_FRAMES));
+        match self.extents.last_mut() {
+            Some((_, Extent::InMemory(frames))) if frames.len() < CHUNK_FRAMES => {
+                frames.push(frame);
+            }
+            _ => {
+                let mut frames = Vec::with_capacity(CHUNK_FRAMES);
+                frames.push(frame);
+                self.extents.push((self.length, Extent::InMemory(frames)));
+            }
         }
-        if let Some(last) = self.chunks.last_mut() {
-            last.push(frame);
-            self.length += 1;
-        }
+        self.length += 1;
     }
 }
 
@@ -130,159 +203,251 @@ impl FrameStore {
         std::mem::replace(&mut write_lock(&self.frames), Frames::empty())
     }
 
-    /// SQLite reads `into.len()` bytes at `offset` of the WAL file: a part of the WAL header, or a
-    /// part of one frame.
-    pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> Result<(), FrameFault> {
+    /// The frames to look at. The poison is looked for under the lock: a roll-back that takes them
+    /// away has then either not begun, or is seen.
+    fn living(&self) -> Result<RwLockReadGuard<'_, Frames>, FrameFault> {
         let frames = read_lock(&self.frames);
-        // Under the lock: a roll-back that takes the frames away has then either not begun, or is
-        // seen here.
-        if self.is_poisoned() {
-            return Err(FrameFault::Poisoned);
+        match self.is_poisoned() {
+            true => Err(FrameFault::Poisoned),
+            false => Ok(frames),
         }
-        match self.locate(offset)? {
+    }
+
+    /// The same to change them.
+    fn living_mut(&self) -> Result<RwLockWriteGuard<'_, Frames>, FrameFault> {
+        let frames = write_lock(&self.frames);
+        match self.is_poisoned() {
+            true => Err(FrameFault::Poisoned),
+            false => Ok(frames),
+        }
+    }
+
+    /// SQLite reads `into.len()` bytes at `offset` of the WAL file: a part of the WAL header, or a
+    /// part of one frame. If that is an image in a file, the caller has to read it there.
+    pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> Result<Option<Slot>, FrameFault> {
+        let frames = self.living()?;
+        let (index, at) = match self.locate(offset)? {
             Location::WalHeader(at) => {
                 let bytes = frames.wal_header.get(at..at + into.len());
                 into.copy_from_slice(bytes.ok_or(FrameFault::Shape)?);
+                return Ok(None);
             }
-            Location::Frame(index, at) => {
-                let frame = frames.get(index).ok_or(FrameFault::Missing)?;
-                let in_header = FRAME_HEADER_BYTES.saturating_sub(at).min(into.len());
-                let (head, tail) = into.split_at_mut(in_header);
-                if in_header > 0 {
-                    head.copy_from_slice(&frame.header[at..at + in_header]);
-                }
-                if !tail.is_empty() {
-                    let at = (at + in_header) - FRAME_HEADER_BYTES;
-                    let page = frame.page.as_ref().ok_or(FrameFault::Missing)?;
-                    let bytes = page.get(at..at + tail.len()).ok_or(FrameFault::Shape)?;
-                    tail.copy_from_slice(bytes);
-                }
+            Location::Frame(index, at) => (index, at),
+        };
+        let in_header = FRAME_HEADER_BYTES.saturating_sub(at).min(into.len());
+        let (head, tail) = into.split_at_mut(in_header);
+        if in_header > 0 {
+            head.copy_from_slice(&frames.header(index)?[at..at + in_header]);
+        }
+        if tail.is_empty() {
+            return Ok(None);
+        }
+        let at = (at + in_header) - FRAME_HEADER_BYTES;
+        match frames.get(index)? {
+            (Extent::InMemory(frames), within) => {
+                let page = frames[within].page.as_ref().ok_or(FrameFault::Missing)?;
+                tail.copy_from_slice(page.get(at..at + tail.len()).ok_or(FrameFault::Shape)?);
             }
+            _ if (at, tail.len()) != (0, self.page_bytes) => return Err(FrameFault::Shape),
+            _ if in_header > 0 => tail.fill(0),
+            (Extent::Spilled(spill), within) => return Ok(spill.slot(within)),
+        }
+        Ok(None)
+    }
+
+    /// What SQLite writes with so many bytes at `offset` of the WAL file.
+    pub(crate) fn part(&self, offset: u64, bytes: usize) -> Result<Part, FrameFault> {
+        match (self.locate(offset)?, bytes) {
+            (Location::WalHeader(0), WAL_HEADER_BYTES) => Ok(Part::WalHeader),
+            (Location::Frame(index, 0), FRAME_HEADER_BYTES) => Ok(Part::FrameHeader(index)),
+            (Location::Frame(index, FRAME_HEADER_BYTES), _) if bytes == self.page_bytes => {
+                Ok(Part::Page(index))
+            }
+            _ => Err(FrameFault::Shape),
+        }
+    }
+
+    /// SQLite writes the header of the WAL.
+    pub(crate) fn write_wal_header(&self, bytes: &[u8]) -> Result<(), FrameFault> {
+        self.living_mut()?.wal_header = bytes.try_into().map_err(|_| FrameFault::Shape)?;
+        Ok(())
+    }
+
+    /// SQLite writes the header of a frame, in a transaction that has begun behind `committed`
+    /// frames. Returns the size of the database if it is the last one of a commit.
+    pub(crate) fn write_header(
+        &self,
+        committed: usize,
+        index: usize,
+        bytes: &[u8],
+    ) -> Result<Option<u32>, FrameFault> {
+        let header: FrameHeader = bytes.try_into().map_err(|_| FrameFault::Shape)?;
+        let number = number_in(&header);
+        let frames = &mut *self.living_mut()?;
+        if index > frames.length {
+            return Err(FrameFault::Shape);
+        } else if index < frames.length {
+            match frames.get_mut(index)? {
+                (Extent::InMemory(frames), at) => frames[at].header = header,
+                (Extent::Spilled(spill), at) => spill.frames[at].number = number,
+            }
+        } else if let Some((first, Extent::Spilled(spill))) = frames.extents.last_mut()
+            && *first == committed
+        {
+            spill.frames.push(SpilledFrame { number, sum: 0 });
+            frames.length += 1;
+        } else {
+            frames.push(Frame { header, page: None });
+        }
+        let [_, _, _, _, a, b, c, d, ..] = header;
+        Ok(Some(u32::from_be_bytes([a, b, c, d])).filter(|pages| *pages > 0))
+    }
+
+    /// SQLite writes the image of a frame. If that is in a file, the caller has to write it there,
+    /// and to tell [`FrameStore::note_written`].
+    pub(crate) fn write_page(
+        &self,
+        index: usize,
+        bytes: &[u8],
+    ) -> Result<Option<Slot>, FrameFault> {
+        // The allocation and the copy are made before the lock is taken.
+        let page = Page::from(bytes);
+        match self.living_mut()?.get_mut(index)? {
+            (Extent::InMemory(frames), at) => frames[at].page = Some(page),
+            (Extent::Spilled(spill), at) => return Ok(spill.slot(at)),
+        }
+        Ok(None)
+    }
+
+    /// The file has an image with this checksum for a frame.
+    pub(crate) fn note_written(&self, index: usize, sum: u32) -> Result<(), FrameFault> {
+        if let (Extent::Spilled(spill), at) = self.living_mut()?.get_mut(index)? {
+            spill.frames[at].sum = sum;
         }
         Ok(())
     }
 
-    /// SQLite writes at `offset` of the WAL file: the WAL header, a frame header, or a whole page.
-    /// A new frame above `frames_max` is refused with [`FrameFault::Full`].
-    pub(crate) fn write(
+    /// The frames behind the first `committed`, if they are in memory and the one at `index` would
+    /// be the next of them.
+    pub(crate) fn in_memory_before(
         &self,
-        offset: u64,
-        bytes: &[u8],
-        frames_max: usize,
-    ) -> Result<(), FrameFault> {
-        let location = self.locate(offset)?;
-        // The allocation and the copy are made before the lock is taken.
-        let page = match location {
-            Location::Frame(_, FRAME_HEADER_BYTES) if bytes.len() == self.page_bytes => {
-                Some(Page::from(bytes))
-            }
-            _ => None,
+        committed: usize,
+        index: usize,
+    ) -> Result<Option<Vec<(PageNumber, Page)>>, FrameFault> {
+        let frames = self.living()?;
+        if index != frames.length {
+            return Ok(None);
+        }
+        let mut pages = Vec::new();
+        for index in committed..index {
+            let Image::InMemory(page) = frames.image(index)? else {
+                return Ok(None);
+            };
+            pages.push((number_in(&frames.header(index)?), page));
+        }
+        Ok(Some(pages))
+    }
+
+    /// The frames of the transaction in a file that has the one at `index`, up to that one.
+    pub(crate) fn spill_up_to(&self, index: usize) -> Result<Spill, FrameFault> {
+        let frames = self.living()?;
+        let (Extent::Spilled(spill), at) = frames.get(index)? else {
+            return Err(FrameFault::Missing);
         };
-        let mut frames = write_lock(&self.frames);
-        if self.is_poisoned() {
-            return Err(FrameFault::Poisoned);
-        }
-        match (location, page) {
-            (Location::Frame(index, _), Some(page)) => {
-                frames.get_mut(index).ok_or(FrameFault::Missing)?.page = Some(page);
-            }
-            (Location::Frame(index, 0), None) => {
-                let header = bytes.try_into().map_err(|_| FrameFault::Shape)?;
-                if let Some(frame) = frames.get_mut(index) {
-                    frame.header = header;
-                } else if index >= frames_max {
-                    return Err(FrameFault::Full);
-                } else if index == frames.length {
-                    frames.push(Frame { header, page: None });
-                } else {
-                    return Err(FrameFault::Shape);
-                }
-            }
-            (Location::WalHeader(0), None) => {
-                frames.wal_header = bytes.try_into().map_err(|_| FrameFault::Shape)?;
-            }
-            _ => return Err(FrameFault::Shape),
-        }
-        Ok(())
+        let mut spill = spill.clone();
+        spill.frames.truncate(at + 1);
+        Ok(spill)
     }
 
     /// Drops every frame above `max_frame`, which are those of transactions that rolled back.
     pub(crate) fn cut(&self, max_frame: u32) {
         // Almost always there is nothing to cut, and a read lock does not disturb readers.
         if read_lock(&self.frames).length > max_frame as usize {
-            write_lock(&self.frames).cut(max_frame);
+            write_lock(&self.frames).cut(max_frame as usize);
         }
     }
 
-    /// Puts `pages` behind frame `max_frame`, as the commit of a database of `page_count` pages.
-    /// The caller holds WRITE.
-    pub(crate) fn append(&self, max_frame: u32, pages: &[(PageNumber, Page)], page_count: u32) {
-        let mut frames = write_lock(&self.frames);
-        frames.cut(max_frame);
-        for (index, (number, page)) in pages.iter().enumerate() {
-            let mut header = [0; FRAME_HEADER_BYTES];
-            header[..4].copy_from_slice(&number.0.to_be_bytes());
-            if index + 1 == pages.len() {
-                header[4..8].copy_from_slice(&page_count.to_be_bytes());
-            }
+    /// Puts frames in the place of all behind the first `kept`: those of `spill`, then `pages`. The
+    /// caller holds WRITE.
+    pub(crate) fn replace_behind<'a>(
+        &self,
+        kept: usize,
+        spill: Option<Spill>,
+        pages: impl IntoIterator<Item = &'a (PageNumber, Page)>,
+    ) -> Result<(), FrameFault> {
+        let mut frames = self.living_mut()?;
+        frames.cut(kept);
+        if let Some(spill) = spill.filter(|spill| !spill.frames.is_empty()) {
+            frames.length += spill.frames.len();
+            frames.extents.push((kept, Extent::Spilled(spill)));
+        }
+        for (number, page) in pages {
             frames.push(Frame {
-                header,
+                header: header_of(*number),
                 page: Some(page.clone()),
             });
         }
+        Ok(())
     }
 
     /// The pages whose images the frames `first..=last` are.
     pub(crate) fn numbers(&self, first: u32, last: u32) -> Result<Vec<PageNumber>, FrameFault> {
-        let frames = read_lock(&self.frames);
-        if self.is_poisoned() {
-            return Err(FrameFault::Poisoned);
+        let frames = self.living()?;
+        let (mut next, end) = (first as usize - 1, last as usize);
+        let mut numbers = Vec::with_capacity(end.saturating_sub(next));
+        while next < end {
+            match frames.get(next)? {
+                (Extent::InMemory(frames), at) => {
+                    let wanted = frames[at..].iter().take(end - next);
+                    numbers.extend(wanted.map(|frame| number_in(&frame.header)));
+                }
+                (Extent::Spilled(spill), at) => {
+                    let wanted = spill.frames[at..].iter().take(end - next);
+                    numbers.extend(wanted.map(|frame| frame.number));
+                }
+            }
+            next = first as usize - 1 + numbers.len();
         }
-        let found = (first..=last).map(|frame| frames.get(frame as usize - 1).map(Frame::number));
-        found.collect::<Option<_>>().ok_or(FrameFault::Missing)
+        Ok(numbers)
     }
 
     /// For each page that has a frame in `first..=last` the number of its newest one there, sorted
     /// by page number.
     pub(crate) fn newest(&self, first: u32, last: u32) -> Result<Vec<NewestFrame>, FrameFault> {
-        let mut newest = Vec::with_capacity((last + 1).saturating_sub(first) as usize);
-        let frames = read_lock(&self.frames);
-        if self.is_poisoned() {
-            return Err(FrameFault::Poisoned);
-        }
-        for frame in first..=last {
-            let found = frames.get(frame as usize - 1).ok_or(FrameFault::Missing)?;
-            newest.push(NewestFrame {
-                number: found.number(),
-                frame,
-            });
-        }
-        drop(frames);
+        let frames = self.numbers(first, last)?.into_iter().zip(first..);
+        let frames = frames.map(|(number, frame)| NewestFrame { number, frame });
+        let mut newest: Vec<_> = frames.collect();
         newest.sort_unstable_by_key(|entry| (entry.number, std::cmp::Reverse(entry.frame)));
         newest.dedup_by_key(|entry| entry.number);
         Ok(newest)
     }
 
     /// The images of some frames, in the order asked for.
-    pub(crate) fn pages(&self, of: &[NewestFrame]) -> Result<Vec<(PageNumber, Page)>, FrameFault> {
-        let frames = read_lock(&self.frames);
-        if self.is_poisoned() {
-            return Err(FrameFault::Poisoned);
-        }
-        let mut pages = Vec::with_capacity(of.len());
+    pub(crate) fn images(
+        &self,
+        of: &[NewestFrame],
+    ) -> Result<Vec<(PageNumber, Image)>, FrameFault> {
+        let frames = self.living()?;
+        let mut images = Vec::with_capacity(of.len());
         for entry in of {
-            let frame = frames
-                .get(entry.frame as usize - 1)
-                .ok_or(FrameFault::Missing)?;
-            let page = frame.page.as_ref().ok_or(FrameFault::Missing)?;
-            pages.push((entry.number, page.clone()));
+            images.push((entry.number, frames.image(entry.frame as usize - 1)?));
         }
-        Ok(pages)
+        Ok(images)
     }
 
-    /// The page images that this store holds, in bytes.
+    /// How many frames there are, with those of an open transaction.
+    pub(crate) fn length(&self) -> usize {
+        read_lock(&self.frames).length
+    }
+
+    /// The page images that this store holds in memory, in bytes.
     pub(crate) fn resident_bytes(&self) -> u64 {
-        (read_lock(&self.frames).length * self.page_bytes) as u64
+        let frames = read_lock(&self.frames);
+        let in_memory = frames.extents.iter().map(|(_, extent)| match extent {
+            Extent::InMemory(frames) => frames.len(),
+            Extent::Spilled(_) => 0,
+        });
+        (in_memory.sum::<usize>() * self.page_bytes) as u64
     }
 
     /// Splits an offset in the WAL file into a frame (from 0) and an offset within it.
@@ -328,7 +493,20 @@ mod tests {
     }
 
     fn write(store: &FrameStore, offset: u64, bytes: &[u8]) -> Result<(), FrameFault> {
-        store.write(offset, bytes, usize::MAX)
+        match store.part(offset, bytes.len())? {
+            Part::WalHeader => store.write_wal_header(bytes),
+            Part::FrameHeader(index) => store.write_header(0, index, bytes).map(drop),
+            Part::Page(index) => store.write_page(index, bytes).map(drop),
+        }
+    }
+
+    fn read(store: &FrameStore, offset: u64, into: &mut [u8]) -> Result<(), FrameFault> {
+        store.read(offset, into).map(drop)
+    }
+
+    fn page(store: &FrameStore, frame: u32) -> Page {
+        let mut images = store.images(&store.newest(frame, frame).unwrap()).unwrap();
+        images.remove(0).1.load(PageSize::MIN).unwrap()
     }
 
     fn write_frame(store: &FrameStore, frame: u64, number: u8) {
@@ -344,15 +522,15 @@ mod tests {
         write(&store, 0, &[9; 32]).unwrap();
         write_frame(&store, 1, 5);
         let mut eight = [0; 8];
-        store.read(24, &mut eight).unwrap();
+        read(&store, 24, &mut eight).unwrap();
         assert_eq!(eight, [9; 8]);
-        store.read(frame_offset(1) + 16, &mut eight).unwrap();
+        read(&store, frame_offset(1) + 16, &mut eight).unwrap();
         assert_eq!(eight, [0; 8]);
         let mut whole = [0; 24 + 512];
-        store.read(frame_offset(1), &mut whole).unwrap();
+        read(&store, frame_offset(1), &mut whole).unwrap();
         assert_eq!((whole[3], whole[24], whole[535]), (5, 5, 5));
         let mut page = [0; 512];
-        store.read(frame_offset(1) + 24, &mut page).unwrap();
+        read(&store, frame_offset(1) + 24, &mut page).unwrap();
         assert_eq!(page, [5; 512]);
     }
 
@@ -369,7 +547,7 @@ mod tests {
             Err(FrameFault::Missing)
         );
         assert_eq!(
-            store.read(frame_offset(1), &mut [0; 24]),
+            read(&store, frame_offset(1), &mut [0; 24]),
             Err(FrameFault::Missing)
         );
         write_frame(&store, 1, 1);
@@ -378,20 +556,20 @@ mod tests {
             Err(FrameFault::Shape)
         );
         assert_eq!(
-            store.read(frame_offset(1) + 30, &mut [0; 512]),
+            read(&store, frame_offset(1) + 30, &mut [0; 512]),
             Err(FrameFault::Shape)
         );
-        assert_eq!(store.read(30, &mut [0; 8]), Err(FrameFault::Shape));
+        assert_eq!(read(&store, 30, &mut [0; 8]), Err(FrameFault::Shape));
     }
 
     #[test]
     fn a_page_that_was_taken_survives_a_second_write_and_a_cut() {
         let store = store();
         write_frame(&store, 1, 1);
-        let taken = store.pages(&store.newest(1, 1).unwrap()).unwrap();
+        let taken = page(&store, 1);
         write_frame(&store, 1, 2);
         store.cut(0);
-        assert_eq!(taken[0].1[..], [1; 512]);
+        assert_eq!(taken[..], [1; 512]);
         assert_eq!(store.resident_bytes(), 0);
     }
 
@@ -406,27 +584,8 @@ mod tests {
             assert!(store.newest(1, cut).is_ok());
             assert_eq!(store.newest(1, cut + 1), Err(FrameFault::Missing));
             write_frame(&store, u64::from(cut) + 1, 77);
-            let newest = store.newest(cut + 1, cut + 1).unwrap();
-            assert_eq!(store.pages(&newest).unwrap()[0].1[..], [77; 512]);
+            assert_eq!(page(&store, cut + 1)[..], [77; 512]);
         }
-    }
-
-    #[test]
-    fn the_last_frame_of_an_applied_commit_carries_the_size() {
-        let store = store();
-        write_frame(&store, 1, 1);
-        write_frame(&store, 2, 9);
-        let page = Page::from(&[3; 512][..]);
-        let pages = [
-            (PageNumber(3), page.clone()),
-            (PageNumber(0x0102_0304), page),
-        ];
-        store.append(1, &pages, 0x0506_0708);
-        let mut header = [9; 24];
-        store.read(frame_offset(2), &mut header).unwrap();
-        assert_eq!(header[..8], [0, 0, 0, 3, 0, 0, 0, 0]);
-        store.read(frame_offset(3), &mut header).unwrap();
-        assert_eq!(header[..8], [1, 2, 3, 4, 5, 6, 7, 8]);
     }
 
     #[test]
@@ -434,7 +593,7 @@ mod tests {
         let store = store();
         write_frame(&store, 1, 1);
         assert_eq!(store.poison_and_take().length, 1);
-        assert_eq!(store.read(0, &mut [0; 8]), Err(FrameFault::Poisoned));
+        assert_eq!(read(&store, 0, &mut [0; 8]), Err(FrameFault::Poisoned));
         assert_eq!(write(&store, 0, &[0; 32]), Err(FrameFault::Poisoned));
         assert_eq!(store.newest(1, 1), Err(FrameFault::Poisoned));
     }

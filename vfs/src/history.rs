@@ -10,6 +10,8 @@ pub(crate) struct History {
     /// to.
     pub(crate) committed: IndexHeader,
     pub(crate) captured: IndexHeader,
+    /// Where a commit ends that was sent ahead and is not captured. All before it were captured.
+    pub(crate) sent_up_to: Option<u32>,
     /// The header of the empty WAL that this history began with.
     start: IndexHeader,
     /// For each generation since the last restart that still has commits the frame it began at,
@@ -29,6 +31,7 @@ impl History {
         History {
             committed: header,
             captured: header,
+            sent_up_to: None,
             start: header,
             generations: vec![WalPosition {
                 generation: 1,
@@ -107,6 +110,7 @@ impl History {
         });
         self.committed = to.header;
         self.captured = to.header;
+        self.sent_up_to = None;
         self.pins.retain(|_, frame| *frame <= to.position.frame);
     }
 

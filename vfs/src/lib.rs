@@ -7,7 +7,8 @@
 //! ([`Database::begin_backfill`]), and when all of it has, the WAL is emptied
 //! ([`Database::restart`]). Connections that only read ([`Database::connect_committed`]) see what
 //! is known to be committed ([`Database::show_committed`]), and nothing of what the others run
-//! ahead.
+//! ahead. A transaction that is too large for memory goes into a file, and leaves by a
+//! [`Companion`] before it commits.
 //!
 //! ```
 //! use ringlite_vfs::{PageSize, Vfs, VfsOptions, create_database_file, first_page};
@@ -63,6 +64,7 @@ macro_rules! mutation {
 }
 
 mod apply;
+mod aside;
 mod backfill;
 mod capture;
 mod connection;
@@ -79,6 +81,7 @@ mod frames;
 mod header;
 mod history;
 mod joint_commit;
+mod large;
 mod locks;
 mod main_file;
 mod main_handle;
@@ -94,16 +97,20 @@ mod removal;
 mod repair;
 mod restart;
 mod roll_back;
+mod spill;
 mod sync;
 mod temporary;
+mod unnamed_file;
 mod view;
+mod wal_handle;
 mod wal_index;
 
+pub use aside::spawn_aside;
 pub use backfill::Backfill;
 pub use capture::Capture;
 pub use connection::{
-    held_snapshot, holds_write_lock, is_ended, read_position, schema_database,
-    transaction_is_too_large,
+    accompany, held_snapshot, holds_write_lock, is_ended, read_position, schema_database,
+    take_refusal, transaction_is_too_large,
 };
 pub use creation::{
     create_database_file, create_marked_database_file, first_page, validate_database_name,
@@ -114,6 +121,7 @@ pub use error::VfsError;
 pub use extensions::Extension;
 pub use header::{CommitPoint, WalPosition};
 pub use joint_commit::JointCommit;
+pub use large::{Companion, LargeCommit, Progress, Refusal, Staged, Verdict};
 pub use page::{Page, PageNumber, PageSize};
 pub use page_sums::{DATABASE_FILE_SUFFIXES, PageSumsBuilder};
 pub use pin::Pin;

@@ -88,6 +88,11 @@ impl LockTable {
         self.slots[slot].load(Ordering::Acquire) > FREE
     }
 
+    /// Whether a transaction of SQL holds WRITE.
+    pub(crate) fn is_written(&self) -> bool {
+        self.slots[WRITE].load(Ordering::Acquire) == HELD_BY_SQL
+    }
+
     /// Takes slots for the VFS until the guard is dropped, all or none of them; None if anybody
     /// holds one.
     pub(crate) fn take_for_vfs(

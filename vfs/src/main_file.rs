@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::creation::page_size_of;
 use crate::disk_wait;
@@ -14,12 +13,9 @@ use crate::lock;
 use crate::page::{PageNumber, PageSize};
 use crate::page_pool::{PagePool, PooledPage};
 use crate::page_sums::PageSums;
+use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::sync::{Mutex, sleep};
-
-/// What a removed file gives back at once, and the time until it goes on.
-const FREED_BYTES: u64 = 16 << 20;
-const FREED_EVERY: Duration = Duration::from_millis(10);
+use crate::unnamed_file::shrink;
 
 /// The length of the header of a database file.
 const HEADER_BYTES: usize = 100;
@@ -155,18 +151,9 @@ impl MainFile {
     }
 
     /// Gives the blocks of a file back that was removed, but for the last ones, which go with it.
-    ///
-    /// It blocks, for a second or two for each GiB. A disk that is told of all of them at once, as
-    /// by a file system that is mounted with `discard`, lets the log wait meanwhile: 0.3 s for 1
-    /// GiB.
+    /// It blocks, for some seconds for each GiB.
     pub(crate) fn free(&self) -> io::Result<()> {
-        let mut bytes = self.file.metadata()?.len();
-        while bytes > FREED_BYTES {
-            bytes -= FREED_BYTES;
-            self.file.set_len(bytes)?;
-            sleep(FREED_EVERY);
-        }
-        Ok(())
+        shrink(&self.file)
     }
 
     /// Makes what was written, and the size, durable. Once that has failed it always fails: the
@@ -211,6 +198,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
+    use crate::unnamed_file::FREED_BYTES;
 
     fn file_of(directory: &Path, pages: usize) -> MainFile {
         std::fs::write(directory.join("app"), vec![0; 4096 * pages]).unwrap();

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rusqlite::ffi;
@@ -13,8 +14,9 @@ use crate::header::WalPosition;
 use crate::locks::{CHECKPOINT, READ_FIRST, RECOVER, SLOTS, WRITE, WritePurpose};
 use crate::page::{Page, PageNumber};
 use crate::page_pool::PooledPage;
-use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::atomic::Ordering;
 use crate::view::{View, ViewKind};
+use crate::wal_handle::Doings;
 use crate::wal_index::REGION_BYTES;
 
 /// Regions that an index may have: as many as 2^32 frames need.
@@ -30,8 +32,8 @@ pub(crate) struct MainHandle {
     shared: Cell<u8>,
     exclusive: Cell<u8>,
     snapshot: Cell<Option<WalPosition>>,
-    /// Set by the WAL handle of the same connection.
-    pub(crate) transaction_is_too_large: Arc<AtomicBool>,
+    /// Shared with the WAL handle of the same connection.
+    pub(crate) doings: Rc<Doings>,
 }
 
 impl MainHandle {
@@ -45,7 +47,7 @@ impl MainHandle {
             shared: Cell::new(0),
             exclusive: Cell::new(0),
             snapshot: Cell::new(None),
-            transaction_is_too_large: Arc::new(AtomicBool::new(false)),
+            doings: Rc::default(),
         }
     }
 
@@ -66,11 +68,6 @@ impl MainHandle {
         }
     }
 
-    /// Whether the last write transaction was refused a frame because it had too many.
-    pub(crate) fn transaction_is_too_large(&self) -> bool {
-        self.transaction_is_too_large.load(Ordering::Relaxed)
-    }
-
     /// Whether this handle holds WRITE.
     pub(crate) fn holds_write_lock(&self) -> bool {
         self.exclusive.get() & 1 << WRITE != 0
@@ -78,6 +75,7 @@ impl MainHandle {
 
     /// `xRead`.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
+        self.doings.reads(&self.epoch);
         let found = self.read_file(offset, into);
         // After the read: whatever ends an epoch may from then on change the file too.
         if self.epoch.is_dead() {
@@ -145,11 +143,8 @@ impl MainHandle {
 
     /// Page 1 as of the last commit, if it is in the WAL.
     fn newest_page_one(&self) -> Option<Page> {
-        let frames = &self.epoch.frames;
-        let newest = frames.newest(1, self.view().index.live_max_frame()).ok()?;
-        let first = newest.first().filter(|entry| entry.number.0 == 1)?;
-        let pages = frames.pages(std::slice::from_ref(first)).ok()?;
-        pages.into_iter().next().map(|(_, page)| page)
+        let max_frame = self.view().index.live_max_frame();
+        self.database.page_one_in(&self.epoch, max_frame).ok()?
     }
 
     /// `xShmMap`. An existing region is returned whether or not SQLite asks to extend.
@@ -198,6 +193,7 @@ impl MainHandle {
             if slot >= READ_FIRST && !self.holds_write_lock() {
                 // A read transaction begins. (A writer comes here too, when its first frame makes
                 // it leave READ(0); nobody may wait for anything while it holds WRITE.)
+                self.doings.begin();
                 self.database.wait_while_parked();
                 let is_live = self.kind == ViewKind::Live;
                 if is_live && self.database.jointly_committed.load(Ordering::SeqCst) {
@@ -255,8 +251,7 @@ impl MainHandle {
         }
         self.exclusive.set(self.exclusive.get() | 1 << first);
         if first == WRITE {
-            self.transaction_is_too_large
-                .store(false, Ordering::Relaxed);
+            self.doings.refusal.take();
         }
         ffi::SQLITE_OK
     }
@@ -273,7 +268,8 @@ impl MainHandle {
         let held = self.exclusive.get() & mask;
         self.exclusive.set(self.exclusive.get() & !held);
         if held & 1 << WRITE != 0 {
-            self.database.note_write_released(&self.epoch);
+            let sent_up_to = self.doings.sent_up_to.take();
+            self.database.note_write_released(&self.epoch, sent_up_to);
         }
         for slot in (0..SLOTS).filter(|slot| held & 1 << slot != 0) {
             self.view().locks.release_exclusive(slot);

@@ -15,7 +15,7 @@ use crate::payload::{DatabaseChange, encode_ahead, encode_changes};
 
 /// Pieces of large transactions are shorter than parts by this: the next commit of another database
 /// waits for up to two of them at each node.
-const PIECES_IN_PART: usize = 4;
+pub(crate) const PIECES_IN_PART: usize = 4;
 
 /// The last image of each page that the batch's transactions changed in one database.
 #[derive(Debug)]
@@ -33,6 +33,7 @@ impl PendingChange {
             pages,
             page_count,
             commit_point,
+            ..
         } = capture;
         if page_count < self.page_count {
             let gone = self.pages.split_off(&PageNumber(page_count + 1));
@@ -111,6 +112,14 @@ impl Batch {
         self.changes.values().map(|change| change.page_bytes).sum()
     }
 
+    /// All bytes of page images that it has of one database.
+    pub(crate) fn bytes_of(&self, database: DatabaseId) -> usize {
+        let large = self.large.iter().filter(|(at, _)| *at == database);
+        let changes = large.map(|(_, change)| change);
+        let changes = changes.chain(self.changes.get(&database));
+        changes.map(|change| change.page_bytes).sum()
+    }
+
     /// Bytes of page images of large transactions that are on their way.
     pub(crate) fn large_bytes(&self) -> usize {
         self.large.iter().map(|(_, change)| change.page_bytes).sum()
@@ -145,6 +154,7 @@ impl Batch {
                     pages: newer.pages.into_iter().collect(),
                     page_count: newer.page_count,
                     commit_point: newer.end,
+                    follows_sent: false,
                 }),
             }
         }

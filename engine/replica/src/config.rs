@@ -66,7 +66,8 @@ pub struct Config {
     /// How many batches may be in the log and not durable on this node: while so many are, what
     /// commits locally gathers in the next batch.
     pub batches_in_flight_max: usize,
-    /// Bytes of pages that committed locally and not yet in Raft; beyond it writes wait.
+    /// Bytes of pages that committed locally and not yet in Raft; beyond it writes wait. A quarter
+    /// of it may be of one database.
     pub uncommitted_bytes_max: usize,
     /// An entry that has become this long is followed by another one of the same run.
     pub part_bytes: usize,
@@ -76,6 +77,8 @@ pub struct Config {
     pub backfill_ticks_max: u64,
     /// A WAL that has grown to so many bytes of frames is begun anew as soon as its readers allow.
     pub wal_bytes_max: u64,
+    /// An entry that brings so many bytes of frames is written into the file beside all others.
+    pub large_bytes: u64,
     /// The most that is written into a file while the core waits, as its WAL is begun anew.
     pub restart_bytes_max: u64,
     /// The end of the log, in bytes, that is kept for members that lack it. One that lacks more
@@ -120,6 +123,7 @@ impl Config {
             backfill_bytes: WAL_BYTES_DEFAULT / 4,
             backfill_ticks_max: 500,
             wal_bytes_max: WAL_BYTES_DEFAULT,
+            large_bytes: WAL_BYTES_DEFAULT * 2,
             restart_bytes_max: 1 << 20,
             wal_bytes_hard: WAL_BYTES_DEFAULT * 4,
             log_window_bytes: LOG_WINDOW_BYTES_DEFAULT,

@@ -56,7 +56,8 @@ pub enum Step {
     /// and give what has become of it to [`Driver::answer`].
     TakeReturn,
     /// Give what SQL has committed and no run has brought to [`Driver::answer`], as
-    /// [`Input::Captured`].
+    /// [`Input::Captured`], and then the large transactions that have begun to wait before it, as
+    /// [`Input::Offered`].
     Capture,
     /// Let everything leave that was sent and written in this turn, which is over: first to the
     /// other nodes, then to the disk.

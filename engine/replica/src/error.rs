@@ -156,6 +156,23 @@ impl Error {
         }
     }
 
+    /// An operator has.
+    pub fn stopped_by_operator() -> Self {
+        Self::Sqlite {
+            code: rusqlite::ffi::SQLITE_INTERRUPT,
+            message: "an operator has stopped the transaction (ringlite cluster stop), and it was \
+                      rolled back"
+                .into(),
+        }
+    }
+
+    /// A request has waited for the write lock as long as it may.
+    pub fn write_lock_held() -> Self {
+        Self::Busy {
+            what: "another transaction has held the database's write lock all the time",
+        }
+    }
+
     /// Whether it says that a statement was interrupted, of which nothing is left then.
     pub fn is_interrupt(&self) -> bool {
         matches!(self, Self::Sqlite { code, .. } if *code == rusqlite::ffi::SQLITE_INTERRUPT)

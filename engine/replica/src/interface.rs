@@ -1,16 +1,18 @@
 //! What goes into a replica and what comes out of it.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use ringlite_raft::{
     Configuration, Entry, EntryId, FormatLevel, HardState, IoId, LogIndex, Message, NodeId, Role,
 };
-use ringlite_vfs::{Capture, CommitPoint, PageSize};
+use ringlite_vfs::{Capture, CommitPoint, Page, PageNumber, PageSize, Verdict};
 
 use crate::Error;
 use crate::config::NodeAddress;
 use crate::databases::DatabaseFile;
 use crate::databases::DatabaseId;
-use crate::databases::{SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::databases::{Offer, SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::members::Guidance;
 use crate::members::MemberStatus;
 use crate::members::member::Member;
@@ -103,6 +105,16 @@ pub enum Input {
         /// What, in each database. What one transaction committed is here as a whole.
         captures: Vec<(DatabaseId, Capture)>,
     },
+    /// SQL that goes on on another thread waits before the commit of a large transaction, until
+    /// [`DatabaseEffect::Judge`]. All that its database has committed before was captured.
+    Offered(Offer),
+    /// [`Effect::ReadFrames`] is done.
+    FramesRead {
+        /// Of which transaction.
+        offer: Offer,
+        /// Their images, or why there are none, in words for its client.
+        pages: Result<Vec<(PageNumber, Page)>, String>,
+    },
     /// A database was opened by [`DatabaseEffect::Open`], [`DatabaseEffect::Create`] or
     /// [`DatabaseEffect::FinishRestore`].
     Opened {
@@ -123,7 +135,7 @@ pub enum Input {
         /// In which database.
         database: DatabaseId,
         /// Its state, as the new life of the in-memory WAL knows it.
-        commit_point: CommitPoint,
+        to: CommitPoint,
     },
     /// A database was changed by [`DatabaseEffect::Apply`].
     Applied {
@@ -221,6 +233,13 @@ pub enum Effect {
         session: SessionId,
         /// Why.
         reason: StopReason,
+    },
+    /// Read frames of a large transaction; answered by [`Input::FramesRead`].
+    ReadFrames {
+        /// Of which.
+        offer: Offer,
+        /// Which, counted from 0.
+        frames: Range<usize>,
     },
     /// Have SQL do something with its databases, before the next effect.
     Database(DatabaseEffect),
@@ -433,7 +452,26 @@ pub enum DatabaseEffect {
         /// Which restore.
         restore: RestoreId,
     },
-    /// Append committed pages to a database's in-memory WAL; answered by [`Input::Applied`].
+    /// Let the transaction go on that was [offered](Input::Offered) last in a database. If it was
+    /// sent, its pages are what is staged for the database from now on.
+    Judge {
+        /// Which database.
+        database: DatabaseId,
+        /// What becomes of it.
+        verdict: Verdict,
+    },
+    /// Keep pages that have come ahead of their commit where nobody sees them.
+    Stage {
+        /// The pages.
+        change: DatabaseChange,
+    },
+    /// Forget what is staged for a database.
+    DiscardStaged {
+        /// Which.
+        database: DatabaseId,
+    },
+    /// Append committed pages to a database's WAL, behind what is staged for it; answered by
+    /// [`Input::Applied`].
     Apply {
         /// The entry that they are of.
         index: LogIndex,

@@ -65,7 +65,7 @@ use clients::{Clients, INTERNAL_SERIAL};
 pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, NodeAddress, WAL_BYTES_DEFAULT};
 use databases::Databases;
 pub use databases::{
-    DIGESTS_WAITING_MAX, DatabaseFile, DatabaseId, DatabaseStatus, RESTORE_CHUNK_BYTES_MAX,
+    DIGESTS_WAITING_MAX, DatabaseFile, DatabaseId, DatabaseStatus, Offer, RESTORE_CHUNK_BYTES_MAX,
     SnapshotHead, SnapshotId, SnapshotOutcome,
 };
 pub use driver::{Driver, Step};
@@ -181,11 +181,10 @@ impl Replica {
             Input::Interrupted { session } => self.interrupt(session),
             Input::Left { request, writes } => self.left(request, writes),
             Input::Captured { captures } => self.all_captured(captures),
+            Input::Offered(offer) => self.offered(offer),
+            Input::FramesRead { offer, pages } => self.frames_read(offer, pages),
             Input::RestoreFailed { restore } => self.restore_failed(restore),
-            Input::RolledBack {
-                database,
-                commit_point,
-            } => self.databases.rolled_back(database, commit_point),
+            Input::RolledBack { database, to } => self.databases.rolled_back(database, to),
             Input::Opened {
                 database,
                 page_size,
@@ -268,6 +267,7 @@ impl Replica {
         self.answer_digests();
         self.begin_snapshots();
         self.propose_batch();
+        self.drive_large();
         if self.is_any_parked() {
             self.drive_backfill();
         }
@@ -279,13 +279,16 @@ impl Replica {
         let mut commits = commits_to_record(&effects, self.raft.commit());
         let follows = !self.leading && self.raft.role() == Role::Follower;
         self.applies_later |= follows && appends_entries(&effects);
+        let applied = self.applied;
         for effect in effects {
             self.raft_effect(effect, &mut commits);
         }
         // Behind everything that the core wanted written before.
         self.drive_installation();
-        // What was committed may have answers that need a round of their own.
-        !self.effects.is_empty() || self.clients.need_round()
+        // What was committed may have answers that need a round of their own, or make room for the
+        // next piece.
+        let sends_on = self.applied > applied && !self.databases.large.is_empty();
+        !self.effects.is_empty() || self.clients.need_round() || sends_on
     }
 
     /// Where the replica stands.
@@ -428,18 +431,21 @@ impl Replica {
         self.propose_sealed(|speculation, _| speculation.seal_all(part_bytes));
     }
 
+    /// Whether the log takes entries of this node now. The core may have stepped down in this turn
+    /// already; its effects will tell, and what waits is then abandoned.
+    fn takes_proposals(&self) -> bool {
+        let raft = self.raft.status();
+        self.serving && raft.role == Role::Leader && raft.transferring_to.is_none()
+    }
+
     /// Proposes what `seal` takes out of the batch. It is told whether a large transaction may go
     /// into the log in pieces.
     fn propose_sealed(&mut self, seal: impl FnOnce(&mut Speculation, bool) -> SealedBatch) {
-        if self.speculation.batch().is_empty() || !self.serving {
+        if self.speculation.batch().is_empty() || !self.takes_proposals() {
             return;
         }
-        let raft = self.raft.status();
-        // The core may have stepped down in this turn already; its effects will tell, and the
-        // batch is then abandoned.
-        if raft.role != Role::Leader || raft.transferring_to.is_some() {
-            return;
-        }
+        self.propose_void();
+        let first = self.raft.last().next();
         let is_in_pieces = self.format_level() >= PIECES_LEVEL;
         let mut sealed = seal(&mut self.speculation, is_in_pieces);
         let parts = std::mem::take(&mut sealed.parts);
@@ -454,7 +460,7 @@ impl Replica {
             self.databases.proposed(*database, last, *end);
             ends.raise(*database, end.position);
         }
-        self.speculation.proposed(raft.last.next(), last, sealed);
+        self.speculation.proposed(first, last, sealed);
         self.batch_sealed(&ends);
     }
 

@@ -23,6 +23,7 @@ const TAG_RESTORE_CHUNK: u8 = 5;
 const TAG_FINISH_RESTORE: u8 = 6;
 const TAG_ABORT_RESTORE: u8 = 7;
 const TAG_PAGES_AHEAD: u8 = 8;
+const TAG_DISCARD_AHEAD: u8 = 9;
 const SECTION_HEADER_BYTES: usize = 8;
 
 const IMAGE_RAW: u8 = 0;
@@ -102,6 +103,8 @@ pub enum Section {
     Pages(DatabaseChange),
     /// Some of the pages that the next [`Section::Pages`] of their database will change.
     PagesAhead(DatabaseChange),
+    /// The pages that have come ahead for this database are void.
+    DiscardAhead(DatabaseId),
 }
 
 /// Why a payload cannot be read: a bug of ours or a newer version, as the checksums are right.
@@ -216,6 +219,15 @@ pub fn encode_ahead(changes: &[DatabaseChange]) -> Bytes {
     out.freeze()
 }
 
+/// Encodes that the pages which have come ahead for a database are void, as the payload of an
+/// entry. From format level 3 on.
+pub fn encode_discard(database: DatabaseId) -> Bytes {
+    let mut out = BytesMut::new();
+    put_section_header(&mut out, TAG_DISCARD_AHEAD, size_of::<u64>());
+    out.put_u64_le(database.0.0);
+    out.freeze()
+}
+
 fn first_part_capacity(changes: &[DatabaseChange], part_bytes: usize) -> usize {
     let pages: usize = changes
         .iter()
@@ -303,6 +315,10 @@ pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
         sections.push(match tag {
             TAG_PAGES => Section::Pages(decode_pages(&mut body)?),
             TAG_PAGES_AHEAD => Section::PagesAhead(decode_pages(&mut body)?),
+            TAG_DISCARD_AHEAD => match body.try_into() {
+                Ok(id) => Section::DiscardAhead(DatabaseId(LogIndex(u64::from_le_bytes(id)))),
+                Err(_) => return Err(PayloadError::BadField("section length")),
+            },
             tag => Section::Act(decode_act(tag, body)?),
         });
     }
@@ -481,6 +497,15 @@ mod tests {
             let decoded = decode(&encode_ahead(&changes)).unwrap();
             let expected: Vec<_> = changes.into_iter().map(Section::PagesAhead).collect();
             prop_assert_eq!(decoded, expected);
+        }
+
+        #[test]
+        fn a_discard_is_laid_out_as_documented(id in any::<u64>(), cut in 1usize..16) {
+            let database = DatabaseId(LogIndex(id));
+            let payload = encode_discard(database);
+            prop_assert_eq!(&payload[..], [[9, 0, 0, 0, 8, 0, 0, 0], id.to_le_bytes()].concat());
+            prop_assert_eq!(decode(&payload).unwrap(), [Section::DiscardAhead(database)]);
+            prop_assert!(decode(&payload[..cut]).is_err());
         }
 
         #[test]

@@ -165,6 +165,11 @@ pub enum Admin {
         /// Its name.
         name: String,
     },
+    /// Stop what writes in a database now, and roll its transaction back.
+    Stop {
+        /// Its name.
+        name: String,
+    },
     /// The session will send a SQLite database file, from its start to its end.
     BeginRestore {
         /// The name of the database that it will be.
@@ -484,6 +489,8 @@ pub enum StopReason {
     TooManyLong,
     /// Its snapshot is older than readers may hold one.
     SnapshotTooOld,
+    /// An operator asked for it.
+    Operator,
 }
 
 /// How a run ended.

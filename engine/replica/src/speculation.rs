@@ -39,8 +39,10 @@ pub(crate) struct Speculation {
 pub(crate) enum LargeStep {
     /// These pages have gone ahead.
     Ahead(DatabaseChange),
-    /// The database has all of its changes.
-    Whole(DatabaseId),
+    /// Some have, of a transaction that the runtime has in a file.
+    Sent(DatabaseId),
+    /// What has gone ahead for this database counts, or is void.
+    Over(DatabaseId),
 }
 
 impl Speculation {
@@ -84,10 +86,24 @@ impl Speculation {
 
     /// As [`Speculation::seal_all`], but only what is to be in the log next, if there is anything.
     pub(crate) fn seal_next(&mut self, part_bytes: usize) -> SealedBatch {
-        let ahead = self.large.iter();
-        let ahead = ahead.filter(|(_, step)| matches!(step, LargeStep::Ahead(_)));
-        let is_on_its_way = ahead.count() >= PIECES_IN_FLIGHT_MAX;
-        self.batch.seal_next(part_bytes, is_on_its_way)
+        self.batch.seal_next(part_bytes, !self.takes_piece())
+    }
+
+    /// Whether one more piece of a large transaction may go into the log.
+    pub(crate) fn takes_piece(&self) -> bool {
+        self.pieces() < PIECES_IN_FLIGHT_MAX
+    }
+
+    /// How many are in the log and not committed.
+    pub(crate) fn pieces(&self) -> usize {
+        let steps = self.large.iter();
+        let pieces = steps.filter(|(_, step)| !matches!(step, LargeStep::Over(_)));
+        pieces.count()
+    }
+
+    /// A step is in the log that is no part of a batch.
+    pub(crate) fn step_proposed(&mut self, index: LogIndex, step: LargeStep) {
+        self.large.push_back((index, step));
     }
 
     /// A batch is in the log, from `first` to `last`.
@@ -99,7 +115,7 @@ impl Speculation {
         self.large.extend(ahead.map(|step| (first, step)));
         let whole = sealed.ends.into_iter().map(|(database, _)| database);
         self.large
-            .extend(whole.map(|database| (last, LargeStep::Whole(database))));
+            .extend(whole.map(|database| (last, LargeStep::Over(database))));
     }
 
     /// The next step of a large transaction that is committed, if everything up to `applied` is.

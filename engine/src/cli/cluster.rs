@@ -87,6 +87,16 @@ enum ClusterCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Stop what writes in a database now, such as a VACUUM, and roll it back
+    ///
+    /// `ringlite cluster status` shows long work.
+    Stop {
+        #[command(flatten)]
+        nodes: Nodes,
+        /// The name of the database
+        #[arg(value_name = "DB")]
+        database: String,
+    },
     /// Make a place for a node that will join
     ///
     /// A node that is started with --join makes its own.
@@ -197,6 +207,7 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), ClusterError> {
             }
             Ok(nodes.leader()?.drop_database(&database)?)
         }
+        ClusterCommand::Stop { nodes, database } => Ok(nodes.leader()?.stop_writer(&database)?),
         ClusterCommand::Add { nodes, address, id } => {
             members::change(&nodes, &Change::Add { address, id })
         }

@@ -136,6 +136,12 @@ pub(crate) fn status(address: &str) -> Result<Value, ClientError> {
         && let Ok(of_leader) = ask(&leader, MEMBER_TIMEOUT)
     {
         status["members"] = of_leader["members"].clone();
+        // Transactions run there, and each node files them by itself.
+        let work = of_leader["long_work"].as_array().into_iter().flatten();
+        let running = work.filter(|work| work["stage"] != "is filed").cloned();
+        if let Some(own) = status["long_work"].as_array_mut() {
+            own.extend(running);
+        }
     }
     if let Some(members) = status["members"].as_array_mut() {
         thread::scope(|scope| {
@@ -187,10 +193,12 @@ pub(crate) fn print_status(out: &mut impl Write, status: &Value, format: Format)
         _ => Vec::new(),
     };
     let (stages, shards, members) = (take("stages"), take("shards"), take("members"));
+    let long_work = take("long_work");
     print_object_table(out, &own)?;
     print_columns(out, &STAGE_COLUMNS, &stages)?;
     print_columns(out, &SHARD_COLUMNS, &shards)?;
     print_columns(out, &MEMBER_COLUMNS, &members)?;
+    print_columns(out, &WORK_COLUMNS, &long_work)?;
     out.flush()
 }
 
@@ -241,6 +249,17 @@ const MEMBER_COLUMNS: [TableColumn; 10] = [
     ("format max", |member| text(&member["format_level_max"])),
 ];
 
+/// What keeps databases busy for long, and how far it has got.
+const WORK_COLUMNS: [TableColumn; 7] = [
+    ("long work", |work| text(&work["what"])),
+    ("in", |work| text(&work["database"])),
+    ("stage", |work| text(&work["stage"])),
+    ("seconds", |work| text(&work["seconds"])),
+    ("read", |work| size(&work["read_bytes"])),
+    ("written", |work| size(&work["written_bytes"])),
+    ("sent", |work| size(&work["sent_bytes"])),
+];
+
 /// Prints a line for each object, without the columns that have nothing of any.
 fn print_columns(
     out: &mut impl Write,
@@ -268,6 +287,10 @@ fn text(value: &Value) -> Option<String> {
         Value::String(text) => Some(text.clone()),
         other => Some(other.to_string()),
     }
+}
+
+fn size(value: &Value) -> Option<String> {
+    Some(bytesize::ByteSize(value.as_u64()?).to_string())
 }
 
 fn microseconds(value: &Value) -> Option<String> {

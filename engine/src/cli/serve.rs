@@ -129,17 +129,17 @@ pub(crate) struct ServeArgs {
     #[arg(long, help_heading = ELECTIONS)]
     lease: bool,
 
-    /// How much one transaction may write; it is kept in memory until it is committed
+    /// How much one transaction may write, if the disks have room for it
     ///
     /// VACUUM and CREATE INDEX count as well.
-    #[arg(long, value_name = "SIZE", default_value = "64MiB", help_heading = LIMITS)]
+    #[arg(long, value_name = "SIZE", default_value = "1TiB", help_heading = LIMITS)]
     transaction_size: ByteSize,
     /// How much memory pages of database files take that were read lately; 0 for none
     ///
     /// All connections share them. Each has up to 2 MiB of its own besides.
     #[arg(long, value_name = "SIZE", default_value = "16MiB", help_heading = LIMITS)]
     page_cache: ByteSize,
-    /// How long a statement may run; 0 for no limit
+    /// How long a statement may run, and one that writes go without progress; 0 for no limit
     #[arg(long, value_name = "TIME", default_value = "30s", help_heading = LIMITS)]
     statement_time: humantime::Duration,
     /// The log tells of statements that run for longer; 0 for none

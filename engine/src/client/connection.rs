@@ -40,7 +40,17 @@ pub(super) struct Connection {
     start: usize,
     end: usize,
     patience: Option<Patience>,
+    at_work: Option<AtWork>,
     told: Option<TransactionState>,
+}
+
+/// Tells whether a server that has been silent for all its time has a reason.
+struct AtWork(Box<dyn FnMut() -> bool + Send>);
+
+impl std::fmt::Debug for AtWork {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("AtWork").finish_non_exhaustive()
+    }
 }
 
 /// How often a silent server is asked about, and whether it is worth while to wait on.
@@ -97,6 +107,7 @@ impl Connection {
             start: 0,
             end: 0,
             patience: None,
+            at_work: None,
             told: None,
         };
         if let Some(tls) = tls {
@@ -178,6 +189,22 @@ impl Connection {
         socket
             .set_read_timeout(Some(slice))
             .map_err(|source| self.error("set the timeout of", source))
+    }
+
+    /// From now on a server whose time is over gets it once more whenever `is_at_work` says so.
+    pub(super) fn set_at_work(&mut self, is_at_work: Box<dyn FnMut() -> bool + Send>) {
+        self.at_work = Some(AtWork(is_at_work));
+    }
+
+    /// Whether to wait on for a server that a read has waited for in vain.
+    fn waits_on(&mut self, silent_since: &mut Instant) -> bool {
+        if let Some(patience) = &mut self.patience
+            && silent_since.elapsed() < patience.server_timeout
+        {
+            return !(patience.is_lost)();
+        }
+        *silent_since = Instant::now();
+        self.at_work.as_mut().is_some_and(|at_work| at_work.0())
     }
 
     /// From now on the server may be silent for `timeout`.
@@ -285,10 +312,7 @@ impl Connection {
                 Err(source) if source.kind() == io::ErrorKind::Interrupted => {}
                 Err(source)
                     if source.kind() == io::ErrorKind::WouldBlock
-                        && self.patience.as_mut().is_some_and(|patience| {
-                            silent_since.elapsed() < patience.server_timeout
-                                && !(patience.is_lost)()
-                        }) => {}
+                        && self.waits_on(&mut silent_since) => {}
                 Err(source) => return Err(self.error("read from", named(source))),
             }
         }

@@ -42,6 +42,18 @@ impl Client {
         self.change_database(name, &drop)
     }
 
+    /// Stops what writes in a database now, whoever's it is, and has its transaction rolled back.
+    /// [`Client::status`] tells of long work.
+    ///
+    /// # Errors
+    /// A failure if nothing writes there; otherwise as [`Client::execute`].
+    pub fn stop_writer(&mut self, name: &str) -> Result<(), ClientError> {
+        let stop = Request::StopWriter {
+            name: name.to_owned(),
+        };
+        self.change_database(name, &stop)
+    }
+
     fn change_database(&mut self, name: &str, request: &Request) -> Result<(), ClientError> {
         match self.request_about(name, request)? {
             Response::Empty => Ok(()),

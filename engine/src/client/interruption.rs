@@ -15,6 +15,9 @@ use crate::wire::{self, Response};
 /// may take to say so: longer than anything holds up its core.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(5);
 
+/// Who lets a server be silent for less wants an answer by then, whatever goes on.
+const PATIENT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
 /// How a query has ended.
 pub(crate) enum QueryEnd<T> {
     /// The query has come to its end, with this.
@@ -65,13 +68,8 @@ impl Client {
     /// Waits for answers as long as the server is there. While it is silent, it is asked again and
     /// again on another connection.
     pub(super) fn wait_while_alive(&mut self) -> Result<(), ClientError> {
-        let look_time = self.options.request_timeout.min(LOOK_TIME_MAX);
-        let options = ClientOptions {
-            connect_timeout: self.options.connect_timeout.min(LOOK_TIME_MAX),
-            request_timeout: look_time,
-            ..self.options.clone()
-        };
-        let tls = self.tls.clone();
+        let options = self.look_options();
+        let (look_time, tls) = (options.request_timeout, self.tls.clone());
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
@@ -81,6 +79,35 @@ impl Client {
             asked.and_then(|mut client| client.leader()).is_err()
         };
         connection.set_patience(Duration::MAX, look_time, Box::new(is_lost))
+    }
+
+    /// The timeouts of a connection on which a silent server is asked.
+    fn look_options(&self) -> ClientOptions {
+        ClientOptions {
+            connect_timeout: self.options.connect_timeout.min(LOOK_TIME_MAX),
+            request_timeout: self.options.request_timeout.min(LOOK_TIME_MAX),
+            ..self.options.clone()
+        }
+    }
+
+    /// From now on a server may be silent for as long as its status tells of long work in this
+    /// database: that is what is waited for, or what holds it up.
+    pub(super) fn wait_for_long_work(&mut self, database: &str) {
+        let (options, tls) = (self.look_options(), self.tls.clone());
+        let is_patient = self.options.request_timeout >= PATIENT_TIMEOUT_MIN;
+        let Some(connection) = self.connection.as_mut().filter(|_| is_patient) else {
+            return;
+        };
+        let (address, database) = (connection.address().to_owned(), database.to_owned());
+        connection.set_at_work(Box::new(move || {
+            let asked = Client::dial_to(&address, options.clone(), tls.clone());
+            asked
+                .and_then(|mut client| client.status())
+                .is_ok_and(|status| {
+                    let mut work = status["long_work"].as_array().into_iter().flatten();
+                    work.any(|work| work["database"] == *database)
+                })
+        }));
     }
 
     /// From now on each answer has to come within its time again.

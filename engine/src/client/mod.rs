@@ -290,6 +290,7 @@ impl Client {
         match self.request_about(database, &request)? {
             Response::Database { .. } => {
                 self.database = Some(database.to_owned());
+                self.wait_for_long_work(database);
                 Ok(())
             }
             other => Err(self.unexpected("DB", &other)),

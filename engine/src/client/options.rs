@@ -11,7 +11,8 @@ pub struct ClientOptions {
     /// machine that is switched off does not use up the time for all.
     pub connect_timeout: Duration,
     /// How long the server may be silent during a request. A statement that runs for longer
-    /// without a row loses its connection, and a write then has an unknown outcome.
+    /// without a row loses its connection, and a write then has an unknown outcome. From 10 s on
+    /// this is not so while the server has long work in the database, such as a VACUUM.
     pub request_timeout: Duration,
 }
 

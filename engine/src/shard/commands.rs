@@ -10,6 +10,7 @@ use ringlite_replica::{
 
 use super::Shard;
 use super::backup::Backup;
+use super::long_work::LongWork;
 use super::readers::ReadDatabase;
 use super::waiting::Asker;
 use crate::executor::{self, Hold, Receiver, Sender};
@@ -36,6 +37,7 @@ pub(crate) enum ShardCommand {
     },
     Status(flume::Sender<Status>),
     Stages(flume::Sender<Vec<StageTimes>>),
+    LongWork(flume::Sender<Vec<LongWork>>),
     LongestHold(flume::Sender<Hold>),
     FormatLevels(flume::Sender<FormatLevels>),
     Databases(flume::Sender<Vec<DatabaseEntry>>),
@@ -78,6 +80,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::Interrupt(_)
             | ShardCommand::Status(_)
             | ShardCommand::Stages(_)
+            | ShardCommand::LongWork(_)
             | ShardCommand::LongestHold(_)
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
@@ -105,6 +108,7 @@ impl Shard {
                 ShardCommand::Read { name, reply } => drop(reply.send(self.read_database(&name))),
                 ShardCommand::Status(reply) => drop(reply.send(self.status())),
                 ShardCommand::Stages(reply) => drop(reply.send(self.stages())),
+                ShardCommand::LongWork(reply) => drop(reply.send(self.long_work())),
                 ShardCommand::LongestHold(reply) => drop(reply.send(executor::longest_hold())),
                 ShardCommand::FormatLevels(reply) => {
                     drop(reply.send(self.with_replica(Replica::format_levels)));

@@ -1,6 +1,7 @@
 //! What a shard does with the files of its databases, and with the manifest that speaks of them.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::{Configuration, LogIndex};
@@ -17,6 +18,9 @@ use crate::storage::Manifest;
 
 /// Pages that backfill writes into a file at once.
 const BACKFILL_SLICE_PAGES: usize = 512;
+/// A backfill of more frames goes on for seconds, and has smaller slices for the log's sake.
+const LONG_BACKFILL_FRAMES: usize = 32_768;
+const LONG_BACKFILL_SLICE_PAGES: usize = 64;
 /// After so many slices each one is synced by itself, also where a sync is to come later. The log
 /// is on the same disk, and a write of it waits until that has taken what was synced before.
 const UNSYNCED_SLICES_MAX: usize = 4;
@@ -213,25 +217,31 @@ impl Shard {
         };
         let file = sql.database(database).ok().filter(|_| syncs).cloned();
         let shard = Rc::clone(self);
+        let leadership = Arc::clone(self.readers.leadership());
         executor::spawn(async move {
             let written = executor::unblock_write(move || {
                 let mut synced = Ok(());
                 let written = begun.map(|(end, mut backfill)| {
                     let mut slices = 0;
-                    while backfill.write_slice(BACKFILL_SLICE_PAGES)? {
+                    let pages = match backfill.frames() > LONG_BACKFILL_FRAMES {
+                        true => LONG_BACKFILL_SLICE_PAGES,
+                        false => BACKFILL_SLICE_PAGES,
+                    };
+                    while backfill.write_slice(pages)? {
                         slices += 1;
                         if syncs || slices > UNSYNCED_SLICES_MAX {
                             synced = backfill.sync();
                         }
-                        if synced.is_err() {
-                            return Ok(end);
+                        // What is left of a large transaction is for the next start.
+                        if synced.is_err() || leadership.is_stopped() {
+                            return Ok(None);
                         }
                     }
                     backfill.publish();
-                    Ok(end)
+                    Ok(Some(end))
                 });
                 let synced = synced.and_then(|()| file.map_or(Ok(()), |file| file.sync_file()));
-                (written.transpose(), synced)
+                (written.unwrap_or(Ok(None)), synced)
             });
             let (written, synced) = written.await;
             if let Err(error) = synced {

@@ -12,6 +12,7 @@ mod fetch;
 mod files;
 pub(crate) mod handles;
 mod lending;
+pub(crate) mod long_work;
 mod members;
 mod pages;
 pub(crate) mod readers;
@@ -415,6 +416,7 @@ impl Shard {
             .borrow_mut()
             .get_or_insert_with(|| "it was asked to".into());
         self.sql.borrow().stop_all();
+        self.resume_judged();
         self.readers.stop();
         self.awake.end();
         self.refuse_all();
@@ -530,6 +532,7 @@ impl Shard {
                 may_write,
             } => self.run(request, work, may_write),
             Effect::StopRun { session, reason } => self.sql.borrow().stop(session, reason),
+            Effect::ReadFrames { offer, frames } => self.read_frames(offer, frames),
             Effect::Reply {
                 request,
                 reply,
@@ -574,11 +577,7 @@ impl Shard {
             Effect::InstallSnapshot { head } => self.replace_by_snapshot(head),
             Effect::SnapshotEnded { outcome } => self.snapshots.end(outcome),
             Effect::Halt { reason } => self.halt(reason),
-            Effect::Database(effect) => {
-                self.note_commits(&effect);
-                let done = self.sql.borrow_mut().perform(effect);
-                self.tell_done(done);
-            }
+            Effect::Database(effect) => self.perform_in_sql(effect),
             Effect::RemoveDatabase { database } => self.remove_database(database),
             Effect::RestartWal { database, ends } => self.restart_wal(database, &ends),
             Effect::Digest {
@@ -591,6 +590,12 @@ impl Shard {
                 self.hash_pages(request, pages);
             }
         }
+    }
+
+    fn perform_in_sql(self: &Rc<Self>, effect: ringlite_replica::DatabaseEffect) {
+        self.note_commits(&effect);
+        let done = self.sql.borrow_mut().perform(effect);
+        self.tell_done(done);
     }
 
     /// The disk has everything up to `io`: what waited for it leaves at once, before anything is

@@ -31,8 +31,8 @@ impl Shard {
                 Step::TakeReturn => self.take_return(),
                 Step::Capture => {
                     executor::note("taking note of what was committed");
-                    let captures = self.sql.borrow().take_captures();
-                    self.answer(Input::Captured { captures });
+                    let news = self.sql.borrow_mut().take_news();
+                    news.for_each(|input| self.answer(input));
                 }
                 Step::End {
                     goes_on,
@@ -50,6 +50,7 @@ impl Shard {
                         self.work.raise();
                     }
                     self.publish();
+                    self.resume_judged();
                     executor::expect_answers(self.with_replica(|at| at.awaits_round()));
                     return goes_on;
                 }

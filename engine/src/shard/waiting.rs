@@ -291,6 +291,10 @@ impl Shard {
             Err(Error::NotLeader { .. }) => Err(Error::NotLeader {
                 leader: self.leader(),
             }),
+            Err(error) if error == Error::write_lock_held() => {
+                let told = self.sql.borrow().what_holds(request.session);
+                Err(told.unwrap_or(error))
+            }
             reply => reply,
         };
         if let Waiter::Remote(asker) = &waiting.waiter

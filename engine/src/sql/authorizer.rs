@@ -17,6 +17,7 @@ use rusqlite::{Connection, ffi};
 use super::access::{Allowed, Needs};
 use super::pragmas::{self, PragmaVerdict};
 use super::statement::{Control, Special};
+use super::verb::Verb;
 use super::watch::Watch;
 
 /// How many actions of a statement lie between two looks at the clock. Most statements have fewer.
@@ -80,6 +81,10 @@ pub(super) struct Observed {
     pub(super) control: Option<Control>,
     /// It creates a view.
     pub(super) creates_view: bool,
+    /// It switches `auto_vacuum` on for this schema.
+    pub(super) switches_auto_vacuum_on: Option<Box<str>>,
+    /// What it is called if it writes.
+    pub(super) verb: Verb,
     /// It writes rows.
     writes_rows: bool,
     /// A trigger of it does.
@@ -110,6 +115,7 @@ impl Observed {
     }
 
     fn note(&mut self, context: &AuthContext<'_>) {
+        self.verb = self.verb.after(context);
         // Tables of its own, and what is about them.
         self.touches_connection |= context.database_name == Some("temp");
         match context.action {
@@ -128,6 +134,10 @@ impl Observed {
                 let tells = pragma_name.eq_ignore_ascii_case("data_version");
                 self.touches_connection |=
                     tells || pragmas::changes_session(pragma_name, pragma_value);
+                if pragmas::switches_auto_vacuum_on(pragma_name, pragma_value) {
+                    self.switches_auto_vacuum_on =
+                        Some(context.database_name.unwrap_or("main").into());
+                }
             }
             AuthAction::Function { function_name } => {
                 // SQLite counts for each connection. A view or a common table expression of the

@@ -43,6 +43,9 @@ impl Sql {
                 return self.finish_restore(restore, id, &name);
             }
             DatabaseEffect::DiscardRestore { restore } => self.discard_restore(restore),
+            DatabaseEffect::Judge { database, verdict } => self.judge(database, verdict),
+            DatabaseEffect::Stage { change } => self.stage(change),
+            DatabaseEffect::DiscardStaged { database } => self.discard_staged(database),
             DatabaseEffect::Apply { index, change } => {
                 let applied = self.apply(&change)?;
                 return Ok(applied.map(|commit_point| Input::Applied {
@@ -54,10 +57,7 @@ impl Sql {
             DatabaseEffect::ShowCommitted { database, to } => self.show_committed(database, &to)?,
             DatabaseEffect::RollBack { database, to } => {
                 let rolled_back = self.roll_back(database, &to)?;
-                return Ok(rolled_back.map(|commit_point| Input::RolledBack {
-                    database,
-                    commit_point,
-                }));
+                return Ok(rolled_back.map(|to| Input::RolledBack { database, to }));
             }
         }
         Ok(None)
@@ -179,6 +179,7 @@ impl Sql {
     /// the file system frees the blocks of the file, which takes long for a large one.
     pub fn remove_database(&mut self, id: DatabaseId) -> Result<Option<Database>, VfsError> {
         self.writers.forget(id);
+        self.discard_staged(id);
         let removed = self.databases.remove(&id);
         if let Some(database) = &removed {
             self.vfs.remove(database.name())?;
@@ -280,11 +281,13 @@ impl Sql {
         })
     }
 
-    /// Applies committed pages; `None` if the database does not exist (any more).
-    pub fn apply(&self, change: &DatabaseChange) -> Result<Option<CommitPoint>, VfsError> {
+    /// Applies committed pages behind those that are staged; `None` if the database does not exist
+    /// (any more).
+    pub fn apply(&mut self, change: &DatabaseChange) -> Result<Option<CommitPoint>, VfsError> {
+        let staged = self.take_staged(change.database)?;
         self.databases
             .get(&change.database)
-            .map(|database| database.apply(&change.pages, change.page_count))
+            .map(|database| database.apply_staged(staged, &change.pages, change.page_count))
             .transpose()
     }
 

@@ -60,6 +60,7 @@ impl Direct {
         let mut at_hand = self.lock();
         let session = at_hand.session()?;
         session.begin_direct(&self.limits, true);
+        session.stopper().watch.begin_transaction();
         session.control_here(&self.limits, "BEGIN IMMEDIATE")
     }
 
@@ -173,6 +174,12 @@ impl Direct {
     pub(super) fn run_work(&self, work: Work) -> Result<(Outcome, bool), Error> {
         let mut at_hand = self.lock();
         let session = at_hand.session()?;
+        let stopped = session.stopper().watch.stop_error();
+        // An operator means the transaction, and all others a statement that is over.
+        if let Some(stopped) = stopped.filter(|why| *why == Error::stopped_by_operator()) {
+            drop(session.end_here(&self.limits, false));
+            return Ok((Outcome::Failed(stopped), false));
+        }
         session.begin_direct(&self.limits, true);
         let outcome = session.run(work);
         Ok((outcome, session.is_within()))

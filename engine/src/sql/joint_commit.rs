@@ -67,7 +67,7 @@ impl JointCommits {
     /// SQLite is about to commit; false if it has to roll back instead, because the run was
     /// stopped.
     pub(super) fn begin(&self) -> bool {
-        if !self.has_attached() {
+        if !self.has_attached() || self.is_large_in_one() {
             return true;
         }
         if !self.watch.go_to_core() {
@@ -79,6 +79,15 @@ impl JointCommits {
         state.begun = Some(begun);
         self.watch.set_committing(true);
         true
+    }
+
+    /// Whether the transaction writes in one database only, and more than its cache holds. It may
+    /// have to be sent ahead, which it cannot wait for on the core, and it need not commit there.
+    fn is_large_in_one(&self) -> bool {
+        let databases = self.databases();
+        let all = databases.iter().map(|at| &at.database);
+        let mut written = all.filter_map(Database::uncommitted_bytes);
+        written.next() > Some(0) && written.next().is_none()
     }
 
     /// A call of SQLite that may have committed has ended.

@@ -10,9 +10,13 @@ mod authorizer;
 mod databases;
 pub(crate) mod direct;
 pub(crate) mod functions;
+mod gathering;
 mod joint_commit;
+mod large;
+mod last_error;
 pub(crate) mod lent;
 mod limits;
+mod long_work;
 mod mark;
 mod pragmas;
 pub(crate) mod reader;
@@ -21,6 +25,7 @@ mod run;
 mod session;
 mod statement;
 mod text_functions;
+mod verb;
 mod watch;
 pub(crate) mod workers;
 mod writers;
@@ -46,12 +51,14 @@ pub(crate) use databases::Hashing;
 pub(crate) use databases::PinnedPages;
 use direct::Direct;
 use joint_commit::SessionDatabase;
+use large::Large;
 use restore::RestoreFile;
 use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
 use session::SqlSession;
 pub use session::Wanted;
 pub(crate) use session::{ends_with_its_call, looks_like_lone_write};
+pub(crate) use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
 use writers::Writers;
@@ -92,6 +99,8 @@ pub const TRANSACTION_BYTES_DEFAULT: u64 = VfsOptions::TRANSACTION_BYTES_MAX_DEF
 
 /// The databases of a shard and the sessions on them.
 pub struct Sql {
+    /// Before the databases: a run that is dropped in the middle needs its own.
+    large: Large,
     vfs: Vfs,
     directory: PathBuf,
     temporary_directory: PathBuf,
@@ -131,6 +140,7 @@ impl Sql {
         let vfs = Vfs::register(options)?;
         restore::remove_leftovers(&temporary_directory)?;
         Ok(Self {
+            large: Large::default(),
             vfs,
             directory,
             temporary_directory,
@@ -261,12 +271,13 @@ impl Sql {
             true => self.choose_connection(request.session, session, work),
             false => (session, work),
         };
-        let writes = session.has_write_lock() || may_write == MayWrite::Anywhere;
-        let may_write = may_write != MayWrite::No;
-        session
-            .stopper()
-            .watch
-            .begin(&self.limits, may_write, writes);
+        let has_write_lock = session.has_write_lock();
+        let writes = has_write_lock || may_write == MayWrite::Anywhere;
+        let watch = &session.stopper().watch;
+        watch.begin(&self.limits, may_write != MayWrite::No, writes);
+        if !has_write_lock {
+            watch.begin_transaction();
+        }
         Ok((session, work))
     }
 
@@ -353,8 +364,13 @@ impl Sql {
 
     /// A run that is away goes on here: for the moment that it needs to ([`Resumed::WantsCore`]),
     /// or, if it was only waiting for the disk, for its time on the core. Then it is away again,
-    /// unless it has ended. None if its session has ended meanwhile, and nobody waits.
+    /// unless it has ended. None if its session has ended meanwhile, and nobody waits; or if it
+    /// waits before a large commit, until [`Sql::take_judged`] gives it back.
     pub fn visit(&mut self, paused: Paused) -> Option<Started> {
+        if paused.stopper.watch.has_large_commit() {
+            self.large.parked.push(paused);
+            return None;
+        }
         let away = self.away.get(&paused.request.session);
         if away.is_none_or(|away| away.run != paused.run) {
             // Dropped, it is stopped and rolls back.
@@ -412,6 +428,7 @@ impl Sql {
             outcome,
             standing,
         } = finished;
+        session.stopper().watch.set_may_block(false);
         // After the run, so that it holds everything that the run can have seen, whoever committed
         // it, but for what another thread is committing at this moment.
         let now = session.databases();
@@ -482,7 +499,7 @@ impl Sql {
     /// Stops all that runs away from the core.
     pub fn stop_all(&self) {
         for away in self.away.values() {
-            away.stopper.stop(StopReason::Interrupted);
+            away.stopper.abandon();
         }
     }
 
@@ -490,7 +507,7 @@ impl Sql {
     /// stopped, and the connection is dropped when it comes back.
     pub fn close_session(&mut self, session: SessionId) {
         if let Some(away) = self.away.remove(&session) {
-            away.stopper.stop(StopReason::Interrupted);
+            away.stopper.abandon();
         }
         self.sessions.remove(&session);
         self.writers.forget_unused();

@@ -132,6 +132,13 @@ pub(super) fn changes_session(name: &str, value: Option<&str>) -> bool {
     sets(name, value) && rule_of(name).is_none() && !is_plain
 }
 
+/// Whether `PRAGMA name = value` asks that free pages can be given back without a VACUUM.
+pub(super) fn switches_auto_vacuum_on(name: &str, value: Option<&str>) -> bool {
+    let is_value = |known: &&str| value.is_some_and(|value| value.eq_ignore_ascii_case(known));
+    name.eq_ignore_ascii_case("auto_vacuum")
+        && ["full", "incremental", "1", "2"].iter().any(is_value)
+}
+
 /// Whether SQLite takes a word for true.
 fn is_true(word: &str) -> bool {
     ["on", "yes", "true", "1"]

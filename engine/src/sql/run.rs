@@ -77,12 +77,12 @@ pub struct Paused {
 //   allocator, its page cache and its VFS, none of which call a hook;
 // - it pauses only in `Watch::must_stop`, which is called from the progress handler, from the
 //   authorizer and from the loops of `SqlSession` over rows and statements, in `Watch::go_to_core`,
-//   which is called from the commit hook and between two statements, and in `Watch::before_wait`,
-//   which is called where the VFS reads a database file. The frames below it are those of this
-//   module, `SqlSession`, `Statement`, the authorizer, rusqlite's wrappers of the three hooks, the
-//   VFS's read, and SQLite's virtual machine, parser, code generator and pager (which holds none of
-//   its own mutexes while it reads a file): none has the address of a thread-local at hand, or a
-//   lock, and no panic is under way;
+//   which is called from the commit hook and between two statements, and as the VFS's `DiskWait`
+//   and `Companion`, which are called where that reads or writes a page. The frames below it are
+//   those of this module, `SqlSession`, `Statement`, the authorizer, rusqlite's wrappers of the
+//   three hooks, the VFS's read or write, and SQLite's virtual machine, parser, code generator and
+//   pager (which holds none of its own mutexes while it reads or writes a file): none has the
+//   address of a thread-local at hand, or a lock, and no panic is under way;
 // - the file handles of the VFS are tied to one connection, not to a thread.
 //
 // SAFETY: so nothing on that stack, or reachable from it, is tied to a thread.
@@ -182,6 +182,9 @@ pub(super) fn begin(
         work,
         Work::Abort | Work::Abandon(_) | Work::Finalize(_) | Work::Interrupt
     );
+    if !may_leave {
+        stopper.watch.stay();
+    }
     let stack = match stacks.take() {
         Ok(stack) => stack,
         Err(error) => {

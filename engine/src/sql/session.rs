@@ -1,7 +1,9 @@
 //! One session's SQLite connection: its statements, its running query, its open transaction.
 
 mod attached;
+mod auto_vacuum;
 mod batch;
+mod connecting;
 mod deletion;
 mod here;
 mod kept;
@@ -23,17 +25,16 @@ use ringlite_replica::{
     request::{Executed, Outcome, Reply, RowLimit, SessionOptions, Source, Standing, Work},
     rows::{Column, RowBatch, Value},
 };
-use ringlite_vfs::{Database, VfsError};
-use rusqlite::config::DbConfig;
+use ringlite_vfs::Database;
 use rusqlite::{Connection, ffi};
 
 use super::access::{Access, Allowed, Needs};
-use super::authorizer::{self, Call, Permissions};
+use super::authorizer::{Call, Permissions};
 use super::joint_commit::{JointCommits, SessionDatabase};
 use super::statement::{Statement, Step};
 use super::watch::{RunLimits, Stopper, Watch};
 use super::writers::{Counts, User};
-use super::{functions, limits, text_functions};
+use connecting::{cannot_open, configure, connection_to, damaged};
 use deletion::Deletion;
 pub use here::Wanted;
 pub(crate) use here::ends_with_its_call;
@@ -157,6 +158,7 @@ impl SqlSession {
         configure(&mut connection, permissions, Arc::clone(&watch))
             .and_then(|()| counts.install(&connection))
             .map_err(|error| failed(&error))?;
+        ringlite_vfs::accompany(&connection, "main", watch.clone());
         let looks_at = Arc::clone(&watch);
         connection
             .progress_handler(look_steps, Some(move || looks_at.must_stop()))
@@ -451,14 +453,20 @@ impl SqlSession {
         for schema in schemas.chain(["temp".to_owned()]) {
             let count =
                 format!("SELECT count(*) FROM \"{schema}\".sqlite_schema WHERE type = 'view'");
-            let (count, _) = Statement::prepare_as(Call::Own, &self.connection, &count)?;
-            let mut count = count.ok_or_else(empty_statement)?;
-            count.step()?;
-            if let [Value::Integer(number)] = count.row()?.0[..] {
-                views += number;
-            }
+            views += self.own_number(&count)?;
         }
         Ok(views)
+    }
+
+    /// The number that a statement of the node's own gives.
+    fn own_number(&self, sql: &str) -> Result<i64, Error> {
+        let (statement, _) = Statement::prepare_as(Call::Own, &self.connection, sql)?;
+        let mut statement = statement.ok_or_else(empty_statement)?;
+        statement.step()?;
+        Ok(match statement.row()?.0[..] {
+            [Value::Integer(number)] => number,
+            _ => 0,
+        })
     }
 
     /// SQLite gives a row without columns for each page that `PRAGMA incremental_vacuum` frees.
@@ -478,7 +486,7 @@ impl SqlSession {
             if !self.stopper.watch.may_write() {
                 return Err(Stop::NeedsWriteLock);
             }
-            self.stopper.watch.note_write();
+            self.stopper.watch.note_write(statement.verb());
         }
         if statement.optimizes() && self.joint.has_attached() {
             return Err(Stop::Failed(optimizes_beside_attached()));
@@ -533,6 +541,9 @@ impl SqlSession {
         if has_run && statement.is_write_of_rows() && !matches!(stepped, Err(Stop::NeedsWriteLock))
         {
             self.counts.note_write();
+        }
+        if matches!(stepped, Ok(Step::Done)) {
+            self.take_auto_vacuum(statement)?;
         }
         stepped
     }
@@ -709,61 +720,6 @@ fn too_many_rows(writes: bool) -> Error {
 fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
     let code = stepped.as_ref().err().map(Error::code);
     code == Some(ffi::SQLITE_BUSY_SNAPSHOT)
-}
-
-/// What a session's connection has beyond what the VFS gives it.
-fn configure(
-    connection: &mut Connection,
-    permissions: Permissions,
-    watch: Arc<Watch>,
-) -> rusqlite::Result<()> {
-    limits::set(connection)?;
-    // SQL that corrupts the database file on purpose is refused, as writing the tables behind a
-    // full-text index.
-    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-    functions::add(connection)?;
-    text_functions::add(connection)?;
-    authorizer::install(connection, permissions, watch)
-}
-
-fn connection_to(database: &Database, only_reads: bool) -> Result<Connection, Error> {
-    let connected = match only_reads {
-        true => database.connect_committed(),
-        false => database.connect(),
-    };
-    connected.map_err(|error| match &error {
-        VfsError::Connect {
-            source: rusqlite::Error::SqliteFailure(source, _),
-            ..
-        } if source.extended_code == ffi::SQLITE_IOERR_DATA => damaged(database),
-        error => cannot_open(database, error),
-    })
-}
-
-fn cannot_open(database: &Database, error: &dyn std::fmt::Display) -> Error {
-    Error::Sqlite {
-        code: ffi::SQLITE_CANTOPEN,
-        message: format!("cannot open database {:?}: {error}", database.name()),
-    }
-}
-
-/// What to tell of a page that was not given out.
-fn damaged(database: &Database) -> Error {
-    let place = database.damage().map(|page| {
-        let offset = u64::from(page.0 - 1) * u64::from(database.page_size().bytes());
-        format!(", at page {page} (offset {offset}) at least")
-    });
-    Error::Sqlite {
-        // Clients of dqlite take the code that the VFS gives for that of a node that does not lead.
-        code: ffi::SQLITE_CORRUPT,
-        message: format!(
-            "the file of database {:?} is damaged on this node{}: what was asked for is not what \
-             was written there, and is not given out. A node of a cluster gets it from another \
-             one; on a node that is alone, restore the database from a backup",
-            database.name(),
-            place.unwrap_or_default(),
-        ),
-    }
 }
 
 /// SQLite goes through views of views by recursion, and counts how deep only for those that it

@@ -20,7 +20,9 @@ use rusqlite::{Connection, ffi};
 use super::access::{Needs, not_authorized};
 use super::authorizer::{self, Call, Kind, Observed, Refusal};
 use super::joint_commit::schemas;
+use super::last_error::last_error;
 use super::limits::LENGTH_MAX;
+use super::verb::Verb;
 use crate::users::Rights;
 
 /// What one step gave.
@@ -65,6 +67,8 @@ pub(super) struct Statement {
     is_outdated: bool,
     optimizes: bool,
     creates_view: bool,
+    switches_auto_vacuum_on: Option<Box<str>>,
+    verb: Verb,
     control: Option<Control>,
     is_pragma: bool,
     memory_bytes: Option<usize>,
@@ -104,6 +108,7 @@ impl Statement {
         let is_write_of_rows = !readonly && observed.is_write_of_rows();
         if !readonly && observed.is_silent() {
             observed.needs.add(None, Rights::READ | Rights::SCHEMA);
+            observed.verb = Verb::Vacuum;
         }
         if !readonly && observed.control == Some(Control::Begin) {
             // Others cannot write as long as it goes on.
@@ -129,6 +134,8 @@ impl Statement {
             is_outdated: false,
             optimizes: observed.optimizes,
             creates_view: observed.creates_view,
+            switches_auto_vacuum_on: observed.switches_auto_vacuum_on,
+            verb: observed.verb,
             control: observed.control,
             is_pragma: observed.is_pragma,
             memory_bytes: None,
@@ -234,6 +241,16 @@ impl Statement {
     /// Whether it creates a view.
     pub(super) fn creates_view(&self) -> bool {
         self.creates_view
+    }
+
+    /// The schema whose `auto_vacuum` it switches on, if it is made for that.
+    pub(super) fn switches_auto_vacuum_on(&self) -> Option<&str> {
+        self.switches_auto_vacuum_on.as_deref()
+    }
+
+    /// What it is called if it writes.
+    pub(super) fn verb(&self) -> Verb {
+        self.verb
     }
 
     /// Whether its rows have columns.
@@ -712,46 +729,4 @@ unsafe fn text_at(text: *const c_char) -> Option<String> {
             .to_string_lossy()
             .into_owned(),
     )
-}
-
-/// Whether the transaction was refused a page because it has too many.
-fn is_too_large(connection: &Connection) -> bool {
-    schemas(connection).iter().any(|schema| {
-        let schema = schema.to_str().unwrap_or_default();
-        ringlite_vfs::transaction_is_too_large(connection, schema)
-    })
-}
-
-/// The connection's last error, in SQLite's words where they help.
-fn last_error(connection: &Connection, code: c_int) -> Error {
-    // SAFETY: the connection is open; the message is copied before the next call on it.
-    let (code, message) = unsafe {
-        let handle = connection.handle();
-        let extended = ffi::sqlite3_extended_errcode(handle);
-        let code = if extended == ffi::SQLITE_OK {
-            code
-        } else {
-            extended
-        };
-        (
-            code,
-            text_at(ffi::sqlite3_errmsg(handle)).unwrap_or_default(),
-        )
-    };
-    let message = match code {
-        ffi::SQLITE_BUSY_SNAPSHOT => "this transaction has read, and another one has committed \
-             since, so that it cannot write any more: roll back and run it again, or begin it \
-             with BEGIN IMMEDIATE"
-            .into(),
-        ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => {
-            "out of memory: the statement needs more than this node gives to SQLite".into()
-        }
-        ffi::SQLITE_FULL if is_too_large(connection) => {
-            "the transaction changes more than a transaction may, and was rolled back: make it \
-             smaller, or start the nodes with a greater --transaction-size"
-                .into()
-        }
-        _ => message,
-    };
-    Error::Sqlite { code, message }
 }

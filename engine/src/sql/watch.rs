@@ -1,5 +1,7 @@
 //! What a run looks at while it runs: when it has to pause, when it has to stop, and why.
 
+mod companion;
+
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,15 +11,19 @@ use ringlite_replica::{Error, request::StopReason};
 use ringlite_vfs::{DiskWait, Missing};
 use rusqlite::{InterruptHandle, ffi};
 
+use super::verb::Verb;
+pub(super) use companion::Waiting;
+
 /// Hands the thread back to whoever resumed the run.
 pub(super) type Pauser = Yielder<(), ()>;
 
 /// By its place here a reason is stored; 0 is none.
-const REASONS: [StopReason; 4] = [
+const REASONS: [StopReason; 5] = [
     StopReason::Interrupted,
     StopReason::StatementTime,
     StopReason::TooManyLong,
     StopReason::SnapshotTooOld,
+    StopReason::Operator,
 ];
 
 fn error_of(reason: StopReason, statement_time: Duration) -> Error {
@@ -40,6 +46,7 @@ fn error_of(reason: StopReason, statement_time: Duration) -> Error {
                 .into(),
         ),
         StopReason::SnapshotTooOld => Error::snapshot_too_old(),
+        StopReason::Operator => Error::stopped_by_operator(),
     }
 }
 
@@ -52,9 +59,13 @@ pub struct RunLimits {
     /// are opened from then on.
     pub look_steps: i32,
     /// After this long in all, waiting for a worker included, it is stopped; zero for no limit.
+    /// For one that writes the time begins anew whenever it has got on.
     pub statement_time: Duration,
     /// After this long the log tells of it; zero for never.
     pub slow_time: Duration,
+    /// Whether a thread of the program may wait until its large transaction is sent: not if it is
+    /// the one that has to send it.
+    pub threads_wait: bool,
 }
 
 impl Default for RunLimits {
@@ -65,6 +76,7 @@ impl Default for RunLimits {
             look_steps: 10_000,
             statement_time: Duration::from_secs(30),
             slow_time: Duration::from_secs(1),
+            threads_wait: true,
         }
     }
 }
@@ -77,11 +89,26 @@ pub(super) struct Watch {
     begun_at: AtomicU64,
     pauses_at: AtomicU64,
     stops_at: AtomicU64,
+    /// When its request wants it to have ended, however it gets on.
+    ends_at: AtomicU64,
     statement_time_ns: AtomicU64,
+    /// When the last run began that found no write lock held, and how many pages were read since.
+    transaction_begun_at: AtomicU64,
+    pages_read: AtomicU64,
+    /// How many this run has read since it wrote last, and written since that was a new page.
+    pages_read_in_vain: AtomicU64,
+    pages_rewritten: AtomicU64,
+    verb: AtomicU8,
     slow_time_ns: AtomicU64,
     stop: AtomicU8,
+    /// Whether the shard has forgotten its session, so that no verdict will come.
+    is_abandoned: AtomicBool,
     /// Of the coroutine that the run is in; null if it is in none, and then it does not pause.
     pauser: AtomicPtr<Pauser>,
+    /// Whether it is work that may go on elsewhere.
+    may_leave: AtomicBool,
+    /// Whether it has a thread to itself, which may wait.
+    may_block: AtomicBool,
     may_write: AtomicBool,
     writes: AtomicBool,
     /// Whether the run is away from the core.
@@ -96,6 +123,8 @@ pub(super) struct Watch {
     is_returning: Mutex<bool>,
     /// What it has paused for on the core, if it is for the disk.
     missing: Mutex<Option<Missing>>,
+    /// The large transaction that it is about to commit.
+    waiting: Mutex<Option<Arc<Waiting>>>,
 }
 
 const NEVER: u64 = u64::MAX;
@@ -107,10 +136,19 @@ impl Watch {
             begun_at: AtomicU64::new(0),
             pauses_at: AtomicU64::new(NEVER),
             stops_at: AtomicU64::new(NEVER),
-            statement_time_ns: AtomicU64::new(0),
+            ends_at: AtomicU64::new(NEVER),
+            statement_time_ns: AtomicU64::new(NEVER),
+            transaction_begun_at: AtomicU64::new(0),
+            pages_read: AtomicU64::new(0),
+            pages_read_in_vain: AtomicU64::new(0),
+            pages_rewritten: AtomicU64::new(0),
+            verb: AtomicU8::new(0),
             slow_time_ns: AtomicU64::new(NEVER),
             stop: AtomicU8::new(0),
+            is_abandoned: AtomicBool::new(false),
             pauser: AtomicPtr::new(std::ptr::null_mut()),
+            may_leave: AtomicBool::new(true),
+            may_block: AtomicBool::new(false),
             may_write: AtomicBool::new(false),
             writes: AtomicBool::new(false),
             is_away: AtomicBool::new(false),
@@ -119,6 +157,7 @@ impl Watch {
             has_attached: AtomicBool::new(false),
             is_returning: Mutex::default(),
             missing: Mutex::default(),
+            waiting: Mutex::default(),
         })
     }
 
@@ -132,10 +171,9 @@ impl Watch {
         let now = self.now();
         self.begun_at.store(now, Ordering::Relaxed);
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(NEVER);
-        let limit = nanos(limits.statement_time);
-        let stops_at = match limit {
+        let limit = match nanos(limits.statement_time) {
             0 => NEVER,
-            limit => now.saturating_add(limit),
+            time => time,
         };
         self.statement_time_ns.store(limit, Ordering::Relaxed);
         let slow_time = match nanos(limits.slow_time) {
@@ -143,7 +181,13 @@ impl Watch {
             time => time,
         };
         self.slow_time_ns.store(slow_time, Ordering::Relaxed);
-        self.stops_at.store(stops_at, Ordering::Relaxed);
+        self.stops_at
+            .store(now.saturating_add(limit), Ordering::Relaxed);
+        self.ends_at.store(NEVER, Ordering::Relaxed);
+        self.pages_read_in_vain.store(0, Ordering::Relaxed);
+        self.pages_rewritten.store(0, Ordering::Relaxed);
+        self.verb.store(Verb::Other as u8, Ordering::Relaxed);
+        self.may_leave.store(true, Ordering::Relaxed);
         self.pauses_at.store(
             now.saturating_add(nanos(limits.core_time)),
             Ordering::Relaxed,
@@ -156,11 +200,54 @@ impl Watch {
     /// The run has to end within `time`, if not sooner.
     pub(super) fn shorten(&self, time: Duration) {
         let time = u64::try_from(time.as_nanos()).unwrap_or(NEVER);
-        let stops_at = self.now().saturating_add(time);
-        if stops_at < self.stops_at.load(Ordering::Relaxed) {
-            self.statement_time_ns.store(time, Ordering::Relaxed);
-            self.stops_at.store(stops_at, Ordering::Relaxed);
-        }
+        let ends_at = self.begun_at.load(Ordering::Relaxed).saturating_add(time);
+        self.ends_at.store(ends_at, Ordering::Relaxed);
+        self.stops_at.fetch_min(ends_at, Ordering::Relaxed);
+    }
+
+    /// The run has got on: its time begins anew.
+    fn renew(&self) {
+        let limit = self.statement_time_ns.load(Ordering::Relaxed);
+        let stops_at = self.now().saturating_add(limit);
+        let stops_at = stops_at.min(self.ends_at.load(Ordering::Relaxed));
+        self.stops_at.store(stops_at, Ordering::Relaxed);
+    }
+
+    /// What the run that has begun writes is a new transaction.
+    pub(super) fn begin_transaction(&self) {
+        let begun = self.begun_at.load(Ordering::Relaxed);
+        self.transaction_begun_at.store(begun, Ordering::Relaxed);
+        self.pages_read.store(0, Ordering::Relaxed);
+    }
+
+    /// How long ago that was.
+    pub(super) fn transaction_time(&self) -> Duration {
+        let begun = self.transaction_begun_at.load(Ordering::Relaxed);
+        Duration::from_nanos(self.now().saturating_sub(begun))
+    }
+
+    /// About how many pages it has read since.
+    pub(super) fn pages_read(&self) -> u64 {
+        self.pages_read.load(Ordering::Relaxed)
+    }
+
+    /// What the run writes with.
+    pub(super) fn verb(&self) -> Verb {
+        Verb::ALL[usize::from(self.verb.load(Ordering::Relaxed))]
+    }
+
+    /// The run that has begun is over in a moment, and does not go on elsewhere.
+    pub(super) fn stay(&self) {
+        self.may_leave.store(false, Ordering::Relaxed);
+    }
+
+    /// From now on its runs have a thread to themselves, or no longer.
+    pub(super) fn set_may_block(&self, may_block: bool) {
+        self.may_block.store(may_block, Ordering::Relaxed);
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed) != 0
     }
 
     /// How long ago the run has begun.
@@ -206,7 +293,7 @@ impl Watch {
         if self.is_committing.load(Ordering::Relaxed) {
             return false;
         }
-        if self.stop.load(Ordering::Relaxed) != 0 {
+        if self.is_stopped() {
             return true;
         }
         let now = self.now();
@@ -216,7 +303,7 @@ impl Watch {
         if now >= self.stops_at.load(Ordering::Relaxed) {
             self.stop(StopReason::StatementTime);
         }
-        self.stop.load(Ordering::Relaxed) != 0
+        self.is_stopped()
     }
 
     /// Returns on the shard's core, wherever the run was until now; unless it was stopped
@@ -225,7 +312,7 @@ impl Watch {
         if self.is_away.load(Ordering::Relaxed) {
             self.wants_core.store(true, Ordering::Relaxed);
             self.pause();
-            return self.stop.load(Ordering::Relaxed) == 0;
+            return !self.is_stopped();
         }
         true
     }
@@ -299,8 +386,12 @@ impl Watch {
     pub(super) fn stop_error(&self) -> Option<Error> {
         let code = usize::from(self.stop.load(Ordering::Relaxed));
         let reason = REASONS.get(code.checked_sub(1)?)?;
-        let statement_time = self.statement_time_ns.load(Ordering::Relaxed);
-        Some(error_of(*reason, Duration::from_nanos(statement_time)))
+        let ends_at = self.ends_at.load(Ordering::Relaxed);
+        let limit = match self.stops_at.load(Ordering::Relaxed) < ends_at {
+            true => self.statement_time_ns.load(Ordering::Relaxed),
+            false => ends_at.saturating_sub(self.begun_at.load(Ordering::Relaxed)),
+        };
+        Some(error_of(*reason, Duration::from_nanos(limit)))
     }
 
     /// Whether the run may take the write lock.
@@ -314,7 +405,8 @@ impl Watch {
     }
 
     /// A statement that writes begins.
-    pub(super) fn note_write(&self) {
+    pub(super) fn note_write(&self, verb: Verb) {
+        self.verb.store(verb as u8, Ordering::Relaxed);
         self.writes.store(true, Ordering::Relaxed);
     }
 
@@ -356,6 +448,12 @@ impl Stopper {
     pub(super) fn stop(&self, reason: StopReason) {
         self.watch.stop(reason);
         self.interrupt.interrupt();
+    }
+
+    /// The same for good. A thread of the program may yet go on with the connection.
+    pub(super) fn abandon(&self) {
+        self.watch.is_abandoned.store(true, Ordering::Relaxed);
+        self.stop(StopReason::Interrupted);
     }
 
     /// The same for a client that wants no more of it. One that has written, and hands out its

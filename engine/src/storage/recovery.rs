@@ -1,5 +1,6 @@
 //! What a restart finds: the hard state, the manifest and the log, read from mapped segments.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::path::Path;
@@ -28,6 +29,17 @@ struct MappedSegment {
     is_hiding: bool,
 }
 
+impl MappedSegment {
+    /// Leaves what was read of it to the page cache: a log with a large transaction would else
+    /// count as gigabytes of this process.
+    fn let_go(&self) {
+        if let Some(bytes) = &self.bytes {
+            // SAFETY: the mapping is a shared one of a file, so that it reads the same afterwards.
+            drop(unsafe { bytes.unchecked_advise(memmap2::UncheckedAdvice::DontNeed) });
+        }
+    }
+}
+
 /// What is left in the directory of a shard.
 pub struct Recovered {
     /// What the node must remember of its promises.
@@ -38,6 +50,8 @@ pub struct Recovered {
     pub stamp: Stamp,
     log: RecoveredLog,
     segments: Vec<MappedSegment>,
+    /// The place of the one that was read last.
+    read_last: Cell<usize>,
     /// Files that are no part of the log.
     unused: Vec<u64>,
     directory: ShardDirectory,
@@ -68,6 +82,7 @@ impl Recovered {
             let scan = scan.map_err(failed)?;
             mapped.is_hiding = is_hiding(bytes, &scan);
             scans.push(scan);
+            mapped.let_go();
             segments.push(mapped);
         }
         let mark = DurableMark {
@@ -96,6 +111,7 @@ impl Recovered {
             stamp,
             log,
             segments,
+            read_last: Cell::new(0),
             unused,
             directory: directory.clone(),
         })
@@ -298,9 +314,16 @@ impl Recovered {
 
     fn payload(&self, record: &RecordPosition) -> Result<&[u8], StorageError> {
         let start = record.offset as usize + RECORD_HEADER_BYTES;
+        let place = self
+            .segments
+            .partition_point(|at| at.number < record.segment);
+        let before = self.read_last.replace(place);
+        if let Some(before) = self.segments.get(before).filter(|_| before != place) {
+            before.let_go();
+        }
         self.segments
-            .iter()
-            .find(|segment| segment.number == record.segment)
+            .get(place)
+            .filter(|segment| segment.number == record.segment)
             .and_then(|segment| segment.bytes.as_deref())
             .and_then(|bytes| bytes.get(start..start + record.payload_bytes as usize))
             .ok_or_else(|| {

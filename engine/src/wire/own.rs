@@ -11,7 +11,7 @@ use super::{
 pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
     match request {
         Request::Status | Request::FinishRestore | Request::Databases => put_u64(out, 0),
-        Request::DropDatabase { name } => put_text(out, name),
+        Request::DropDatabase { name } | Request::StopWriter { name } => put_text(out, name),
         Request::Digest {
             database,
             index_min,
@@ -158,6 +158,9 @@ fn decode_database(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, WireE
             }
         }
         kind::DROP_DATABASE => Request::DropDatabase {
+            name: body.text(NAME)?.to_owned(),
+        },
+        kind::STOP_WRITER => Request::StopWriter {
             name: body.text(NAME)?.to_owned(),
         },
         kind::DATABASES => {

@@ -52,6 +52,7 @@ pub(super) mod kind {
     pub(crate) const LEADER_OF: u8 = 0x98;
     pub(crate) const LOG_IN: u8 = 0x99;
     pub(crate) const ACT_FOR: u8 = 0x9a;
+    pub(crate) const STOP_WRITER: u8 = 0x9b;
     pub(crate) const READ: u8 = 0x82;
 }
 
@@ -228,6 +229,11 @@ pub enum Request {
         /// Its name.
         name: String,
     },
+    /// 0x9b, ours: stop what writes in a database now.
+    StopWriter {
+        /// Its name.
+        name: String,
+    },
     /// 0x96, ours: the databases of this node.
     Databases,
     /// 0x97, ours: a node asks to become a member, or tells what has changed about it.
@@ -375,6 +381,7 @@ impl Request {
             Self::FinishRestore => kind::FINISH_RESTORE,
             Self::CreateDatabase { .. } => kind::CREATE_DATABASE,
             Self::DropDatabase { .. } => kind::DROP_DATABASE,
+            Self::StopWriter { .. } => kind::STOP_WRITER,
             Self::Databases => kind::DATABASES,
             Self::Join { .. } => kind::JOIN,
             Self::LeaderOf { .. } => kind::LEADER_OF,
@@ -444,6 +451,7 @@ impl Request {
             | Self::FinishRestore
             | Self::CreateDatabase { .. }
             | Self::DropDatabase { .. }
+            | Self::StopWriter { .. }
             | Self::Databases
             | Self::Join { .. }
             | Self::LeaderOf { .. }
@@ -466,7 +474,7 @@ fn check_schema(kind: u8, schema: u8) -> Result<(), WireError> {
         | kind::DIGEST
         | kind::STATUS
         | kind::READ
-        | kind::BACKUP..=kind::ACT_FOR => (0, false),
+        | kind::BACKUP..=kind::STOP_WRITER => (0, false),
         _ => return Err(WireError::UnknownRequest { kind }),
     };
     if schema > schema_max {

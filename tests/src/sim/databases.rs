@@ -7,14 +7,13 @@ use std::path::{Path, PathBuf};
 use ringlite::internals::sql::Sql;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseEffect, DatabaseId, Input};
-use ringlite_vfs::{Backfill, CommitPoint, VfsError};
+use ringlite_vfs::{Backfill, CommitPoint, Verdict, VfsError, VfsOptions};
 
 use super::disk::{Disk, Trouble};
 use super::tally::{Kind, Tally};
 
 /// Pages on their way into a database's file.
 struct Filing {
-    database: DatabaseId,
     end: Option<LogIndex>,
     backfill: Option<Backfill>,
     /// It is to be tried again, as the disk was full.
@@ -28,7 +27,8 @@ struct Filing {
 /// SQL over the files of one process.
 pub(crate) struct Databases {
     pub(super) sql: Sql,
-    filing: Option<Filing>,
+    /// One at a time, and those of large transactions beside it.
+    filings: BTreeMap<DatabaseId, Filing>,
     /// The file of each database.
     names: BTreeMap<DatabaseId, String>,
     /// How far the file of each database may have been written in this life.
@@ -36,10 +36,12 @@ pub(crate) struct Databases {
 }
 
 impl Databases {
-    pub(super) fn new(directory: PathBuf, temporary: &Path) -> Databases {
+    pub(super) fn new(directory: PathBuf, temporary: &Path, memory_bytes: usize) -> Databases {
+        let mut options = VfsOptions::new(directory, temporary);
+        options.transaction_memory_bytes = memory_bytes;
         Databases {
-            sql: Sql::new(directory, temporary.to_owned()).expect("SQLite"),
-            filing: None,
+            sql: Sql::with_options(options).expect("SQLite"),
+            filings: BTreeMap::new(),
             names: BTreeMap::new(),
             written: BTreeMap::new(),
         }
@@ -52,7 +54,7 @@ impl Databases {
 
     /// Whether pages are on their way into a file.
     pub(super) fn is_filing(&self) -> bool {
-        self.filing.is_some()
+        !self.filings.is_empty()
     }
 
     /// A part of the file of a database; `None` if there is no such database any more.
@@ -85,21 +87,36 @@ impl Databases {
         self.written.clear();
     }
 
-    /// Goes on with what is being written into the file of a database; what the replica is told of
+    /// Goes on with what is being written into the files of databases; what the replica is told of
     /// it. `fails`: the next write does.
     pub(super) fn advance(
         &mut self,
         now: u64,
         fails: &mut bool,
         (disk, tally): (&mut Disk, &mut Tally),
+    ) -> Result<Vec<Input>, Trouble> {
+        let databases: Vec<_> = self.filings.keys().copied().collect();
+        let advance = |database| {
+            self.advance_one(database, now, fails, (disk, tally))
+                .transpose()
+        };
+        databases.into_iter().filter_map(advance).collect()
+    }
+
+    fn advance_one(
+        &mut self,
+        database: DatabaseId,
+        now: u64,
+        fails: &mut bool,
+        (disk, tally): (&mut Disk, &mut Tally),
     ) -> Result<Option<Input>, Trouble> {
-        let Some(filing) = &mut self.filing else {
+        let Some(filing) = self.filings.get_mut(&database) else {
             return Ok(None);
         };
         if now < disk.health.hangs_until {
             return Ok(None);
         }
-        let name = self.names.get(&filing.database);
+        let name = self.names.get(&database);
         if let Some(mut backfill) = filing.backfill.take() {
             if std::mem::take(fails) {
                 tally.count(Kind::FileError);
@@ -126,11 +143,11 @@ impl Databases {
                 disk.files.note_safe(name);
             }
             let done = Input::Backfilled {
-                database: filing.database,
+                database,
                 end: filing.end,
-                is_hindered: filing.lacks_room || self.sql.is_pinned(filing.database),
+                is_hindered: filing.lacks_room || self.sql.is_pinned(database),
             };
-            self.filing = None;
+            self.filings.remove(&database);
             return Ok(Some(done));
         }
         Ok(None)
@@ -143,7 +160,11 @@ impl Databases {
         now: u64,
         (disk, tally): (&mut Disk, &mut Tally),
     ) {
-        assert!(self.filing.is_none(), "one backfill at a time");
+        assert!(
+            !self.filings.contains_key(&database),
+            "one backfill at a time"
+        );
+        tally.add(Kind::BackfillAside, u64::from(self.is_filing()));
         disk.check_announced(database, ends);
         let begun = self.sql.begin_backfill(database, ends);
         let (mut end, mut backfill) = begun.expect("known commits").unzip();
@@ -163,14 +184,16 @@ impl Databases {
         if let Some(end) = end {
             self.written.insert(database, end);
         }
-        self.filing = Some(Filing {
+        self.filings.insert(
             database,
-            end,
-            backfill,
-            lacks_room,
-            syncs,
-            due: now + disk.delay(tally),
-        });
+            Filing {
+                end,
+                backfill,
+                lacks_room,
+                syncs,
+                due: now + disk.delay(tally),
+            },
+        );
     }
 
     /// Has SQL do something; what the replica is told of it.
@@ -184,6 +207,14 @@ impl Databases {
             | DatabaseEffect::FinishRestore { id, name, .. } => Some((*id, name.clone())),
             DatabaseEffect::Open { id, name, .. } => {
                 self.names.insert(*id, name.clone());
+                None
+            }
+            DatabaseEffect::Judge { verdict, .. } => {
+                tally.count(match verdict {
+                    Verdict::Sent => Kind::LargeSent,
+                    Verdict::Whole(_) => Kind::LargeWhole,
+                    Verdict::Refused(_) => Kind::LargeRefused,
+                });
                 None
             }
             DatabaseEffect::RollBack { .. } => {

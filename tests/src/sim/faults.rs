@@ -7,6 +7,9 @@ use super::random::Random;
 use super::settings::{Mode, Settings};
 use super::tally::Kind;
 
+/// How many of a thousand reads fail of the file of a large transaction, which then fails half-way.
+const FRAMES_LOST_PER_MILLE: u64 = 30;
+
 /// How many of ten thousand units of time a fault strikes in.
 type Chance = u64;
 
@@ -244,6 +247,7 @@ impl Cluster {
             health.is_full = true;
             health.full_until = now + random.between(20, 400);
         }
+        node.frames_lost_per_mille = FRAMES_LOST_PER_MILLE;
         if random.rarely(self.faults.disk_error) {
             match random.below(4) {
                 0 => node.file_fails = true,

@@ -38,6 +38,7 @@ impl Cluster {
             let node = &mut self.nodes[at];
             node.disk.health = Health::default();
             (node.file_fails, node.read_fails) = (false, false);
+            node.frames_lost_per_mille = 0;
             if node.process.is_none() && node.refuses.is_none() && !node.is_retired {
                 self.start(at);
             }

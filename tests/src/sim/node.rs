@@ -1,15 +1,14 @@
 //! One node: a real replica with real SQL, its disk, and what a runtime keeps between them.
 
+mod runs;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::path::Path;
 use std::time::Duration;
 
-use ringlite::internals::sql::{Paused, Resumed, Returned, RunLimits, Started};
 use ringlite_raft::{Configuration, FormatLevel, HardState, LogIndex, MemberRole, Message, NodeId};
 use ringlite_replica::member::Member;
-use ringlite_replica::request::{
-    MayWrite, Reply, Request, RequestId, SessionId, SessionOptions, Work,
-};
+use ringlite_replica::request::{Reply, Request, RequestId, SessionId, SessionOptions};
 use ringlite_replica::{
     Config, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead, SnapshotOutcome, Step,
 };
@@ -25,6 +24,7 @@ use super::sqlite;
 use super::tally::{Kind, Tally};
 use super::threads::{Read, Threads};
 use super::told_log::{Appended, ToldLog};
+use runs::{Away, Return};
 
 /// A request to read entries, under way.
 struct Reading {
@@ -32,23 +32,6 @@ struct Reading {
     peer: NodeId,
     from: LogIndex,
     up_to: LogIndex,
-}
-
-/// A run that left the core, and does its next part then.
-struct Away {
-    due: u64,
-    stage: Stage,
-}
-
-enum Stage {
-    Runs(Paused),
-    /// It has something to tell, which the shard does not know yet.
-    Returns(Return),
-}
-
-enum Return {
-    WantsCore(Paused),
-    Ended(Returned),
 }
 
 /// A running process.
@@ -63,6 +46,8 @@ pub(crate) struct Process {
     /// What has come in and was not read yet.
     pub(crate) inbox: VecDeque<Input>,
     readings: Vec<Reading>,
+    /// Frames of large transactions that are read by then.
+    frames: Vec<(u64, Input)>,
     /// Then the files of a snapshot get their names.
     renames_at: Option<u64>,
     /// Requests that were asked and not answered.
@@ -175,6 +160,7 @@ pub(crate) struct Node {
     pub(crate) clock: Clock,
     /// How many of a thousand runs leave the core.
     leave_per_mille: u64,
+    transaction_memory_bytes: usize,
     /// What its threads do.
     threads: Random,
     /// Until then the process gets no time.
@@ -186,6 +172,8 @@ pub(crate) struct Node {
     /// The next write of a database's file fails, or the next read of the log.
     pub(crate) file_fails: bool,
     pub(crate) read_fails: bool,
+    /// How many of a thousand reads fail of the file of a large transaction.
+    pub(crate) frames_lost_per_mille: u64,
     pub(crate) told: ToldLog,
     /// What the last start has found.
     pub(crate) found: HardState,
@@ -246,12 +234,14 @@ impl Node {
                 random,
             ),
             leave_per_mille: settings.leave_per_mille,
+            transaction_memory_bytes: settings.transaction_memory_bytes,
             threads: random.fork(),
             stands_still_until: 0,
             stopping: None,
             crashes_at: None,
             file_fails: false,
             read_fails: false,
+            frames_lost_per_mille: 0,
             told: ToldLog::default(),
             found: HardState::default(),
             restarts_at: None,
@@ -311,9 +301,10 @@ impl Node {
             returns: VecDeque::new(),
             program: Threads::default(),
             driver: Driver::new(replica.expect("what was saved fits")),
-            databases: Databases::new(directory, &self.temporary),
+            databases: Databases::new(directory, &self.temporary, self.transaction_memory_bytes),
             inbox: VecDeque::new(),
             readings: Vec::new(),
+            frames: Vec::new(),
             renames_at: None,
             pending: BTreeSet::new(),
         });
@@ -365,6 +356,8 @@ impl Node {
         let Some(process) = &mut self.process else {
             return;
         };
+        let read = process.frames.extract_if(.., |(due, _)| *due <= now);
+        process.inbox.extend(read.map(|(_, input)| input));
         for reading in std::mem::take(&mut process.readings) {
             if reading.due > now {
                 process.readings.push(reading);
@@ -436,37 +429,6 @@ impl Node {
         }
     }
 
-    /// What the threads of long runs have done since.
-    fn run_away(&mut self, now: u64) {
-        let Some(process) = &mut self.process else {
-            return;
-        };
-        let (due, later) = std::mem::take(&mut process.away)
-            .into_iter()
-            .partition(|away| away.due <= now);
-        process.away = later;
-        for returned in process.program.write(now, &mut self.threads) {
-            let stage = Stage::Returns(Return::Ended(returned));
-            let due = now + self.threads.below(12);
-            process.away.push(Away { due, stage });
-        }
-        self.read_in_threads(now);
-        for away in due as Vec<Away> {
-            match away.stage {
-                Stage::Runs(paused) => {
-                    let stage = self.run_a_while(paused);
-                    let due = now + self.threads.below(12);
-                    self.running().away.push(Away { due, stage });
-                }
-                Stage::Returns(back) => {
-                    let process = self.running();
-                    process.returns.push_back(back);
-                    process.driver.push_return();
-                }
-            }
-        }
-    }
-
     /// What threads of the program have read since. They need no core for it.
     pub(crate) fn read_in_threads(&mut self, now: u64) {
         let process = self.process.as_mut().expect("a running node");
@@ -486,49 +448,6 @@ impl Node {
                 }),
             }
         }
-    }
-
-    /// The replica hears what has become of a run.
-    fn take_return(&mut self, now: u64) {
-        let process = self.running();
-        let back = process
-            .returns
-            .pop_front()
-            .expect("a run that has returned");
-        let input = match back {
-            Return::Ended(returned) => process.databases.sql.take_back(returned).map(Input::Ran),
-            Return::WantsCore(paused) => match process.databases.sql.visit(paused) {
-                Some(Started::Ran(ran)) => Some(Input::Ran(ran)),
-                Some(Started::Left {
-                    paused, captures, ..
-                }) => {
-                    let stage = Stage::Runs(paused);
-                    let due = now + self.threads.below(12);
-                    self.running().away.push(Away { due, stage });
-                    Some(Input::Captured { captures })
-                }
-                None => None,
-            },
-        };
-        if let Some(input) = input {
-            self.running().driver.answer(input);
-        }
-    }
-
-    /// A few looks at the clock, or to the end.
-    fn run_a_while(&mut self, mut paused: Paused) -> Stage {
-        let slice = match self.threads.per_mille(500) {
-            true => Duration::MAX,
-            false => Duration::ZERO,
-        };
-        for _ in 0..self.threads.between(1, 20) {
-            match paused.resume(slice) {
-                Resumed::Paused(again) => paused = again,
-                Resumed::WantsCore(paused) => return Stage::Returns(Return::WantsCore(paused)),
-                Resumed::Returned(returned) => return Stage::Returns(Return::Ended(returned)),
-            }
-        }
-        Stage::Runs(paused)
     }
 
     /// A thread of the program takes a request, if it can; what it leaves for the core.
@@ -571,14 +490,15 @@ impl Node {
                 Step::Capture if self.threads.per_mille(300) => {}
                 Step::Capture => {
                     let process = self.running();
-                    let captures = process.databases.sql.take_captures();
-                    process.driver.answer(Input::Captured { captures });
+                    let news = process.databases.sql.take_news();
+                    news.for_each(|input| process.driver.answer(input));
                 }
                 Step::End { goes_on, .. } => {
                     let process = self.process.as_mut().expect("a running node");
                     process
                         .program
                         .publish(process.driver.replica(), &self.clock);
+                    self.resume_judged(now);
                     if !goes_on {
                         self.running().replica().check_invariants();
                     }
@@ -612,6 +532,7 @@ impl Node {
                 self.run(request, work, may_write, now);
             }
             Effect::StopRun { session, reason } => process.databases.sql.stop(session, reason),
+            Effect::ReadFrames { offer, frames } => self.read_frames(offer, frames, now),
             Effect::Reply { request, reply, .. } => {
                 assert!(
                     process.pending.remove(&request),
@@ -667,53 +588,6 @@ impl Node {
             Effect::Halt { reason } => panic!("{} stops: {reason}", self.id),
             effect => self.perform_on_files(effect, now),
         }
-    }
-
-    /// Runs SQL, and may take it away from the core, as if it were long.
-    fn run(&mut self, request: RequestId, work: Work, may_write: MayWrite, now: u64) {
-        let process = self.process.as_mut().expect("a running node");
-        if work == Work::Lend {
-            let back = process.program.give_back();
-            let input = match process.databases.sql.lend(request, may_write, &back) {
-                Ok((lent, captures)) => {
-                    self.tally.count(Kind::Lent);
-                    let writes = true;
-                    process.driver.answer(Input::Left { request, writes });
-                    let due = now + self.threads.below(12);
-                    process.program.lent(request, lent, due);
-                    Input::Captured { captures }
-                }
-                Err(ran) => Input::Ran(*ran),
-            };
-            return process.driver.answer(input);
-        }
-        let leaves = self.threads.per_mille(self.leave_per_mille);
-        process.databases.sql.set_limits(RunLimits {
-            core_time: if leaves {
-                Duration::ZERO
-            } else {
-                Duration::MAX
-            },
-            look_steps: 3,
-            statement_time: Duration::ZERO,
-            slow_time: Duration::ZERO,
-        });
-        let input = match process.databases.sql.start(request, work, may_write) {
-            Started::Ran(ran) => Input::Ran(ran),
-            Started::Left {
-                paused,
-                writes,
-                captures,
-            } => {
-                self.tally.count(Kind::LongRun);
-                let stage = Stage::Runs(paused);
-                let due = now + self.threads.below(12);
-                process.away.push(Away { due, stage });
-                process.driver.answer(Input::Left { request, writes });
-                Input::Captured { captures }
-            }
-        };
-        process.driver.answer(input);
     }
 
     /// Performs what concerns databases as a whole.

@@ -51,12 +51,23 @@ pub(crate) struct Settings {
     write_queue_max: usize,
     pub(crate) write_idle_ticks: u64,
     part_bytes: usize,
+    /// What a transaction writes beyond this goes into a file.
+    pub(crate) transaction_memory_bytes: usize,
+    large_bytes: u64,
     backfill_bytes: u64,
     backfill_ticks_max: u64,
     wal_bytes_max: u64,
     pub(crate) log_window_bytes: u64,
     /// What the version understands that the nodes begin with.
     pub(crate) first_format_level_max: FormatLevel,
+}
+
+fn first_format_level_max(scheme: Option<Scheme>, random: &mut Random) -> FormatLevel {
+    let newest = FormatLevel::NEWEST;
+    match scheme {
+        None => random.one_of(&[FormatLevel(0), FormatLevel(2), newest, newest]),
+        Some(_) => newest,
+    }
 }
 
 impl Settings {
@@ -116,14 +127,13 @@ impl Settings {
             write_queue_max: random.one_of(&[1, 3, 100]),
             write_idle_ticks: random.one_of(&[15, 40]),
             part_bytes: random.one_of(&[5_000, 9_000, 60_000]),
+            transaction_memory_bytes: random.one_of(&[8_192, 16_384, 16_384, 1 << 20]),
+            large_bytes: random.one_of(&[12_000, 12_000, 1 << 20]),
             backfill_bytes: random.one_of(&[1, 30_000, 1 << 20]),
             backfill_ticks_max: random.one_of(&[5, 100]),
             wal_bytes_max: random.one_of(&[1, 60_000, 1 << 20]),
             log_window_bytes: random.one_of(&[10_000, 60_000, 400_000, 1 << 40]),
-            first_format_level_max: match scheme {
-                None => random.one_of(&[FormatLevel(0), FormatLevel::NEWEST]),
-                Some(_) => FormatLevel::NEWEST,
-            },
+            first_format_level_max: first_format_level_max(scheme, random),
         }
     }
 
@@ -166,6 +176,7 @@ impl Settings {
         config.batches_in_flight_max = self.batches_in_flight_max;
         config.uncommitted_bytes_max = self.uncommitted_bytes_max;
         config.part_bytes = self.part_bytes;
+        config.large_bytes = self.large_bytes;
         config.backfill_bytes = self.backfill_bytes;
         config.backfill_ticks_max = self.backfill_ticks_max;
         config.wal_bytes_max = self.wal_bytes_max;

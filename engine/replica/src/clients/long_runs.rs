@@ -83,6 +83,11 @@ impl Replica {
         finder: Option<RequestId>,
     ) {
         let position = capture.commit_point.position;
+        // The sessions of a database have ended with it, and what they have sent is void.
+        let follows_sent = capture.follows_sent && self.databases.catalogue().is_lasting(database);
+        self.databases
+            .large
+            .captured(database, follows_sent, self.now);
         self.speculation.add(database, capture);
         self.look_ahead_again(database, Some(position));
         let writer_away = || {
@@ -108,14 +113,16 @@ impl Replica {
     }
 
     /// Takes connections back that threads of the program have and do not use, if others wait to
-    /// write, or leadership waits to leave.
+    /// write, leadership waits to leave, or an operator says so.
     pub(super) fn end_idle_lending(&mut self) {
         for (_, id) in self.clients.queues.holders() {
             let session = self.clients.sessions.get(&id);
             let Some(session) = session.filter(|session| session.is_lent()) else {
                 continue;
             };
-            let (ticks, why) = if self.is_handing_over() {
+            let (ticks, why) = if session.is_to_stop {
+                (0, Error::stopped_by_operator())
+            } else if self.is_handing_over() {
                 (HANDOVER_IDLE_TICKS, self.not_leader())
             } else if session.transaction.is_none() || self.is_waited_for(&session.databases) {
                 // Where it has begun no transaction before, threads of the program wait among
@@ -167,6 +174,37 @@ impl Replica {
         }
     }
 
+    /// An operator wants an end of what writes in a database; false if nothing does.
+    pub(crate) fn stop_writer(&mut self, database: DatabaseId) -> bool {
+        let holder = self.clients.queues.holder(database);
+        let Some(session) = holder.and_then(|id| self.clients.sessions.get_mut(&id)) else {
+            return false;
+        };
+        session.is_to_stop = true;
+        self.stop_writers();
+        true
+    }
+
+    /// Stops what those sessions run, and rolls their transactions back when they can be.
+    pub(super) fn stop_writers(&mut self) {
+        let holders: Vec<_> = self.clients.queues.holders().collect();
+        for (_, id) in holders {
+            let session = self.clients.sessions.get_mut(&id);
+            let Some(session) = session.filter(|session| session.is_to_stop) else {
+                continue;
+            };
+            if session.long_run().is_some() {
+                self.effects.push_back(Effect::StopRun {
+                    session: id,
+                    reason: StopReason::Operator,
+                });
+            } else if session.held == 0 && !session.is_running() {
+                session.ending.end_transaction(Error::stopped_by_operator());
+                self.run_internally(id, Work::Abort);
+            }
+        }
+    }
+
     /// A long run has come back, of a session that had these databases.
     pub(super) fn after_long_run(&mut self, id: SessionId, databases: &[DatabaseId]) {
         let session = self.clients.sessions.get(&id);
@@ -187,9 +225,10 @@ impl Replica {
     pub(crate) fn expire_snapshots(&mut self) {
         let config = &self.config;
         let ticks_left = |state: &DatabaseState| match state {
-            _ if state.is_blocked_at(config.wal_bytes_hard) => Some(FULL_GRACE_TICKS),
-            _ if state.is_blocked_at(config.wal_bytes_max) => Some(config.snapshot_ticks),
             // They are in nobody's way.
+            _ if !state.is_blocked() => None,
+            _ if state.excess_bytes() >= config.wal_bytes_hard => Some(FULL_GRACE_TICKS),
+            _ if state.wal_bytes() >= config.wal_bytes_max => Some(config.snapshot_ticks),
             _ => None,
         };
         for (database, state) in self.databases.catalogue().iter() {

@@ -55,6 +55,12 @@ impl Clients {
         self.queues.holder(database).is_some()
     }
 
+    /// Whether a session has a run that has left the core.
+    pub(crate) fn is_away(&self, session: SessionId) -> bool {
+        let session = self.sessions.get(&session);
+        session.is_some_and(|session| session.long_run().is_some())
+    }
+
     /// Whether no reply waits.
     pub(crate) fn are_answered(&self) -> bool {
         self.gate.is_empty()

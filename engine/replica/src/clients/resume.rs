@@ -77,11 +77,11 @@ impl Replica {
     }
 
     /// Whether a request that waits for its turn could go on when that has come: its session is
-    /// free for it, and none of its databases is parked.
+    /// free for it, and all of its databases have room.
     fn can_run(&self, parked: &Parked) -> bool {
         let session = self.clients.sessions.get(&parked.request.session);
         let is_free = |session: &Session| session.is_free_for(parked.request, &parked.work);
         let mut databases = parked.databases.iter();
-        session.is_none_or(is_free) && !databases.any(|database| self.is_parked(*database))
+        session.is_none_or(is_free) && databases.all(|database| self.has_room_in(*database))
     }
 }

@@ -19,6 +19,9 @@ use crate::{Effect, Error, Replica};
 /// The serial of requests that the replica makes itself; nobody waits for their reply.
 pub(crate) const INTERNAL_SERIAL: u64 = u64::MAX;
 
+/// What one database has waiting for the log is at most so small a part of what all may have.
+const DATABASE_SHARES: usize = 4;
+
 impl Replica {
     pub(crate) fn asked(&mut self, id: RequestId, options: SessionOptions, request: Request) {
         let is_heard = !matches!(&request, Request::Sql(work) if !work.is_heard());
@@ -151,7 +154,14 @@ impl Replica {
         let mut databases = session.databases.iter();
         self.clients.queues.admits(id, &session.databases)
             && self.has_room()
-            && !databases.any(|database| self.is_parked(*database))
+            && databases.all(|database| self.has_room_in(*database))
+    }
+
+    /// Whether more may commit in this database: it takes no more than its share of what may wait
+    /// for Raft, and its WAL is not about to begin anew.
+    pub(super) fn has_room_in(&self, database: DatabaseId) -> bool {
+        let share_bytes = self.config.uncommitted_bytes_max.div_ceil(DATABASE_SHARES);
+        self.speculation.batch().bytes_of(database) < share_bytes && !self.is_parked(database)
     }
 
     /// Whether more may commit locally before Raft has caught up, the disk has room for it, and
@@ -379,6 +389,7 @@ impl Replica {
     pub(crate) fn expire(&mut self) {
         self.pass_turns();
         self.end_idle_lending();
+        self.stop_writers();
         let now = self.now;
         let mut idle = BTreeSet::new();
         for (_, id) in self.clients.queues.holders() {
@@ -391,10 +402,16 @@ impl Replica {
                 idle.insert(id);
             }
         }
-        let what = "another transaction has held the database's write lock all the time";
+        for database in self.clients.queues.waited_for() {
+            // That has an end, and to ask again would not bring it nearer.
+            if self.is_filing_large(database) && !self.clients.is_writing_in(database) {
+                let deadline = now + self.config.write_wait_ticks;
+                self.clients.queues.postpone(database, deadline);
+            }
+        }
         let (deadline, error) = match self.check_disks() {
             Err(error) => (u64::MAX, error),
-            Ok(()) => (now, Error::Busy { what }),
+            Ok(()) => (now, Error::write_lock_held()),
         };
         for parked in self.clients.queues.expired(deadline) {
             self.refuse_waiting(parked.request, error.clone());

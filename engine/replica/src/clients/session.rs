@@ -92,6 +92,8 @@ pub(super) struct Session {
     /// The requests that wait for what it runs.
     pub(super) waiting: VecDeque<(RequestId, Work)>,
     pub(super) ending: Ending,
+    /// An operator wants an end of what it writes now.
+    pub(super) is_to_stop: bool,
 }
 
 impl Session {
@@ -109,6 +111,7 @@ impl Session {
             selects: BTreeMap::new(),
             waiting: VecDeque::new(),
             ending: Ending::default(),
+            is_to_stop: false,
         }
     }
 
@@ -221,6 +224,7 @@ impl Session {
             _ => standing.has_snapshot.then_some(now),
         };
         self.standing = standing;
+        self.is_to_stop &= self.has_turn();
         ended
     }
 

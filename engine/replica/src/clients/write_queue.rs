@@ -167,11 +167,22 @@ impl WriteQueues {
 
     /// Takes out the requests whose deadline has passed.
     pub(super) fn expired(&mut self, now: u64) -> Vec<Parked> {
-        // Each request waits equally long, so that the oldest expires first.
-        let waiting = self.parked.iter();
-        let expired = waiting.take_while(|(_, parked)| parked.deadline <= now);
-        let expired = expired.map(|(ticket, _)| *ticket).collect();
-        self.take_all(expired)
+        self.take_if(|parked| Some(parked.deadline <= now))
+    }
+
+    /// The databases that requests wait for.
+    pub(super) fn waited_for(&self) -> Vec<DatabaseId> {
+        let queues = self.queues.iter();
+        let queues = queues.filter(|(_, queue)| !queue.waiting.is_empty());
+        queues.map(|(database, _)| *database).collect()
+    }
+
+    /// Those that wait for a database may do so until `deadline`.
+    pub(super) fn postpone(&mut self, database: DatabaseId, deadline: u64) {
+        let waiting = self.parked.values_mut();
+        for parked in waiting.filter(|parked| parked.databases.contains(&database)) {
+            parked.deadline = deadline;
+        }
     }
 
     /// The requests that `session` waits with, which wait no longer.

@@ -33,6 +33,7 @@ impl Replica {
             }
             Admin::Create { name, page_size } => self.ask_creation(id, &name, page_size),
             Admin::Drop { name } => self.ask_drop(id, &name),
+            Admin::Stop { name } => self.ask_stop(id, &name),
             Admin::BeginRestore {
                 name,
                 file_bytes,
@@ -167,6 +168,16 @@ impl Replica {
             1 => String::new(),
             _ => format!(" in {}", self.config.shard),
         }
+    }
+
+    fn ask_stop(&mut self, id: RequestId, name: &str) -> Result<(), Error> {
+        let database = self.databases.catalogue.find_lasting(name);
+        if !self.stop_writer(database.ok_or_else(|| no_database(name))?) {
+            let what = format!("no transaction writes in {name:?} now, so that none was stopped");
+            return Err(Error::misuse(ffi::SQLITE_ERROR, what));
+        }
+        self.answer(id, Ok(Reply::Done), Until::Confirmed);
+        Ok(())
     }
 
     fn ask_drop(&mut self, id: RequestId, name: &str) -> Result<(), Error> {

@@ -1,64 +1,68 @@
 //! Pages of large transactions that have come ahead of the end: committed, but without effect until
-//! the rest is.
+//! the rest is. The runtime keeps them, and here it is known since when.
 //!
-//! The no-op of a new leader discards them, because nobody will send the rest. A restart needs the
-//! log from the first of them on, and so does a member that gets a snapshot: the file of their
-//! database counts as being before them.
+//! A leader discards them if the transaction fails, and so does the no-op of a new one, because
+//! nobody will send the rest. A restart needs the log from the first of them on, and so does a
+//! member that gets a snapshot: the file of their database counts as being before them.
 
 use std::collections::BTreeMap;
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{Page, PageNumber};
 
 use super::DatabaseId;
 use crate::payload::DatabaseChange;
+use crate::{DatabaseEffect, Replica};
 
-#[derive(Debug)]
-struct Coming {
-    first: LogIndex,
-    pages: BTreeMap<PageNumber, Page>,
-}
-
-/// By the database that they are of. The same on every node at the same applied index.
+/// The first entry that has brought any, by the database that they are of. The same on every node
+/// at the same applied index.
 #[derive(Debug, Default)]
-pub(super) struct Ahead(BTreeMap<DatabaseId, Coming>);
+pub(super) struct Ahead(BTreeMap<DatabaseId, LogIndex>);
 
 impl Ahead {
-    /// The entry `index` has brought these.
-    pub(super) fn add(&mut self, index: LogIndex, change: DatabaseChange) {
-        let coming = self.0.entry(change.database).or_insert_with(|| Coming {
-            first: index,
-            pages: BTreeMap::new(),
-        });
-        coming.pages.extend(change.pages);
+    /// The entry `index` has brought some.
+    pub(super) fn note(&mut self, index: LogIndex, database: DatabaseId) {
+        self.0.entry(database).or_insert(index);
     }
 
     /// The first entry that has brought any of a database.
     pub(super) fn first(&self, database: DatabaseId) -> Option<LogIndex> {
-        self.0.get(&database).map(|coming| coming.first)
+        self.0.get(&database).copied()
     }
 
-    /// The rest has come: the whole change.
-    pub(super) fn join(&mut self, change: DatabaseChange) -> DatabaseChange {
-        let Some(mut coming) = self.0.remove(&change.database) else {
-            return change;
-        };
-        coming.pages.extend(change.pages);
-        coming
-            .pages
-            .retain(|number, _| number.0 <= change.page_count);
-        DatabaseChange {
-            pages: coming.pages.into_iter().collect(),
-            ..change
+    /// The same of all databases.
+    pub(super) fn oldest(&self) -> Option<LogIndex> {
+        self.0.values().min().copied()
+    }
+
+    /// The runtime has none of a database any more, or is about to apply them. Returns whether
+    /// there were any.
+    pub(super) fn forget(&mut self, database: DatabaseId) -> bool {
+        self.0.remove(&database).is_some()
+    }
+}
+
+impl Replica {
+    /// The committed entry `index` has brought these.
+    pub(super) fn pages_ahead(&mut self, index: LogIndex, change: DatabaseChange) {
+        self.databases.ahead.note(index, change.database);
+        if self.lacks(change.database, index) {
+            self.effects
+                .push_back(DatabaseEffect::Stage { change }.into());
         }
     }
 
-    /// Nothing more will come for a database.
-    pub(super) fn forget(&mut self, database: DatabaseId) {
-        self.0.remove(&database);
+    /// What has come ahead for a database is not going to be applied.
+    pub(super) fn discard_ahead(&mut self, database: DatabaseId) {
+        if self.databases.ahead.forget(database) {
+            self.effects
+                .push_back(DatabaseEffect::DiscardStaged { database }.into());
+        }
     }
 
-    pub(super) fn clear(&mut self) {
-        self.0.clear();
+    /// The same for all.
+    pub(super) fn discard_all_ahead(&mut self) {
+        while let Some((database, _)) = self.databases.ahead.0.first_key_value() {
+            self.discard_ahead(*database);
+        }
     }
 }

@@ -8,6 +8,11 @@
 //! A WAL that has grown to its limit is restarted: its writers (on a follower: all applying) wait
 //! for the few milliseconds in which the last frames are committed and written. Many of them are
 //! written off this core first, while the writers wait.
+//!
+//! A large transaction takes long to write. That goes on *aside*, once it is announced: the other
+//! databases have their turns meanwhile, and nobody waits for it.
+
+use std::collections::BTreeMap;
 
 use ringlite_raft::{LogIndex, Role};
 
@@ -31,6 +36,10 @@ pub(super) struct Backfills {
     flushes: bool,
     /// The database that was looked after last: the others come first.
     last: Option<DatabaseId>,
+    /// The databases that are being written aside, each up to this entry if readers let it.
+    aside: BTreeMap<DatabaseId, Option<LogIndex>>,
+    /// Whether a file has more than the last manifest says.
+    is_unrecorded: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,9 +74,14 @@ impl Backfills {
 
     /// The files of a snapshot have taken the place of all others.
     pub(super) fn installed(&mut self, base: LogIndex) {
-        assert!(matches!(self.stage, Stage::Idle), "files are being written");
+        assert!(self.is_idle(), "files are being written");
         self.base = base;
         self.last = None;
+    }
+
+    /// Whether no file is being written, or about to be.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.stage, Stage::Idle) && self.aside.is_empty()
     }
 
     /// The database whose WAL is about to be restarted, so that nothing may be added to it.
@@ -89,7 +103,7 @@ impl Replica {
     pub(crate) fn is_parked(&self, database: DatabaseId) -> bool {
         let state = self.databases.catalogue.get(database);
         self.databases.backfills.parked() == Some(database)
-            || state.is_some_and(|it| self.outgrows_disk(it))
+            || state.is_some_and(|it| self.outgrows_disk(database, it))
     }
 
     /// Whether the WAL of some database is parked: nothing may be added to it.
@@ -104,14 +118,15 @@ impl Replica {
     /// That holds back clients only. What others have committed is applied all the same, as a node
     /// that is to lead must not wait for its disk. And where somebody reads an old state, to wait
     /// for the disk would not help.
-    fn outgrows_disk(&self, state: &DatabaseState) -> bool {
-        let is_full = state.wal_bytes() >= self.config.wal_bytes_hard && !state.file.is_held;
-        is_full && !self.is_backfill_idle()
+    fn outgrows_disk(&self, database: DatabaseId, state: &DatabaseState) -> bool {
+        let is_full = state.excess_bytes() >= self.config.wal_bytes_hard && !state.file.is_held;
+        let is_idle = matches!(self.databases.backfills.stage, Stage::Idle);
+        is_full && (!is_idle || self.is_filing_large(database))
     }
 
-    /// Whether no file is being written, or about to be.
-    pub(super) fn is_backfill_idle(&self) -> bool {
-        matches!(self.databases.backfills.stage, Stage::Idle)
+    /// Whether a large transaction is being written into the file of a database.
+    pub fn is_filing_large(&self, database: DatabaseId) -> bool {
+        self.databases.backfills.aside.contains_key(&database)
     }
 
     /// Takes nothing new any more, so that the files can catch up.
@@ -131,7 +146,7 @@ impl Replica {
     pub fn is_flushed(&self) -> bool {
         let mut states = self.databases.catalogue.iter().map(|(_, state)| state);
         self.databases.backfills.flushes
-            && matches!(self.databases.backfills.stage, Stage::Idle)
+            && self.databases.backfills.is_idle()
             && self.speculation.batch().is_empty()
             && states.all(|state| state.file.is_clean() && !state.has_in_flight())
     }
@@ -142,6 +157,7 @@ impl Replica {
             // The files are about to be others.
             Stage::Idle if self.databases.snapshots.is_installing() => {}
             Stage::Draining { .. } if self.databases.snapshots.is_installing() => self.end_stage(),
+            Stage::Idle if self.databases.backfills.is_unrecorded => self.record(),
             Stage::Idle => {
                 let next = self.next_wish();
                 self.databases.backfills.last = next
@@ -191,7 +207,9 @@ impl Replica {
         let bound = self.fileable();
         let wish = |(id, state)| Some((id, self.wants(state, bound)?));
         let last = self.databases.backfills.last;
-        let mut wishes: Vec<_> = self.databases.catalogue.iter().filter_map(wish).collect();
+        let all = self.databases.catalogue.iter();
+        let free = all.filter(|(id, _)| !self.is_filing_large(*id));
+        let mut wishes: Vec<_> = free.filter_map(wish).collect();
         wishes.sort_by_key(|(id, _)| (Some(*id) <= last, *id));
         wishes.into_iter().next()
     }
@@ -203,7 +221,7 @@ impl Replica {
             .databases
             .catalogue
             .get(database)
-            .map_or(0, DatabaseState::wal_bytes);
+            .map_or(0, DatabaseState::excess_bytes);
         match wal {
             wal if wal >= self.config.wal_bytes_hard => self.config.write_idle_ticks,
             wal if wal >= 2 * self.config.wal_bytes_max => 50 * DRAIN_TICKS_MAX,
@@ -216,10 +234,12 @@ impl Replica {
         if self.now < file.not_before {
             return None;
         }
-        let page_bytes = u64::from(state.page_size.bytes());
-        let waiting = u64::from(file.waiting_frames(bound)) * page_bytes;
+        let waiting = state.bytes_of(file.waiting_frames(bound));
+        if let Some(large) = file.lacks_large() {
+            return (large <= bound).then_some(Wish::Backfill);
+        }
         // Where backfill cannot keep up, only waiting writers let it.
-        let is_behind = state.wal_bytes() >= 2 * self.config.wal_bytes_max;
+        let is_behind = state.excess_bytes() >= 2 * self.config.wal_bytes_max;
         if waiting >= self.config.backfill_bytes && !is_behind {
             return Some(Wish::Backfill);
         }
@@ -302,12 +322,12 @@ impl Replica {
         };
         // A new leader may have come meanwhile, or a writer that was let in before.
         let is_all = state.file.newest_end() <= Some(bound);
-        let restarts = restarts && is_all && self.is_drained(database);
+        let is_large = state.file.lacks_large().is_some();
+        let restarts = restarts && is_all && !is_large && self.is_drained(database);
         let ends: Vec<_> = state.file.ends_up_to(bound).copied().collect();
         let is_parked = self.databases.backfills.parked().is_some();
         let newest = ends.last().map(|(index, _)| *index);
-        let waiting_bytes =
-            u64::from(state.file.waiting_frames(bound)) * u64::from(state.page_size.bytes());
+        let waiting_bytes = state.bytes_of(state.file.waiting_frames(bound));
         self.databases.backfills.stage = Stage::Writing {
             newest,
             restarts: restarts.then_some(database),
@@ -324,6 +344,10 @@ impl Replica {
                 }
             },
         );
+        if is_large {
+            self.databases.backfills.aside.insert(database, newest);
+            self.databases.backfills.stage = Stage::Idle;
+        }
         if is_parked && !restarts {
             self.unpark();
         }
@@ -337,11 +361,11 @@ impl Replica {
         end: Option<LogIndex>,
         is_hindered: bool,
     ) {
-        let Stage::Writing { newest, restarts } = self.databases.backfills.stage else {
-            unreachable!(
-                "no backfill was asked for in {:?}",
-                self.databases.backfills.stage
-            );
+        let aside = self.databases.backfills.aside.remove(&database);
+        let (newest, restarts) = match (aside, &self.databases.backfills.stage) {
+            (Some(newest), _) => (newest, None),
+            (None, Stage::Writing { newest, restarts }) => (*newest, *restarts),
+            (None, stage) => unreachable!("no backfill was asked for in {stage:?}"),
         };
         let now = self.now;
         if let Some(state) = self.databases.catalogue.get_mut(database) {
@@ -361,6 +385,10 @@ impl Replica {
         }
         match restarts {
             Some(_) => self.write(database, end == newest),
+            None if aside.is_some() => {
+                self.databases.backfills.is_unrecorded = true;
+                self.drive_backfill();
+            }
             None => self.record(),
         }
     }
@@ -401,6 +429,7 @@ impl Replica {
     }
 
     fn record(&mut self) {
+        self.databases.backfills.is_unrecorded = false;
         self.databases.backfills.stage = Stage::Recording;
         self.save_manifest();
     }

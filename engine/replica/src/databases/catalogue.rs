@@ -79,22 +79,44 @@ impl DatabaseState {
 
     /// The commit index has reached `up_to`: the newest entry at or below it is the new base.
     /// Returns where it leaves the database, if there is one.
-    pub(super) fn commit(&mut self, up_to: LogIndex, now: u64) -> Option<CommitPoint> {
+    pub(super) fn commit(
+        &mut self,
+        up_to: LogIndex,
+        now: u64,
+        large_bytes: u64,
+    ) -> Option<CommitPoint> {
         let mut newest = None;
         while let Some((index, end)) = self.in_flight.front().copied()
             && index <= up_to
         {
             self.in_flight.pop_front();
-            self.entry_committed(index, end, now);
+            self.entry_committed(index, end, now, large_bytes);
             newest = Some(end);
         }
         newest
     }
 
-    /// The entry `index` is committed, and leaves the database at `end`.
-    pub(super) fn entry_committed(&mut self, index: LogIndex, end: CommitPoint, now: u64) {
-        self.committed = Some(end);
+    /// The entry `index` is committed, and leaves the database at `end`. It is large if the file
+    /// has to take `large_bytes` for it, or to give them back.
+    pub(super) fn entry_committed(
+        &mut self,
+        index: LogIndex,
+        end: CommitPoint,
+        now: u64,
+        large_bytes: u64,
+    ) {
+        let before = self.committed.replace(end).unwrap_or(end);
+        let frames = end.position.frame.saturating_sub(before.position.frame);
+        let freed_pages = before.page_count().saturating_sub(end.page_count());
+        if self.bytes_of(frames.max(freed_pages)) >= large_bytes {
+            self.file.large_committed(index, frames);
+        }
         self.file.committed(index, end, now);
+    }
+
+    /// The bytes of so many of its pages.
+    pub(super) fn bytes_of(&self, pages: u32) -> u64 {
+        u64::from(pages) * u64::from(self.page_size.bytes())
     }
 
     pub(super) fn has_in_flight(&self) -> bool {
@@ -103,21 +125,25 @@ impl DatabaseState {
 
     /// How large it is at the commit index.
     pub(super) fn bytes(&self) -> u64 {
-        let pages = self.committed.map_or(0, |end| end.page_count());
-        u64::from(pages) * u64::from(self.page_size.bytes())
+        self.bytes_of(self.committed.map_or(0, |end| end.page_count()))
     }
 
     /// The bytes of the frames in its WAL, without those of the batch.
     pub(crate) fn wal_bytes(&self) -> u64 {
         let in_flight = self.in_flight.back().map(|(_, end)| *end);
         let newest = in_flight.or(self.committed);
-        let frames = newest.map_or(0, |end| end.position.frame);
-        u64::from(frames) * u64::from(self.page_size.bytes())
+        self.bytes_of(newest.map_or(0, |end| end.position.frame))
     }
 
-    /// Whether readers have kept its WAL from being begun anew until it is as long as this.
-    pub(crate) fn is_blocked_at(&self, wal_bytes: u64) -> bool {
-        self.file.is_blocked && self.wal_bytes() >= wal_bytes
+    /// The same without the first large transaction: one is no reason to hold anybody back.
+    pub(crate) fn excess_bytes(&self) -> u64 {
+        let large_bytes = self.bytes_of(self.file.first_large_frames);
+        self.wal_bytes().saturating_sub(large_bytes)
+    }
+
+    /// Whether readers keep its WAL from being begun anew.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.file.is_blocked
     }
 
     /// Forgets the entries in flight; true if there were any.

@@ -3,7 +3,7 @@
 
 use ringlite_raft::{EntryKind, LogIndex};
 
-use super::DatabaseState;
+use super::{DatabaseId, DatabaseState};
 use crate::payload::{self, DatabaseChange, Section};
 use crate::speculation::LargeStep;
 use crate::{DatabaseEffect, Effect, Replica};
@@ -28,9 +28,9 @@ impl Replica {
 
     /// Commits entries that this node has proposed: their pages are in its WAL already.
     fn commit_own(&mut self, up_to: LogIndex) {
-        let now = self.now;
+        let (now, large_bytes) = (self.now, self.config.large_bytes);
         for (id, state) in self.databases.catalogue.iter_mut() {
-            if let Some(to) = state.commit(up_to, now) {
+            if let Some(to) = state.commit(up_to, now, large_bytes) {
                 let database = id;
                 let shown = DatabaseEffect::ShowCommitted { database, to };
                 self.effects.push_back(shown.into());
@@ -39,8 +39,10 @@ impl Replica {
         self.applied = self.speculation.commit(up_to);
         while let Some((index, step)) = self.speculation.next_large_step(self.applied) {
             match step {
-                LargeStep::Ahead(change) => self.databases.ahead.add(index, change),
-                LargeStep::Whole(database) => self.databases.ahead.forget(database),
+                // Should leadership be lost, the next leader may commit the rest.
+                LargeStep::Ahead(change) => self.pages_ahead(index, change),
+                LargeStep::Sent(database) => self.databases.ahead.note(index, database),
+                LargeStep::Over(database) => self.discard_ahead(database),
             }
         }
         while let Some((index, act)) = self.databases.catalogue.next_committed(up_to) {
@@ -72,7 +74,7 @@ impl Replica {
             }
             self.databases.parts_first = None;
             if !mutation!(PagesAheadSurvive) {
-                self.databases.ahead.clear();
+                self.discard_all_ahead();
             }
             self.discard_restores();
             return;
@@ -94,28 +96,34 @@ impl Replica {
             match section {
                 Section::Act(act) => self.perform_act(index, act),
                 Section::Pages(change) => self.add_part(change),
-                Section::PagesAhead(change) => self.databases.ahead.add(index, change),
+                Section::PagesAhead(change) => self.pages_ahead(index, change),
+                Section::DiscardAhead(database) => self.discard_ahead(database),
             }
         }
         if kind == EntryKind::Data || mutation!(PartsAppliedSingly) {
             self.databases.parts_first = None;
             for change in std::mem::take(&mut self.databases.parts) {
-                let change = self.databases.ahead.join(change);
-                // The file may have it from an earlier life.
-                let state = self.databases.catalogue.get(change.database);
-                let is_in_file = |state: &DatabaseState| match mutation!(TargetTakenForApplied) {
-                    true => state.file.target >= index,
-                    false => state.file.applied >= index,
-                };
-                let is_skipped = self.databases.ended.contains(&change.database);
-                if state.is_some_and(|state| !is_in_file(state)) && !is_skipped {
-                    self.effects
-                        .push_back(DatabaseEffect::Apply { index, change }.into());
+                if !self.lacks(change.database, index) {
+                    self.discard_ahead(change.database);
+                    continue;
                 }
+                self.databases.ahead.forget(change.database);
+                self.effects
+                    .push_back(DatabaseEffect::Apply { index, change }.into());
             }
         } else {
             self.databases.parts_first.get_or_insert(index);
         }
+    }
+
+    /// Whether a database needs the pages of an entry. Its file may have them from an earlier life.
+    pub(super) fn lacks(&self, database: DatabaseId, index: LogIndex) -> bool {
+        let is_in_file = |state: &DatabaseState| match mutation!(TargetTakenForApplied) {
+            true => state.file.target >= index,
+            false => state.file.applied >= index,
+        };
+        let state = self.databases.catalogue.get(database);
+        state.is_some_and(|state| !is_in_file(state)) && !self.databases.ended.contains(&database)
     }
 
     /// Joins a part of a large transaction to the parts before it.

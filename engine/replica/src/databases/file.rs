@@ -37,6 +37,10 @@ pub(super) struct FileState {
     ends: VecDeque<(LogIndex, CommitPoint)>,
     /// Frames of the WAL up to here are in the file.
     written_frames: u32,
+    /// The newest large entry.
+    large: Option<LogIndex>,
+    /// How many frames the first large entry in the WAL has brought.
+    pub(super) first_large_frames: u32,
     /// The tick of the first commit that is not in the file.
     pub(super) dirty_since: Option<u64>,
     /// Not to be written before this tick.
@@ -61,6 +65,20 @@ impl FileState {
     pub(super) fn committed(&mut self, index: LogIndex, end: CommitPoint, now: u64) {
         self.ends.push_back((index, end));
         self.dirty_since.get_or_insert(now);
+    }
+
+    /// The entry `index`, which has brought so many frames, is a large one.
+    pub(super) fn large_committed(&mut self, index: LogIndex, frames: u32) {
+        self.large = Some(index);
+        if self.first_large_frames == 0 {
+            self.first_large_frames = frames;
+        }
+    }
+
+    /// The newest large entry, if the file lacks it.
+    pub(super) fn lacks_large(&self) -> Option<LogIndex> {
+        let oldest = self.ends.front()?.0;
+        self.large.filter(|large| *large >= oldest)
     }
 
     /// Whether the file lacks nothing.
@@ -113,6 +131,7 @@ impl FileState {
     pub(crate) fn wal_restarted(&mut self) {
         assert!(self.ends.is_empty(), "the WAL was restarted too early");
         self.written_frames = 0;
+        self.first_large_frames = 0;
     }
 
     /// A database that no entry up to `bound` has touched since follows without a write.

@@ -9,6 +9,7 @@ mod catalogue;
 mod commit;
 mod digests;
 mod file;
+mod large;
 mod restores;
 mod snapshot;
 
@@ -27,6 +28,8 @@ pub(crate) use catalogue::{Catalogue, DatabaseState, SnapshotContent};
 pub use digests::DIGESTS_WAITING_MAX;
 use digests::WaitingDigest;
 pub use file::DatabaseFile;
+use large::Large;
+pub use large::Offer;
 pub use restores::RESTORE_CHUNK_BYTES_MAX;
 use restores::Restores;
 use snapshot::Snapshots;
@@ -41,6 +44,7 @@ pub(crate) struct Databases {
     /// The first entry of that transaction.
     parts_first: Option<LogIndex>,
     ahead: Ahead,
+    pub(crate) large: Large,
     backfills: Backfills,
     restores: Restores,
     snapshots: Snapshots,
@@ -57,6 +61,7 @@ impl Databases {
             parts: Vec::new(),
             parts_first: None,
             ahead: Ahead::default(),
+            large: Large::default(),
             backfills: Backfills::new(base),
             restores: Restores::default(),
             snapshots: Snapshots::default(),
@@ -78,6 +83,14 @@ impl Databases {
     /// Whether no client sends a file.
     pub(crate) fn no_uploads(&self) -> bool {
         self.restores.no_uploads()
+    }
+
+    /// The first entry that is needed for large transactions which no file has yet.
+    fn oldest_large(&self) -> Option<LogIndex> {
+        let files = self.catalogue.iter().map(|(_, state)| &state.file);
+        let lacking = files.filter(|file| file.lacks_large().is_some());
+        let lacking = lacking.map(|file| file.applied.next());
+        lacking.chain(self.ahead.oldest()).min()
     }
 
     /// Its file is open.
@@ -171,9 +184,8 @@ impl Replica {
 impl Replica {
     /// A committed entry of another leader has changed a database.
     pub(crate) fn entry_applied(&mut self, id: DatabaseId, index: LogIndex, end: CommitPoint) {
-        let now = self.now;
         if let Some(state) = self.databases.catalogue.get_mut(id) {
-            state.entry_committed(index, end, now);
+            state.entry_committed(index, end, self.now, self.config.large_bytes);
         }
     }
 
@@ -199,6 +211,7 @@ impl Replica {
     pub(crate) fn undo_speculation(&mut self, mut changed: BTreeSet<DatabaseId>) {
         let databases = &mut self.databases;
         databases.restores.forget_uploads();
+        databases.large = Large::default();
         databases.snapshots.stop_sending();
         // Their connections have ended with the proposal; whatever those left goes too.
         changed.extend(databases.catalogue.abandon_pending());

@@ -17,6 +17,7 @@ use ringlite_raft::{Configuration, EntryId, InstallError, LogIndex, NodeId, Snap
 
 use ringlite_vfs::DATABASE_FILE_SUFFIXES;
 
+use super::ahead::Ahead;
 use super::file::{DatabaseFile, FileState};
 use super::{Catalogue, DatabaseId, DatabaseState};
 use crate::{DatabaseEffect, Effect, Replica};
@@ -233,8 +234,9 @@ impl Replica {
             .map(|peer| (peer.id, peer.matched))
             .collect();
         let (now, log) = (self.now, &self.log_window);
-        // What is held for a restore anyway is not for the copy.
-        let oldest_restore = self.oldest_restore();
+        // What is held for a restore or a large transaction anyway is not for the copy.
+        let held = [self.oldest_restore(), self.databases.oldest_large()];
+        let held_anyway = held.into_iter().flatten().min();
         let mut given_up = Vec::new();
         self.databases.snapshots.sending.retain(|to, sending| {
             let Some(&matched) = peers.get(to) else {
@@ -244,7 +246,7 @@ impl Replica {
                 sending.hold = sending.hold.max(matched);
             }
             let is_too_long = log.is_held_too_long(sending.hold, sending.bytes)
-                && oldest_restore.is_none_or(|restore| sending.hold < restore.prev());
+                && held_anyway.is_none_or(|first| sending.hold < first.prev());
             let Some(catch_up) = &mut sending.catch_up else {
                 given_up.extend(is_too_long.then_some(*to));
                 return !is_too_long;
@@ -291,7 +293,7 @@ impl Replica {
             return;
         };
         let is_late = self.now >= *deadline;
-        if !self.is_backfill_idle() {
+        if !self.databases.backfills.is_idle() {
             return;
         }
         let outcome = match self.raft.begin_install(head.base) {
@@ -323,7 +325,7 @@ impl Replica {
         self.applied = base;
         self.databases.parts.clear();
         self.databases.parts_first = None;
-        self.databases.ahead.clear();
+        self.databases.ahead = Ahead::default();
         self.databases.catalogue = Catalogue::default();
         self.clients.databases_replaced();
         self.databases.backfills.installed(base);

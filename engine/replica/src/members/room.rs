@@ -90,6 +90,26 @@ impl Replica {
         )))
     }
 
+    /// Whether the disk of each member has room for a large transaction of so many bytes, by which
+    /// its database grows by `growth_bytes`; why not, if one has not.
+    pub(crate) fn check_room_for_large(&self, bytes: u64, growth_bytes: u64) -> Result<(), String> {
+        for member in self.holders_in_touch() {
+            // The log has it, and until the database's file has it, a file of its own. The leader
+            // has that already.
+            let copies = if member.id == self.raft.id() { 1 } else { 2 };
+            let (needed, room) = (copies * bytes + growth_bytes, self.room_on(member.id));
+            if room <= needed {
+                return Err(format!(
+                    "the disk of node {} has room for {room} bytes, which is too little for this \
+                     transaction, and it was rolled back: for a while it takes twice its size on \
+                     each node, and what its database grows by. Free some room, or make it smaller",
+                    member.id.0
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the disk of each member has so much room for files that are restored.
     pub(crate) fn check_room_for_restores(&self, needed_bytes: u64) -> Result<(), Error> {
         let rooms = self.holders_in_touch();

@@ -85,13 +85,24 @@ impl Lone {
 
     /// As [`Lone::new`], with a bound on what a transaction writes in one database.
     pub(super) fn bounded(transaction_bytes: u64, change: impl FnOnce(&mut Config)) -> Lone {
+        Self::with_vfs(
+            |options| options.transaction_bytes_max = transaction_bytes,
+            change,
+        )
+    }
+
+    /// As [`Lone::new`], with other options of its VFS.
+    pub(super) fn with_vfs(
+        vfs: impl FnOnce(&mut VfsOptions),
+        change: impl FnOnce(&mut Config),
+    ) -> Lone {
         let mut config = node_1();
         change(&mut config);
         let replica = Replica::new(config, HardState::default(), RestoredLog::default(), &[]);
         let data = tempfile::tempdir().unwrap();
         let path = data.path().to_owned();
         let mut options = VfsOptions::new(path.clone(), path);
-        options.transaction_bytes_max = transaction_bytes;
+        vfs(&mut options);
         let mut sql = Sql::with_options(options).unwrap();
         sql.set_limits(RunLimits {
             core_time: Duration::MAX,
@@ -278,6 +289,7 @@ impl Lone {
     fn perform_on_files(&mut self, effect: Effect) -> Option<Input> {
         match effect {
             Effect::Database(effect) => self.sql.perform(effect).unwrap(),
+            Effect::ReadFrames { offer, frames } => Some(self.sql.read_frames(offer, frames)()),
             Effect::SaveManifest {
                 base, databases, ..
             } => {
@@ -342,6 +354,7 @@ impl Lone {
             statement_time: Duration::ZERO,
             slow_time: Duration::ZERO,
             look_steps: 1,
+            threads_wait: false,
         });
     }
 
@@ -403,6 +416,21 @@ impl Lone {
                 Away::WantsCore(paused) => self.visit(paused),
             }
         }
+    }
+
+    /// The run that is away goes on until it waits before a large commit, which becomes known.
+    pub(super) fn offer(&mut self) {
+        self.finish_away();
+        let news = self.sql.take_news();
+        self.turn(news);
+    }
+
+    /// The runs come to their ends that wait no longer before a large commit; false if none does.
+    pub(super) fn finish_judged(&mut self) -> bool {
+        self.away.extend(self.sql.take_judged());
+        let is_any = !self.away.is_empty();
+        self.finish_away();
+        is_any
     }
 
     /// A run's end becomes known.

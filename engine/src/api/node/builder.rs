@@ -268,9 +268,8 @@ impl NodeBuilder {
         self
     }
 
-    /// How many bytes of pages one transaction may write, VACUUM and CREATE INDEX included; 64 MiB
-    /// unless told. It is kept in memory on every node until it is committed. A larger one fails
-    /// and is rolled back.
+    /// How many bytes of pages one transaction may write, VACUUM and CREATE INDEX included; 1 TiB
+    /// unless told. A larger one fails and is rolled back, as does one that a disk has no room for.
     #[must_use]
     pub fn transaction_bytes(mut self, bytes: u64) -> Self {
         self.settings.transaction_bytes = bytes;
@@ -357,7 +356,8 @@ impl NodeBuilder {
         self
     }
 
-    /// How long a statement may run, 30 s unless told; zero for no limit.
+    /// How long a statement may run, and one that writes go without progress: 30 s unless told;
+    /// zero for no limit.
     #[must_use]
     pub fn statement_time(mut self, limit: Duration) -> Self {
         self.settings.limits.statement_time = limit;

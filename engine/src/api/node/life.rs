@@ -386,6 +386,19 @@ async fn run_shard(
     ended
 }
 
+fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
+    let mut options = VfsOptions::new(directory.shard().databases(), directory.temporary());
+    options.transaction_bytes_max = setup.settings.transaction_bytes;
+    if options.transaction_bytes_max != sql::TRANSACTION_BYTES_DEFAULT {
+        // What an operator has allowed holds also for transactions that cannot be sent ahead, as
+        // far as a node can bear them in memory.
+        options.whole_bytes_max = options.transaction_bytes_max.min(1 << 30);
+    }
+    options.page_pool_bytes = setup.settings.page_cache_bytes;
+    options.extensions.clone_from(&setup.extensions);
+    options
+}
+
 async fn start_shard(
     directory: &DataDirectory,
     setup: &ShardSetup,
@@ -406,10 +419,7 @@ async fn start_shard(
         &recovered.manifest.databases,
     )
     .map_err(|error| settings(format!("the data directory does not fit: {error}")))?;
-    let mut options = VfsOptions::new(directory.shard().databases(), directory.temporary());
-    options.transaction_bytes_max = setup.settings.transaction_bytes;
-    options.page_pool_bytes = setup.settings.page_cache_bytes;
-    options.extensions.clone_from(&setup.extensions);
+    let options = vfs_options(directory, setup);
     let mut sql = Sql::with_options(options).map_err(|error| NodeError::Settings {
         what: format!("SQLite cannot be set up: {error}"),
     })?;

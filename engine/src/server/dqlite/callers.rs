@@ -59,9 +59,9 @@ fn needed(request: &Request) -> Needed<'_> {
         | Request::Weight { .. }
         | Request::RestoreChunk { .. }
         | Request::FinishRestore => Needed::Rights(Rights::OPERATE, None),
-        Request::BeginRestore { database, .. } | Request::DropDatabase { name: database } => {
-            Needed::Rights(Rights::OPERATE, Some(database))
-        }
+        Request::BeginRestore { database, .. }
+        | Request::DropDatabase { name: database }
+        | Request::StopWriter { name: database } => Needed::Rights(Rights::OPERATE, Some(database)),
         Request::Dump { name: database } | Request::Backup { database, .. } => {
             Needed::Rights(Rights::BACKUP, Some(database))
         }

@@ -39,6 +39,7 @@ impl ClientConnection {
                     return Ok(None);
                 }
             },
+            Request::StopWriter { name } => Admin::Stop { name },
             Request::DropDatabase { name } => Admin::Drop { name },
             Request::BeginRestore {
                 database,

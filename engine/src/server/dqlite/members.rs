@@ -231,6 +231,7 @@ impl ClientConnection {
         for shard in first["shards"].as_array_mut().into_iter().flatten() {
             self.hide_databases(shard);
         }
+        first["long_work"] = self.long_work().await;
         first["users"] = users.has_any().into();
         first["refusals"] = users.refusals().into();
         if let Some(why) = requirements::no_ring() {
@@ -266,6 +267,17 @@ impl ClientConnection {
             first["shards"] = shards.collect();
         }
         first.to_string()
+    }
+
+    /// That of all shards, in the databases in which the caller has any right.
+    async fn long_work(&self) -> serde_json::Value {
+        let mut all = match self.shard.place().count {
+            1 => self.shard.long_work(),
+            _ => self.of_all_shards(ShardCommand::LongWork).await.concat(),
+        };
+        let users = self.gateway.shards.users();
+        all.retain(|work| users.rights(self.caller.account, Some(&work.database)) != Rights::NONE);
+        serde_json::json!(all)
     }
 
     /// Leaves out those in which the caller has no right.

@@ -198,6 +198,7 @@ impl ClientConnection {
             Request::Open { name, .. }
             | Request::Dump { name }
             | Request::CreateDatabase { name, .. }
+            | Request::StopWriter { name }
             | Request::DropDatabase { name } => shard_of(name, place.count),
             // A connection has one restore at a time. The shard of that one tells the client so.
             Request::BeginRestore { database, .. } => self.restores.map_or_else(

@@ -89,6 +89,7 @@ impl SqlSession {
             let Some(database) = ringlite_vfs::schema_database(&self.connection, text) else {
                 continue;
             };
+            ringlite_vfs::accompany(&self.connection, text, self.stopper.watch.clone());
             databases.push(SessionDatabase {
                 id: DatabaseId(LogIndex(database.label())),
                 schema,

@@ -135,6 +135,7 @@ impl SqlSession {
     pub(in super::super) fn begin_direct(&self, limits: &RunLimits, may_write: bool) {
         self.stopper.watch.forget_stop();
         self.stopper.watch.begin(limits, may_write, may_write);
+        self.stopper.watch.set_may_block(limits.threads_wait);
     }
 
     /// Whether the transaction is open still that was open before the last run.

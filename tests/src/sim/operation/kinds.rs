@@ -79,7 +79,8 @@ impl Operation {
             112..120 => operation.append(oracle, random),
             120..126 => operation.read_lists(random),
             126..132 => operation.write_across(oracle, random),
-            _ => operation.read_across(),
+            132..135 => operation.read_across(),
+            _ => operation.work_in_bulk(oracle, random),
         }
         operation.is_alone = operation.steps.len() == 1;
         // A session whose database may be gone is of no use any more.
@@ -310,7 +311,30 @@ impl Operation {
     /// More than one entry holds.
     fn write_large(&mut self, oracle: &mut Oracle) {
         let token = self.new_token(oracle);
-        self.commit_step(execute(large_insert(token)), Meaning::Committed, 0);
+        self.commit_step(execute(large_insert(token)), Meaning::Large, 0);
+    }
+
+    /// Work that outgrows a page cache, and rewrites pages that are in the WAL already.
+    fn work_in_bulk(&mut self, oracle: &mut Oracle, random: &mut Random) {
+        self.step(execute("PRAGMA cache_size = 1"), Meaning::Nothing, 0);
+        if random.per_mille(150) {
+            let sql = random.one_of(&["VACUUM", "DROP TABLE IF EXISTS bulk"]);
+            return self.step(execute(sql), Meaning::Nothing, 0);
+        }
+        let token = self.new_token(oracle);
+        let bulk = "CREATE TABLE IF NOT EXISTS bulk (id INTEGER PRIMARY KEY, data BLOB);
+                    REPLACE INTO bulk VALUES (1, randomblob(30000))";
+        if random.per_mille(400) {
+            // What the same run has committed just before.
+            let sql = format!("{bulk}; {}", large_insert(token));
+            return self.commit_step(execute(sql), Meaning::Large, 0);
+        }
+        let between = random.one_of(&["RELEASE s", "ROLLBACK TO s"]);
+        self.step(execute("BEGIN IMMEDIATE; SAVEPOINT s"), Meaning::Nothing, 0);
+        self.step(execute(bulk), Meaning::Nothing, 0);
+        self.step(execute(between), Meaning::Nothing, random.below(3));
+        self.step(execute(large_insert(token)), Meaning::Nothing, 0);
+        self.commit_step(execute("COMMIT"), Meaning::Large, random.below(3));
     }
 
     /// A large write whose rows come back in batches: it holds the write lock meanwhile.

@@ -31,7 +31,7 @@ const RESTORED_ROWS: i64 = 50;
 const PIECES: usize = 3;
 
 /// The weights of all kinds of operation together.
-const KINDS: u64 = 135;
+const KINDS: u64 = 141;
 
 /// Row ids from here on are used by one operation each.
 pub(crate) const UNCONTESTED: u64 = 1 << 32;
@@ -67,6 +67,8 @@ pub(crate) enum Meaning {
     Nothing,
     /// The operation's tokens are committed.
     Committed,
+    /// The same, by a single transaction that may be refused for its size.
+    Large,
     /// As above, and the row exists; a constraint error says that it exists already.
     Inserted {
         row: u64,
@@ -243,7 +245,7 @@ impl Operation {
             Meaning::RestoredRows => {
                 assert_eq!(rows_of(reply).rows, [[Value::Integer(RESTORED_ROWS)]]);
             }
-            Meaning::Committed => self.acknowledge(oracle),
+            Meaning::Committed | Meaning::Large => self.acknowledge(oracle),
             Meaning::Inserted { row } => {
                 oracle.row_exists(self.database, row);
                 self.acknowledge(oracle);
@@ -292,11 +294,14 @@ impl Operation {
     fn failed(&mut self, meaning: Meaning, error: &Error, oracle: &mut Oracle) {
         self.steps.clear();
         self.walks_out = true;
+        let is_too_large = error.code() == ffi::SQLITE_FULL;
         match (error, meaning) {
+            (_, Meaning::Large) if is_too_large => self.walks_out = false,
             // An earlier part of the script may have been committed, or what was begun is when the
             // node stops.
             (error, _)
                 if matches!(error, Error::OutcomeUnknown | Error::Stopped)
+                    || is_too_large
                     || oracle.is_told_damage(error) =>
             {
                 for token in std::mem::take(&mut self.tokens) {

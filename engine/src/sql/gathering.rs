@@ -1,0 +1,81 @@
+//! The pages of one transaction while they arrive. What is too much for memory a thread of its own
+//! writes into a file, so that the shard's core does not wait for the disk.
+
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
+
+use ringlite_vfs::{Page, PageNumber, Staged, VfsError, spawn_aside};
+
+/// Pieces on the way to the file. There are many only where the disk takes them more slowly than
+/// the log; the last resort is that the core waits.
+const PIECES_QUEUED_MAX: usize = 64;
+
+type Pages = Vec<(PageNumber, Page)>;
+
+/// Pages that have come ahead of their commit.
+pub(super) enum Gathering {
+    /// An error is told only at the end: until then the transaction may yet be given up.
+    Here(Result<Staged, VfsError>),
+    Away {
+        pieces: SyncSender<Pages>,
+        writer: JoinHandle<Result<Staged, VfsError>>,
+    },
+}
+
+impl Gathering {
+    pub(super) fn of(staged: Staged) -> Self {
+        Self::Here(Ok(staged))
+    }
+
+    /// With more pages.
+    pub(super) fn add(self, pages: Pages) -> Self {
+        match self {
+            Self::Here(Ok(mut staged)) if staged.has_memory_for(pages.len()) => {
+                Self::Here(staged.add(pages).map(|()| staged))
+            }
+            Self::Here(Ok(staged)) => Self::leave(staged).add(pages),
+            Self::Here(Err(_)) => self,
+            Self::Away { ref pieces, .. } => {
+                // A writer that has failed takes nothing any more.
+                drop(pieces.send(pages));
+                self
+            }
+        }
+    }
+
+    fn leave(mut staged: Staged) -> Self {
+        let (pieces, incoming) = sync_channel(PIECES_QUEUED_MAX);
+        let write = move || {
+            let written = incoming.iter().try_for_each(|pages| staged.add(pages));
+            // The file goes at once: the log may need the room.
+            written.map(|()| staged).inspect_err(|error| {
+                tracing::error!("{error}: should it be committed, this node stops");
+            })
+        };
+        let span = tracing::Span::current();
+        match spawn_aside("ringlite-stage", move || span.in_scope(write)) {
+            Ok(writer) => Self::Away { pieces, writer },
+            Err(source) => Self::Here(Err(no_thread(source))),
+        }
+    }
+
+    /// All that has arrived. It waits for the last pieces.
+    pub(super) fn finish(self) -> Result<Staged, VfsError> {
+        match self {
+            Self::Here(staged) => staged,
+            Self::Away { pieces, writer } => {
+                drop(pieces);
+                let panicked = |_| Err(no_thread(std::io::Error::other("it has panicked")));
+                writer.join().unwrap_or_else(panicked)
+            }
+        }
+    }
+}
+
+fn no_thread(source: std::io::Error) -> VfsError {
+    VfsError::Io {
+        operation: "have a thread for",
+        path: "a large transaction".into(),
+        source,
+    }
+}

@@ -1,0 +1,110 @@
+//! Large transactions: those of this node that wait before their commits, and those of others whose
+//! pages have come ahead.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use ringlite_replica::{DatabaseId, Input, Offer, payload::DatabaseChange};
+use ringlite_vfs::{Staged, Verdict, VfsError};
+
+use super::gathering::Gathering;
+use super::watch::Waiting;
+use super::{Paused, Sql};
+
+/// What a shard has of large transactions.
+#[derive(Default)]
+pub(super) struct Large {
+    /// The newest offer in each database. It is gone when its run waits no longer.
+    offers: BTreeMap<DatabaseId, Weak<Waiting>>,
+    offers_made: u64,
+    /// The runs that wait for a verdict, and need no thread meanwhile.
+    pub(super) parked: Vec<Paused>,
+    staged: BTreeMap<DatabaseId, Gathering>,
+}
+
+impl Sql {
+    /// What runs that are away have committed since the last look, and then the large transactions
+    /// that they have begun to wait with.
+    pub fn take_news(&mut self) -> impl Iterator<Item = Input> + use<> {
+        // Before the captures, so that these have all that was committed before an offer.
+        let mut offers = Vec::new();
+        for (session, away) in self.away.iter().filter(|(_, away)| away.writes) {
+            let Some(waiting) = away.stopper.watch.take_offer() else {
+                continue;
+            };
+            let database = DatabaseId(ringlite_raft::LogIndex(waiting.large.database().label()));
+            self.large.offers.insert(database, Arc::downgrade(&waiting));
+            self.large.offers_made += 1;
+            offers.push(Input::Offered(Offer {
+                session: *session,
+                database,
+                serial: self.large.offers_made,
+                frames: waiting.large.frames(),
+                page_count: waiting.large.page_count(),
+            }));
+        }
+        let captures = self.take_captures();
+        std::iter::once(Input::Captured { captures }).chain(offers)
+    }
+
+    /// What reads frames of an offer, on a thread that may wait for the disk.
+    pub fn read_frames(
+        &self,
+        offer: Offer,
+        frames: Range<usize>,
+    ) -> impl FnOnce() -> Input + Send + use<> {
+        let waiting = self.waiting_in(offer.database);
+        move || {
+            let pages = match waiting {
+                Some(waiting) => waiting.large.read(frames).map_err(|error| {
+                    format!("the transaction was rolled back, as the leader {error}")
+                }),
+                None => Err("the transaction was given up".into()),
+            };
+            Input::FramesRead { offer, pages }
+        }
+    }
+
+    fn waiting_in(&self, database: DatabaseId) -> Option<Arc<Waiting>> {
+        self.large.offers.get(&database)?.upgrade()
+    }
+
+    /// The runs that have waited before a large commit, and go on away from the core now.
+    pub fn take_judged(&mut self) -> Vec<Paused> {
+        let goes_on = |paused: &mut Paused| !paused.stopper.watch.awaits_verdict();
+        self.large.parked.extract_if(.., goes_on).collect()
+    }
+
+    pub(super) fn judge(&mut self, database: DatabaseId, verdict: Verdict) {
+        let Some(waiting) = self.waiting_in(database) else {
+            return;
+        };
+        if verdict == Verdict::Sent && !mutation!(SentPagesNotKept) {
+            let staged = Gathering::of(waiting.large.staged());
+            self.large.staged.insert(database, staged);
+        }
+        drop(waiting.verdict.set(verdict));
+    }
+
+    pub(super) fn stage(&mut self, change: DatabaseChange) {
+        let Some(database) = self.databases.get(&change.database) else {
+            return;
+        };
+        let staged = self.large.staged.remove(&change.database);
+        let staged = staged.unwrap_or_else(|| Gathering::of(database.stage()));
+        self.large
+            .staged
+            .insert(change.database, staged.add(change.pages));
+    }
+
+    /// All that is staged for a database, which is to be applied.
+    pub(super) fn take_staged(&mut self, database: DatabaseId) -> Result<Option<Staged>, VfsError> {
+        let staged = self.large.staged.remove(&database);
+        staged.map(Gathering::finish).transpose()
+    }
+
+    pub(super) fn discard_staged(&mut self, database: DatabaseId) {
+        self.large.staged.remove(&database);
+    }
+}

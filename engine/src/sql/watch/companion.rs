@@ -1,0 +1,134 @@
+//! What a run does where the VFS calls it: in the middle of many pages, and before a large commit.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use ringlite_replica::request::StopReason;
+use ringlite_vfs::{Companion, LargeCommit, Progress, Refusal, Verdict};
+
+use super::Watch;
+
+/// How often a thread of the program looks whether its large transaction may commit.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+
+/// A statement gets on while it has read its database no more than so often since it wrote last.
+/// VACUUM and CREATE INDEX read once before they write; a join that never ends reads again and
+/// again.
+const PASSES_MAX: u64 = 2;
+
+/// Nor does one that has written each of its pages so often since it wrote a new one. An UPDATE of
+/// what its transaction has written before writes a page of an index once for each row in it.
+const REWRITES_MAX: u64 = 1_000;
+
+/// A large transaction that waits before its commit.
+pub(in super::super) struct Waiting {
+    /// Its frames.
+    pub(in super::super) large: LargeCommit,
+    pub(in super::super) verdict: OnceLock<Verdict>,
+    /// Whether the shard knows of it.
+    is_told: AtomicBool,
+}
+
+impl Watch {
+    fn waiting(&self) -> MutexGuard<'_, Option<Arc<Waiting>>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The large transaction that the run waits with, the first time that this is asked.
+    pub(in super::super) fn take_offer(&self) -> Option<Arc<Waiting>> {
+        let waiting = self.waiting().clone();
+        waiting.filter(|waiting| !waiting.is_told.swap(true, Ordering::Relaxed))
+    }
+
+    /// Whether the run has paused before a large commit.
+    pub(in super::super) fn has_large_commit(&self) -> bool {
+        self.waiting().is_some()
+    }
+
+    /// Whether the run can do nothing until it has a verdict, or is stopped.
+    pub(in super::super) fn awaits_verdict(&self) -> bool {
+        let lacks = |waiting: &Arc<Waiting>| waiting.verdict.get().is_none();
+        let is_open = self.waiting().as_ref().is_some_and(lacks);
+        let ends_at = self.ends_at.load(Ordering::Relaxed);
+        if is_open && self.now() >= ends_at {
+            self.stop(StopReason::StatementTime);
+        }
+        is_open && !self.is_stopped() && !self.is_abandoned.load(Ordering::Relaxed)
+    }
+
+    /// Whether the run may pause in the middle of whatever it does.
+    fn may_pause(&self) -> bool {
+        !self.pauser.load(Ordering::Relaxed).is_null()
+            && self.may_leave.load(Ordering::Relaxed)
+            && !self.is_committing.load(Ordering::Relaxed)
+    }
+}
+
+impl Companion for Watch {
+    fn goes_on(&self, progress: Progress) -> bool {
+        let read = u64::from(progress.pages_read);
+        self.pages_read.fetch_add(read, Ordering::Relaxed);
+        let count = |pages: &AtomicU64, begins_anew: bool, more: u32| {
+            let before = pages.load(Ordering::Relaxed);
+            let now = u64::from(!begins_anew) * (before + u64::from(more));
+            pages.store(now, Ordering::Relaxed);
+            now
+        };
+        let has_written = progress.pages_written > 0;
+        let in_vain = count(&self.pages_read_in_vain, has_written, progress.pages_read);
+        let rewritten = count(
+            &self.pages_rewritten,
+            progress.has_grown,
+            progress.pages_written,
+        );
+        let gets_on = in_vain <= PASSES_MAX * progress.pages_in_all
+            && rewritten <= REWRITES_MAX * progress.pages_in_all;
+        if gets_on && self.writes.load(Ordering::Relaxed) {
+            self.renew();
+        }
+        !self.may_leave.load(Ordering::Relaxed) || !self.must_stop()
+    }
+
+    fn before_spill(&self) {
+        if !self.is_away() && self.may_pause() {
+            self.pause();
+        }
+    }
+
+    fn before_commit(&self, large: LargeCommit) -> Verdict {
+        let may_pause = self.may_pause();
+        let whole = |that: &str, remedy: &str| {
+            Verdict::Whole(Refusal::Because(format!(
+                "the transaction changes more than a transaction may that {that}, and was rolled \
+                 back: make it smaller, or {remedy}"
+            )))
+        };
+        if self.is_committing.load(Ordering::Relaxed) {
+            return whole("has the write locks of several databases", "write in one");
+        }
+        if !may_pause && !self.may_block.load(Ordering::Relaxed) {
+            return whole("ends before its rows are read", "read all of them");
+        }
+        let waiting = Arc::new(Waiting {
+            large,
+            verdict: OnceLock::new(),
+            is_told: AtomicBool::new(false),
+        });
+        *self.waiting() = Some(Arc::clone(&waiting));
+        while self.awaits_verdict() {
+            if may_pause {
+                // The shard keeps it until it can go on.
+                self.wants_core.store(true, Ordering::Relaxed);
+                self.pause();
+            } else {
+                std::thread::sleep(LOOK_EVERY);
+            }
+        }
+        *self.waiting() = None;
+        self.wants_core.store(false, Ordering::Relaxed);
+        self.renew();
+        let verdict = waiting.verdict.get().filter(|_| !self.is_stopped());
+        verdict.map_or(Verdict::Refused(Refusal::Stopped), Verdict::clone)
+    }
+}

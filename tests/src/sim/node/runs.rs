@@ -1,0 +1,179 @@
+//! The runs of a node: on its core, away from it, and waiting before a large commit.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use ringlite::internals::sql::{Paused, Resumed, Returned, RunLimits, Started};
+use ringlite_replica::request::{MayWrite, RequestId, Work};
+use ringlite_replica::{Input, Offer};
+
+use super::Node;
+use crate::sim::tally::Kind;
+
+/// A run that left the core, and does its next part then.
+pub(super) struct Away {
+    due: u64,
+    stage: Stage,
+}
+
+enum Stage {
+    Runs(Paused),
+    /// It has something to tell, which the shard does not know yet.
+    Returns(Return),
+}
+
+pub(super) enum Return {
+    WantsCore(Paused),
+    Ended(Returned),
+}
+
+/// Those of a run that `leaves` the core at its first look at the clock, or only if it has to.
+fn limits(leaves: bool) -> RunLimits {
+    RunLimits {
+        core_time: if leaves {
+            Duration::ZERO
+        } else {
+            Duration::MAX
+        },
+        look_steps: 3,
+        statement_time: Duration::ZERO,
+        slow_time: Duration::ZERO,
+        threads_wait: false,
+    }
+}
+
+impl Node {
+    /// What the threads of long runs have done since.
+    pub(super) fn run_away(&mut self, now: u64) {
+        let Some(process) = &mut self.process else {
+            return;
+        };
+        let (due, later) = std::mem::take(&mut process.away)
+            .into_iter()
+            .partition(|away| away.due <= now);
+        process.away = later;
+        for returned in process.program.write(now, &mut self.threads) {
+            let stage = Stage::Returns(Return::Ended(returned));
+            let due = now + self.threads.below(12);
+            process.away.push(Away { due, stage });
+        }
+        self.read_in_threads(now);
+        for away in due as Vec<Away> {
+            match away.stage {
+                Stage::Runs(paused) => {
+                    let stage = self.run_a_while(paused);
+                    let due = now + self.threads.below(12);
+                    self.running().away.push(Away { due, stage });
+                }
+                Stage::Returns(back) => {
+                    let process = self.running();
+                    process.returns.push_back(back);
+                    process.driver.push_return();
+                }
+            }
+        }
+    }
+
+    /// The replica hears what has become of a run.
+    pub(super) fn take_return(&mut self, now: u64) {
+        let process = self.running();
+        let back = process
+            .returns
+            .pop_front()
+            .expect("a run that has returned");
+        let input = match back {
+            Return::Ended(returned) => process.databases.sql.take_back(returned).map(Input::Ran),
+            Return::WantsCore(paused) => match process.databases.sql.visit(paused) {
+                Some(Started::Ran(ran)) => Some(Input::Ran(ran)),
+                Some(Started::Left {
+                    paused, captures, ..
+                }) => {
+                    let stage = Stage::Runs(paused);
+                    let due = now + self.threads.below(12);
+                    self.running().away.push(Away { due, stage });
+                    Some(Input::Captured { captures })
+                }
+                None => None,
+            },
+        };
+        if let Some(input) = input {
+            self.running().driver.answer(input);
+        }
+    }
+
+    /// A few looks at the clock, or to the end.
+    fn run_a_while(&mut self, mut paused: Paused) -> Stage {
+        let slice = match self.threads.per_mille(500) {
+            true => Duration::MAX,
+            false => Duration::ZERO,
+        };
+        for _ in 0..self.threads.between(1, 20) {
+            match paused.resume(slice) {
+                Resumed::Paused(again) => paused = again,
+                Resumed::WantsCore(paused) => return Stage::Returns(Return::WantsCore(paused)),
+                Resumed::Returned(returned) => return Stage::Returns(Return::Ended(returned)),
+            }
+        }
+        Stage::Runs(paused)
+    }
+
+    /// Runs SQL, and may take it away from the core, as if it were long.
+    pub(super) fn run(&mut self, request: RequestId, work: Work, may_write: MayWrite, now: u64) {
+        let process = self.process.as_mut().expect("a running node");
+        let leaves = self.threads.per_mille(self.leave_per_mille);
+        process.databases.sql.set_limits(limits(leaves));
+        if work == Work::Lend {
+            let back = process.program.give_back();
+            let input = match process.databases.sql.lend(request, may_write, &back) {
+                Ok((lent, captures)) => {
+                    self.tally.count(Kind::Lent);
+                    let writes = true;
+                    process.driver.answer(Input::Left { request, writes });
+                    let due = now + self.threads.below(12);
+                    process.program.lent(request, lent, due);
+                    Input::Captured { captures }
+                }
+                Err(ran) => Input::Ran(*ran),
+            };
+            return process.driver.answer(input);
+        }
+        let input = match process.databases.sql.start(request, work, may_write) {
+            Started::Ran(ran) => Input::Ran(ran),
+            Started::Left {
+                paused,
+                writes,
+                captures,
+            } => {
+                self.tally.count(Kind::LongRun);
+                let stage = Stage::Runs(paused);
+                let due = now + self.threads.below(12);
+                process.away.push(Away { due, stage });
+                process.driver.answer(Input::Left { request, writes });
+                Input::Captured { captures }
+            }
+        };
+        process.driver.answer(input);
+    }
+
+    /// Another thread reads frames of a large transaction, and may fail.
+    pub(super) fn read_frames(&mut self, offer: Offer, frames: Range<usize>, now: u64) {
+        let read = match self.threads.per_mille(self.frames_lost_per_mille) {
+            true => Input::FramesRead {
+                offer,
+                pages: Err("its file cannot be read".into()),
+            },
+            false => self.running().databases.sql.read_frames(offer, frames)(),
+        };
+        let due = now + self.threads.one_of(&[0, 0, 1, 5]);
+        self.running().frames.push((due, read));
+    }
+
+    /// Runs go on that have waited before a large commit.
+    pub(super) fn resume_judged(&mut self, now: u64) {
+        for paused in self.running().databases.sql.take_judged() {
+            let stage = Stage::Runs(paused);
+            let due = now + self.threads.below(12);
+            self.running().away.push(Away { due, stage });
+        }
+    }
+}

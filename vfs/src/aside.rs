@@ -1,0 +1,20 @@
+//! Threads for what a shard's core must not wait for.
+
+use std::io;
+use std::thread::{Builder, JoinHandle};
+
+use rustix::thread::{sched_getaffinity, sched_setaffinity};
+
+/// Starts a thread on the cores of the program's first one. Left to itself it would inherit the
+/// single core of a pinned caller, and take turns with that.
+pub fn spawn_aside<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    Builder::new().name(name.to_owned()).spawn(|| {
+        let cores = sched_getaffinity(Some(rustix::process::getpid()));
+        // Where that fails, the work is only in the way.
+        let _ = cores.and_then(|cores| sched_setaffinity(None, &cores));
+        work()
+    })
+}

@@ -1,0 +1,203 @@
+//! Large transactions, which no capture can hold: how they leave one replica and enter another.
+//!
+//! SQLite has written every page of a transaction before it lets anybody see the commit. In
+//! between, the [`Companion`] of its connection gets the pages, and may take its time to send them.
+//! The transaction is still open meanwhile: others read what was before, and it can fail. Another
+//! replica gathers the pages in a [`Staged`], and applies them with the capture that follows.
+
+use std::fmt;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use crate::database::Database;
+use crate::error::VfsError;
+use crate::page::{Page, PageNumber, PageSize};
+use crate::spill::Spill;
+use crate::unnamed_file::Owner;
+
+/// Accompanies what a connection does with pages: see [`accompany`](crate::accompany).
+///
+/// It is called in the middle of SQLite's reads and writes, and may return on another thread. No
+/// lock is held that another connection could want, but for the slots of this one.
+pub trait Companion: Send + Sync {
+    /// Some hundred pages more were read or written. False: the transaction is to write no more.
+    /// SQLite calls no hook of its own while it drops a table, or copies the result of a VACUUM.
+    fn goes_on(&self, progress: Progress) -> bool;
+
+    /// A frame is about to be written into a file, which may have to wait for the disk.
+    fn before_spill(&self);
+
+    /// A transaction is about to commit that has more frames than memory is to hold.
+    fn before_commit(&self, large: LargeCommit) -> Verdict;
+}
+
+/// What a connection has done in one database since its companion heard of it last.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// How many pages it has read that were not in its cache.
+    pub pages_read: u32,
+    /// How many it has written into the WAL.
+    pub pages_written: u32,
+    /// Whether any of these is one that the transaction had not written before.
+    pub has_grown: bool,
+    /// How many pages the database and its WAL have.
+    pub pages_in_all: u64,
+}
+
+/// What becomes of a large transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// Its pages were sent ahead, behind the captures of all earlier commits. It commits, and the
+    /// next capture leaves them out.
+    Sent,
+    /// They cannot be. It commits if [`VfsOptions::whole_bytes_max`](crate::VfsOptions) allows that
+    /// it is read into memory, and is captured as any other. Else it fails with this.
+    Whole(Refusal),
+    /// It fails.
+    Refused(Refusal),
+}
+
+/// Why a write of SQLite got `SQLITE_FULL`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The transaction is larger than [`VfsOptions::transaction_bytes_max`](crate::VfsOptions).
+    TooLarge,
+    /// Only the reserve of the disk is left.
+    NoRoom,
+    /// The companion wants it to stop.
+    Stopped,
+    /// The companion has this reason.
+    Because(String),
+}
+
+/// The frames of a transaction that is about to commit. Of two images of a page the later counts.
+pub struct LargeCommit {
+    pub(crate) spill: Spill,
+    pub(crate) page_count: u32,
+    pub(crate) database: Database,
+}
+
+impl LargeCommit {
+    /// The database that it is of.
+    pub fn database(&self) -> &Database {
+        &self.database
+    }
+
+    /// How many frames it has.
+    pub fn frames(&self) -> usize {
+        self.spill.frames.len()
+    }
+
+    /// The size of the database after it, in pages.
+    pub fn page_count(&self) -> u32 {
+        self.page_count
+    }
+
+    /// Reads frames, counted from 0, without those of pages behind the end of the database. It may
+    /// wait for the disk.
+    pub fn read(&self, frames: Range<usize>) -> Result<Vec<(PageNumber, Page)>, VfsError> {
+        let read = self.spill.pages(frames);
+        let mut pages = read.map_err(|error| self.database.inner.unreadable_spill(error))?;
+        pages.retain(|(number, _)| number.0 <= self.page_count);
+        Ok(pages)
+    }
+
+    /// What another replica has when all of them have arrived. Should this one roll the commit
+    /// back, and hear later that it counts, it applies these. Nothing is copied.
+    pub fn staged(&self) -> Staged {
+        Staged {
+            spill: Some(self.spill.clone()),
+            ..self.database.stage()
+        }
+    }
+}
+
+/// Pages that have come ahead of their commit, and that nobody sees. Of two images of a page the
+/// later counts.
+pub struct Staged {
+    pub(crate) spill: Option<Spill>,
+    /// Those that have come after what is in the file.
+    pub(crate) in_memory: Vec<(PageNumber, Page)>,
+    name: String,
+    page_size: PageSize,
+    memory_bytes_max: usize,
+    directory: PathBuf,
+}
+
+impl Database {
+    /// Room for the pages of one transaction, until [`Database::apply_staged`].
+    pub fn stage(&self) -> Staged {
+        let options = &self.inner.vfs.options;
+        Staged {
+            spill: None,
+            in_memory: Vec::new(),
+            name: self.name().to_owned(),
+            page_size: self.page_size(),
+            memory_bytes_max: options.transaction_memory_bytes,
+            directory: options.temporary_directory.clone(),
+        }
+    }
+}
+
+impl Staged {
+    /// Whether so many pages more would be kept in memory, so that [`Staged::add`] does not block.
+    pub fn has_memory_for(&self, pages: usize) -> bool {
+        let bytes = (self.in_memory.len() + pages) * self.page_size.as_usize();
+        self.spill.is_none() && bytes <= self.memory_bytes_max
+    }
+
+    /// Takes more pages. After an error it is of no use.
+    pub fn add(&mut self, pages: Vec<(PageNumber, Page)>) -> Result<(), VfsError> {
+        let page_bytes = self.page_size.as_usize();
+        let is_wrong =
+            |(number, page): &&(PageNumber, Page)| number.0 == 0 || page.len() != page_bytes;
+        if let Some((number, _)) = pages.iter().find(is_wrong) {
+            return Err(VfsError::InvalidPages {
+                name: self.name.clone(),
+                page: number.0,
+                reason: "is no page of the database",
+            });
+        }
+        let has_memory = self.has_memory_for(pages.len());
+        self.in_memory.extend(pages);
+        if has_memory {
+            return Ok(());
+        }
+        let failed = |error| VfsError::io("write a large transaction in", &self.directory, error);
+        let spill = match &mut self.spill {
+            Some(spill) => spill,
+            none => {
+                let made = Spill::make(&self.directory, self.page_size, Owner::Node);
+                none.insert(made.map_err(failed)?)
+            }
+        };
+        spill
+            .extend(&std::mem::take(&mut self.in_memory))
+            .map_err(failed)
+    }
+
+    /// The pages of its frames, in their order.
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = PageNumber> {
+        let spilled = self.spill.iter().flat_map(|spill| &spill.frames);
+        let in_memory = self.in_memory.iter().map(|(number, _)| *number);
+        spilled.map(|frame| frame.number).chain(in_memory)
+    }
+
+    /// How many frames it has.
+    pub(crate) fn frames(&self) -> usize {
+        self.spill.as_ref().map_or(0, |spill| spill.frames.len()) + self.in_memory.len()
+    }
+}
+
+impl fmt::Debug for LargeCommit {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (name, frames) = (self.database.name(), self.frames());
+        write!(formatter, "LargeCommit({name}, {frames} frames)")
+    }
+}
+
+impl fmt::Debug for Staged {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Staged({}, {} frames)", self.name, self.frames())
+    }
+}

@@ -109,6 +109,8 @@ func (c *Cluster) Reserve() (*Node, error) {
 	id := uint64(len(c.Nodes) + 1)
 	directory := filepath.Join(c.directory, fmt.Sprint(id))
 	arguments := []string{"serve", directory, "--listen", address, "--id", fmt.Sprint(id)}
+	// A bound that a test can reach.
+	arguments = append(arguments, "--transaction-size", "64MiB")
 	arguments = append(arguments, "--election-timeout", steady)
 	arguments = append(arguments, Arguments...)
 	if id > 1 {

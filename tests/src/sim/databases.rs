@@ -212,8 +212,7 @@ impl Databases {
             DatabaseEffect::Judge { verdict, .. } => {
                 tally.count(match verdict {
                     Verdict::Sent => Kind::LargeSent,
-                    Verdict::Whole(_) => Kind::LargeWhole,
-                    Verdict::Refused(_) => Kind::LargeRefused,
+                    Verdict::Whole(_) | Verdict::Refused(_) => Kind::LargeNotSent,
                 });
                 None
             }

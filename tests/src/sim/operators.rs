@@ -190,6 +190,10 @@ impl Cluster {
         for round in 0..2 {
             self.begin_operations();
             let leader = self.lead("a leader that hands over");
+            // The leader after the first round may have given other roles.
+            if self.voters(leader) < 2 {
+                return;
+            }
             let begun = self.tally.of(Kind::Transferred);
             self.is_orderly = true;
             if round == 0 {

@@ -638,6 +638,13 @@ fn of_a_write_that_is_cut_short() {
 /// runs the statement again by itself, which the next leader may have committed.
 #[test]
 fn of_a_leader_that_tells_its_clients_what_became_of_their_writes() {
+    // A segment that is made ahead of need may meet the limit first, and then all are refused.
+    assert!((0..10).any(|_| writes_in_doubt_at_a_failing_log() > 0));
+}
+
+/// Lets the log of a leader fail while sixteen writes are under way, and checks what their clients
+/// hear. Returns how many are told that the outcome is unknown.
+fn writes_in_doubt_at_a_failing_log() -> usize {
     const DATABASE: &str = "app";
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut launch = Launch::program(PROGRAM).with_arguments(scene::STEADY);
@@ -682,9 +689,9 @@ fn of_a_leader_that_tells_its_clients_what_became_of_their_writes() {
         are(FailureCode::NotLeader),
     );
     assert_eq!(unknown + refused, writers.len(), "{told:?}");
-    assert!(unknown > 0, "{told:?}");
     let rows = scene::persist(&cluster.addresses(), DATABASE, |client| {
         Ok(scene::integer(client, "SELECT count(*) FROM t"))
     });
     assert!(rows as usize <= unknown, "{rows} rows after {told:?}");
+    unknown
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::{disk, process};
+use rustix::fs::FallocateFlags;
 
 use super::work::{Kind, Work};
 use super::{bytes, directory, settle, status_of, three, wanted};
@@ -53,10 +54,17 @@ impl SmallDisks {
     /// Takes all of a node's disk but a part of its reserve, until the file is dropped.
     fn fill(&self, node: usize) -> File {
         let file = tempfile::tempfile_in(&self.0[node]).unwrap();
-        let disk = rustix::fs::fstatvfs(&file).unwrap();
-        let left = (disk.f_blocks * disk.f_frsize / 25).min(200 << 20);
-        let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(left).max(1);
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+        // Bit by bit, since the node takes some of it meanwhile.
+        loop {
+            let disk = rustix::fs::fstatvfs(&file).unwrap();
+            let left = (disk.f_blocks * disk.f_frsize / 25).min(200 << 20);
+            let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(left);
+            if bytes == 0 {
+                break;
+            }
+            let (end, plainly) = (file.metadata().unwrap().len(), FallocateFlags::empty());
+            rustix::fs::fallocate(&file, plainly, end, bytes.min(16 << 20)).unwrap();
+        }
         file
     }
 }

@@ -2,8 +2,9 @@
 
 use ringlite_replica::{Error, Result};
 
-use super::params::placeholders::{names, tokens};
+use super::params::placeholders::names;
 use crate::client::script::Script;
+use crate::client::tokens::tokens;
 
 /// One statement, for drivers that take any SQL and have to choose how to run it.
 ///

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::progress::Progress;
-use super::{Nodes, tell, tls};
+use super::{Nodes, dump_file, tell, tls};
 use crate::client::{ClientError, ClientOptions, SourceFile};
 
 /// How often a copy or an upload is begun anew because the leader has changed.
@@ -29,11 +29,11 @@ pub(crate) struct BackupArgs {
     local: bool,
 }
 
-/// Make a SQLite file a database of the cluster
+/// Make a SQLite file, or a dump, a database of the cluster
 ///
-/// The file may have any page size, and be in rollback-journal or WAL mode. Nothing of it is to be
-/// seen before all of it is on the disks of a majority; if the command is interrupted, nothing has
-/// happened.
+/// The file may have any page size, and be in rollback-journal or WAL mode. A dump is made into
+/// such a file first, in TMPDIR. Nothing of it is to be seen before all of it is on the disks of a
+/// majority; if the command is interrupted, nothing has happened.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
@@ -50,6 +50,31 @@ pub(crate) struct RestoreArgs {
     /// Do not examine the file with PRAGMA quick_check first
     #[arg(long)]
     no_check: bool,
+}
+
+impl BackupArgs {
+    /// What `.backup` of the shell asks.
+    pub(super) fn new(nodes: &Nodes, database: &str, file: &str, local: bool) -> Self {
+        Self {
+            nodes: nodes.clone(),
+            database: database.to_owned(),
+            file: file.into(),
+            local,
+        }
+    }
+}
+
+impl RestoreArgs {
+    /// What `.restore` of the shell asks.
+    pub(super) fn replacing(nodes: &Nodes, database: &str, file: &str) -> Self {
+        Self {
+            nodes: nodes.clone(),
+            database: database.to_owned(),
+            file: file.into(),
+            replace: true,
+            no_check: false,
+        }
+    }
 }
 
 /// Why a restore has not ended well.
@@ -118,8 +143,15 @@ fn is_worth_repeating(error: &ClientError) -> bool {
 /// # Errors
 /// Those of the file, the connection and the cluster. The caller prints it.
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    let loaded = dump_file::is_dump(&args.file).then(|| dump_file::load(&args.file));
+    let loaded = loaded
+        .transpose()
+        .map_err(|error| ClientError::NotRestorable {
+            path: args.file.clone(),
+            reason: error.to_string(),
+        })?;
     let checking = Progress::begin(&format!("checking {}", args.file.display()));
-    let mut file = SourceFile::open(&args.file, !args.no_check)?;
+    let mut file = SourceFile::open(loaded.as_deref().unwrap_or(&args.file), !args.no_check)?;
     drop(checking);
     let mut client = args.nodes.leader()?;
     // The members are places to look for the next leader. It works without, if less well.

@@ -88,7 +88,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<(), CheckError> {
             let findings = serde_json::to_value(findings).map_err(io::Error::other)?;
             print_json(out, &findings)?;
         }
-        Format::Table | Format::Csv => {
+        _ => {
             let rows = findings.map(|at| {
                 let advice = at.advice.unwrap_or_else(|| "✓".into());
                 vec![at.of.to_owned(), at.found, advice]

@@ -296,7 +296,7 @@ pub(crate) fn print_databases(
             });
             print_json(out, &objects.collect::<Vec<_>>().into())?;
         }
-        Format::Table | Format::Csv => {
+        _ => {
             let rows = databases.iter().map(|database| {
                 vec![
                     database.name.clone(),
@@ -324,7 +324,7 @@ fn digest_object(database: &str, digest: &DatabaseDigest) -> serde_json::Value {
 fn print(out: &mut impl Write, answer: &serde_json::Value, format: Format) -> io::Result<()> {
     match format {
         Format::Json => print_json(out, answer)?,
-        Format::Table | Format::Csv => print_object_table(out, answer)?,
+        _ => print_object_table(out, answer)?,
     }
     out.flush()
 }

@@ -62,7 +62,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), InspectError> {
     let printed = match format {
         Format::Json if found.len() > 1 => json(&found).and_then(|value| print_json(out, &value)),
         Format::Json => json(&found[0]).and_then(|value| print_json(out, &value)),
-        Format::Table | Format::Csv => {
+        _ => {
             let mut found = found.iter();
             found.try_for_each(|found| print_tables(out, found))
         }

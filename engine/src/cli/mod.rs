@@ -5,15 +5,20 @@ mod certificates;
 mod check;
 mod cluster;
 mod demo;
+mod dump_file;
 mod generated;
+pub(crate) mod import;
 mod inspect;
 mod members;
 mod output;
 mod progress;
 mod recover;
+mod results;
+pub(crate) mod script_file;
 mod secrets;
 mod serve;
-mod shell;
+pub(crate) mod shell;
+mod text_file;
 mod tls;
 mod user;
 
@@ -43,6 +48,7 @@ struct Arguments {
 enum Command {
     Serve(Box<serve::ServeArgs>),
     Shell(shell::ShellArgs),
+    Import(import::ImportArgs),
     Cluster(cluster::ClusterArgs),
     Backup(backup::BackupArgs),
     Restore(backup::RestoreArgs),
@@ -87,7 +93,8 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
     }
     match arguments.command {
         Command::Serve(args) => serve::run(*args, tls).map_err(Into::into),
-        Command::Shell(args) => shell::run(args).map_err(Into::into),
+        Command::Shell(args) => shell::run(&args).map_err(Into::into),
+        Command::Import(args) => import::run(&args),
         Command::Cluster(args) => cluster::run(args).map_err(Into::into),
         Command::Backup(args) => backup::run_backup(&args).map_err(Into::into),
         Command::Restore(args) => backup::run_restore(&args).map_err(Into::into),
@@ -146,6 +153,11 @@ impl Nodes {
 /// Prints a line about what is done. It stays done if nobody reads that any more.
 fn tell(line: std::fmt::Arguments<'_>) {
     drop(writeln!(std::io::stdout(), "{line}"));
+}
+
+/// `1 row`, `2 rows`.
+fn rows(count: u64) -> String {
+    format!("{count} row{}", if count == 1 { "" } else { "s" })
 }
 
 /// The exit code for `result`, with its error told on standard error.

@@ -24,6 +24,20 @@ impl Progress {
         }
         self.0.set_position(done);
     }
+
+    /// Shows that `done` bytes are through, of a `total` that may be unknown.
+    pub(crate) fn advance_of(&self, done: u64, total: Option<u64>) {
+        if let Some(total) = total {
+            return self.advance(done, total);
+        }
+        let style = "{spinner} {msg} {bytes} {binary_bytes_per_sec}";
+        if self.0.position() == 0
+            && let Ok(style) = ProgressStyle::with_template(style)
+        {
+            self.0.set_style(style);
+        }
+        self.0.set_position(done);
+    }
 }
 
 impl Drop for Progress {

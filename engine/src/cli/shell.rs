@@ -4,34 +4,42 @@
 //! `INSERT ... RETURNING` prints its rows. Statements without columns print nothing.
 
 mod command;
+mod destination;
 mod dump;
+mod editor;
 mod interactive;
+mod parameters;
+mod script;
 mod session;
+mod virtual_tables;
+pub(crate) mod words;
 
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 
 use rustyline::error::ReadlineError;
 
 pub(crate) use command::CommandError;
-pub(crate) use session::StatementError;
+pub(crate) use session::{Session, StatementError, Stop};
 
 use super::output::Format;
 use super::{Nodes, tls};
-use crate::client::script::Script;
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::wire::read_level::ReadLevel;
-use session::Session;
-
-/// How much of a statement an error message quotes, in characters.
-const QUOTED_CHARACTERS_MAX: usize = 80;
+use command::Next;
+use destination::Destination;
+use parameters::Parameters;
+use session::Printed;
 
 /// The status of a program that the signal of a broken pipe ends.
 const BROKEN_PIPE_STATUS: i32 = 141;
 
 /// Type SQL at a cluster, or run it from an argument or a file
 ///
-/// The SQL comes from the argument, from the standard input if that is no terminal, or is typed.
-/// Except when it is typed, the first error ends the run, with a status that is not zero.
+/// The SQL comes from the arguments, from the standard input if that is no terminal, or is typed.
+/// Except when it is typed, the first error ends the run, with a status that is not zero. The
+/// commands are those of sqlite3: .help lists them.
 ///
 /// Results are tables on a terminal and JSON otherwise: one array of objects per statement. In
 /// JSON and CSV a BLOB is written as in SQL, x'0a0b', a second column of the same name gets the
@@ -52,8 +60,11 @@ pub(crate) struct ShellArgs {
     /// How to print results; a table on a terminal and JSON otherwise
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
-    /// SQL statements, or one command of the shell (such as .tables)
-    pub(crate) sql: Option<String>,
+    /// In CSV and TSV, put an apostrophe before a text that a spreadsheet would take for a formula
+    #[arg(long)]
+    pub(crate) escape_formulas: bool,
+    /// SQL statements, or commands of the shell (such as .tables), one after the other
+    pub(crate) sql: Vec<String>,
 }
 
 /// The levels of reads, as they are typed.
@@ -82,22 +93,119 @@ pub(crate) enum ShellError {
     #[error("{0}")]
     Connect(#[source] ClientError),
     /// A statement of a script has not worked.
-    #[error("{source}, in: {sql}")]
+    #[error("{source}, in{}: {sql}{}", at_line(*line), way_of_dumps(*is_of_dump))]
     Statement {
         /// The statement, shortened.
         sql: String,
+        /// Where it begins.
+        line: u64,
+        /// Whether it is of a dump that plain SQLite may take.
+        is_of_dump: bool,
         /// What happened.
         source: StatementError,
     },
+    /// A script has something that cannot be sent to a node.
+    #[error("{0}{way}", way = way_of_dumps(true))]
+    NotLoadable(String),
+    /// The input has ended between BEGIN and COMMIT.
+    #[error(
+        "the input ends within a transaction, which was rolled back: it lacks its COMMIT, or is \
+         cut off"
+    )]
+    EndsWithinTransaction,
     /// A command of a script has not worked.
     #[error("{0}")]
     Command(#[source] CommandError),
     /// The script cannot be read.
-    #[error("cannot read the SQL from the standard input: {0}")]
+    #[error("cannot read the SQL: {0}")]
     Input(#[source] io::Error),
     /// The terminal does not work.
     #[error("cannot read from the terminal: {0}")]
     Terminal(#[source] ReadlineError),
+}
+
+fn at_line(line: u64) -> String {
+    match line {
+        1 => String::new(),
+        _ => format!(" line {line}"),
+    }
+}
+
+fn way_of_dumps(is_of_dump: bool) -> &'static str {
+    match is_of_dump {
+        true => " - `ringlite restore ADDR DB FILE` loads a dump with plain SQLite, as it is",
+        false => "",
+    }
+}
+
+/// A session, and what commands have set.
+struct Shell {
+    session: Session,
+    nodes: Nodes,
+    database: String,
+    level: Level,
+    out: Destination,
+    parameters: Parameters,
+    /// Whether the time of each statement is told; `None`: if it was typed.
+    has_timer: Option<bool>,
+    is_typed: bool,
+    /// How many files of `.read` are being read, each from within the one before.
+    files_open: usize,
+}
+
+impl Shell {
+    fn connect(args: &ShellArgs) -> Result<Self, ClientError> {
+        let (level, database) = (args.level, &args.db);
+        let format = args.format.unwrap_or_else(Format::of_stdout);
+        let mut session = match level {
+            Level::Linearizable => open(&args.nodes, database, format)?,
+            Level::Leader => {
+                Session::reading(leader(&args.nodes)?, format, level.of_reads(), database)
+            }
+            Level::Local => {
+                let client = connect_to_any(&args.nodes.addresses())?;
+                Session::reading(client, format, level.of_reads(), database)
+            }
+        };
+        session.style.escapes_formulas = args.escape_formulas;
+        Ok(Self {
+            session,
+            nodes: args.nodes.clone(),
+            database: database.clone(),
+            level,
+            out: Destination::default(),
+            parameters: Parameters::default(),
+            has_timer: None,
+            is_typed: args.sql.is_empty() && io::stdin().is_terminal(),
+            files_open: 0,
+        })
+    }
+
+    /// Runs a statement and prints its rows.
+    fn run_statement(&mut self, sql: &str) -> Result<Printed, StatementError> {
+        let ran = self
+            .session
+            .run(&self.parameters.put_into(sql), &mut self.out);
+        let ended = self.out.end_result();
+        ran.and_then(|printed| Ok(ended.map(|()| printed)?))
+    }
+
+    /// Runs the arguments, or else the standard input.
+    fn run_input(&mut self, arguments: &[String]) -> Result<(), ShellError> {
+        if arguments.is_empty() {
+            let input = io::stdin().as_fd().try_clone_to_owned();
+            script::run_file(self, File::from(input.map_err(ShellError::Input)?))?;
+        }
+        for argument in arguments {
+            if script::run(self, argument.as_bytes(), None)? == Next::Quit {
+                break;
+            }
+        }
+        match self.session.in_transaction() {
+            true => Err(ShellError::EndsWithinTransaction),
+            false => Ok(()),
+        }
+    }
 }
 
 impl ShellError {
@@ -120,34 +228,11 @@ impl ShellError {
 /// # Errors
 /// Those of the connection, and, unless a person types, the first one of a statement or command.
 /// The caller prints it.
-pub(crate) fn run(args: ShellArgs) -> Result<(), ShellError> {
-    let ShellArgs {
-        nodes,
-        db,
-        level,
-        format,
-        sql,
-    } = args;
-    let format = format.unwrap_or_else(Format::of_stdout);
-    let mut session = if level == Level::Local {
-        let client = connect_to_any(&nodes.addresses()).map_err(ShellError::Connect)?;
-        Session::reading(client, format, level.of_reads(), &db)
-    } else {
-        let mut client = nodes.leader().map_err(ShellError::Connect)?;
-        // The members are places to look for the next leader. It works without, if less well.
-        let _ = client.cluster();
-        if level == Level::Leader {
-            Session::reading(client, format, level.of_reads(), &db)
-        } else {
-            client.open(&db).map_err(ShellError::Connect)?;
-            Session::new(client, format)
-        }
-    };
-    let mut out = io::BufWriter::new(io::stdout());
-    let result = match sql {
-        Some(sql) => run_script(&mut session, sql.as_bytes(), &mut out),
-        None if io::stdin().is_terminal() => return interactive::run(&mut session, &db),
-        None => run_script(&mut session, io::stdin().lock(), &mut out),
+pub(crate) fn run(args: &ShellArgs) -> Result<(), ShellError> {
+    let mut shell = Shell::connect(args).map_err(ShellError::Connect)?;
+    let result = match shell.is_typed {
+        true => interactive::run(&mut shell),
+        false => shell.run_input(&args.sql),
     };
     if let Err(error) = &result
         && error.is_broken_pipe()
@@ -156,12 +241,26 @@ pub(crate) fn run(args: ShellArgs) -> Result<(), ShellError> {
         std::process::exit(BROKEN_PIPE_STATUS);
     }
     // Also before an error: what has worked was asked for.
-    match out.flush() {
+    match shell.out.flush() {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe && result.is_ok() => {
             Err(ShellError::Command(CommandError::from(error)))
         }
         _ => result,
     }
+}
+
+/// A session at the leader, in a database that is created on its first use.
+pub(super) fn open(nodes: &Nodes, database: &str, format: Format) -> Result<Session, ClientError> {
+    let mut client = leader(nodes)?;
+    client.open(database)?;
+    Ok(Session::new(client, format))
+}
+
+fn leader(nodes: &Nodes) -> Result<Client, ClientError> {
+    let mut client = nodes.leader()?;
+    // The members are places to look for the next leader. It works without, if less well.
+    let _ = client.cluster();
+    Ok(client)
 }
 
 /// A client of the first node that answers.
@@ -176,52 +275,6 @@ fn connect_to_any(addresses: &[String]) -> Result<Client, ClientError> {
     match failed {
         Some(error) => Err(error),
         None => tls::connect_to("", ClientOptions::default()),
-    }
-}
-
-/// Runs statements and commands as they come, up to the first error.
-fn run_script(
-    session: &mut Session,
-    mut input: impl BufRead,
-    mut out: &mut dyn Write,
-) -> Result<(), ShellError> {
-    let mut script = Script::default();
-    let mut line = String::new();
-    while input.read_line(&mut line).map_err(ShellError::Input)? > 0 {
-        if !script.is_pending() && line.trim_start().starts_with('.') {
-            let next = command::run(session, &line, &mut out).map_err(ShellError::Command)?;
-            if next == command::Next::Quit {
-                return Ok(());
-            }
-        } else {
-            for statement in script.push(&line) {
-                run_statement(session, &statement, &mut out)?;
-            }
-        }
-        line.clear();
-    }
-    match script.finish() {
-        Some(statement) => run_statement(session, &statement, &mut out),
-        None => Ok(()),
-    }
-}
-
-fn run_statement(session: &mut Session, sql: &str, out: &mut impl Write) -> Result<(), ShellError> {
-    match session.run(sql, out) {
-        Ok(_) => Ok(()),
-        Err(source) => Err(ShellError::Statement {
-            sql: shortened(sql),
-            source,
-        }),
-    }
-}
-
-/// The statement on one line, cut where it gets long.
-fn shortened(sql: &str) -> String {
-    let line = sql.split_whitespace().collect::<Vec<_>>().join(" ");
-    match line.char_indices().nth(QUOTED_CHARACTERS_MAX) {
-        Some((end, _)) => format!("{} ...", &line[..end]),
-        None => line,
     }
 }
 
@@ -254,21 +307,14 @@ mod tests {
             (&["a:1".to_owned(), "b:2".to_owned()][..], "x")
         );
         assert_eq!(
-            (format, sql.as_deref()),
-            (Some(Format::Csv), Some("SELECT 1"))
+            (format, sql),
+            (Some(Format::Csv), vec!["SELECT 1".to_owned()])
         );
         let defaults = Arguments::parse_from(["shell", "a:1"]).shell;
         assert_eq!(
             (defaults.db.as_str(), defaults.format, defaults.sql),
-            ("main.db", None, None)
+            ("main.db", None, Vec::new())
         );
         assert!(Arguments::try_parse_from(["shell"]).is_err());
-    }
-
-    #[test]
-    fn a_long_statement_is_quoted_in_short() {
-        assert_eq!(shortened("SELECT\n  1;"), "SELECT 1;");
-        let quoted = shortened(&"ä".repeat(200));
-        assert_eq!(quoted, format!("{} ...", "ä".repeat(QUOTED_CHARACTERS_MAX)));
     }
 }

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 
 use ringlite_replica::{Error, request::SessionOptions, rows::Value};
 
-use super::output::{Format, ResultPrinter};
+use super::output::Format;
+use super::results::{ResultPrinter, Style};
 use super::secrets::{self, SecretError};
 use super::{Nodes, tell, tls};
 use crate::api::{Database, Node};
@@ -306,7 +307,8 @@ fn list(nodes: &Nodes, json: bool) -> Result<(), UserError> {
         true => Format::Json,
         false => Format::of_stdout(),
     };
-    let mut printer = ResultPrinter::new(io::stdout().lock(), format);
+    let style = Style::from(format);
+    let mut printer = ResultPrinter::new(io::stdout().lock(), &style);
     printer.print(&users).map_err(UserError::Output)
 }
 

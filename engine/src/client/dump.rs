@@ -1,26 +1,27 @@
 //! A database as SQL text, as sqlite3's own `.dump` gives it.
 //!
-//! SQLite itself writes the literals (`quote`), so that every value comes back as it was. All of it
-//! is read in one transaction. The one difference from sqlite3: a virtual table of SQLite's own
-//! modules is created by its statement and filled with its rows, where sqlite3 writes the schema
-//! table and the tables inside of it, which is not allowed here.
+//! All of it is read in one transaction. The one difference from sqlite3: a virtual table is
+//! created by its statement and filled with its rows, where sqlite3 writes the schema table and the
+//! tables inside of it. Only an index that has no rows to give is written in that way.
 
 use std::io::{self, Write};
 
 use ringlite_replica::rows::{RowBatch, Value};
 
-use super::statement_text::words;
+use super::literal::{like_any, quoted, text_literal};
+use super::tokens::{all_tokens, tokens};
+use super::virtual_table::{Content, Module};
 
 /// The tables with a statement of their own: plain ones, then virtual ones, which may be about
-/// plain ones, then what SQLite keeps by itself. What virtual ones consist of is left out.
-const TABLES: &str = "SELECT s.name, s.sql, l.type FROM sqlite_schema AS s \
-    JOIN pragma_table_list AS l ON l.schema = 'main' AND l.name = s.name \
-    WHERE s.type = 'table' AND s.sql IS NOT NULL AND l.type <> 'shadow' \
-    ORDER BY s.name LIKE 'sqlite\\_%' ESCAPE '\\', l.type = 'virtual', s.rowid";
+/// plain ones.
+const TABLES: &str = "SELECT name, sql, rootpage = 0 FROM sqlite_schema \
+    WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND {wanted} \
+    ORDER BY rootpage = 0, rowid";
 
 /// Everything else that has a statement, as sqlite3 orders it.
 const OTHERS: &str = "SELECT sql FROM sqlite_schema \
-    WHERE type IN ('index', 'trigger', 'view') AND sql IS NOT NULL ORDER BY type DESC, rowid";
+    WHERE type IN ('index', 'trigger', 'view') AND sql IS NOT NULL AND {wanted} \
+    ORDER BY type DESC, rowid";
 
 /// Where the statements of a dump run, all in one transaction.
 pub(crate) trait Snapshot {
@@ -36,220 +37,271 @@ pub(crate) trait Snapshot {
     ) -> Result<(), Self::Error>;
 }
 
-/// Writes a database to `out`.
-pub(crate) fn dump<S: Snapshot>(from: &mut S, out: &mut impl Write) -> Result<(), S::Error> {
-    print(out, "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n")?;
-    let tables = from.query(TABLES)?;
-    let mut has_analyzed = false;
-    for table in &tables.rows {
-        let [Value::Text(name), Value::Text(sql), Value::Text(kind)] = table.as_slice() else {
-            continue;
-        };
-        let before = match (name.as_str(), kind.as_str()) {
-            ("sqlite_sequence", _) => "DELETE FROM sqlite_sequence;\n".to_owned(),
-            (name, _) if name.starts_with("sqlite_stat") => {
-                let analyze = if has_analyzed {
-                    ""
-                } else {
-                    "ANALYZE sqlite_schema;\n"
-                };
-                has_analyzed = true;
-                analyze.to_owned()
-            }
-            (name, _) if name.starts_with("sqlite_") => continue,
-            _ => format!("{sql};\n"),
-        };
-        print(out, &before)?;
-        match rows_of(sql, kind == "virtual") {
-            RowsOf::All => dump_rows(from, name, false, out)?,
-            RowsOf::AllWithRowid => dump_rows(from, name, true, out)?,
-            RowsOf::None => {}
-            RowsOf::Unreadable => print(
-                out,
-                &format!("-- {name:?} keeps no content, so that none of it is here\n"),
-            )?,
-        }
-    }
-    let others = from.query(OTHERS)?;
-    for sql in others.rows.iter().filter_map(|row| row.first()) {
-        if let Value::Text(sql) = sql {
-            print(out, &format!("{sql};\n"))?;
-        }
-    }
-    Ok(print(out, "COMMIT;\n")?)
-}
-
-fn dump_rows<S: Snapshot>(
+/// Writes a database to `out`: the tables that are like one of the patterns, or all.
+pub(crate) fn dump<S: Snapshot>(
     from: &mut S,
-    table: &str,
-    with_rowid: bool,
+    patterns: &[String],
     out: &mut impl Write,
 ) -> Result<(), S::Error> {
-    // It names the columns that an INSERT gives values for, and so no generated ones.
-    let info = format!("PRAGMA table_info({})", quoted(table));
-    let columns = from.query(&info)?;
-    let columns = columns.rows.iter().filter_map(|row| match row.get(1) {
-        Some(Value::Text(column)) => Some(quoted(column)),
-        _ => None,
-    });
-    let rowid = with_rowid.then(|| "rowid".to_owned());
-    let columns: Vec<_> = rowid.into_iter().chain(columns).collect();
-    let literals: Vec<_> = columns.iter().map(|column| literal_of(column)).collect();
-    let select = format!("SELECT {} FROM {}", literals.join(", "), quoted(table));
-    let named = if with_rowid {
-        format!("({})", columns.join(","))
-    } else {
-        String::new()
+    let encoding = from.query("PRAGMA encoding")?;
+    let encoding = match encoding.rows.concat().as_slice() {
+        [Value::Text(name)] if name == "UTF-16le" => Encoding::Utf16(u16::from_le_bytes),
+        [Value::Text(name)] if name == "UTF-16be" => Encoding::Utf16(u16::from_be_bytes),
+        _ => Encoding::Utf8,
     };
-    let insert = format!("INSERT INTO {}{named} VALUES(", quoted(table));
-    from.query_each(&select, &mut |batch| print_rows(out, &insert, batch))
+    let mut dump = Dump {
+        from,
+        out,
+        encoding,
+        patterns,
+    };
+    dump.all()
 }
 
-/// Which rows of a table are dumped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RowsOf {
-    All,
-    AllWithRowid,
-    /// It has none of its own.
-    None,
-    /// It has some, and does not give them out.
-    Unreadable,
+/// How a database stores texts.
+#[derive(Clone, Copy)]
+enum Encoding {
+    Utf8,
+    Utf16(fn([u8; 2]) -> u16),
 }
 
-/// The rows to dump of the table that `sql` has created.
-fn rows_of(sql: &str, is_virtual: bool) -> RowsOf {
-    if !is_virtual {
-        return RowsOf::All;
-    }
-    let sql = sql.to_ascii_lowercase();
-    // CREATE VIRTUAL TABLE name USING module, as SQLite writes it down.
-    let module = words(&sql).nth(5).unwrap_or_default();
-    let options: String = sql.split_whitespace().collect();
-    let keeps_none = ["content=''", "content=\"\""]
-        .iter()
-        .any(|option| options.contains(option));
-    match module {
-        "fts3" | "fts4" | "fts5" if keeps_none => RowsOf::Unreadable,
-        "fts3" | "fts4" | "fts5" | "geopoly" => RowsOf::AllWithRowid,
-        "rtree" | "rtree_i32" => RowsOf::All,
-        _ => RowsOf::None,
-    }
+struct Table {
+    name: String,
+    sql: String,
+    is_virtual: bool,
+    module: Option<Module>,
 }
 
-/// SQL for the bytes of the literal of a column's value: a text may be no UTF-8. `quote` ends at a
-/// NUL within a text, and sqlite3 takes the CR of a CR LF away when it reads a dump.
-fn literal_of(column: &str) -> String {
-    format!(
-        "CAST(CASE WHEN typeof({column}) = 'text' \
-         AND (instr({column}, char(0)) > 0 OR instr({column}, char(13, 10)) > 0) \
-         THEN 'CAST(' || quote(CAST({column} AS BLOB)) || ' AS TEXT)' \
-         ELSE quote({column}) END AS BLOB)"
-    )
+struct Dump<'a, S, W> {
+    from: &'a mut S,
+    out: &'a mut W,
+    encoding: Encoding,
+    patterns: &'a [String],
 }
 
-fn print_rows(out: &mut impl Write, insert: &str, batch: &RowBatch) -> io::Result<()> {
-    for row in &batch.rows {
-        out.write_all(insert.as_bytes())?;
-        for (position, value) in row.iter().enumerate() {
-            if position > 0 {
-                out.write_all(b",")?;
+impl<S: Snapshot, W: Write> Dump<'_, S, W> {
+    fn all(&mut self) -> Result<(), S::Error> {
+        self.print("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n")?;
+        let wanted = like_any("tbl_name", self.patterns);
+        let mut tables = self.tables(&wanted)?;
+        let shadows = |table: &Table| Some(table.module?.shadows(&table.name));
+        let shadows: Vec<_> = tables.iter().filter_map(shadows).flatten().collect();
+        tables.retain(|table| !shadows.contains(&table.name));
+        for table in &tables {
+            self.table(table)?;
+        }
+        let counts = |table: &Table| {
+            tokens(&table.sql).any(|token| token.eq_ignore_ascii_case("AUTOINCREMENT"))
+        };
+        if tables.iter().any(counts) {
+            let wanted = like_any("name", self.patterns);
+            match self.patterns {
+                [] => self.print("DELETE FROM sqlite_sequence;\n")?,
+                _ => self.print(&format!("DELETE FROM sqlite_sequence WHERE {wanted};\n"))?,
             }
-            if let Value::Blob(literal) = value {
-                out.write_all(literal)?;
+            self.rows("sqlite_sequence", &wanted)?;
+        }
+        // Not every sqlite3 has `sqlite_stat4`.
+        let statistics = "SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_stat1'";
+        if !self.from.query(statistics)?.rows.is_empty() {
+            self.print("ANALYZE sqlite_schema;\n")?;
+            self.rows("sqlite_stat1", &like_any("tbl", self.patterns))?;
+        }
+        for row in self.from.query(&OTHERS.replace("{wanted}", &wanted))?.rows {
+            self.statement(text_in(&row, 0)?)?;
+        }
+        // Its content may be a view.
+        for table in &tables {
+            if table.module.map(Module::content) == Some(Content::External) {
+                let name = quoted(&table.name);
+                self.print(&format!("INSERT INTO {name}({name}) VALUES('rebuild');\n"))?;
             }
         }
-        out.write_all(b");\n")?;
+        Ok(self.print("COMMIT;\n")?)
     }
-    Ok(())
+
+    fn tables(&mut self, wanted: &str) -> Result<Vec<Table>, S::Error> {
+        let mut tables = Vec::new();
+        for row in self.from.query(&TABLES.replace("{wanted}", wanted))?.rows {
+            let (sql, is_virtual) = (text_in(&row, 1)?, row[2] == Value::Integer(1));
+            tables.push(Table {
+                name: text_in(&row, 0)?.to_owned(),
+                sql: sql.to_owned(),
+                is_virtual,
+                module: is_virtual.then(|| Module::of(sql)).flatten(),
+            });
+        }
+        Ok(tables)
+    }
+
+    fn table(&mut self, table: &Table) -> Result<(), S::Error> {
+        let name = &table.name;
+        if let Some(module) = table.module
+            && module.content() == Content::None
+        {
+            return self.bare_index(table, module);
+        }
+        self.statement(&table.sql)?;
+        if let Some(Module::Fts5(_)) = table.module {
+            let (settings, name) = (quoted(&format!("{name}_config")), quoted(name));
+            let from = format!("{settings} WHERE k <> 'version'");
+            self.insert(&format!("{name}({name},rank)"), &["k", "v"], &from)?;
+        }
+        match table.module {
+            Some(Module::Fts3(Content::Own) | Module::Fts5(Content::Own)) => {
+                let mut columns = vec!["rowid".to_owned()];
+                columns.extend(self.columns(name, "hidden = 0")?);
+                if let Some(Module::Fts3(_)) = table.module {
+                    // The last hidden one, if the table has given it a name: the language.
+                    let last = self.columns(name, "hidden = 1")?.pop();
+                    columns.extend(last.filter(|name| name != "\"__langid\""));
+                }
+                let into = format!("{}({})", quoted(name), columns.join(","));
+                self.insert(&into, &columns, &quoted(name))
+            }
+            Some(Module::Rtree { .. }) => self.rows(name, "true"),
+            _ if table.is_virtual => Ok(()),
+            _ => self.rows(name, "true"),
+        }
+    }
+
+    /// A full-text index without its texts, as sqlite3 writes it.
+    fn bare_index(&mut self, table: &Table, module: Module) -> Result<(), S::Error> {
+        let [name, sql] = [&table.name, &table.sql].map(|text| text_literal(text.as_bytes()));
+        self.print(&format!(
+            "PRAGMA writable_schema=ON;\n\
+             INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
+             VALUES('table',{name},{name},0,{sql});\n"
+        ))?;
+        for shadow in module.shadows(&table.name) {
+            let wanted = format!("name = {}", text_literal(shadow.as_bytes()));
+            for shadow in self.tables(&wanted)? {
+                self.table(&shadow)?;
+            }
+        }
+        Ok(self.print("PRAGMA writable_schema=OFF;\n")?)
+    }
+
+    /// The rows of a table. An INSERT gives no values for generated columns.
+    fn rows(&mut self, table: &str, wanted: &str) -> Result<(), S::Error> {
+        let (columns, table) = (self.columns(table, "hidden = 0")?, quoted(table));
+        self.insert(&table, &columns, &format!("{table} WHERE {wanted}"))
+    }
+
+    fn columns(&mut self, table: &str, wanted: &str) -> Result<Vec<String>, S::Error> {
+        let table = text_literal(table.as_bytes());
+        let sql = format!("SELECT name FROM pragma_table_xinfo({table}, 'main') WHERE {wanted}");
+        let rows = self.from.query(&sql)?.rows;
+        let names = rows.iter().map(|row| text_in(row, 0).map(quoted));
+        Ok(names.collect::<io::Result<_>>()?)
+    }
+
+    /// An INSERT for each row that `from` has.
+    fn insert(
+        &mut self,
+        into: &str,
+        columns: &[impl AsRef<str>],
+        from: &str,
+    ) -> Result<(), S::Error> {
+        let values: Vec<_> = columns.iter().map(|name| exactly(name.as_ref())).collect();
+        let select = format!("SELECT {} FROM main.{from}", values.join(", "));
+        let (out, encoding) = (&mut *self.out, self.encoding);
+        self.from.query_each(&select, &mut |batch| {
+            for row in &batch.rows {
+                write!(out, "INSERT INTO {into} VALUES")?;
+                for (position, value) in row.iter().enumerate() {
+                    out.write_all(if position == 0 { b"(" } else { b"," })?;
+                    write_literal(out, value, encoding)?;
+                }
+                out.write_all(b");\n")?;
+            }
+            Ok(())
+        })
+    }
+
+    /// One of the schema, which may end within a comment.
+    fn statement(&mut self, sql: &str) -> io::Result<()> {
+        let end = match all_tokens(sql).last().unwrap_or_default() {
+            last if last.starts_with("--") => "\n",
+            last if last.starts_with("/*") && !last[2..].ends_with("*/") => "*/",
+            _ => "",
+        };
+        writeln!(self.out, "{sql}{end};")
+    }
+
+    fn print(&mut self, text: &str) -> io::Result<()> {
+        self.out.write_all(text.as_bytes())
+    }
 }
 
-fn print(out: &mut impl Write, text: &str) -> io::Result<()> {
-    out.write_all(text.as_bytes())
+/// A name or a statement of the schema.
+fn text_in(row: &[Value], column: usize) -> io::Result<&str> {
+    match row.get(column) {
+        Some(Value::Text(text)) => Ok(text),
+        _ => Err(io::Error::other(
+            "a name or a statement of the schema is no UTF-8; `ringlite backup` copies such a \
+             database as it is",
+        )),
+    }
 }
 
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
+/// SQL that gives a text as its bytes, which no protocol changes, and any other value as SQLite's
+/// own literal.
+fn exactly(column: &str) -> String {
+    format!("iif(typeof({column}) = 'text', CAST({column} AS BLOB), quote({column}))")
+}
+
+/// Writes what [`exactly`] has given.
+fn write_literal(out: &mut impl Write, value: &Value, encoding: Encoding) -> io::Result<()> {
+    match (value, encoding) {
+        (Value::Text(literal), _) => out.write_all(literal.as_bytes()),
+        (Value::Blob(text), Encoding::Utf8) => out.write_all(text_literal(text).as_bytes()),
+        (Value::Blob(text), Encoding::Utf16(unit)) => {
+            let units: Vec<_> = text.as_chunks().0.iter().copied().map(unit).collect();
+            out.write_all(text_literal(String::from_utf16_lossy(&units).as_bytes()).as_bytes())
+        }
+        _ => Err(io::Error::other("the server has sent no literal")),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn names_and_rows_are_written_as_sql() {
-        assert_eq!(quoted("a\"b c"), "\"a\"\"b c\"");
-        let batch = RowBatch {
-            columns: std::sync::Arc::new([]),
-            rows: vec![vec![
-                Value::Blob(b"1".to_vec()),
-                Value::Blob(b"'it''s \xff'".to_vec()),
-                Value::Blob(b"NULL".to_vec()),
-            ]],
-            complete: true,
-        };
-        let mut out = Vec::new();
-        print_rows(&mut out, "INSERT INTO \"t\" VALUES(", &batch).unwrap();
-        assert_eq!(out, b"INSERT INTO \"t\" VALUES(1,'it''s \xff',NULL);\n");
-    }
-
-    #[test]
-    fn rows_are_those_that_a_table_keeps() {
-        let of = |sql| rows_of(sql, true);
-        assert_eq!(rows_of("CREATE TABLE t (using)", false), RowsOf::All);
-        assert_eq!(
-            of("CREATE VIRTUAL TABLE a USING fts5 (b)"),
-            RowsOf::AllWithRowid
-        );
-        assert_eq!(
-            of("CREATE VIRTUAL TABLE housing USING \"fts5\" (b)"),
-            RowsOf::AllWithRowid
-        );
-        assert_eq!(
-            of("create virtual table a using FTS5(b, content = '')"),
-            RowsOf::Unreadable
-        );
-        assert_eq!(
-            of("CREATE VIRTUAL TABLE a USING rtree(i, x, y)"),
-            RowsOf::All
-        );
-        assert_eq!(
-            of("CREATE VIRTUAL TABLE a USING fts5vocab(b, 'row')"),
-            RowsOf::None
-        );
-    }
-
     /// What SQLite makes of the literals is the value again, with its type.
     #[test]
     fn every_value_comes_back() {
-        let connection = rusqlite::Connection::open_in_memory().unwrap();
-        connection.execute_batch("CREATE TABLE t (a)").unwrap();
-        for value in [
-            Value::Null,
-            Value::Integer(i64::MIN),
-            Value::Real(0.1 + 0.2),
-            Value::Real(f64::MAX),
-            Value::Real(f64::NEG_INFINITY),
-            Value::Real(5e-324),
-            Value::Real(3.0),
-            Value::Text("it's\n\"ä\"".into()),
-            Value::Text("a\0b".into()),
-            Value::Text("a\r\nb\rc\nd".into()),
-            Value::Text(String::new()),
-            Value::Blob(vec![0, 255]),
-            Value::Blob(Vec::new()),
+        let again = rusqlite::Connection::open_in_memory().unwrap();
+        for (name, encoding) in [
+            ("UTF-8", Encoding::Utf8),
+            ("UTF-16be", Encoding::Utf16(u16::from_be_bytes)),
         ] {
-            connection.execute("DELETE FROM t", []).unwrap();
-            connection
-                .execute("INSERT INTO t VALUES (?)", [&value])
-                .unwrap();
-            let select = format!("SELECT {} FROM t", literal_of("\"a\""));
-            let literal: Vec<u8> = connection.query_row(&select, [], |row| row.get(0)).unwrap();
-            let literal = String::from_utf8(literal).unwrap();
-            assert!(!literal.contains("\r\n"), "{literal:?}");
-            let back: Value = connection
-                .query_row(&format!("SELECT {literal}"), [], |row| row.get(0))
-                .unwrap();
-            assert_eq!(back, value, "{literal}");
+            let connection = rusqlite::Connection::open_in_memory().unwrap();
+            connection.pragma_update(None, "encoding", name).unwrap();
+            for value in [
+                Value::Null,
+                Value::Integer(i64::MIN),
+                Value::Real(0.1 + 0.2),
+                Value::Real(f64::MAX),
+                Value::Real(f64::NEG_INFINITY),
+                Value::Real(5e-324),
+                Value::Real(3.0),
+                Value::Text("it's\n\"ä\"".into()),
+                Value::Text("a\0b".into()),
+                Value::Text("a\r\nb\rc\nd".into()),
+                Value::Text(String::new()),
+                Value::Blob(vec![0, 255]),
+                Value::Blob(Vec::new()),
+            ] {
+                let select = format!("SELECT {}", exactly("?1"));
+                let given = connection.query_row(&select, [&value], |row| row.get(0));
+                let mut literal = b"SELECT ".to_vec();
+                write_literal(&mut literal, &given.unwrap(), encoding).unwrap();
+                let literal = String::from_utf8(literal).unwrap();
+                assert!(!literal.contains("\r\n"), "{literal:?}");
+                let back: Value = again.query_row(&literal, [], |row| row.get(0)).unwrap();
+                assert_eq!(back, value, "{literal}");
+            }
         }
     }
 }

@@ -127,13 +127,35 @@ impl Client {
         sql: &str,
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
+        self.until(interrupter, |client| {
+            let database = u64::from(DATABASE_ID);
+            let first = client.exchange(|out| wire::encode_query_sql(out, database, sql, &[]))?;
+            client.each_batch(first, each)
+        })
+    }
+
+    /// [`Client::execute`] without parameters, which `interrupter` can end in the same way.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))] // The shell alone needs it.
+    pub(crate) fn execute_until(
+        &mut self,
+        interrupter: &Arc<Interrupter>,
+        sql: &str,
+    ) -> Result<(), ClientError> {
+        self.until(interrupter, |client| {
+            client.execute(sql, &[]).map(|_| QueryEnd::Whole(()))
+        })
+    }
+
+    fn until(
+        &mut self,
+        interrupter: &Arc<Interrupter>,
+        ask: impl FnOnce(&mut Self) -> Result<QueryEnd<()>, ClientError>,
+    ) -> Result<(), ClientError> {
         self.wait_while_alive()?;
         let begins = Arc::clone(interrupter);
         self.on_sent(move || begins.begin());
         interrupter.connected(self.second_handle());
-        let ended = self
-            .exchange(|out| wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, &[]))
-            .and_then(|first| self.each_batch(first, each));
+        let ended = ask(self);
         let is_interrupted = interrupter.end();
         interrupter.connected(None);
         match ended {

@@ -14,11 +14,14 @@ mod interruption;
 mod leader;
 pub(crate) mod leader_session;
 pub(crate) mod leadership;
+pub(crate) mod literal;
 mod members;
 mod options;
 pub(crate) mod script;
 mod source_file;
 pub(crate) mod statement_text;
+pub(crate) mod tokens;
+pub(crate) mod virtual_table;
 
 use std::{ops::ControlFlow, sync::Arc, time::Instant};
 

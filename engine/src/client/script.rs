@@ -66,6 +66,14 @@ impl Script {
         *self = Self::default();
     }
 
+    /// Forgets blanks and whole comments that no statement has followed yet.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))] // The shell alone needs it.
+    pub(crate) fn forget_comments(&mut self) {
+        if !self.is_pending() {
+            self.pending.drain(..std::mem::take(&mut self.scanned));
+        }
+    }
+
     fn is_pending_statement(&self) -> bool {
         self.has_content
     }

@@ -62,7 +62,7 @@ fn write(
     }
     let mut copy = Still(Connection::open(&path)?);
     let mut out = BufWriter::with_capacity(PIECE_BYTES, Pieces(pieces));
-    dump::dump(&mut copy, &mut out)?;
+    dump::dump(&mut copy, &[], &mut out)?;
     Ok(out.flush()?)
 }
 

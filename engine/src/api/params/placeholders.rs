@@ -2,6 +2,8 @@
 
 use ringlite_replica::{Error, Result};
 
+use crate::client::tokens::tokens;
+
 /// As many as SQLite allows by itself.
 const PARAMETERS_MAX: usize = 32_766;
 
@@ -40,68 +42,9 @@ pub(in crate::api) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
     Ok(names)
 }
 
-/// The tokens of a text, without blanks and comments.
-pub(in crate::api) fn tokens(mut sql: &str) -> impl Iterator<Item = &str> {
-    let all = std::iter::from_fn(move || {
-        let token;
-        (token, sql) = sql.split_at_checked(token_bytes(sql.as_bytes()))?;
-        Some(token)
-    });
-    all.filter(|token| match token.as_bytes() {
-        b"\xef\xbb\xbf" | [b'-', b'-', ..] | [b'/', b'*', ..] => false,
-        _ => !token.trim().is_empty(),
-    })
-}
-
 fn refused(message: String) -> Error {
     let code = rusqlite::ffi::SQLITE_ERROR;
     Error::Sqlite { code, message }
-}
-
-/// How long the first token is. Where SQLite finds none that is right, any length will do: it
-/// refuses the statement.
-fn token_bytes(sql: &[u8]) -> usize {
-    let up_to = |start: usize, end: &[u8]| {
-        let found = memchr::memmem::find(&sql[start..], end);
-        found.map_or(sql.len(), |at| start + at + end.len())
-    };
-    let while_true = |start: usize, is_part: fn(&u8) -> bool| {
-        let end = sql[start..].iter().position(|byte| !is_part(byte));
-        end.map_or(sql.len(), |at| start + at)
-    };
-    match sql {
-        // A doubled quote ends one token and begins another, which makes no difference.
-        [quote @ (b'\'' | b'"' | b'`'), ..] => up_to(1, &[*quote]),
-        [b'[', ..] => up_to(1, b"]"),
-        [b'-', b'-', ..] => up_to(2, b"\n"),
-        [b'/', b'*', ..] => up_to(2, b"*/"),
-        [b'?', ..] => while_true(1, u8::is_ascii_digit),
-        [b':' | b'@' | b'$' | b'#', ..] => variable_bytes(sql),
-        // A byte order mark is a blank, unless it stands in a word.
-        [0xef, 0xbb, 0xbf, ..] => 3,
-        [first, ..] if is_of_word(first) => while_true(1, is_of_word),
-        _ => 1,
-    }
-}
-
-/// A name may go on as Tcl has it: `$a::b(c)`.
-fn variable_bytes(sql: &[u8]) -> usize {
-    let mut end = 1;
-    loop {
-        end += match &sql[end..] {
-            [b':', b':', ..] => 2,
-            [b'(', index @ ..] if end > 1 => {
-                let close = memchr::memchr(b')', index);
-                return end + 1 + close.map_or(index.len(), |at| at + 1);
-            }
-            [byte, ..] if is_of_word(byte) => 1,
-            _ => return end,
-        };
-    }
-}
-
-fn is_of_word(byte: &u8) -> bool {
-    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$') || !byte.is_ascii()
 }
 
 /// Asserts that SQLite finds the same parameters, unless it refuses the statement.

@@ -11,11 +11,14 @@ use crate::client::dump::{self, Snapshot};
 /// The transaction that all of it is read in.
 const SAVEPOINT: &str = "ringlite_dump";
 
-/// Writes the open database to `out`.
-pub(super) fn dump(session: &mut Session, out: &mut impl Write) -> Result<(), StatementError> {
-    let savepoint = format!("SAVEPOINT {SAVEPOINT}");
-    session.run(&savepoint, &mut io::sink())?;
-    let dumped = dump::dump(session, out);
+/// Writes the open database to `out`, or its tables that are like one of the patterns.
+pub(super) fn dump(
+    session: &mut Session,
+    patterns: &[String],
+    out: &mut impl Write,
+) -> Result<(), StatementError> {
+    session.execute(&format!("SAVEPOINT {SAVEPOINT}"))?;
+    let dumped = dump::dump(session, patterns, out);
     let release = format!("RELEASE {SAVEPOINT}");
     let released = session.ask_once(|client| client.execute(&release, &[]));
     dumped.and(released.map(drop))
@@ -39,16 +42,16 @@ impl Snapshot for Session {
         sql: &str,
         take: &mut dyn FnMut(&RowBatch) -> io::Result<()>,
     ) -> Result<(), StatementError> {
-        let mut taken = Ok(());
+        let (mut taken, stop) = (Ok(()), self.stop.clone());
         self.ask_once(|client| {
             client.query_each(sql, &[], |batch| {
-                taken = take(&batch);
+                taken = stop.check().and_then(|()| Ok(take(&batch)?));
                 match taken {
                     Ok(()) => ControlFlow::Continue(()),
                     Err(_) => ControlFlow::Break(()),
                 }
             })
         })?;
-        Ok(taken?)
+        taken
     }
 }

@@ -1,46 +1,57 @@
 //! The shell for a person at a terminal.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
     path::PathBuf,
     sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
-use rustyline::{Config, DefaultEditor, error::ReadlineError};
+use ringlite_replica::rows::Value;
+use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history::FileHistory};
 use signal_hook::{consts::SIGINT, iterator::Signals};
 
 use super::{
-    ShellError, command,
+    Shell, ShellError, command,
+    editor::Assistant,
     session::{Printed, Session},
 };
-use crate::cli::INTERRUPTED_STATUS;
+use crate::cli::{INTERRUPTED_STATUS, rows, tell};
 use crate::client::script::Script;
+use crate::{StatementKind, StatementText};
+
+type Editor = rustyline::Editor<Assistant, FileHistory>;
 
 /// How many statements the history keeps.
 const HISTORY_ENTRIES_MAX: usize = 10_000;
 
 /// Reads statements and commands until the end.
-pub(super) fn run(session: &mut Session, database: &str) -> Result<(), ShellError> {
+pub(super) fn run(shell: &mut Shell) -> Result<(), ShellError> {
+    let colours = match std::env::var_os("NO_COLOR") {
+        Some(wish) if !wish.is_empty() => ColorMode::Disabled,
+        _ => ColorMode::Enabled,
+    };
     let config = Config::builder()
         .max_history_size(HISTORY_ENTRIES_MAX)
         .map_err(ShellError::Terminal)?
         .history_ignore_space(true)
+        .completion_type(CompletionType::List)
+        .color_mode(colours)
         .build();
-    let mut editor = DefaultEditor::with_config(config).map_err(ShellError::Terminal)?;
+    let mut editor = Editor::with_config(config).map_err(ShellError::Terminal)?;
     let history = history_path();
     if let Some(path) = &history {
         // There is none at the first start. A history that cannot be read is no reason to stop.
         let _ = editor.load_history(path);
     }
+    let (session, database) = (&shell.session, &shell.database);
     stop_statements_on_interrupt(session).map_err(|error| ShellError::Terminal(error.into()))?;
     println!(
         "{database} at {}; .help lists the commands",
         session.address()
     );
-    let left = read_statements(session, database, &mut editor);
+    let left = read_statements(shell, &mut editor);
     if let Some(path) = &history
         && let Err(error) = editor.append_history(path)
     {
@@ -49,14 +60,15 @@ pub(super) fn run(session: &mut Session, database: &str) -> Result<(), ShellErro
     left
 }
 
-/// Ctrl-c stops the statement that runs. If there is none, or it does not stop, ctrl-c ends the
-/// shell. While a line is typed, the editor takes the key.
+/// Ctrl-c stops the statement or the command that runs. If that does not stop, the next one ends
+/// the shell. While a line is typed, the editor takes the key.
 fn stop_statements_on_interrupt(session: &Session) -> io::Result<()> {
-    let interrupter = Arc::clone(&session.interrupter);
+    let (interrupter, stop) = (Arc::clone(&session.interrupter), session.stop.clone());
     let mut signals = Signals::new([SIGINT])?;
     thread::spawn(move || {
         for _ in signals.forever() {
-            if !interrupter.interrupt() {
+            let was_asked = stop.set(true);
+            if !interrupter.interrupt() && was_asked {
                 std::process::exit(INTERRUPTED_STATUS);
             }
         }
@@ -64,14 +76,12 @@ fn stop_statements_on_interrupt(session: &Session) -> io::Result<()> {
     Ok(())
 }
 
-fn read_statements(
-    session: &mut Session,
-    database: &str,
-    editor: &mut DefaultEditor,
-) -> Result<(), ShellError> {
+fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellError> {
     let mut script = Script::default();
     let mut entry = String::new();
     loop {
+        let (session, database) = (&shell.session, &shell.database);
+        editor.set_helper(Some(Assistant::new(session.address(), database, &entry)));
         let prompt = prompt(database, session.in_transaction(), script.is_pending());
         let line = match editor.readline(&prompt) {
             Ok(line) => line,
@@ -83,11 +93,12 @@ fn read_statements(
             Err(ReadlineError::Eof) => return Ok(()),
             Err(error) => return Err(ShellError::Terminal(error)),
         };
+        session.stop.set(false);
         if !script.is_pending()
             && let Some(command) = command_in(&line)
         {
             let _ = editor.add_history_entry(line.as_str());
-            match command::run(session, &command, &mut io::stdout().lock()) {
+            match command::run(shell, &command) {
                 Ok(command::Next::GoOn) => {}
                 Ok(command::Next::Quit) => return Ok(()),
                 Err(error) => eprintln!("Error: {error}"),
@@ -102,7 +113,7 @@ fn read_statements(
             let _ = editor.add_history_entry(std::mem::take(&mut entry));
         }
         for statement in statements {
-            if !run_statement(session, &statement) {
+            if !run_statement(shell, &statement) {
                 // What follows on the line was meant for when this one had worked.
                 break;
             }
@@ -114,37 +125,49 @@ fn read_statements(
 fn command_in(line: &str) -> Option<String> {
     match line.trim().trim_end_matches(';') {
         word @ ("help" | "quit" | "exit") => Some(format!(".{word}")),
-        command if command.starts_with('.') => Some(command.to_owned()),
+        command if command.starts_with('.') => Some(line.trim().to_owned()),
         _ => None,
     }
 }
 
 /// Runs a statement; whether it has worked.
-fn run_statement(session: &mut Session, sql: &str) -> bool {
+fn run_statement(shell: &mut Shell, sql: &str) -> bool {
     let started = Instant::now();
-    let mut out = io::BufWriter::new(io::stdout().lock());
-    let result = session.run(sql, &mut out);
-    // A result that cannot be written has said so already, as the terminal is gone.
-    let _ = out.flush();
-    drop(out);
-    match result {
-        Ok(printed) => println!("{}", summary(printed, started.elapsed())),
+    let printed = match shell.run_statement(sql) {
+        Ok(printed) => printed,
         Err(error) => {
             eprintln!("Error: {error}");
             return false;
         }
-    }
+    };
+    let elapsed = (shell.has_timer != Some(false)).then(|| started.elapsed());
+    let changes = changes(&mut shell.session, sql);
+    tell(format_args!("{}", summary(printed, changes, elapsed)));
     true
 }
 
-fn summary(printed: Printed, elapsed: Duration) -> String {
-    let milliseconds = elapsed.as_secs_f64() * 1000.0;
-    match printed {
-        Printed {
-            has_columns: false, ..
-        } => format!("OK ({milliseconds:.3} ms)"),
-        Printed { row_count: 1, .. } => format!("1 row ({milliseconds:.3} ms)"),
-        Printed { row_count, .. } => format!("{row_count} rows ({milliseconds:.3} ms)"),
+/// How many rows the statement has changed that has just run, if it is of a kind that does.
+fn changes(session: &mut Session, sql: &str) -> Option<u64> {
+    let kind = StatementText::new(sql).ok()?.kind();
+    if !matches!(kind, StatementKind::Insert | StatementKind::Change) {
+        return None;
+    }
+    let answer = session.ask_once(|client| client.query("SELECT changes()", &[]));
+    match answer.ok()?.rows.concat().as_slice() {
+        [Value::Integer(count)] => u64::try_from(*count).ok(),
+        _ => None,
+    }
+}
+
+fn summary(printed: Printed, changes: Option<u64>, elapsed: Option<Duration>) -> String {
+    let what = match changes {
+        _ if printed.has_columns => rows(printed.row_count),
+        Some(count) => format!("OK, {} changed", rows(count)),
+        None => "OK".to_owned(),
+    };
+    match elapsed {
+        Some(elapsed) => format!("{what} ({:.3} ms)", elapsed.as_secs_f64() * 1000.0),
+        None => what,
     }
 }
 
@@ -206,7 +229,8 @@ mod tests {
                     has_columns,
                     row_count,
                 },
-                Duration::from_micros(1500),
+                None,
+                Some(Duration::from_micros(1500)),
             )
         };
         assert_eq!(after(false, 0), "OK (1.500 ms)");

@@ -4,10 +4,12 @@ use std::{
     io::{self, Write},
     ops::ControlFlow,
     sync::Arc,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use crate::{
-    cli::output::{Format, ResultPrinter},
+    cli::output::Format,
+    cli::results::{ResultPrinter, Style},
     client::interrupter::Interrupter,
     client::leader_session::{LeaderSession, Unanswered},
     client::statement_text::may_return_written,
@@ -40,6 +42,9 @@ pub(crate) enum StatementError {
     /// A statement that writes and returns rows was interrupted when it had written everything.
     #[error("interrupted within the result: what the statement has written stays")]
     InterruptedWithinRows,
+    /// Ctrl-c has come between two statements.
+    #[error("interrupted")]
+    Stopped,
     /// The result cannot be printed.
     #[error("cannot write the result: {0}")]
     Output(#[source] io::Error),
@@ -57,33 +62,51 @@ impl From<Unanswered> for StatementError {
 
 /// What a statement has printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Printed {
+pub(crate) struct Printed {
     /// Whether it has columns.
     pub(super) has_columns: bool,
     /// How many rows there were.
     pub(super) row_count: u64,
 }
 
+/// Whether ctrl-c has come since the last line was typed.
+#[derive(Clone, Default)]
+pub(crate) struct Stop(Arc<AtomicBool>);
+
+impl Stop {
+    /// Returns whether it was asked before.
+    pub(super) fn set(&self, is_asked: bool) -> bool {
+        self.0.swap(is_asked, Ordering::Relaxed)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), StatementError> {
+        match self.0.load(Ordering::Relaxed) {
+            true => Err(StatementError::Stopped),
+            false => Ok(()),
+        }
+    }
+}
+
 /// A session at the leader, and how it prints.
-pub(super) struct Session {
+pub(crate) struct Session {
     leader: LeaderSession,
     /// Stops the statement that runs, from another thread.
     pub(super) interrupter: Arc<Interrupter>,
     /// How results are printed.
-    pub(super) format: Format,
-    /// How many files of `.read` are being read, each from within the one before.
-    pub(super) files_open: usize,
+    pub(super) style: Style,
+    /// Ends work of many statements before its next one.
+    pub(crate) stop: Stop,
     /// At a level below `linearizable`: the level and the database.
     reads: Option<(ReadLevel, String)>,
 }
 
 impl Session {
-    pub(super) fn new(client: Client, format: Format) -> Self {
+    pub(crate) fn new(client: Client, format: Format) -> Self {
         Self {
             leader: LeaderSession::new(client, false),
             interrupter: Arc::default(),
-            format,
-            files_open: 0,
+            style: format.into(),
+            stop: Stop::default(),
             reads: None,
         }
     }
@@ -101,7 +124,7 @@ impl Session {
         }
     }
 
-    pub(super) fn in_transaction(&self) -> bool {
+    pub(crate) fn in_transaction(&self) -> bool {
         self.leader.in_transaction()
     }
 
@@ -110,14 +133,14 @@ impl Session {
     }
 
     /// Runs a statement and prints its rows. If nothing of it was done, it goes to the next leader.
-    pub(super) fn run(
+    pub(crate) fn run(
         &mut self,
         sql: &str,
         out: &mut impl Write,
     ) -> Result<Printed, StatementError> {
         let mut attempts_left = ATTEMPTS_MAX;
         loop {
-            let mut printer = ResultPrinter::new(&mut *out, self.format);
+            let mut printer = ResultPrinter::new(&mut *out, &self.style);
             let mut written = Ok(());
             let (reads, interrupter) = (&self.reads, &self.interrupter);
             let ran = self.leader.run(sql, |client| match reads {
@@ -166,7 +189,26 @@ impl Session {
         }
     }
 
-    fn reconnect(&mut self) -> Result<(), StatementError> {
+    /// Runs a statement whose rows nobody wants.
+    pub(crate) fn execute(&mut self, sql: &str) -> Result<(), StatementError> {
+        self.run(sql, &mut io::sink()).map(drop)
+    }
+
+    /// Runs statements of the open transaction in one request.
+    pub(super) fn execute_all(&mut self, sql: &str) -> Result<(), StatementError> {
+        let interrupter = Arc::clone(&self.interrupter);
+        self.ask_once(|client| client.execute_until(&interrupter, sql))
+    }
+
+    /// Ends the open transaction after a failure, which is what is told. If this fails too, the
+    /// session is lost, and the transaction with it.
+    pub(crate) fn roll_back(&mut self) {
+        if self.in_transaction() {
+            drop(self.execute("ROLLBACK"));
+        }
+    }
+
+    pub(super) fn reconnect(&mut self) -> Result<(), StatementError> {
         let reconnected = self.leader.client.reconnect();
         reconnected.map_err(StatementError::Failed)
     }
@@ -177,7 +219,7 @@ impl Session {
     }
 
     /// The rows of a query that changes nothing, as fresh as the session reads.
-    pub(super) fn rows(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
+    pub(crate) fn rows(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
         match self.reads.clone() {
             Some((level, database)) => self.ask(|client| client.query_at(level, &database, sql)),
             None => self.ask(|client| client.query(sql, &[])),
@@ -199,11 +241,18 @@ impl Session {
     }
 
     /// Asks something that is part of a transaction: if the session is lost, so is that.
-    pub(super) fn ask_once<T>(
+    pub(crate) fn ask_once<T>(
         &mut self,
         question: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, StatementError> {
         self.leader.run("", question).map_err(StatementError::from)
+    }
+}
+
+impl StatementError {
+    /// Whether SQLite has refused a statement, and its transaction goes on.
+    pub(crate) fn is_of_statement(&self) -> bool {
+        matches!(self, Self::Failed(error) if !is_interrupt(error))
     }
 }
 

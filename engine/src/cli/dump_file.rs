@@ -1,0 +1,88 @@
+//! A dump made into a database file by plain SQLite, on this machine.
+//!
+//! That takes what no node runs: a dump writes the schema table, and tables within virtual ones.
+
+use std::ffi::{CStr, CString};
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use rusqlite::{Connection, ffi, limits::Limit};
+use tempfile::TempPath;
+
+use super::progress::Progress;
+use super::script_file::{Piece, ScriptFile};
+use super::text_file::TextFile;
+use crate::client::tokens::tokens;
+
+/// Twice the longest row that a node reads, as a BLOB has two digits for a byte, and some more.
+const STATEMENT_BYTES_MAX: usize = 160 << 20;
+
+/// The first word of a dump stands within so many bytes.
+const START_BYTES: u64 = 64 << 10;
+
+/// Whether a file begins as a dump does.
+pub(super) fn is_dump(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let text = File::open(path).and_then(|file| TextFile::new(file, None));
+    // Whoever opens it as a database tells what is wrong with it.
+    drop(text.and_then(|text| text.take(START_BYTES).read_to_end(&mut start)));
+    let start = String::from_utf8_lossy(&start);
+    let first = tokens(&start).next().unwrap_or_default();
+    ["PRAGMA", "BEGIN", "CREATE"].contains(&first.to_ascii_uppercase().as_str())
+}
+
+/// The database that a dump makes, in the directory for temporary files.
+pub(super) fn load(path: &Path) -> io::Result<TempPath> {
+    let file = File::open(path)?;
+    let bytes = file.metadata()?.len();
+    let mut script = ScriptFile::new(file, STATEMENT_BYTES_MAX)?;
+    let database = tempfile::NamedTempFile::new()?.into_temp_path();
+    let connection = open(&database).map_err(io::Error::other)?;
+    let progress = Progress::begin(&format!("loading {}", path.display()));
+    while let Some(pieces) = script.next_pieces()? {
+        for piece in pieces {
+            let failure = match piece {
+                Piece::Command(line) => format!("{} is for `ringlite shell`", line.trim()),
+                Piece::Statement(statement) => match execute(&connection, statement.bytes()) {
+                    Ok(()) => continue,
+                    Err(message) => format!("{message}, in line {}", statement.line),
+                },
+            };
+            return Err(io::Error::other(failure));
+        }
+        progress.advance(script.read_bytes(), bytes);
+    }
+    match connection.is_autocommit() {
+        true => Ok(database),
+        false => Err(io::Error::other(
+            "it ends within a transaction, as if it were cut off",
+        )),
+    }
+}
+
+fn open(path: &Path) -> rusqlite::Result<Connection> {
+    let connection = Connection::open(path)?;
+    crate::sql::functions::add(&connection)?;
+    // A dump reaches no other file of this machine.
+    connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
+    connection.pragma_update(None, "synchronous", "OFF")?;
+    Ok(connection)
+}
+
+/// Runs a statement that need not be UTF-8.
+fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
+    let sql = CString::new(sql).map_err(|_| "a statement has a NUL".to_owned())?;
+    let nothing = std::ptr::null_mut();
+    // SAFETY: the handle lives as long as the connection, which only this thread uses. The text
+    // ends with a NUL, and SQLite's message is copied before any other call.
+    unsafe {
+        let handle = connection.handle();
+        match ffi::sqlite3_exec(handle, sql.as_ptr(), None, nothing, nothing.cast()) {
+            ffi::SQLITE_OK => Ok(()),
+            _ => Err(CStr::from_ptr(ffi::sqlite3_errmsg(handle))
+                .to_string_lossy()
+                .into_owned()),
+        }
+    }
+}

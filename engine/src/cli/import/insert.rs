@@ -1,0 +1,234 @@
+//! Rows go into their table, many in each statement.
+
+use std::num::NonZeroU64;
+
+use ringlite_replica::rows::Value;
+
+use super::source::Source;
+use super::target::Target;
+use super::{ImportError, Result, Rows};
+use crate::cli::shell::{Session, StatementError};
+use crate::client::PreparedStatement;
+use crate::client::literal::quoted;
+
+/// A statement has so many values, or so many bytes of them. More would hold a node's core for
+/// longer, and be no faster.
+const VALUES: usize = 4096;
+const BYTES: usize = 512 << 10;
+
+const SAVEPOINT: &str = "ringlite_import";
+
+/// How far an import has got for good.
+#[derive(Default)]
+pub(super) struct Committed {
+    pub(super) rows: u64,
+    /// Where the first and the last of them begin.
+    first_line: Option<u64>,
+    last_line: u64,
+}
+
+impl Committed {
+    /// What an error leaves in the table.
+    pub(super) fn left_after(&self, error: &ImportError) -> String {
+        let is_unknown = matches!(
+            error,
+            ImportError::Statement(StatementError::OutcomeUnknown(_))
+        );
+        let (rows, last) = (crate::cli::rows(self.rows), self.last_line);
+        match self.first_line.filter(|_| self.rows > 0) {
+            None if is_unknown => "All of it is imported, or nothing.".into(),
+            None => "Nothing is imported.".into(),
+            Some(_) if is_unknown => {
+                format!("Imported: {rows}, up to line {last}, and perhaps the next batch.")
+            }
+            Some(first) => format!("Imported: {rows}. To go on, add --omit {first}-{last}."),
+        }
+    }
+}
+
+/// Writes all rows: in a transaction of its own, in one for each `batch`, or as a part of the one
+/// that is open.
+pub(super) fn all(
+    session: &mut Session,
+    (source, rows): (&Source, &dyn Rows),
+    target: &Target,
+    batch: Option<NonZeroU64>,
+    committed: &mut Committed,
+) -> Result<()> {
+    let columns = rows.columns();
+    let names: Vec<_> = columns.iter().map(|(name, _)| quoted(name)).collect();
+    let mut writer = Writer {
+        is_nested: session.in_transaction(),
+        session,
+        insert: format!("INSERT INTO {}({}) VALUES ", target.name, names.join(",")),
+        width: columns.len(),
+        values: Vec::new(),
+        lines: Vec::new(),
+        bytes: 0,
+        prepared: None,
+    };
+    writer.begin()?;
+    let mut write = || {
+        if target.is_new() {
+            let column = |(name, kind): &(String, &str)| format!("{} {kind}", quoted(name));
+            let columns: Vec<_> = columns
+                .iter()
+                .map(|at| column(at).trim_end().to_owned())
+                .collect();
+            writer.session.execute(&format!(
+                "CREATE TABLE {} ({})",
+                target.name,
+                columns.join(", ")
+            ))?;
+        }
+        let mut count = 0;
+        rows.each(source, &mut |line, row| {
+            committed.first_line.get_or_insert(line);
+            writer.add(line, row)?;
+            count += 1;
+            if batch.is_some_and(|rows| count % rows == 0) {
+                source.check_is_unchanged()?;
+                writer.commit()?;
+                (committed.rows, committed.last_line) = (count, line);
+                writer.begin()?;
+            }
+            Ok(())
+        })?;
+        source.check_is_unchanged()?;
+        writer.commit()?;
+        committed.rows = count;
+        Ok(())
+    };
+    let written = write();
+    if written.is_err() {
+        writer.roll_back();
+    }
+    writer.forget_statement();
+    written
+}
+
+struct Writer<'a> {
+    session: &'a mut Session,
+    /// Whether a transaction was open before.
+    is_nested: bool,
+    /// A statement, up to its values.
+    insert: String,
+    width: usize,
+    /// The rows that wait, and the line of each.
+    values: Vec<Value>,
+    lines: Vec<u64>,
+    bytes: usize,
+    /// The last statement, with the text of its values.
+    prepared: Option<(String, PreparedStatement)>,
+}
+
+impl Writer<'_> {
+    fn begin(&mut self) -> Result<()> {
+        Ok(self.session.execute(&match self.is_nested {
+            true => format!("SAVEPOINT {SAVEPOINT}"),
+            false => "BEGIN IMMEDIATE".to_owned(),
+        })?)
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        self.send()?;
+        self.session.stop.check()?;
+        match self.is_nested {
+            true => self.session.execute(&format!("RELEASE {SAVEPOINT}"))?,
+            false => {
+                // The next transaction may be with another leader, which does not know it.
+                self.forget_statement();
+                self.session.execute("COMMIT")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn roll_back(&mut self) {
+        let session = &mut *self.session;
+        let mut undo = |verb| session.execute(&format!("{verb} {SAVEPOINT}")).is_ok();
+        if !(self.is_nested && undo("ROLLBACK TO") && undo("RELEASE")) {
+            session.roll_back();
+        }
+    }
+
+    fn add(&mut self, line: u64, row: &mut Vec<Value>) -> Result<()> {
+        let bytes = |value: &Value| match value {
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => bytes.len(),
+            _ => 0,
+        };
+        self.bytes += row.iter().map(bytes).sum::<usize>();
+        self.values.append(row);
+        self.lines.push(line);
+        match self.values.len() >= VALUES || self.bytes >= BYTES {
+            true => self.send(),
+            false => Ok(()),
+        }
+    }
+
+    /// If the table refuses the rows that wait, they go one by one, to find which it is.
+    fn send(&mut self) -> Result<()> {
+        let (mut values, lines) = (
+            std::mem::take(&mut self.values),
+            std::mem::take(&mut self.lines),
+        );
+        self.bytes = 0;
+        let places: Vec<_> = values.chunks_mut(self.width).map(places).collect();
+        if places.is_empty() {
+            return Ok(());
+        }
+        match self.execute(places.join(","), &values) {
+            Err(error) if error.is_of_statement() => {}
+            sent => return Ok(sent?),
+        }
+        for ((line, places), row) in lines.into_iter().zip(places).zip(values.chunks(self.width)) {
+            self.execute(places, row)
+                .map_err(|source| ImportError::Row { line, source })?;
+        }
+        Ok(())
+    }
+
+    fn execute(
+        &mut self,
+        places: String,
+        values: &[Value],
+    ) -> std::result::Result<(), StatementError> {
+        let statement = match self.prepared.take_if(|(known, _)| *known == places) {
+            Some((_, statement)) => statement,
+            None => {
+                self.forget_statement();
+                let sql = format!("{}{places}", self.insert);
+                self.session.ask_once(|client| client.prepare(&sql))?
+            }
+        };
+        let done = self
+            .session
+            .ask_once(|client| client.execute_prepared(&statement, values));
+        self.prepared = Some((places, statement));
+        done.map(drop)
+    }
+
+    fn forget_statement(&mut self) {
+        if let Some((_, statement)) = self.prepared.take() {
+            // If this fails, the session is lost, which the next request finds out.
+            drop(self.session.ask_once(|client| client.finalize(statement)));
+        }
+    }
+}
+
+/// The parameters of a row. A text ends at a NUL on the wire, so that one goes as an escape.
+fn places(row: &mut [Value]) -> String {
+    let mut places = String::new();
+    for value in row {
+        places.push(if places.is_empty() { '(' } else { ',' });
+        places.push_str(match value {
+            Value::Text(text) if text.contains('\0') => {
+                *text = text.replace('\\', "\\\\").replace('\0', "\\0000");
+                "unistr(?)"
+            }
+            _ => "?",
+        });
+    }
+    places + ")"
+}

@@ -1,0 +1,230 @@
+//! The rows of JSON Lines: an object in each line, whose keys are the columns.
+//!
+//! Values keep the types that JSON gives them. `true` and `false` are 1 and 0, as in SQLite. An
+//! array, an object and an integer of more than 64 bits are texts, just as they stand.
+
+use std::collections::HashMap;
+use std::io::{BufRead, Read};
+
+use ringlite_replica::rows::Value;
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use super::options::{Options, Type};
+use super::source::{self, Source, not_utf8};
+use super::target::Target;
+use super::{COLUMNS_MAX, ImportError, ROW_BYTES_MAX, Result, Rows, TakeRow, shown};
+
+/// A real has every integer up to this one.
+const EXACT_MAX: u64 = 1 << 53;
+
+pub(super) struct JsonLines<'a> {
+    options: &'a Options,
+    columns: Vec<Column>,
+    /// The column of each key; `None` for one that is left out.
+    places: HashMap<String, Option<usize>>,
+}
+
+#[derive(Default)]
+struct Column {
+    name: String,
+    /// The last line that has a value for it.
+    line: u64,
+    has_texts: bool,
+    has_reals: bool,
+    has_integers: bool,
+    has_large: bool,
+}
+
+/// Whether the file is JSON, by its options or by how it begins.
+pub(super) fn is_json(source: &Source, options: &Options) -> Result<bool> {
+    if options.json || options.csv || options.ascii || options.separator.is_some() {
+        return Ok(options.json);
+    }
+    let mut text = source.text()?;
+    let signs = text
+        .fill_buf()?
+        .iter()
+        .filter(|byte| !byte.is_ascii_whitespace());
+    let start: Vec<_> = signs.copied().take(2).collect();
+    Ok([b"{\"", b"{}", b"[{"].iter().any(|signs| start == *signs))
+}
+
+impl<'a> JsonLines<'a> {
+    /// Reads all of the file, and finds its columns.
+    pub(super) fn read(source: &Source, options: &'a Options, target: &Target) -> Result<Self> {
+        if options.types.iter().any(|(_, kind)| *kind != Type::Skip) {
+            let why = "JSON has its own types: --type can only skip a key";
+            return Err(ImportError::Usage(why.into()));
+        }
+        let mut file = Self {
+            options,
+            columns: Vec::new(),
+            places: HashMap::new(),
+        };
+        each_object(source, options, |line, members| {
+            for (key, value) in members {
+                let Some(place) = file.place(&key, target)? else {
+                    continue;
+                };
+                let column = &mut file.columns[place];
+                if std::mem::replace(&mut column.line, line) == line {
+                    let name = shown(&column.name);
+                    return Err(ImportError::File(format!(
+                        "line {line} has two values for the column {name}: rename a key"
+                    )));
+                }
+                match value {
+                    Value::Integer(integer) => {
+                        column.has_integers = true;
+                        column.has_large |= integer.unsigned_abs() > EXACT_MAX;
+                    }
+                    Value::Real(_) => column.has_reals = true,
+                    Value::Text(_) => column.has_texts = true,
+                    _ => {}
+                }
+            }
+            Ok(())
+        })?;
+        Ok(file)
+    }
+
+    fn place(&mut self, key: &str, target: &Target) -> Result<Option<usize>> {
+        if let Some(place) = self.places.get(key) {
+            return Ok(*place);
+        }
+        if self.places.len() > 2 * COLUMNS_MAX {
+            return Err(ImportError::File(format!(
+                "its objects have more keys than the {COLUMNS_MAX} columns that a table may have"
+            )));
+        }
+        let name = match target.column(key) {
+            _ if self.options.type_of(key).is_some() => None,
+            Some(column) => Some(column.name.clone()),
+            None if target.is_new() => Some(key.replace('\0', "")),
+            None => return Err(ImportError::File(target.lacks(key))),
+        };
+        let place = name.map(|name| {
+            let known = self
+                .columns
+                .iter()
+                .position(|at| at.name.eq_ignore_ascii_case(&name));
+            known.unwrap_or_else(|| {
+                self.columns.push(Column {
+                    name,
+                    ..Column::default()
+                });
+                self.columns.len() - 1
+            })
+        });
+        self.places.insert(key.to_owned(), place);
+        Ok(place)
+    }
+}
+
+impl Rows for JsonLines<'_> {
+    /// A column without a type keeps each value as it is.
+    fn columns(&self) -> Vec<(String, &'static str)> {
+        let declared = |at: &Column| match (at.has_texts, at.has_reals, at.has_integers) {
+            (true, false, false) => "TEXT",
+            (false, false, true) => "INTEGER",
+            (false, true, _) if !at.has_large => "REAL",
+            _ => "",
+        };
+        self.columns
+            .iter()
+            .map(|at| (at.name.clone(), declared(at)))
+            .collect()
+    }
+
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn each(&self, source: &Source, take: &mut TakeRow<'_>) -> Result<()> {
+        each_object(source, self.options, |line, members| {
+            let mut row = vec![Value::Null; self.columns.len()];
+            for (key, value) in members {
+                if let Some(place) = self.places.get(&key).ok_or_else(source::changed)? {
+                    row[*place] = value;
+                }
+            }
+            take(line, &mut row)
+        })
+    }
+}
+
+fn each_object(
+    source: &Source,
+    options: &Options,
+    mut take: impl FnMut(u64, Vec<(String, Value)>) -> Result<()>,
+) -> Result<()> {
+    let (mut input, mut bytes) = (source.text()?, Vec::new());
+    for line in 1.. {
+        bytes.clear();
+        match (&mut input)
+            .take(ROW_BYTES_MAX as u64)
+            .read_until(b'\n', &mut bytes)?
+        {
+            0 => break,
+            ROW_BYTES_MAX => {
+                let what = format!("has more than {} MiB", ROW_BYTES_MAX >> 20);
+                return Err(no_object(line, &what));
+            }
+            _ if line <= options.skip || options.omits(line) || bytes.trim_ascii().is_empty() => {}
+            _ => {
+                let text = std::str::from_utf8(&bytes).map_err(|_| not_utf8(line, &bytes, &[]))?;
+                let Members(members) = serde_json::from_str(text.trim_end()).map_err(|error| {
+                    let error = error.to_string().replace("at line 1 column", "at byte");
+                    no_object(line, &format!("is no object of JSON ({error})"))
+                })?;
+                take(line, members)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn no_object(line: u64, what: &str) -> ImportError {
+    ImportError::File(format!(
+        "line {line} {what}. --omit {line} leaves it out; `jq -c '.[]'` makes lines of an array, \
+         and `jq -c .` of objects that have several"
+    ))
+}
+
+/// Those of an object, in their order.
+struct Members(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> std::result::Result<Self, D::Error> {
+        from.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Self;
+
+    fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(mut self, mut map: M) -> std::result::Result<Self, M::Error> {
+        while let Some((key, raw)) = map.next_entry::<String, &RawValue>()? {
+            let text = raw.get();
+            let value = match text.as_bytes()[0] {
+                b'n' => Value::Null,
+                b't' | b'f' => Value::Integer((text == "true").into()),
+                b'"' => Value::Text(serde_json::from_str(text).map_err(serde::de::Error::custom)?),
+                b'{' | b'[' => Value::Text(text.to_owned()),
+                _ if text.contains(['.', 'e', 'E']) => {
+                    Value::Real(text.parse().map_err(serde::de::Error::custom)?)
+                }
+                _ => text
+                    .parse()
+                    .map_or_else(|_| Value::Text(text.to_owned()), Value::Integer),
+            };
+            self.0.push((key, value));
+        }
+        Ok(self)
+    }
+}

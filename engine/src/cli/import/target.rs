@@ -1,0 +1,96 @@
+//! The table that a file goes into.
+
+use ringlite_replica::rows::Value;
+
+use super::options::Type;
+use super::{ImportError, Result, shown, typed};
+use crate::cli::shell::Session;
+use crate::client::literal::{quoted, text_literal};
+
+#[derive(Debug, Default)]
+pub(super) struct Target {
+    /// With its schema, as SQL.
+    pub(super) name: String,
+    /// Those that take values; none if the table is still to be made.
+    pub(super) columns: Vec<Column>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Column {
+    pub(super) name: String,
+    /// In capitals.
+    pub(super) declared: String,
+    pub(super) takes_null: bool,
+}
+
+impl Target {
+    pub(super) fn find(session: &mut Session, schema: &str, table: &str) -> Result<Self> {
+        let found = session.rows(&format!(
+            "SELECT name, upper(type), \"notnull\" FROM pragma_table_info({}, {})",
+            text_literal(table.as_bytes()),
+            text_literal(schema.as_bytes())
+        ))?;
+        let column = |row: Vec<Value>| match <[Value; 3]>::try_from(row) {
+            Ok([Value::Text(name), Value::Text(declared), not_null]) => Ok(Column {
+                name,
+                declared,
+                takes_null: not_null == Value::Integer(0),
+            }),
+            _ => Err(ImportError::Usage(format!(
+                "a column of {table} is not named in UTF-8"
+            ))),
+        };
+        Ok(Self {
+            name: format!("{}.{}", quoted(schema), quoted(table)),
+            columns: found.rows.into_iter().map(column).collect::<Result<_>>()?,
+        })
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        self.columns.is_empty()
+    }
+
+    /// The column that a file means by a name.
+    pub(super) fn column(&self, name: &str) -> Option<&Column> {
+        let exact = self.columns.iter().find(|column| column.name == name);
+        exact.or_else(|| {
+            self.columns
+                .iter()
+                .find(|column| is_same_name(&column.name, name))
+        })
+    }
+
+    /// Why a column of the file has no place.
+    pub(super) fn lacks(&self, name: &str) -> String {
+        format!(
+            "the table has no column {}: add it, or leave it out with --type {}",
+            shown(name),
+            typed(&format!("{name}=skip"))
+        )
+    }
+}
+
+impl Column {
+    /// What SQLite makes of all values in it (datatype3.html, section 3.1). `None` if it keeps
+    /// numbers and texts alike, as a column of dates does.
+    pub(super) fn affinity(&self) -> Option<Type> {
+        let has = |parts: &[&str]| parts.iter().any(|part| self.declared.contains(part));
+        [
+            (&["INT"][..], Type::Integer),
+            (&["CHAR", "CLOB", "TEXT"], Type::Text),
+            (&["BLOB"], Type::Blob),
+            (&["REAL", "FLOA", "DOUB"], Type::Real),
+        ]
+        .into_iter()
+        .find_map(|(parts, affinity)| has(parts).then_some(affinity))
+    }
+}
+
+/// `First Name` is `first_name`.
+pub(super) fn is_same_name(one: &str, other: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = char> {
+        let letters = name.trim().chars().flat_map(char::to_lowercase);
+        letters.map(|c| if c == ' ' || c == '-' { '_' } else { c })
+    }
+    letters(one).eq(letters(other))
+}

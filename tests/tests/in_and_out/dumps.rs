@@ -1,0 +1,173 @@
+//! Dumps of sqlite3 into the shell, and ours into sqlite3.
+
+use rusqlite::{Connection, types::ValueRef};
+
+use super::{Desk, assert_told};
+
+const DATABASE: &str = r#"
+    CREATE TABLE "odd ""one" (id INTEGER PRIMARY KEY AUTOINCREMENT, v, twice AS (id * 2) STORED);
+    INSERT INTO "odd ""one" (v) VALUES (CAST(x'610D0A62' AS TEXT)), (CAST(x'4DFC6C27' AS TEXT)),
+        ('ä;
+.quit'), (9e999), (-9e999), (0.1), (x''), (''), (NULL), (-9223372036854775808);
+    CREATE TABLE gone (a);
+    CREATE VIEW of_gone AS SELECT a FROM gone;
+    DROP TABLE gone;
+    CREATE VIRTUAL TABLE notes USING fts5(title UNINDEXED, body, tokenize = 'porter');
+    INSERT INTO notes (rowid, title, body) VALUES (7, 1.5, 'running dogs'), (9, NULL, 'a dog');
+    INSERT INTO notes (notes, rank) VALUES ('rank', 'bm25(0.0, 5.0)');
+    CREATE VIRTUAL TABLE terms USING fts5vocab(notes, 'row');
+    CREATE VIRTUAL TABLE "old notes" USING fts4(body, languageid="language");
+    INSERT INTO "old notes" (docid, body, language) VALUES (3, 'ein Hund', 2);
+    CREATE TABLE posts (id INTEGER PRIMARY KEY, body);
+    CREATE VIRTUAL TABLE found USING fts5(body, content = posts, content_rowid = id);
+    CREATE TRIGGER posted AFTER INSERT ON posts BEGIN
+        INSERT INTO found (rowid, body) VALUES (new.id, new.body); END;
+    INSERT INTO posts VALUES (5, 'one dog'), (6, 'one cat');
+    CREATE VIRTUAL TABLE boxes USING rtree(id, x0, x1, y0, y1, +label);
+    CREATE VIRTUAL TABLE spans USING rtree_i32(id, first, last);
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1500)
+        INSERT INTO boxes SELECT -i, i / 7.0, i / 3.0, -1e30, 0.1, 'box ' || i FROM n;
+    INSERT INTO spans VALUES (1, -5, 2147483647);
+    CREATE INDEX by_body ON posts (body);
+    ANALYZE posts;
+"#;
+
+const QUESTIONS: [&str; 12] = [
+    "SELECT name, sql FROM sqlite_schema WHERE name NOT GLOB 'sqlite_stat*' ORDER BY name",
+    r#"SELECT * FROM "odd ""one""#,
+    "SELECT * FROM sqlite_sequence",
+    "SELECT * FROM sqlite_stat1",
+    "SELECT rowid, *, rank FROM notes('dog')",
+    "SELECT * FROM terms",
+    r#"SELECT docid, body FROM "old notes" WHERE body MATCH 'hund' AND language = 2"#,
+    "SELECT rowid, body FROM found('dog')",
+    "SELECT * FROM boxes ORDER BY id",
+    "SELECT count(*) FROM boxes WHERE x0 > 100",
+    "SELECT * FROM spans",
+    "PRAGMA integrity_check",
+];
+
+/// The answers of a file, with the bytes and the type of each value.
+fn answers(desk: &Desk, file: &str) -> Vec<String> {
+    let connection = Connection::open(desk.path(file)).unwrap();
+    let answer = |sql: &str| {
+        let mut statement = connection.prepare(sql).unwrap();
+        let columns = statement.column_count();
+        let value = |value: ValueRef<'_>| match value {
+            ValueRef::Text(text) => format!("'{}'", text.escape_ascii()),
+            other => format!("{other:?}"),
+        };
+        let rows = statement.query_map([], |row| {
+            Ok((0..columns)
+                .map(|at| value(row.get_ref_unwrap(at)))
+                .collect::<String>())
+        });
+        let rows: Vec<_> = rows.unwrap().map(Result::unwrap).collect();
+        assert!(!rows.is_empty(), "{file}: {sql}");
+        rows.join("\n")
+    };
+    QUESTIONS.map(answer).to_vec()
+}
+
+#[test]
+fn a_database_is_the_same_after_each_way() {
+    let desk = Desk::new();
+    desk.write("make.sql", DATABASE);
+    // VACUUM puts a virtual table behind the tables that it consists of.
+    desk.run(
+        "sqlite3 -bail first.db < make.sql
+         sqlite3 first.db \"VACUUM INTO 'vacuumed.db'\"
+         for name in first vacuumed; do
+           sqlite3 $name.db .dump | $R shell $A --db $name
+           $R backup $A $name $name-loaded.db
+         done
+         $R shell $A --db first .dump > ours.sql
+         sqlite3 -bail back.db < ours.sql
+         iconv -f UTF-8 -t UTF-16 ours.sql | $R shell $A --db again
+         $R backup $A again again.db
+         sqlite3 first.db .dump > theirs.sql
+         $R restore $A restored theirs.sql
+         $R backup $A restored restored.db",
+    )
+    .succeeded();
+    let expected = answers(&desk, "first.db");
+    for name in [
+        "first-loaded",
+        "vacuumed-loaded",
+        "back",
+        "again",
+        "restored",
+    ] {
+        assert_eq!(answers(&desk, &format!("{name}.db")), expected, "{name}");
+    }
+}
+
+#[test]
+fn a_database_of_utf16_is_dumped_as_utf8() {
+    let desk = Desk::new();
+    let dump = desk.run(
+        "sqlite3 wide.db \"PRAGMA encoding = 'UTF-16le'; CREATE TABLE t (a, b, c);
+           CREATE TABLE u (a); INSERT INTO t VALUES ('ä', 'a' || char(0, 13, 10), 1)\"
+         $R restore $A main.db wide.db >/dev/null
+         $R shell $A '.dump t'",
+    );
+    let expected = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t (a, b, c);\n\
+        INSERT INTO \"t\" VALUES('ä',CAST(X'61000D0A' AS TEXT),1);\nCOMMIT;\n";
+    assert_eq!(dump.succeeded(), expected);
+}
+
+#[test]
+fn what_the_shell_cannot_load_names_the_way_that_can() {
+    let desk = Desk::new();
+    desk.run(
+        "sqlite3 bare.db \"CREATE VIRTUAL TABLE t USING fts5(a, content='');
+           INSERT INTO t (rowid, a) VALUES (4, 'dog')\" .dump > bare.sql",
+    )
+    .succeeded();
+    desk.write("latin.sql", b"CREATE TABLE t (a DEFAULT '\xfc');");
+    let long = "x".repeat(17 << 20);
+    desk.write(
+        "long.sql",
+        format!("BEGIN; CREATE TABLE t AS SELECT '{long}'; COMMIT;"),
+    );
+    for name in ["bare", "latin", "long"] {
+        assert_told(
+            &desk.run(&format!("$R shell $A < {name}.sql")),
+            &["ringlite restore"],
+        );
+        desk.run(&format!("$R restore $A {name} {name}.sql"))
+            .succeeded();
+    }
+    assert_eq!(desk.script(".tables").succeeded(), "");
+    let again = "$R shell $A --db bare .dump | sqlite3 back.db
+                 sqlite3 back.db \"SELECT rowid FROM t('dog')\"";
+    assert_eq!(desk.run(again).succeeded(), "4\n");
+    desk.write(
+        "attaches.sql",
+        "CREATE TABLE t (a); ATTACH 'other.db' AS other;",
+    );
+    assert_told(
+        &desk.run("$R restore $A attaches attaches.sql"),
+        &["attached"],
+    );
+}
+
+#[test]
+fn a_dump_that_fails_or_is_cut_off_leaves_nothing() {
+    let desk = Desk::new();
+    let rows: String = (1..=500)
+        .map(|id| format!("INSERT INTO t VALUES({id});\n"))
+        .collect();
+    let start = format!("BEGIN;\nCREATE TABLE t (id UNIQUE);\n{rows}");
+    assert_told(&desk.script(&start), &["ends within a transaction"]);
+    desk.write("cut.sql", &start);
+    assert_told(&desk.run("$R restore $A cut cut.sql"), &["cut off"]);
+    let twice = format!("{start}INSERT INTO t VALUES(77);\nINSERT INTO t VALUES(0);\nCOMMIT;");
+    assert_told(
+        &desk.script(&twice),
+        &["UNIQUE", "in line 503: INSERT INTO t VALUES(77);"],
+    );
+    assert_eq!(desk.script(".tables").succeeded(), "");
+    let whole = format!("{start}SELECT count(*), last_insert_rowid(), changes() FROM t; COMMIT;");
+    assert_eq!(desk.script(&whole).succeeded(), "500|500|1\n");
+}

@@ -1,0 +1,112 @@
+//! Files into tables. How their cells are read is tested beside the code.
+
+use std::fmt::Write as _;
+
+use ringlite_tests::nodes::wait_until;
+use rustix::process::Signal;
+
+use super::terminal::Terminal;
+use super::{Desk, assert_told, process};
+
+#[test]
+fn what_is_printed_is_imported_again() {
+    let desk = Desk::new();
+    let script = "CREATE TABLE t (i INTEGER, r REAL, t TEXT, b BLOB);
+        INSERT INTO t VALUES (-9223372036854775808, 0.1 + 0.2, ' a,\"b\"\r\n\tc ', x'00ff'),
+            (NULL, 9e999, '', NULL), (1, 1e-300, NULL, x''), (2, 3.0, '007', 'text');";
+    desk.script(script).succeeded();
+    for (format, columns) in [("csv", "*"), ("tsv", "*"), ("ndjson", "i, t")] {
+        let same = format!(
+            "$R shell $A 'CREATE TABLE {format} (i INTEGER, r REAL, t TEXT, b BLOB)'
+             $R shell $A --format {format} 'SELECT {columns} FROM t' | $R import $A - {format}
+             cmp <($R shell $A 'SELECT {columns} FROM t') \
+                 <($R shell $A 'SELECT {columns} FROM {format}')"
+        );
+        let told = desk.run(&same).succeeded();
+        assert_eq!(told, format!("4 rows imported into {format}\n"));
+    }
+    desk.write("nul.csv", "a\nb\\0000\0c\n");
+    let stored = desk.script(".import nul.csv nul\nSELECT hex(a) FROM nul");
+    assert_eq!(stored.succeeded(), "625C303030300063\n");
+}
+
+#[test]
+fn a_table_takes_columns_by_their_names_or_by_their_places() {
+    let desk = Desk::new();
+    desk.write("named.csv", "Zip,First Name\n007,\n");
+    desk.write("placed.csv", "2,Bo,1.50\n");
+    desk.write("foreign.csv", "Nummer,Vorname,PLZ\n3,Cy,x\n");
+    desk.write("more.csv", "id,first_name,pet\n4,Di,Rex\n");
+    let table = "CREATE TABLE p (id INTEGER PRIMARY KEY, first_name TEXT NOT NULL, zip TEXT)";
+    desk.script(table).succeeded();
+    assert_told(
+        &desk.script(".import foreign.csv p"),
+        &["\"Nummer\" is no number", "--omit 1"],
+    );
+    assert_told(&desk.script(".import more.csv p"), &["--type pet=skip"]);
+    let script = ".import --csv named.csv p\n.import placed.csv p\n.import --skip 1 foreign.csv p\n\
+        .import more.csv p --type pet=skip\n.nullvalue NULL\nSELECT * FROM p";
+    let expected = "1||007\n2|Bo|1.50\n3|Cy|x\n4|Di|NULL\n";
+    assert_eq!(desk.script(script).succeeded(), expected);
+}
+
+fn numbers(count: usize) -> String {
+    (1..=count).fold("id\n".to_owned(), |mut file, id| {
+        writeln!(file, "{id}").unwrap();
+        file
+    })
+}
+
+#[test]
+fn a_row_that_is_refused_leaves_nothing_but_whole_batches() {
+    let desk = Desk::new();
+    desk.write("t.csv", numbers(5000));
+    let count = || desk.script("SELECT count(*) FROM t").succeeded();
+    desk.script("CREATE TABLE t (id UNIQUE); INSERT INTO t VALUES (4500)")
+        .succeeded();
+    assert_told(
+        &desk.run("$R import $A t.csv"),
+        &["line 4501: UNIQUE", "Nothing is imported"],
+    );
+    assert_eq!(count(), "1\n");
+    let within = "BEGIN; DELETE FROM t;\n.import t.csv t\nSELECT count(*) FROM t; ROLLBACK";
+    assert_eq!(desk.script(within).succeeded(), "5000\n");
+    let batches = desk.run("$R import $A t.csv --batch 2000");
+    assert_told(&batches, &["4000 rows", "--omit 2-4001"]);
+    assert_eq!(count(), "4001\n");
+    desk.run("$R import $A t.csv --batch 2000 --omit 2-4001,4501")
+        .succeeded();
+    assert_eq!(count(), "5000\n");
+}
+
+#[test]
+fn ctrl_c_leaves_nothing_half_done() {
+    let desk = Desk::new();
+    desk.write("t.csv", numbers(100_000));
+    let rows = "INSERT INTO t VALUES (1);\n".repeat(100_000);
+    desk.write("t.sql", format!("BEGIN;\n{rows}COMMIT;\n"));
+    // Each row takes a while.
+    let slow = "CREATE TABLE t (id CHECK (length(hex(zeroblob(100000 + id))) > 0))";
+    desk.script(slow).succeeded();
+    let mut terminal = Terminal::start(desk.command("exec $R shell $A"));
+    for (line, bar) in [(".import t.csv t", "importing"), (".read t.sql", "loading")] {
+        terminal.press(&format!("{line}\r"));
+        terminal.wait_for(|line| line.starts_with(bar));
+        process::signal(terminal.process(), Signal::INT);
+        terminal.wait_for(|line| line == "main.db> ");
+        let counted =
+            terminal.enter("SELECT 'none' FROM (SELECT count(*) AS n FROM t) WHERE n = 0;");
+        assert!(counted.contains("1 row"), "{counted}");
+    }
+    assert_eq!(terminal.text().matches("interrupted").count(), 2);
+
+    let mut import = Terminal::open(desk.command("exec $R import $A t.csv"));
+    import.wait_for(|line| line.starts_with("importing"));
+    process::signal(import.process(), Signal::INT);
+    wait_until("the write lock", || {
+        let counted = desk.script("BEGIN IMMEDIATE; SELECT count(*) FROM t; COMMIT");
+        (counted.stdout == "0\n")
+            .then_some(())
+            .ok_or(format!("{counted:?}"))
+    });
+}

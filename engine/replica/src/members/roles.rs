@@ -177,9 +177,13 @@ impl<'a> View<'a> {
     }
 
     /// Whether the other voters can do without this one. Those that are silent may be as good as
-    /// gone: the others must be a majority without them.
+    /// gone: the others must be a majority without them. So may those be that have not caught up,
+    /// since a new leader takes everybody for present at first.
     fn can_spare(self, voter: &Candidate) -> bool {
-        let here = |member: &&Candidate| member.presence == Presence::Here && member.id != voter.id;
+        let here = |member: &&Candidate| {
+            let answers = member.is_leader || member.is_caught_up;
+            member.presence == Presence::Here && answers && member.id != voter.id
+        };
         let left = self.of(Voter).count() - 1;
         self.of(Voter).filter(here).count() > left / 2
     }
@@ -226,8 +230,8 @@ mod tests {
         }
     }
 
-    /// `V`, `S` and `P` are a voter, a standby and a spare from node 1 on; `s` is a standby that
-    /// has not caught up. A `?` behind one means that it is silent, a `!` that it is gone.
+    /// `V`, `S` and `P` are a voter, a standby and a spare from node 1 on; `v` and `s` have
+    /// not caught up. A `?` behind one means that it is silent, a `!` that it is gone.
     fn cluster(text: &str) -> Vec<Candidate> {
         let mut members: Vec<Candidate> = Vec::new();
         for letter in text.chars() {
@@ -236,9 +240,9 @@ mod tests {
                 'V' => members.push(member(id, Voter)),
                 'S' => members.push(member(id, Standby)),
                 'P' => members.push(member(id, Spare)),
-                's' => members.push(Candidate {
+                'v' | 's' => members.push(Candidate {
                     is_caught_up: false,
-                    ..member(id, Standby)
+                    ..member(id, if letter == 'v' { Voter } else { Standby })
                 }),
                 '?' => members.last_mut().unwrap().presence = Presence::Silent,
                 '!' => members.last_mut().unwrap().presence = Presence::Gone,
@@ -273,6 +277,8 @@ mod tests {
             // Too many of them.
             ("VVVV", Some((4, Standby))),
             ("VVVV?", Some((4, Standby))),
+            // A new leader has not heard of two of them yet.
+            ("VvvV", None),
             ("VVV?V", Some((3, Standby))),
             ("VVVV?V?", Some((5, Standby))),
             ("VVVSSSS", Some((7, Spare))),

@@ -521,11 +521,12 @@ impl Cluster {
                 continue;
             }
             let idle_time = self.settings.write_idle_ticks * TICK * 9 / 10;
-            let has_idled = |client: &Client| client.has_idled(id, idle_time);
+            // One whose patience has ended has interrupted its script itself.
+            let is_due = |client: &Client| client.is_due_an_outcome(id, idle_time);
             assert!(
                 !self.is_orderly
                     || !matches!(reply, Err(Error::OutcomeUnknown))
-                    || self.clients.iter().any(has_idled),
+                    || !self.clients.iter().any(is_due),
                 "{id:?} is left without a known outcome by a leader that hands over"
             );
             if id.session.0 >= DIGEST_SESSION {

@@ -191,11 +191,9 @@ impl Cluster {
             self.begin_operations();
             let leader = self.lead("a leader that hands over");
             // The leader after the first round may have given other roles.
-            if self.voters(leader) < 2 {
-                return;
-            }
+            let is_alone = self.voters(leader) < 2;
             let begun = self.tally.of(Kind::Transferred);
-            self.is_orderly = true;
+            self.is_orderly = !is_alone;
             if round == 0 {
                 self.request(leader, MemberRequest::Transfer { to: None });
                 self.settle("a transfer", |cluster| cluster.operators.is_idle());
@@ -204,7 +202,7 @@ impl Cluster {
             } else {
                 self.stop(leader);
                 self.settle("a stop", |cluster| cluster.nodes[leader].process.is_none());
-                self.tally.count(Kind::StopInCalm);
+                self.tally.add(Kind::StopInCalm, u64::from(!is_alone));
                 self.start(leader);
             }
             self.lead("a leader after that");

@@ -82,7 +82,8 @@ fn statements_and_transactions_may_span_lines() {
     let printed = shell.argument(Format::Json, argument).succeeded();
     assert_eq!(printed, "[{\"n\":1}]\n");
     // A transaction that the input leaves open is rolled back.
-    shell.json("BEGIN;\nDELETE FROM pets;\n");
+    let open = shell.script(Format::Json, "BEGIN;\nDELETE FROM pets;\n");
+    assert!(open.refusal().contains("ends within a transaction"));
     assert_eq!(
         shell.json("SELECT count(*) AS n FROM pets"),
         "[{\"n\":1}]\n"
@@ -134,7 +135,7 @@ fn the_first_error_ends_the_script_with_a_status() {
     assert_eq!(failed.stdout, "[{\"a\":1}]\n");
     assert_eq!(
         failed.refusal(),
-        "UNIQUE constraint failed: t.a (code 1555), in: INSERT INTO t VALUES (1);"
+        "UNIQUE constraint failed: t.a (code 1555), in line 4: INSERT INTO t VALUES (1);"
     );
     assert_eq!(shell.json("SELECT count(*) AS n FROM t"), "[{\"n\":1}]\n");
     for (sql, words) in [

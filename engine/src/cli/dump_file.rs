@@ -5,6 +5,7 @@
 use std::ffi::{CStr, CString};
 use std::fs::File;
 use std::io::{self, Read};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use rusqlite::{Connection, ffi, limits::Limit};
@@ -21,8 +22,11 @@ const STATEMENT_BYTES_MAX: usize = 160 << 20;
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;
 
-/// Whether a file begins as a dump does.
+/// Whether a file begins as a dump does. A pipe cannot be looked into, and can be nothing else.
 pub(super) fn is_dump(path: &Path) -> bool {
+    if path.metadata().is_ok_and(|file| file.file_type().is_fifo()) {
+        return true;
+    }
     let mut start = Vec::new();
     let text = File::open(path).and_then(|file| TextFile::new(file, None));
     // Whoever opens it as a database tells what is wrong with it.
@@ -35,7 +39,7 @@ pub(super) fn is_dump(path: &Path) -> bool {
 /// The database that a dump makes, in the directory for temporary files.
 pub(super) fn load(path: &Path) -> io::Result<TempPath> {
     let file = File::open(path)?;
-    let bytes = file.metadata()?.len();
+    let bytes = Some(file.metadata()?.len()).filter(|bytes| *bytes > 0);
     let mut script = ScriptFile::new(file, STATEMENT_BYTES_MAX)?;
     let database = tempfile::NamedTempFile::new()?.into_temp_path();
     let connection = open(&database).map_err(io::Error::other)?;
@@ -51,9 +55,14 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
             };
             return Err(io::Error::other(failure));
         }
-        progress.advance(script.read_bytes(), bytes);
+        progress.advance_of(script.read_bytes(), bytes);
     }
     match connection.is_autocommit() {
+        // A database without a table has no page until something is written.
+        true if database.metadata()?.len() == 0 => {
+            let written = connection.pragma_update(None, "user_version", 0);
+            written.map(|()| database).map_err(io::Error::other)
+        }
         true => Ok(database),
         false => Err(io::Error::other(
             "it ends within a transaction, as if it were cut off",

@@ -317,7 +317,8 @@ fn write_joined(
     out.write_all(behind.as_bytes())
 }
 
-fn literal<'a>(style: &'a Style, value: &'a Value) -> Cow<'a, str> {
+/// A value as SQL writes it.
+pub(super) fn literal<'a>(style: &'a Style, value: &'a Value) -> Cow<'a, str> {
     match value {
         Value::Null => "NULL".into(),
         Value::Real(f64::INFINITY) => "9e999".into(),

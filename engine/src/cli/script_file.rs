@@ -15,6 +15,9 @@ use crate::client::tokens::{all_tokens, is_blank, unquoted};
 /// A code point that is no character. Where a script has it, it is marked too.
 const MARK: char = '\u{10ffff}';
 
+/// What sqlite3 writes behind the ROLLBACK of a dump that it could not finish.
+const GIVEN_UP: &[u8] = b"-- due to errors";
+
 /// What a script consists of.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
@@ -44,6 +47,7 @@ pub(crate) struct ScriptFile<R> {
     first_line: u64,
     pending_bytes: usize,
     is_over: bool,
+    is_given_up: bool,
 }
 
 impl<R: Read> ScriptFile<R> {
@@ -58,6 +62,7 @@ impl<R: Read> ScriptFile<R> {
             first_line: 1,
             pending_bytes: 0,
             is_over: false,
+            is_given_up: false,
         })
     }
 
@@ -68,6 +73,11 @@ impl<R: Read> ScriptFile<R> {
 
     /// Waits for more input, and gives what that completes. `None` after the end.
     pub(crate) fn next_pieces(&mut self) -> io::Result<Option<Vec<Piece>>> {
+        if self.is_over && self.is_given_up {
+            let what = "sqlite3 has ended this dump with ROLLBACK, since its database is damaged: \
+                        its .recover saves what is left";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        }
         if self.is_over {
             return Ok(None);
         }
@@ -104,8 +114,9 @@ impl<R: Read> ScriptFile<R> {
     fn take(&mut self, text: &[u8], pieces: &mut Vec<Piece>) -> Option<usize> {
         let is_between = !self.script.is_pending();
         let first = text.iter().find(|byte| !b" \t".contains(byte));
-        let is_command = is_between && self.is_at_line_start && first == Some(&b'.');
-        let end = match is_command {
+        let sign = first.filter(|_| is_between && self.is_at_line_start);
+        let (is_command, is_comment) = (sign == Some(&b'.'), sign == Some(&b'#'));
+        let end = match is_command || is_comment {
             true => memchr::memchr(b'\n', text),
             false => memchr::memchr2(b'\n', b';', text),
         };
@@ -116,9 +127,10 @@ impl<R: Read> ScriptFile<R> {
             // Comments between statements would else be kept with the next one.
             self.script.forget_comments();
         }
+        self.is_given_up |= is_between && !self.is_at_line_start && text.trim_ascii() == GIVEN_UP;
         if is_command {
             pieces.push(Piece::Command(String::from_utf8_lossy(text).into_owned()));
-        } else {
+        } else if !is_comment {
             self.pending_bytes += text.len();
             let statements = self.script.push(&marked(text)).into_iter();
             pieces.extend(statements.map(|sql| self.statement(sql)));
@@ -130,6 +142,7 @@ impl<R: Read> ScriptFile<R> {
 
     fn statement(&self, marked: String) -> Piece {
         let line = self.first_line;
+        let marked = with_infinities(marked);
         Piece::Statement(Statement { marked, line })
     }
 }
@@ -165,6 +178,29 @@ impl Statement {
         }
         Some(Cow::Owned(sql))
     }
+}
+
+/// Some versions of sqlite3 dump an infinity as `Inf`, which is a column to SQLite. A list of
+/// literals has no columns, so that no other statement is changed.
+fn with_infinities(sql: String) -> String {
+    let has_columns = |token: &str| {
+        let mut words = ["SELECT", "ON", "RETURNING"].iter();
+        words.any(|word| word.eq_ignore_ascii_case(token))
+    };
+    let may_have_one =
+        sql.starts_with("INSERT INTO ") && (sql.contains("Inf,") || sql.contains("Inf)"));
+    if !may_have_one || all_tokens(&sql).any(has_columns) {
+        return sql;
+    }
+    let mut is_in_values = false;
+    let mended = all_tokens(&sql).map(|token| {
+        is_in_values |= token == "VALUES";
+        match is_in_values && token == "Inf" {
+            true => "9e999",
+            false => token,
+        }
+    });
+    mended.collect()
 }
 
 fn marked(bytes: &[u8]) -> Cow<'_, str> {
@@ -265,6 +301,20 @@ mod tests {
                 r#"1 Some("SELECT CAST(X'4DFC27' AS TEXT),  CAST(X'6100' AS TEXT) ;")"#,
                 "1 None",
                 "1 None"
+            ]
+        );
+    }
+
+    #[test]
+    fn an_infinity_is_read_as_it_is_dumped() {
+        assert_eq!(
+            told(
+                b"# a; b\nINSERT INTO Inf(Inf) VALUES(-Inf,'Inf,');\
+                   INSERT INTO t VALUES((SELECT Inf));"
+            ),
+            [
+                r#"2 Some("INSERT INTO Inf(Inf) VALUES(-9e999,'Inf,');")"#,
+                r#"2 Some("INSERT INTO t VALUES((SELECT Inf));")"#
             ]
         );
     }

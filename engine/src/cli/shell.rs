@@ -183,9 +183,8 @@ impl Shell {
 
     /// Runs a statement and prints its rows.
     fn run_statement(&mut self, sql: &str) -> Result<Printed, StatementError> {
-        let ran = self
-            .session
-            .run(&self.parameters.put_into(sql), &mut self.out);
+        let parameters = self.parameters.of(sql);
+        let ran = self.session.run_with(sql, &parameters, &mut self.out);
         let ended = self.out.end_result();
         ran.and_then(|printed| Ok(ended.map(|()| printed)?))
     }

@@ -2,7 +2,7 @@
 //!
 //! All of it is read in one transaction. The one difference from sqlite3: a virtual table is
 //! created by its statement and filled with its rows, where sqlite3 writes the schema table and the
-//! tables inside of it. Only an index that has no rows to give is written in that way.
+//! tables inside of it. Only one that its rows would not make again is written in that way.
 
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ use ringlite_replica::rows::{RowBatch, Value};
 
 use super::literal::{like_any, quoted, text_literal};
 use super::tokens::{all_tokens, tokens};
-use super::virtual_table::{Content, Module};
+use super::virtual_table::{Content, Module, shadows, sizes};
 
 /// The tables with a statement of their own: plain ones, then virtual ones, which may be about
 /// plain ones.
@@ -70,6 +70,8 @@ struct Table {
     sql: String,
     is_virtual: bool,
     module: Option<Module>,
+    /// A virtual one that is written as sqlite3 does.
+    is_bare: bool,
 }
 
 struct Dump<'a, S, W> {
@@ -84,21 +86,23 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         self.print("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n")?;
         let wanted = like_any("tbl_name", self.patterns);
         let mut tables = self.tables(&wanted)?;
-        let shadows = |table: &Table| Some(table.module?.shadows(&table.name));
-        let shadows: Vec<_> = tables.iter().filter_map(shadows).flatten().collect();
-        tables.retain(|table| !shadows.contains(&table.name));
+        let virtuals = tables.iter().filter(|table| table.is_virtual);
+        let inner: Vec<_> = virtuals.flat_map(|at| shadows(&at.name, &at.sql)).collect();
+        tables.retain(|table| !inner.contains(&table.name));
         for table in &tables {
             self.table(table)?;
         }
-        let counts = |table: &Table| {
+        let counts = |table: &&Table| {
             tokens(&table.sql).any(|token| token.eq_ignore_ascii_case("AUTOINCREMENT"))
         };
-        if tables.iter().any(counts) {
-            let wanted = like_any("name", self.patterns);
-            match self.patterns {
-                [] => self.print("DELETE FROM sqlite_sequence;\n")?,
-                _ => self.print(&format!("DELETE FROM sqlite_sequence WHERE {wanted};\n"))?,
-            }
+        let counting = tables.iter().filter(counts);
+        let counting: Vec<_> = counting
+            .map(|at| text_literal(at.name.as_bytes()))
+            .collect();
+        if !counting.is_empty() {
+            // It may be loaded beside other tables.
+            let wanted = format!("name IN ({})", counting.join(","));
+            self.print(&format!("DELETE FROM sqlite_sequence WHERE {wanted};\n"))?;
             self.rows("sqlite_sequence", &wanted)?;
         }
         // Not every sqlite3 has `sqlite_stat4`.
@@ -112,7 +116,7 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         }
         // Its content may be a view.
         for table in &tables {
-            if table.module.map(Module::content) == Some(Content::External) {
+            if !table.is_bare && table.module.map(Module::content) == Some(Content::External) {
                 let name = quoted(&table.name);
                 self.print(&format!("INSERT INTO {name}({name}) VALUES('rebuild');\n"))?;
             }
@@ -124,22 +128,40 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         let mut tables = Vec::new();
         for row in self.from.query(&TABLES.replace("{wanted}", wanted))?.rows {
             let (sql, is_virtual) = (text_in(&row, 1)?, row[2] == Value::Integer(1));
+            let name = text_in(&row, 0)?;
             tables.push(Table {
-                name: text_in(&row, 0)?.to_owned(),
+                name: name.to_owned(),
                 sql: sql.to_owned(),
                 is_virtual,
                 module: is_virtual.then(|| Module::of(sql)).flatten(),
+                is_bare: is_virtual && !self.can_be_made(name, sql),
             });
         }
         Ok(tables)
     }
 
+    /// Whether the statement and the rows of a virtual table make it again. A question that fails
+    /// says no: its module is missing, or its content does not fit.
+    fn can_be_made(&mut self, name: &str, sql: &str) -> bool {
+        let table = quoted(name);
+        let question = match (Module::of(sql).map(Module::content), sizes(name, sql)) {
+            (Some(Content::None), _) => return false,
+            // It may know only some rows of its content.
+            (Some(Content::External), Some(sizes)) => format!(
+                "SELECT 1 WHERE (SELECT count(*) FROM {table}) = (SELECT count(*) FROM {})",
+                quoted(&sizes)
+            ),
+            _ => format!("PRAGMA table_xinfo({table})"),
+        };
+        self.from
+            .query(&question)
+            .is_ok_and(|answer| !answer.rows.is_empty())
+    }
+
     fn table(&mut self, table: &Table) -> Result<(), S::Error> {
         let name = &table.name;
-        if let Some(module) = table.module
-            && module.content() == Content::None
-        {
-            return self.bare_index(table, module);
+        if table.is_bare {
+            return self.bare(table);
         }
         self.statement(&table.sql)?;
         if let Some(Module::Fts5(_)) = table.module {
@@ -148,8 +170,8 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
             self.insert(&format!("{name}({name},rank)"), &["k", "v"], &from)?;
         }
         match table.module {
-            Some(Module::Fts3(Content::Own) | Module::Fts5(Content::Own)) => {
-                let mut columns = vec!["rowid".to_owned()];
+            Some(module @ (Module::Fts3(Content::Own) | Module::Fts5(Content::Own))) => {
+                let mut columns = vec![module.rowid().to_owned()];
                 columns.extend(self.columns(name, "hidden = 0")?);
                 if let Some(Module::Fts3(_)) = table.module {
                     // The last hidden one, if the table has given it a name: the language.
@@ -165,15 +187,14 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         }
     }
 
-    /// A full-text index without its texts, as sqlite3 writes it.
-    fn bare_index(&mut self, table: &Table, module: Module) -> Result<(), S::Error> {
+    fn bare(&mut self, table: &Table) -> Result<(), S::Error> {
         let [name, sql] = [&table.name, &table.sql].map(|text| text_literal(text.as_bytes()));
         self.print(&format!(
             "PRAGMA writable_schema=ON;\n\
              INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
              VALUES('table',{name},{name},0,{sql});\n"
         ))?;
-        for shadow in module.shadows(&table.name) {
+        for shadow in shadows(&table.name, &table.sql) {
             let wanted = format!("name = {}", text_literal(shadow.as_bytes()));
             for shadow in self.tables(&wanted)? {
                 self.table(&shadow)?;

@@ -118,18 +118,20 @@ impl Client {
         }
     }
 
-    /// [`Client::query_each`] without parameters, which `interrupter` can end from another thread.
+    /// [`Client::query_each`], which `interrupter` can end from another thread.
     /// It then fails with SQLite's code for that.
     #[cfg_attr(not(feature = "cli"), allow(dead_code))] // The shell alone needs it.
     pub(crate) fn query_each_until(
         &mut self,
         interrupter: &Arc<Interrupter>,
         sql: &str,
+        parameters: &[Value],
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
         self.until(interrupter, |client| {
             let database = u64::from(DATABASE_ID);
-            let first = client.exchange(|out| wire::encode_query_sql(out, database, sql, &[]))?;
+            let first =
+                client.exchange(|out| wire::encode_query_sql(out, database, sql, parameters))?;
             client.each_batch(first, each)
         })
     }

@@ -20,27 +20,48 @@ pub(crate) enum Content {
     Own,
     /// In a table or view of the user.
     External,
-    /// Nowhere: there is only the index.
+    /// Nowhere, or with what no row shows: the index cannot be made from rows.
     None,
 }
 
-impl Module {
-    /// That of `CREATE VIRTUAL TABLE name USING module (...)`; `None` for any other module.
-    pub(crate) fn of(sql: &str) -> Option<Self> {
+/// The tokens of `CREATE VIRTUAL TABLE name USING module (...)` from the module on.
+struct Arguments(Vec<String>);
+
+impl Arguments {
+    fn of(sql: &str) -> Self {
         let tokens = tokens(sql).skip_while(|token| !token.eq_ignore_ascii_case("USING"));
-        let tokens: Vec<_> = tokens.collect();
-        let content = tokens.windows(3).find_map(|option| {
-            let is_it = option[0].eq_ignore_ascii_case("content") && option[1] == "=";
-            is_it.then(|| match unquoted(option[2]).as_str() {
-                "" | "," | ")" => Content::None,
-                _ => Content::External,
-            })
-        });
-        let content = content.unwrap_or(Content::Own);
-        match unquoted(tokens.get(1)?).to_ascii_lowercase().as_str() {
-            // It has no options, and takes them for columns.
-            "fts3" => Some(Self::Fts3(Content::Own)),
-            "fts4" => Some(Self::Fts3(content)),
+        let plain = |token| unquoted(token).to_ascii_lowercase();
+        Self(tokens.skip(1).map(plain).collect())
+    }
+
+    fn module(&self) -> &str {
+        self.0.first().map_or("", String::as_str)
+    }
+
+    /// FTS5 takes the start of a name for it, which has `letters_min` if no earlier one has them.
+    fn option(&self, name: &str, letters_min: usize) -> Option<&str> {
+        let is_it = |word: &str| match self.module() {
+            "fts5" => word.len() >= letters_min && name.starts_with(word),
+            module => module == "fts4" && word == name,
+        };
+        let mut all = self.0.windows(3);
+        all.find(|at| is_it(&at[0]) && at[1] == "=")
+            .map(|at| at[2].as_str())
+    }
+}
+
+impl Module {
+    /// That of a statement; `None` for any other module.
+    pub(crate) fn of(sql: &str) -> Option<Self> {
+        let arguments = Arguments::of(sql);
+        let content = match arguments.option("content", 1) {
+            _ if arguments.option("locale", 1) == Some("1") => Content::None,
+            Some("" | "," | ")") => Content::None,
+            Some(_) => Content::External,
+            None => Content::Own,
+        };
+        match arguments.module() {
+            "fts3" | "fts4" => Some(Self::Fts3(content)),
             "fts5" => Some(Self::Fts5(content)),
             "rtree" => Some(Self::Rtree { has_reals: true }),
             "rtree_i32" => Some(Self::Rtree { has_reals: false }),
@@ -56,18 +77,45 @@ impl Module {
         }
     }
 
-    /// The names of the plain tables that a virtual one may consist of.
-    pub(crate) fn shadows(self, table: &str) -> Vec<String> {
-        let endings: &[&str] = match self {
-            Self::Fts3(_) => &["content", "segments", "segdir", "docsize", "stat"],
-            Self::Fts5(_) => &["content", "data", "idx", "docsize", "config"],
-            Self::Rtree { .. } => &["rowid", "node", "parent"],
-        };
-        // That name may be the one of the user's table.
-        let endings = &endings[usize::from(self.content() == Content::External)..];
-        let name = |ending| format!("{table}_{ending}");
-        endings.iter().map(name).collect()
+    /// The name by which its rowid is sure to be reached.
+    pub(crate) fn rowid(self) -> &'static str {
+        match self {
+            Self::Fts3(_) => "docid",
+            _ => "rowid",
+        }
     }
+}
+
+/// The names of the plain tables that the statement of a virtual one makes. Others that are named
+/// like them are the user's.
+pub(crate) fn shadows(table: &str, sql: &str) -> Vec<String> {
+    let arguments = Arguments::of(sql);
+    let mut endings = match arguments.module() {
+        "fts3" => vec!["content", "segments", "segdir"],
+        "fts4" => vec!["content", "segments", "segdir", "docsize", "stat"],
+        "fts5" => vec!["content", "data", "idx", "docsize", "config"],
+        "rtree" | "rtree_i32" => vec!["rowid", "node", "parent"],
+        _ => Vec::new(),
+    };
+    endings.retain(|ending| match *ending {
+        "content" => arguments.option("content", 1).is_none(),
+        "docsize" => {
+            arguments.option("columnsize", 3) != Some("0")
+                && arguments.option("matchinfo", 1).is_none()
+        }
+        _ => true,
+    });
+    endings
+        .iter()
+        .map(|ending| format!("{table}_{ending}"))
+        .collect()
+}
+
+/// The table of an index that has a row for each row that it knows, if it has one.
+pub(crate) fn sizes(table: &str, sql: &str) -> Option<String> {
+    shadows(table, sql)
+        .into_iter()
+        .find(|name| name.ends_with("_docsize"))
 }
 
 #[cfg(test)]

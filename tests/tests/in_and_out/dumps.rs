@@ -18,6 +18,8 @@ const DATABASE: &str = r#"
     CREATE VIRTUAL TABLE terms USING fts5vocab(notes, 'row');
     CREATE VIRTUAL TABLE "old notes" USING fts4(body, languageid="language");
     INSERT INTO "old notes" (docid, body, language) VALUES (3, 'ein Hund', 2);
+    CREATE VIRTUAL TABLE plain USING fts3(rowid);
+    CREATE TABLE plain_docsize AS SELECT 'of the user';
     CREATE TABLE posts (id INTEGER PRIMARY KEY, body);
     CREATE VIRTUAL TABLE found USING fts5(body, content = posts, content_rowid = id);
     CREATE TRIGGER posted AFTER INSERT ON posts BEGIN
@@ -124,13 +126,20 @@ fn what_the_shell_cannot_load_names_the_way_that_can() {
            INSERT INTO t (rowid, a) VALUES (4, 'dog')\" .dump > bare.sql",
     )
     .succeeded();
+    desk.run(
+        "sqlite3 part.db \"CREATE TABLE c (a); INSERT INTO c VALUES ('dog'), ('secret dog');
+           CREATE VIRTUAL TABLE t USING fts5(a, cont=c);
+           INSERT INTO t (rowid, a) VALUES (1, 'dog')\" \
+           .dump > part.sql",
+    )
+    .succeeded();
     desk.write("latin.sql", b"CREATE TABLE t (a DEFAULT '\xfc');");
     let long = "x".repeat(17 << 20);
     desk.write(
         "long.sql",
         format!("BEGIN; CREATE TABLE t AS SELECT '{long}'; COMMIT;"),
     );
-    for name in ["bare", "latin", "long"] {
+    for name in ["bare", "part", "latin", "long"] {
         assert_told(
             &desk.run(&format!("$R shell $A < {name}.sql")),
             &["ringlite restore"],
@@ -139,9 +148,11 @@ fn what_the_shell_cannot_load_names_the_way_that_can() {
             .succeeded();
     }
     assert_eq!(desk.script(".tables").succeeded(), "");
-    let again = "$R shell $A --db bare .dump | sqlite3 back.db
-                 sqlite3 back.db \"SELECT rowid FROM t('dog')\"";
-    assert_eq!(desk.run(again).succeeded(), "4\n");
+    let again = "for name in bare part; do
+          $R shell $A --db $name .dump | sqlite3 $name-back.db
+          sqlite3 $name-back.db \"SELECT rowid FROM t('dog')\"
+        done";
+    assert_eq!(desk.run(again).succeeded(), "4\n1\n");
     desk.write(
         "attaches.sql",
         "CREATE TABLE t (a); ATTACH 'other.db' AS other;",
@@ -160,6 +171,8 @@ fn a_dump_that_fails_or_is_cut_off_leaves_nothing() {
         .collect();
     let start = format!("BEGIN;\nCREATE TABLE t (id UNIQUE);\n{rows}");
     assert_told(&desk.script(&start), &["ends within a transaction"]);
+    let damaged = format!("{start}ROLLBACK; -- due to errors\n");
+    assert_told(&desk.script(&damaged), &["damaged"]);
     desk.write("cut.sql", &start);
     assert_told(&desk.run("$R restore $A cut cut.sql"), &["cut off"]);
     let twice = format!("{start}INSERT INTO t VALUES(77);\nINSERT INTO t VALUES(0);\nCOMMIT;");

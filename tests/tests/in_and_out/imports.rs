@@ -50,6 +50,22 @@ fn a_table_takes_columns_by_their_names_or_by_their_places() {
     assert_eq!(desk.script(script).succeeded(), expected);
 }
 
+#[test]
+fn rows_may_point_to_later_ones_and_dates_are_not_changed_unasked() {
+    let desk = Desk::new();
+    let rows = (1..=3000).map(|id| format!("{id},{},31.01.2024\n", id % 3000 + 1));
+    desk.write(
+        "t.csv",
+        format!("id,boss,since\n{}", rows.collect::<String>()),
+    );
+    let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, boss REFERENCES t, since TEXT)";
+    desk.script(table).succeeded();
+    assert_told(&desk.script(".import t.csv t"), &["--type since=date"]);
+    let script = "PRAGMA foreign_keys = ON;\n.import t.csv t --type since=date\n\
+        SELECT count(*), max(since) FROM t";
+    assert_eq!(desk.script(script).succeeded(), "3000|2024-01-31\n");
+}
+
 fn numbers(count: usize) -> String {
     (1..=count).fold("id\n".to_owned(), |mut file, id| {
         writeln!(file, "{id}").unwrap();
@@ -72,9 +88,9 @@ fn a_row_that_is_refused_leaves_nothing_but_whole_batches() {
     let within = "BEGIN; DELETE FROM t;\n.import t.csv t\nSELECT count(*) FROM t; ROLLBACK";
     assert_eq!(desk.script(within).succeeded(), "5000\n");
     let batches = desk.run("$R import $A t.csv --batch 2000");
-    assert_told(&batches, &["4000 rows", "--omit 2-4001"]);
+    assert_told(&batches, &["4000 rows", "--after 4001"]);
     assert_eq!(count(), "4001\n");
-    desk.run("$R import $A t.csv --batch 2000 --omit 2-4001,4501")
+    desk.run("$R import $A t.csv --batch 2000 --after 4001 --omit 4501")
         .succeeded();
     assert_eq!(count(), "5000\n");
 }

@@ -113,10 +113,10 @@ impl<'a> Written<'a> {
     }
 }
 
-/// The date for which a spreadsheet stores this number: days since the end of 1899. Before March
-/// 1900 spreadsheets differ.
+/// The date for which a spreadsheet stores this number: days since the end of 1899. One of four
+/// digits is rather a year.
 pub(super) fn of_serial(days: f64) -> Option<String> {
-    if !(61.0..2_958_465.0).contains(&days) {
+    if !(10_000.0..2_958_465.0).contains(&days) {
         return None;
     }
     let start = Date::from_calendar_date(1899, Month::December, 30)
@@ -206,7 +206,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_day_is_read_again(days in 61..100_000_u32) {
+        fn every_day_is_read_again(days in 10_000..100_000_u32) {
             let date = of_serial(days.into()).unwrap();
             prop_assert!(is_iso(&date));
             let (year, month, day) = (&date[..4], &date[5..7], &date[8..]);

@@ -10,7 +10,7 @@ use super::records::{Field, Record};
 use super::source::{self, Source};
 use super::survey::{Reading, Surroundings, Survey};
 use super::target::{self, Target, is_same_name};
-use super::{ImportError, Result, Rows, TakeRow, shown};
+use super::{ImportError, Result, Rows, TakeRow, check_column_count, shown};
 
 /// A last row that begins with one of these may be no data.
 const TOTALS: [&str; 8] = [
@@ -23,6 +23,9 @@ const TOTALS: [&str; 8] = [
     "totale",
     "合计",
 ];
+
+/// So many rows may stand below it.
+const FOOTERS_MAX: u64 = 3;
 
 /// A message has so many doubts.
 const DOUBTS_MAX: usize = 10;
@@ -62,27 +65,30 @@ impl<'a> Delimited<'a> {
             Survey::new(name, options, column)
         };
         let mut surveys: Vec<_> = names.into_iter().map(survey).collect();
-        let titles = layout
-            .last_title
-            .map(|line| format!("the titles up to line {line} are left out"));
+        let notes = layout.note(options).into_iter().collect();
         let mut file = Self {
             options,
             layout,
             width,
             columns: Vec::new(),
-            notes: titles.into_iter().collect(),
+            notes,
         };
-        let mut total = None;
+        let (mut total, mut rows_behind) = (None, 0);
         let empty_rows = file.each_record(source, |record| {
             for (survey, field) in surveys.iter_mut().zip(record.fields()) {
                 if !file.is_null(field) && !field.text.trim().is_empty() {
                     survey.add(record.line, field.text.trim());
                 }
             }
-            total = is_total(record).then(|| (record.line, record.shown()));
+            rows_behind += 1;
+            if is_total(record) {
+                (total, rows_behind) = (Some((record.line, record.shown())), 0);
+            }
             Ok(())
         })?;
-        if let Some((line, row)) = total.filter(|_| !options.has_layout()) {
+        if let Some((line, row)) =
+            total.filter(|_| rows_behind <= FOOTERS_MAX && !options.has_layout())
+        {
             return Err(ImportError::File(format!(
                 "line {line} ({row}) looks like a total: --omit {line} leaves it out, and \
                  --header or --no-header says that it is data"
@@ -103,6 +109,7 @@ impl<'a> Delimited<'a> {
         let mut marks = surveys.iter().filter_map(Survey::sure_mark);
         let around = Surroundings {
             separator: self.layout.dialect.separator,
+            is_alone: surveys.len() == 1,
             mark: marks
                 .next()
                 .filter(|first| marks.all(|mark| mark == *first)),
@@ -170,27 +177,27 @@ impl<'a> Delimited<'a> {
         }
     }
 
-    /// Gives each record that is a row to `take`. Returns how many empty ones stand between them.
+    /// Gives each record that is a row to `take`. Returns how many others had separators.
     fn each_record(
         &self,
         source: &Source,
         mut take: impl FnMut(&Record) -> Result<()>,
     ) -> Result<u64> {
         let (mut records, mut record) = (self.layout.rows(source)?, Record::default());
-        let (mut empty, mut empty_between) = (0, 0);
+        let takes_all = self.options.text || self.options.has_layout();
+        let mut empty = 0;
         while records.read(&mut record)? {
             if self.options.omits(record.line) {
                 continue;
             }
-            if record.is_empty() {
-                empty += 1;
+            if record.is_empty() && !(takes_all && record.len() > 1) {
+                empty += u64::from(record.len() > 1);
                 continue;
             }
             self.check_width(&record)?;
             take(&record)?;
-            empty_between = empty;
         }
-        Ok(empty_between)
+        Ok(empty)
     }
 
     fn check_width(&self, record: &Record) -> Result<()> {
@@ -275,6 +282,7 @@ fn names(layout: &Layout, target: &Target) -> Result<(Vec<String>, usize)> {
         .iter()
         .rposition(|cell| !cell.is_empty())
         .map_or(1, |last| last + 1);
+    check_column_count(used)?;
     let (given, width): (Vec<_>, _) = match target.columns.len() {
         _ if layout.has_header => (cells.clone(), used),
         0 => (Vec::new(), cells.len()),

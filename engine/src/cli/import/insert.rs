@@ -1,9 +1,8 @@
 //! Rows go into their table, many in each statement.
 
-use std::num::NonZeroU64;
-
 use ringlite_replica::rows::Value;
 
+use super::options::Options;
 use super::source::Source;
 use super::target::Target;
 use super::{ImportError, Result, Rows};
@@ -22,8 +21,7 @@ const SAVEPOINT: &str = "ringlite_import";
 #[derive(Default)]
 pub(super) struct Committed {
     pub(super) rows: u64,
-    /// Where the first and the last of them begin.
-    first_line: Option<u64>,
+    /// Where the last of them begins.
     last_line: u64,
 }
 
@@ -35,30 +33,31 @@ impl Committed {
             ImportError::Statement(StatementError::OutcomeUnknown(_))
         );
         let (rows, last) = (crate::cli::rows(self.rows), self.last_line);
-        match self.first_line.filter(|_| self.rows > 0) {
-            None if is_unknown => "All of it is imported, or nothing.".into(),
-            None => "Nothing is imported.".into(),
-            Some(_) if is_unknown => {
+        match (self.rows, is_unknown) {
+            (0, true) => "Its first transaction is imported as a whole, or nothing.".into(),
+            (0, false) => "Nothing is imported.".into(),
+            (_, true) => {
                 format!("Imported: {rows}, up to line {last}, and perhaps the next batch.")
             }
-            Some(first) => format!("Imported: {rows}. To go on, add --omit {first}-{last}."),
+            (_, false) => format!("Imported: {rows}. To go on, give --after {last}."),
         }
     }
 }
 
-/// Writes all rows: in a transaction of its own, in one for each `batch`, or as a part of the one
+/// Writes all rows: in a transaction of its own, in one for each batch, or as a part of the one
 /// that is open.
 pub(super) fn all(
     session: &mut Session,
     (source, rows): (&Source, &dyn Rows),
     target: &Target,
-    batch: Option<NonZeroU64>,
+    options: &Options,
     committed: &mut Committed,
 ) -> Result<()> {
     let columns = rows.columns();
     let names: Vec<_> = columns.iter().map(|(name, _)| quoted(name)).collect();
     let mut writer = Writer {
         is_nested: session.in_transaction(),
+        defers_keys: target.refers_to_itself,
         session,
         insert: format!("INSERT INTO {}({}) VALUES ", target.name, names.join(",")),
         width: columns.len(),
@@ -70,23 +69,16 @@ pub(super) fn all(
     writer.begin()?;
     let mut write = || {
         if target.is_new() {
-            let column = |(name, kind): &(String, &str)| format!("{} {kind}", quoted(name));
-            let columns: Vec<_> = columns
-                .iter()
-                .map(|at| column(at).trim_end().to_owned())
-                .collect();
-            writer.session.execute(&format!(
-                "CREATE TABLE {} ({})",
-                target.name,
-                columns.join(", ")
-            ))?;
+            writer.session.execute(&creation(&target.name, &columns))?;
         }
         let mut count = 0;
         rows.each(source, &mut |line, row| {
-            committed.first_line.get_or_insert(line);
+            if line <= options.after {
+                return Ok(());
+            }
             writer.add(line, row)?;
             count += 1;
-            if batch.is_some_and(|rows| count % rows == 0) {
+            if options.batch.is_some_and(|rows| count % rows == 0) {
                 source.check_is_unchanged()?;
                 writer.commit()?;
                 (committed.rows, committed.last_line) = (count, line);
@@ -107,10 +99,21 @@ pub(super) fn all(
     written
 }
 
+fn creation(table: &str, columns: &[(String, &str)]) -> String {
+    let column = |(name, kind): &(String, &str)| format!("{} {kind}", quoted(name));
+    let columns: Vec<_> = columns
+        .iter()
+        .map(|at| column(at).trim_end().to_owned())
+        .collect();
+    format!("CREATE TABLE {table} ({})", columns.join(", "))
+}
+
 struct Writer<'a> {
     session: &'a mut Session,
     /// Whether a transaction was open before.
     is_nested: bool,
+    /// Whether a row may point to one that comes in a later statement.
+    defers_keys: bool,
     /// A statement, up to its values.
     insert: String,
     width: usize,
@@ -124,10 +127,14 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn begin(&mut self) -> Result<()> {
-        Ok(self.session.execute(&match self.is_nested {
+        self.session.execute(&match self.is_nested {
             true => format!("SAVEPOINT {SAVEPOINT}"),
             false => "BEGIN IMMEDIATE".to_owned(),
-        })?)
+        })?;
+        if self.defers_keys {
+            self.session.execute("PRAGMA defer_foreign_keys = ON")?;
+        }
+        Ok(())
     }
 
     fn commit(&mut self) -> Result<()> {

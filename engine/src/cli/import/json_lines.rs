@@ -42,12 +42,18 @@ pub(super) fn is_json(source: &Source, options: &Options) -> Result<bool> {
         return Ok(options.json);
     }
     let mut text = source.text()?;
-    let signs = text
+    // A comment may stand before it.
+    let lines = text
         .fill_buf()?
-        .iter()
-        .filter(|byte| !byte.is_ascii_whitespace());
-    let start: Vec<_> = signs.copied().take(2).collect();
-    Ok([b"{\"", b"{}", b"[{"].iter().any(|signs| start == *signs))
+        .split(|byte| *byte == b'\n')
+        .map(<[u8]>::trim_ascii);
+    let mut lines = lines.filter(|line| !line.is_empty()).take(2);
+    let begins_object = |line: &[u8]| {
+        let signs = line.iter().filter(|byte| !byte.is_ascii_whitespace());
+        let start: Vec<_> = signs.copied().take(2).collect();
+        [&b"{\""[..], b"{}", b"[{", b"{", b"["].contains(&start.as_slice())
+    };
+    Ok(lines.any(begins_object))
 }
 
 impl<'a> JsonLines<'a> {
@@ -174,10 +180,19 @@ fn each_object(
             _ if line <= options.skip || options.omits(line) || bytes.trim_ascii().is_empty() => {}
             _ => {
                 let text = std::str::from_utf8(&bytes).map_err(|_| not_utf8(line, &bytes, &[]))?;
-                let Members(members) = serde_json::from_str(text.trim_end()).map_err(|error| {
-                    let error = error.to_string().replace("at line 1 column", "at byte");
-                    no_object(line, &format!("is no object of JSON ({error})"))
-                })?;
+                let Members(mut members) =
+                    serde_json::from_str(text.trim_end()).map_err(|error| {
+                        let rest = text.get(error.column().saturating_sub(1)..).unwrap_or(text);
+                        no_object(
+                            line,
+                            &format!("is no object of JSON at {}", shown(rest.trim_end())),
+                        )
+                    })?;
+                for (_, value) in &mut members {
+                    if matches!(value, Value::Text(text) if options.null.contains(text)) {
+                        *value = Value::Null;
+                    }
+                }
                 take(line, members)?;
             }
         }
@@ -188,7 +203,7 @@ fn each_object(
 fn no_object(line: u64, what: &str) -> ImportError {
     ImportError::File(format!(
         "line {line} {what}. --omit {line} leaves it out; `jq -c '.[]'` makes lines of an array, \
-         and `jq -c .` of objects that have several"
+         and `jq -c .` of objects that have several; --csv reads it as CSV"
     ))
 }
 

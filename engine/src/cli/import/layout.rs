@@ -29,7 +29,7 @@ pub(super) struct Layout {
     pub(super) first: Record,
     pub(super) has_header: bool,
     /// The last line of the titles that stand above the table.
-    pub(super) last_title: Option<u64>,
+    last_title: Option<u64>,
     /// Whether its writer puts quotes around everything, so that `""` is an empty cell.
     pub(super) quotes_all: bool,
 }
@@ -83,6 +83,19 @@ impl Layout {
         })
     }
 
+    /// What was decided about its first lines, and is not plain.
+    pub(super) fn note(&self, options: &Options) -> Option<String> {
+        let is_asked = self.has_header || options.has_layout() || options.skip > 0;
+        match self.last_title {
+            Some(line) => Some(format!("the titles up to line {line} are left out")),
+            None if is_asked => None,
+            None => Some(format!(
+                "line {} names no column, and is taken as data",
+                self.first.line
+            )),
+        }
+    }
+
     /// The records behind the header.
     pub(super) fn rows<'a>(&self, source: &'a Source) -> Result<Records<TextFile<Reading<'a>>>> {
         let mut records = Records::new(source.text()?, self.dialect, self.skipped)?;
@@ -125,8 +138,7 @@ impl Sample {
         let mut record = Record::default();
         while records.len() < SAMPLE_RECORDS && bytes < SAMPLE_BYTES {
             match input.read(&mut record) {
-                // The header stays what it is, also where an import goes on behind its first rows.
-                Ok(true) if options.omits(record.line) && !records.is_empty() => {}
+                Ok(true) if options.omits(record.line) => {}
                 Ok(true) if record.is_empty() && records.is_empty() => {}
                 Ok(true) => {
                     bytes += record.bytes();
@@ -188,16 +200,19 @@ fn start_of_table(records: &[Record], target: &Target) -> Result<usize> {
             && (target.is_new() || names_columns(record, target))
     };
     let first = &records[0];
-    // A header with a column that has no name is no title.
-    let may_be_title = is_title(first) || first.filled() <= 2;
-    if let Some(start) = (1..top.len()).find(is_start).filter(|_| may_be_title) {
+    let set_apart = (1..top.len()).find(is_start);
+    if let Some(start) = set_apart.filter(|start| top[..*start].iter().all(is_title)) {
         return Ok(start);
     }
     let could_begin = |record: &&Record| match target.is_new() {
         true => !is_title(record),
         false => names_columns(record, target),
     };
-    match top.iter().find(could_begin) {
+    // Two cells are a title as `Exported,today`, or the header of a table with a remark beside it.
+    let unsure = set_apart
+        .filter(|_| first.filled() <= 2)
+        .map(|start| &top[start]);
+    match unsure.or_else(|| top.iter().find(could_begin)) {
         Some(start) if start.line > first.line && !names_columns(first, target) => {
             Err(ImportError::File(format!(
                 "line {} ({}) looks like a title, and the table to begin in line {}: give --skip \
@@ -222,8 +237,7 @@ fn is_header(first: &Record, target: &Target) -> Result<bool> {
     if target.is_new() || names_columns(first, target) {
         return Ok(true);
     }
-    let mut pairs = first.cells().zip(&target.columns);
-    match pairs.any(|(cell, column)| cell.eq_ignore_ascii_case(&column.name)) {
+    match first.cells().any(|cell| target.column(cell).is_some()) {
         true => Err(ImportError::File(format!(
             "line {line} ({}) has some names of the table's columns. If it is a header, give \
              --header to go by names or --skip {line} to go by places; if it is data, --no-header",

@@ -149,7 +149,8 @@ pub(crate) fn run(args: &ImportArgs) -> std::result::Result<(), Box<dyn std::err
         .or(named)
         .ok_or("name a table behind the file")?;
     let mut session = shell::open(&args.nodes, &args.db, Format::Json)?;
-    let done = import(&mut session, &args.file, ("main", &table), &args.options)?;
+    session.stop_on_interrupt()?;
+    let done = import(&mut session, &args.file, (None, &table), &args.options)?;
     tell(format_args!("{done}"));
     Ok(())
 }
@@ -177,10 +178,7 @@ pub(super) fn command(
         let separator = options::separator(&separator).map_err(ImportError::Usage)?;
         args.options.separator.get_or_insert(separator);
     }
-    let table = (
-        args.schema.as_deref().unwrap_or("main"),
-        args.table.as_str(),
-    );
+    let table = (args.schema.as_deref(), args.table.as_str());
     let done = import(session, &args.file, table, &args.options)?;
     if is_typed || args.verbose {
         tell(format_args!("{done}"));
@@ -200,7 +198,7 @@ pub(super) fn help() -> String {
 fn import(
     session: &mut Session,
     path: &std::path::Path,
-    (schema, table): (&str, &str),
+    (schema, table): (Option<&str>, &str),
     options: &Options,
 ) -> Result<String> {
     if options.batch.is_some() && session.in_transaction() {
@@ -213,13 +211,7 @@ fn import(
         let target = Target::find(session, schema, table)?;
         let rows = read(&source, options, &target)?;
         source.begin("importing");
-        insert::all(
-            session,
-            (&source, &*rows),
-            &target,
-            options.batch,
-            &mut committed,
-        )?;
+        insert::all(session, (&source, &*rows), &target, options, &mut committed)?;
         drop(source);
         for note in rows.notes() {
             eprintln!("{}: {note}", path.display());
@@ -250,10 +242,15 @@ fn read<'a>(source: &Source, options: &'a Options, target: &Target) -> Result<Bo
         true => Box::new(json_lines::JsonLines::read(source, options, target)?),
         false => Box::new(delimited::Delimited::read(source, options, target)?),
     };
-    match rows.columns().len() {
+    check_column_count(rows.columns().len())?;
+    Ok(rows)
+}
+
+fn check_column_count(count: usize) -> Result<()> {
+    match count {
         0 => Err(ImportError::File("it has no columns".into())),
-        1..=COLUMNS_MAX => Ok(rows),
-        count => Err(ImportError::File(format!(
+        1..=COLUMNS_MAX => Ok(()),
+        _ => Err(ImportError::File(format!(
             "it has {count} columns, and a table may have {COLUMNS_MAX}"
         ))),
     }

@@ -10,6 +10,9 @@ const UNIT_CHARACTERS_MAX: usize = 6;
 /// So many digits behind a plus are a telephone's.
 const TELEPHONE_DIGITS_MIN: usize = 7;
 
+/// A real with more digits before its point has lost some.
+const WHOLE_DIGITS_MAX: usize = 16;
+
 const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
 
 /// What stands between the whole part of a number and its fraction.
@@ -32,7 +35,7 @@ pub(super) enum Form {
     Plain,
     /// It has a leading zero, or is a telephone's: as a number it would lose something.
     Code,
-    /// It has more digits than an integer may.
+    /// It has more digits than a number may.
     TooLong,
     /// It has a unit, which may be none: brackets, a minus behind it, blanks between thousands.
     Dressed(String),
@@ -84,6 +87,12 @@ pub(super) fn read(cell: &str, mark: Mark) -> Option<Number> {
     let is_dressed = bracketed.is_some() || !last_sign.is_empty() || has_bare_blanks;
     let form = match plain.as_bytes() {
         _ if is_whole && matches!(value, Value::Real(_)) => Form::TooLong,
+        _ if plain
+            .find('.')
+            .is_some_and(|digits| digits > WHOLE_DIGITS_MAX) =>
+        {
+            Form::TooLong
+        }
         [b'0', b'0'..=b'9', ..] => Form::Code,
         _ if is_whole && sign == "+" && plain.len() >= TELEPHONE_DIGITS_MIN => Form::Code,
         _ if is_dressed || !currency.is_empty() || !unit.is_empty() => {
@@ -161,7 +170,9 @@ fn without_groups(digits: &str, mark: Mark) -> Option<(Cow<'_, str>, bool)> {
     let is_grouped = (1..=3).contains(&first.len())
         && !first.starts_with('0')
         && middle.iter().all(fits)
-        && last.len() == 3;
+        && last.len() == 3
+        // An address of IPv4.
+        && !(between == '.' && groups.len() == 4 && rest.is_empty());
     let plain = groups.concat() + &rest.replace(',', ".");
     let is_whole = groups.concat().bytes().all(|byte| byte.is_ascii_digit());
     (is_grouped && is_whole).then_some((plain.into(), between == ' ' && rest.is_empty()))

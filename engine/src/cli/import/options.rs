@@ -65,6 +65,9 @@ pub(super) struct Options {
     /// Commit after so many rows, so that other writers get their turns
     #[arg(long, value_name = "ROWS")]
     pub(super) batch: Option<NonZeroU64>,
+    /// Go on behind the row that begins in this line, after a failure with --batch
+    #[arg(long, value_name = "LINE", default_value_t, hide_default_value = true)]
+    pub(super) after: u64,
 }
 
 /// What a column is said to be.

@@ -173,6 +173,8 @@ impl Dates {
 #[derive(Clone, Copy)]
 pub(super) struct Surroundings {
     pub(super) separator: u8,
+    /// Whether there is no other column: a comma may be the true separator.
+    pub(super) is_alone: bool,
     /// The one that other columns surely have.
     pub(super) mark: Option<Mark>,
 }
@@ -320,9 +322,22 @@ impl<'a> Survey<'a> {
             }
             _ => None,
         };
-        match doubt {
-            Some((cell, what)) => Err(self.doubt(cell, what)),
-            None => Ok(Reading::Date(
+        // Its table may have dates just as they are written.
+        let is_unasked = self.told.is_none() && self.options.dates.is_none();
+        let of_texts = dates
+            .written
+            .first
+            .as_ref()
+            .filter(|_| is_unasked && self.affinity.is_some());
+        match (doubt, of_texts) {
+            (Some((cell, what)), _) => Err(self.doubt(cell, what)),
+            (_, Some(cell)) => {
+                let as_date = self.option("date");
+                let what =
+                    format!("is a date for a TEXT column\n  {as_date} stores it so that it sorts");
+                Err(self.doubt(cell, &what))
+            }
+            _ => Ok(Reading::Date(
                 order,
                 self.options.decimal.unwrap_or(Mark::Point),
             )),
@@ -352,8 +367,14 @@ impl<'a> Survey<'a> {
             return Err(self.doubt(other, "has another unit than the cells above it"));
         }
         if self.options.decimal.is_none() {
-            let is_open = self.sure_mark().or(around.mark).is_none()
-                && (self.has_comma || around.separator == b';');
+            // Other columns may say that a mark is the decimal one, and never that it is not.
+            let own = if self.has_comma {
+                Mark::Comma
+            } else {
+                Mark::Point
+            };
+            let usual = (!self.has_comma && around.separator != b';').then_some(Mark::Point);
+            let is_open = self.sure_mark().is_none() && around.mark.or(usual) != Some(own);
             if let Some(cell) = self.two_faced.first.as_ref().filter(|_| is_open) {
                 return Err(self.doubt(
                     cell,
@@ -361,7 +382,7 @@ impl<'a> Survey<'a> {
                 ));
             }
             if let Some(cell) = &self.numbers[Mark::Point as usize].others.first
-                && around.separator == b','
+                && (around.separator == b',' || around.is_alone)
             {
                 return Err(self.doubt(cell, "may be a list\n  --decimal comma makes it a number"));
             }

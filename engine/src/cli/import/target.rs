@@ -9,8 +9,10 @@ use crate::client::literal::{quoted, text_literal};
 
 #[derive(Debug, Default)]
 pub(super) struct Target {
-    /// With its schema, as SQL.
+    /// As SQL.
     pub(super) name: String,
+    /// Whether a foreign key of it points to rows of its own.
+    pub(super) refers_to_itself: bool,
     /// Those that take values; none if the table is still to be made.
     pub(super) columns: Vec<Column>,
 }
@@ -24,11 +26,17 @@ pub(super) struct Column {
 }
 
 impl Target {
-    pub(super) fn find(session: &mut Session, schema: &str, table: &str) -> Result<Self> {
+    pub(super) fn find(session: &mut Session, schema: Option<&str>, table: &str) -> Result<Self> {
+        let names = || [Some(table), schema].into_iter().flatten();
+        let arguments: Vec<_> = names().map(|name| text_literal(name.as_bytes())).collect();
+        let arguments = arguments.join(", ");
+        let references = format!(
+            "SELECT 1 FROM pragma_foreign_key_list({arguments}) \
+             WHERE \"table\" = {} COLLATE NOCASE",
+            text_literal(table.as_bytes())
+        );
         let found = session.rows(&format!(
-            "SELECT name, upper(type), \"notnull\" FROM pragma_table_info({}, {})",
-            text_literal(table.as_bytes()),
-            text_literal(schema.as_bytes())
+            "SELECT name, upper(type), \"notnull\" FROM pragma_table_info({arguments})"
         ))?;
         let column = |row: Vec<Value>| match <[Value; 3]>::try_from(row) {
             Ok([Value::Text(name), Value::Text(declared), not_null]) => Ok(Column {
@@ -41,7 +49,8 @@ impl Target {
             ))),
         };
         Ok(Self {
-            name: format!("{}.{}", quoted(schema), quoted(table)),
+            name: names().rev().map(quoted).collect::<Vec<_>>().join("."),
+            refers_to_itself: !session.rows(&references)?.rows.is_empty(),
             columns: found.rows.into_iter().map(column).collect::<Result<_>>()?,
         })
     }

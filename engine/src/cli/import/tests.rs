@@ -131,6 +131,18 @@ fn each_option_decides_what_its_message_says() {
             "--decimal comma",
             "[Text(\"x\"), Integer(1234)]",
         ),
+        (
+            "a;b\n48.137;2,5",
+            "--decimal",
+            "--type a=text",
+            "[Text(\"48.137\"), Real(2.5)]",
+        ),
+        (
+            "a,b,\nc,d,\n,,\ne,f,g\nh,i,",
+            "--header",
+            "--header",
+            r#"[Text("h"), Text("i"), Null]"#,
+        ),
         ("a,b\n1,2\n3", "--ragged", "--ragged", "[Integer(3), Null]"),
         (
             "1,x\n2,y",

@@ -102,8 +102,13 @@ pub(super) fn run(shell: &mut Shell, line: &str) -> Result<Next, CommandError> {
         _ => words::split(rest).ok_or_else(|| refused("a quote is not closed"))?,
     };
     let arguments: Vec<_> = words.iter().map(String::as_str).collect();
-    if command.name == "quit" {
-        return Ok(Next::Quit);
+    match (command.name, rest.parse()) {
+        ("quit", Ok(status @ 1..)) => {
+            shell.out.flush()?;
+            std::process::exit(status);
+        }
+        ("quit", _) => return Ok(Next::Quit),
+        _ => {}
     }
     if shell.set(command.name, &arguments)? || shell.transfer(command.name, &arguments)? {
         return Ok(Next::GoOn);
@@ -146,6 +151,9 @@ impl Shell {
             ("output" | "once", [path]) if !path.starts_with('-') => {
                 let set = self.out.set_file(file_name(path)?, name == "once");
                 set.map_err(cannot("write", path))?;
+            }
+            ("parameter", _) if self.session.only_reads() => {
+                return Err(refused("statements take no parameters with --level"));
             }
             ("parameter", _) => {
                 let is_known =

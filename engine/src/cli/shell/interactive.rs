@@ -1,25 +1,22 @@
 //! The shell for a person at a terminal.
 
 use std::{
-    fs, io,
+    fs,
     path::PathBuf,
-    sync::Arc,
-    thread,
     time::{Duration, Instant},
 };
 
 use ringlite_replica::rows::Value;
 use rustyline::{ColorMode, CompletionType, Config, error::ReadlineError, history::FileHistory};
-use signal_hook::{consts::SIGINT, iterator::Signals};
 
 use super::{
     Shell, ShellError, command,
     editor::Assistant,
     session::{Printed, Session},
 };
-use crate::cli::{INTERRUPTED_STATUS, rows, tell};
+use crate::api::{StatementKind, StatementText};
+use crate::cli::{rows, tell};
 use crate::client::script::Script;
-use crate::{StatementKind, StatementText};
 
 type Editor = rustyline::Editor<Assistant, FileHistory>;
 
@@ -46,7 +43,10 @@ pub(super) fn run(shell: &mut Shell) -> Result<(), ShellError> {
         let _ = editor.load_history(path);
     }
     let (session, database) = (&shell.session, &shell.database);
-    stop_statements_on_interrupt(session).map_err(|error| ShellError::Terminal(error.into()))?;
+    // While a line is typed, the editor takes the key.
+    session
+        .stop_on_interrupt()
+        .map_err(|error| ShellError::Terminal(error.into()))?;
     println!(
         "{database} at {}; .help lists the commands",
         session.address()
@@ -58,22 +58,6 @@ pub(super) fn run(shell: &mut Shell) -> Result<(), ShellError> {
         eprintln!("cannot write the history {}: {error}", path.display());
     }
     left
-}
-
-/// Ctrl-c stops the statement or the command that runs. If that does not stop, the next one ends
-/// the shell. While a line is typed, the editor takes the key.
-fn stop_statements_on_interrupt(session: &Session) -> io::Result<()> {
-    let (interrupter, stop) = (Arc::clone(&session.interrupter), session.stop.clone());
-    let mut signals = Signals::new([SIGINT])?;
-    thread::spawn(move || {
-        for _ in signals.forever() {
-            let was_asked = stop.set(true);
-            if !interrupter.interrupt() && was_asked {
-                std::process::exit(INTERRUPTED_STATUS);
-            }
-        }
-    });
-    Ok(())
 }
 
 fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellError> {

@@ -1,6 +1,5 @@
 //! `.parameter`: values for the named parameters of statements.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Write;
 
@@ -8,25 +7,29 @@ use ringlite_replica::rows::Value;
 
 use super::command::CommandError;
 use super::session::Session;
-use crate::client::literal::text_literal;
-use crate::client::tokens::{all_tokens, tokens};
+use crate::api::StatementText;
+use crate::cli::results::literal;
+use crate::client::tokens::tokens;
 
-/// The literal of each value, by its name with the prefix.
+/// Each value, by its name with the prefix.
 #[derive(Default)]
-pub(super) struct Parameters(BTreeMap<String, String>);
+pub(super) struct Parameters(BTreeMap<String, Value>);
 
 impl Parameters {
-    /// The statement with the values in the places of their names: reads below `linearizable` take
-    /// no parameters. A parameter without a value stays, and is NULL.
-    pub(super) fn put_into<'a>(&self, sql: &'a str) -> Cow<'a, str> {
-        if self.0.is_empty() {
-            return sql.into();
-        }
-        let with_value = |token| match self.0.get(token) {
-            Some(literal) => Cow::Owned(format!("({literal})")),
-            None => Cow::Borrowed(token),
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The values for a statement. A parameter without one is NULL, and `?` goes by its number.
+    pub(super) fn of(&self, sql: &str) -> Vec<Value> {
+        let Some(Ok(text)) = (!self.is_empty()).then(|| StatementText::new(sql)) else {
+            return Vec::new();
         };
-        all_tokens(sql).map(with_value).collect::<String>().into()
+        let value = |(name, number): (&Option<String>, usize)| {
+            let name = name.clone().unwrap_or_else(|| format!("?{number}"));
+            self.0.get(&name).cloned().unwrap_or(Value::Null)
+        };
+        text.parameters().iter().zip(1..).map(value).collect()
     }
 
     /// Runs the command; false if these are not its arguments.
@@ -40,13 +43,13 @@ impl Parameters {
             ["init"] => {}
             ["clear"] => self.0.clear(),
             ["list"] => {
-                for (name, literal) in &self.0 {
-                    writeln!(out, "{name} {literal}")?;
+                for (name, value) in &self.0 {
+                    writeln!(out, "{name} {}", literal(&session.style, value))?;
                 }
             }
             ["unset", name] => drop(self.0.remove(name)),
             ["set", name, value] if is_name(name) => {
-                self.0.insert(name.to_owned(), literal(session, value)?);
+                self.0.insert(name.to_owned(), evaluated(session, value)?);
             }
             _ => return Ok(false),
         }
@@ -59,13 +62,11 @@ fn is_name(name: &str) -> bool {
 }
 
 /// As in sqlite3, a value is an expression, and a text if it is none.
-fn literal(session: &mut Session, value: &str) -> Result<String, CommandError> {
-    match session.rows(&format!("SELECT quote(({value}))")) {
-        Ok(answer) => match answer.rows.concat().pop() {
-            Some(Value::Text(literal)) => Ok(literal),
-            _ => Ok(text_literal(value.as_bytes())),
-        },
-        Err(error) if error.is_of_statement() => Ok(text_literal(value.as_bytes())),
-        Err(error) => Err(error.into()),
-    }
+fn evaluated(session: &mut Session, value: &str) -> Result<Value, CommandError> {
+    let found = match session.rows(&format!("SELECT ({value})")) {
+        Ok(answer) => answer.rows.concat().pop(),
+        Err(error) if error.is_of_statement() => None,
+        Err(error) => return Err(error.into()),
+    };
+    Ok(found.unwrap_or_else(|| Value::Text(value.to_owned())))
 }

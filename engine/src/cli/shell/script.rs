@@ -117,19 +117,19 @@ impl Run<'_> {
             )));
         };
         let first = tokens(&sql).next().unwrap_or_default().to_ascii_uppercase();
-        let shell = &mut *self.shell;
+        let shell = &*self.shell;
         let goes_with_others = matches!(first.as_str(), "INSERT" | "REPLACE")
             && shell.session.in_transaction()
             && shell.has_timer != Some(true)
             && !shell.out.is_redirected()
+            && shell.parameters.is_empty()
             && sql.len() < TOGETHER_BYTES
             && sql.ends_with(';')
             && !may_return_written(&sql)
             && !self.virtual_tables.is_about_schema(&sql);
         if goes_with_others {
-            let sql = shell.parameters.put_into(&sql).into_owned();
             self.inserts_bytes += sql.len();
-            self.inserts.push((line, sql));
+            self.inserts.push((line, sql.into_owned()));
             return match self.inserts_bytes < TOGETHER_BYTES {
                 true => Ok(()),
                 false => self.send_inserts(),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use crate::{
+    cli::INTERRUPTED_STATUS,
     cli::output::Format,
     cli::results::{ResultPrinter, Style},
     client::interrupter::Interrupter,
@@ -16,7 +17,8 @@ use crate::{
     client::{Client, ClientError},
     wire::read_level::ReadLevel,
 };
-use ringlite_replica::rows::RowBatch;
+use ringlite_replica::rows::{RowBatch, Value};
+use signal_hook::{consts::SIGINT, iterator::Signals};
 
 /// How often a statement that surely did not run is sent to the next leader.
 const ATTEMPTS_MAX: usize = 4;
@@ -42,6 +44,9 @@ pub(crate) enum StatementError {
     /// A statement that writes and returns rows was interrupted when it had written everything.
     #[error("interrupted within the result: what the statement has written stays")]
     InterruptedWithinRows,
+    /// The literals of a row are longer than a node lets a row be.
+    #[error("a row has more than 32 MiB of BLOBs, which is too much for a dump; .backup copies it")]
+    TooLongForDump,
     /// Ctrl-c has come between two statements.
     #[error("interrupted")]
     Stopped,
@@ -124,6 +129,22 @@ impl Session {
         }
     }
 
+    /// From now on ctrl-c stops the statement or the command that runs. If that does not stop, the
+    /// next one ends the program.
+    pub(crate) fn stop_on_interrupt(&self) -> io::Result<()> {
+        let (interrupter, stop) = (Arc::clone(&self.interrupter), self.stop.clone());
+        let mut signals = Signals::new([SIGINT])?;
+        std::thread::spawn(move || {
+            for _ in signals.forever() {
+                let was_asked = stop.set(true);
+                if !interrupter.interrupt() && was_asked {
+                    std::process::exit(INTERRUPTED_STATUS);
+                }
+            }
+        });
+        Ok(())
+    }
+
     pub(crate) fn in_transaction(&self) -> bool {
         self.leader.in_transaction()
     }
@@ -138,6 +159,16 @@ impl Session {
         sql: &str,
         out: &mut impl Write,
     ) -> Result<Printed, StatementError> {
+        self.run_with(sql, &[], out)
+    }
+
+    /// [`Session::run`] with parameters, which reads below `linearizable` do not take.
+    pub(super) fn run_with(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        out: &mut impl Write,
+    ) -> Result<Printed, StatementError> {
         let mut attempts_left = ATTEMPTS_MAX;
         loop {
             let mut printer = ResultPrinter::new(&mut *out, &self.style);
@@ -149,7 +180,7 @@ impl Session {
                     written = printer.print(&batch);
                     Ok(())
                 }
-                None => client.query_each_until(interrupter, sql, |batch| {
+                None => client.query_each_until(interrupter, sql, parameters, |batch| {
                     written = printer.print(&batch);
                     match written {
                         Ok(()) => ControlFlow::Continue(()),

@@ -11,7 +11,7 @@ use super::ShellError;
 use super::session::{Session, StatementError};
 use crate::client::literal::{quoted, text_literal};
 use crate::client::tokens::{tokens, unquoted};
-use crate::client::virtual_table::{Content, Module};
+use crate::client::virtual_table::{Content, Module, shadows, sizes};
 
 /// Copies of the tables that are dropped: the rows, and the settings or the leaves of a tree.
 const ROWS: &str = "temp.ringlite_rows";
@@ -79,16 +79,29 @@ fn create(session: &mut Session, name: &str, sql: &str) -> Result<(), ShellError
     let refused = |why: &dyn std::fmt::Display| {
         ShellError::NotLoadable(format!("the virtual table {name} cannot be made: {why}"))
     };
-    let made = match Module::of(sql) {
-        None => session.execute(sql),
-        Some(module) if module.content() == Content::None => {
-            return Err(refused(
-                &"it is an index that keeps no texts to make it from",
-            ));
-        }
-        Some(module) => Table { name, module }.make(session, sql),
+    let Some(module) = Module::of(sql) else {
+        return session.execute(sql).map_err(|error| refused(&error));
     };
-    made.map_err(|error| refused(&error))
+    if module.content() == Content::None {
+        return Err(refused(
+            &"the dump has no rows from which its index follows",
+        ));
+    }
+    let count = |session: &mut Session| match sizes(name, sql) {
+        Some(sizes) => session
+            .rows(&format!("SELECT count(*) FROM {}", quoted(&sizes)))
+            .map(Some),
+        None => Ok(None),
+    };
+    let mut make = || {
+        let before = count(session)?;
+        Table { name, module }.make(session, sql)?;
+        Ok(count(session)? == before)
+    };
+    match make().map_err(|error: StatementError| refused(&error))? {
+        true => Ok(()),
+        false => Err(refused(&"its index does not have all rows of its content")),
+    }
 }
 
 struct Table<'a> {
@@ -123,7 +136,7 @@ impl Table<'_> {
                 }
             }
         }
-        for shadow in self.module.shadows(self.name) {
+        for shadow in shadows(self.name, sql) {
             session.execute(&format!("DROP TABLE IF EXISTS main.{}", quoted(&shadow)))?;
         }
         session.execute(sql)?;
@@ -146,7 +159,7 @@ impl Table<'_> {
         if self.module.content() == Content::External {
             return session.execute(&format!("INSERT INTO {name}({name}) VALUES ('rebuild')"));
         }
-        let mut names = vec!["rowid".to_owned()];
+        let mut names = vec![self.module.rowid().to_owned()];
         names.extend(columns(session, self.name, "hidden = 0")?);
         if matches!(self.module, Module::Fts3(_))
             && columns(session, "ringlite_rows", "true")?.len() > names.len()

@@ -39,7 +39,7 @@ pub(in crate::cli::shell) const COMMANDS: [Command; 26] = [
     command("output", "[FILE]", "print results into a file, or here again"),
     command("parameter", "set :NAME VALUE|unset :NAME|list|clear", "values for parameters"),
     command("print", "TEXT...", "print a text"),
-    command("quit", "", "leave (also ctrl-d)"),
+    command("quit", "[STATUS]", "leave (also ctrl-d)"),
     command("read", "FILE", "run the SQL and the commands in a file"),
     command("restore", "FILE", "replace the database by a SQLite file or a dump"),
     command("schema", "[PATTERN]", "the statements that made the database, or some tables"),

@@ -457,6 +457,7 @@ impl Replica {
         };
         let mut ends = Positions::default();
         for (database, end) in &sealed.ends {
+            self.databases.large.assert_no_pieces(*database);
             self.databases.proposed(*database, last, *end);
             ends.raise(*database, end.position);
         }

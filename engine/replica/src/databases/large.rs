@@ -102,6 +102,15 @@ impl Large {
         self.sending.is_empty() && self.void.is_empty()
     }
 
+    /// An entry ends a transaction of a database, and so makes all pieces count that are before it.
+    pub(crate) fn assert_no_pieces(&self, database: DatabaseId) {
+        let sending = self.sending.get(&database);
+        assert!(
+            sending.is_none_or(|sending| sending.last.is_none()),
+            "pieces of a transaction that has not committed are before the end of another one"
+        );
+    }
+
     /// The transaction of a database will not commit, or not with what was sent.
     fn give_up(&mut self, database: DatabaseId) {
         let given_up = self.sending.remove(&database);

@@ -1,7 +1,8 @@
 //! `ringlite shell`: SQL on a cluster, typed, piped or given as an argument.
 //!
-//! Every statement goes to the leader as a query, as the peer's own shell does it, so that also
-//! `INSERT ... RETURNING` prints its rows. Statements without columns print nothing.
+//! A statement goes to the leader as a query, as the peer's own shell does it, so that also
+//! `INSERT ... RETURNING` prints its rows. Statements without columns print nothing. Only the
+//! INSERTs of a script go together.
 
 mod command;
 mod destination;

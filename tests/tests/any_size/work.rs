@@ -99,7 +99,7 @@ impl Work {
         executed.map(drop).map_err(|error| error.to_string())
     }
 
-    /// Pipes a row at a time into the shell, as `sqlite3 .dump` does.
+    /// Pipes a statement for each row into the shell, as `sqlite3 .dump` does.
     fn load_dump(&self, addresses: &[String]) -> Result<(), String> {
         let mut shell = Command::new(PROGRAM)
             .args(["shell", &addresses.join(","), "--db", &self.database])

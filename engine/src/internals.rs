@@ -44,16 +44,3 @@ pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
     // What else its text tells has to be true as well.
     crate::api::assert_kind_as_sqlite(connection, sql);
 }
-
-/// Reads a script of the shell, and a line of it as a command.
-#[cfg(all(fuzzing, feature = "cli"))]
-pub fn script(bytes: &[u8]) {
-    crate::cli::script_file::assert_pieces_do_not_matter(bytes);
-    crate::cli::shell::words::assert_read_again(&String::from_utf8_lossy(bytes));
-}
-
-/// Reads a file as an import does.
-#[cfg(all(fuzzing, feature = "cli"))]
-pub fn import(bytes: &[u8]) {
-    crate::cli::import::assert_all_or_nothing(bytes);
-}

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| ringlite::internals::import(bytes));
+fuzz_target!(|bytes: &[u8]| ringlite::cli::fuzz_import(bytes));

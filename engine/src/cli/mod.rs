@@ -171,6 +171,19 @@ fn finish(result: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
     }
 }
 
+/// Reads a script of the shell, and a line of it as a command.
+#[cfg(fuzzing)]
+pub fn fuzz_script(bytes: &[u8]) {
+    script_file::assert_pieces_do_not_matter(bytes);
+    shell::words::assert_read_again(&String::from_utf8_lossy(bytes));
+}
+
+/// Reads a file as an import does.
+#[cfg(fuzzing)]
+pub fn fuzz_import(bytes: &[u8]) {
+    import::assert_all_or_nothing(bytes);
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;

@@ -1,11 +1,16 @@
 //! A cluster of node processes on this machine, as the demo, the tests and the benchmarks use it.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
 use std::io;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::net;
 
 /// How the nodes of a [`LocalCluster`] are run.
 #[derive(Clone, Debug)]
@@ -202,28 +207,65 @@ impl Drop for LocalCluster {
 /// a node's port while the node is down, and then it could not come back.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
-/// Addresses of the loopback interface that nobody uses, all different.
+/// A process reserves this many ports at a time.
+const BLOCK_PORTS: u16 = 50;
+
+/// The ports that this process hands out.
+struct Ports {
+    last: u16,
+    /// The reserved blocks by number. Binding an abstract socket is the reservation: it is
+    /// exclusive in the network namespace, and the kernel releases it when the process ends.
+    blocks: BTreeMap<u16, UnixDatagram>,
+}
+
+impl Ports {
+    /// The next port, if it is unused and no other process has reserved it.
+    fn try_next(&mut self) -> Option<u16> {
+        self.last = match self.last + 1 {
+            port if PORTS.contains(&port) => port,
+            _ => PORTS.start,
+        };
+        let block = self.last / BLOCK_PORTS;
+        if let Entry::Vacant(vacant) = self.blocks.entry(block) {
+            let name = SocketAddr::from_abstract_name(format!("ringlite-ports-{block}")).ok()?;
+            vacant.insert(UnixDatagram::bind_addr(&name).ok()?);
+        }
+        probe(self.last).is_ok().then_some(self.last)
+    }
+}
+
+/// Fails if a socket listens on `port`. The probe itself does not listen: a child that another
+/// thread forks keeps a copy of it until `exec`, and that copy must not occupy the port.
+fn probe(port: u16) -> rustix::io::Result<()> {
+    let (family, kind) = (net::AddressFamily::INET, net::SocketType::STREAM);
+    let socket = net::socket_with(family, kind, net::SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port))
+}
+
+/// Distinct unused loopback addresses. No other process that calls this function gets the same
+/// ones while this process lives, so a node can restart at its address.
 ///
 /// # Errors
-/// If there are not as many.
+/// If there are not enough free ports.
 pub fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Processes that look at the same time begin at different places.
-    let start = std::process::id().wrapping_mul(997);
-    let mut addresses = Vec::new();
-    for _ in PORTS {
-        if addresses.len() == count {
-            return Ok(addresses);
+    static RESERVED: Mutex<Option<Ports>> = Mutex::new(None);
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let ports = reserved.get_or_insert_with(|| {
+        // Consecutive processes start far apart, so that they do not meet each other's leftovers.
+        let offset = std::process::id().wrapping_mul(997) % u32::from(PORTS.end - PORTS.start);
+        Ports {
+            last: PORTS.start + offset as u16,
+            blocks: BTreeMap::new(),
         }
-        let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-        let offset = start.wrapping_add(step) % u32::from(PORTS.end - PORTS.start);
-        let address = format!("127.0.0.1:{}", u32::from(PORTS.start) + offset);
-        if TcpListener::bind(&address).is_ok() {
-            addresses.push(address);
-        }
+    });
+    let free = PORTS.filter_map(|_| ports.try_next()).take(count);
+    let addresses: Vec<_> = free.map(|port| format!("127.0.0.1:{port}")).collect();
+    match addresses.len() == count {
+        true => Ok(addresses),
+        false => Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            "there are no free ports",
+        )),
     }
-    Err(io::Error::new(
-        io::ErrorKind::AddrInUse,
-        "there are no free ports",
-    ))
 }

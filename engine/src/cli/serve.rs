@@ -37,6 +37,15 @@ pub(crate) struct ServeArgs {
     /// Where to listen for HTTP alone; the other port speaks it, too
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
+    /// Host names by which HTTP clients may address the node, in addition to its own
+    ///
+    /// To prevent DNS rebinding, a cluster without users rejects other public host names.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    http_allow_host: Vec<String>,
+    /// Web origins that may send cross-origin requests (CORS): https://app.example.com, or *
+    #[allow(rustdoc::bare_urls, reason = "this is help text")]
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
+    http_allow_origin: Vec<String>,
     /// Where others reach the node, if that is not where it listens
     ///
     /// Needed with --listen 0.0.0.0:PORT, for example.
@@ -367,6 +376,10 @@ impl ServeArgs {
         if let Some(directory) = self.vacuum_into {
             builder = builder.vacuum_into(directory);
         }
+        let hosts = self.http_allow_host.into_iter();
+        builder = hosts.fold(builder, NodeBuilder::http_allow_host);
+        let origins = self.http_allow_origin.into_iter();
+        builder = origins.fold(builder, NodeBuilder::http_allow_origin);
         for text in &self.extension {
             let (path, entry_point) = split_extension(text);
             builder = builder.extension(path, entry_point);

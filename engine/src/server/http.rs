@@ -21,6 +21,36 @@ this node does not serve HTTP, or has too many clients\n";
 const SERVED_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
+/// The host names and web origins that HTTP accepts in addition to the node's own.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HttpAccess {
+    pub(crate) hosts: Vec<String>,
+    pub(crate) origins: Vec<String>,
+}
+
+impl HttpAccess {
+    /// # Errors
+    /// An entry could never match a request.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if let Some(host) = self.hosts.iter().find(|host| host.contains([':', '/'])) {
+            return Err(format!(
+                "--http-allow-host {host:?} is not a host name: omit the scheme, port and path"
+            ));
+        }
+        let is_origin = |origin: &str| {
+            let parts = origin.split_once("://");
+            origin == "*" || parts.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/'))
+        };
+        match self.origins.iter().find(|origin| !is_origin(origin)) {
+            Some(origin) => Err(format!(
+                "--http-allow-origin {origin:?} is not an origin: use SCHEME://HOST[:PORT] without \
+                 a path, or *"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
 /// A caller who has begun to speak.
 pub(crate) struct HttpCaller {
     pub(crate) stream: Detached,

@@ -63,7 +63,8 @@ impl Settings {
     }
 
     /// Sets what `ringlite serve --NAME VALUE` sets. A switch is `true` or `false`. A later value
-    /// replaces an earlier one, but each `extension` is one more.
+    /// replaces an earlier one, but `extension`, `http-allow-host` and `http-allow-origin` add to
+    /// theirs.
     ///
     /// # Errors
     /// If there is no such setting, or the value is not of its kind. Nothing is changed then.
@@ -148,6 +149,14 @@ impl Together {
 fn with(builder: NodeBuilder, name: &str, value: &str) -> Parsed<Option<NodeBuilder>> {
     Ok(Some(match name {
         "address" => builder.address(value),
+        "http-allow-host" => {
+            let names = list(value, parse::<String>)?.into_iter();
+            names.fold(builder, NodeBuilder::http_allow_host)
+        }
+        "http-allow-origin" => {
+            let origins = list(value, parse::<String>)?.into_iter();
+            origins.fold(builder, NodeBuilder::http_allow_origin)
+        }
         "join" => builder.join(list(value, parse::<String>)?),
         "voters" => builder.voters(parse::<u16>(value)?.into()),
         "standbys" => builder.standbys(parse::<u16>(value)?.into()),

@@ -11,6 +11,7 @@ use ringlite_vfs::Extension;
 
 use super::life::ShardSettings;
 use super::timeouts::Timeouts;
+use crate::server::http::HttpAccess;
 use crate::tls::TlsFiles;
 
 /// Settings of a node, for [`Node::builder`](crate::Node::builder).
@@ -19,6 +20,7 @@ pub struct NodeBuilder {
     data: PathBuf,
     listen: Option<String>,
     http: Option<String>,
+    http_access: HttpAccess,
     address: Option<String>,
     id: Option<u64>,
     members: Vec<NodeAddress>,
@@ -47,6 +49,7 @@ impl NodeBuilder {
             data: data.to_owned(),
             listen: None,
             http: None,
+            http_access: HttpAccess::default(),
             address: None,
             id: None,
             members: Vec::new(),
@@ -81,6 +84,25 @@ impl NodeBuilder {
     #[must_use]
     pub fn http(mut self, address: impl Into<String>) -> Self {
         self.http = Some(address.into());
+        self
+    }
+
+    /// Accepts HTTP requests that address this node by the host name `name`. Call it once for each
+    /// name.
+    ///
+    /// To prevent DNS rebinding, a cluster without users rejects public host names other than those
+    /// of its members and the name given to [`discover`](Self::discover).
+    #[must_use]
+    pub fn http_allow_host(mut self, name: impl Into<String>) -> Self {
+        self.http_access.hosts.push(name.into());
+        self
+    }
+
+    /// Accepts cross-origin HTTP requests (CORS) from web pages of `origin`, such as
+    /// `https://app.example.com`, or from all pages with `*`. Call it once for each origin.
+    #[must_use]
+    pub fn http_allow_origin(mut self, origin: impl Into<String>) -> Self {
+        self.http_access.origins.push(origin.into());
         self
     }
 

@@ -18,6 +18,7 @@ use crate::client::leadership::LEADER_TIMEOUT;
 use crate::deadline;
 use crate::machine::cores::WorkerCores;
 use crate::server::Admission;
+use crate::server::http::HttpAccess;
 use crate::shard::commands::{Commands, ShardCommand};
 use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::waiting::Asker;
@@ -38,6 +39,7 @@ pub(crate) struct Remote {
     pub(crate) tls: Option<Arc<Tls>>,
     /// For threads beside the shards.
     pub(crate) cores: WorkerCores,
+    pub(crate) http_access: Arc<HttpAccess>,
 }
 
 impl Remote {

@@ -18,7 +18,8 @@ use crate::api::node::{EMBEDDED_SESSION_BIT, Node, NodeError, Remote, settings, 
 use crate::executor::{self, Spin};
 use crate::machine::{awake, requirements};
 use crate::peers::joining::Introduction;
-use crate::peers::seeds::Seeds;
+use crate::peers::seeds::{Seeds, Source};
+use crate::server::http::HttpAccess;
 use crate::server::{self, Doors, Listeners};
 use crate::shard::handles::Shards;
 use crate::storage::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
@@ -93,7 +94,8 @@ impl NodeBuilder {
             doors: Doors::default(),
             tls,
         };
-        let node = launch(&setup, directory, &self.data, listeners, started)?;
+        let access = self.http_access;
+        let node = launch(&setup, directory, &self.data, listeners, access, started)?;
         if !is_alone {
             return Ok(node);
         }
@@ -122,8 +124,11 @@ impl NodeBuilder {
         }
         let voters = RoleTargets::default().voters.max(*expected);
         self.settings.voters.get_or_insert(voters);
+        let source = source.parse().map_err(|why: String| settings(why))?;
+        let (Source::Addresses { name, .. } | Source::Services { name }) = &source;
+        self.http_access.hosts.push(name.clone());
         Ok(Some(Seeds::Discovered {
-            source: source.parse().map_err(|why: String| settings(why))?,
+            source,
             expected: *expected,
         }))
     }
@@ -153,6 +158,7 @@ impl NodeBuilder {
 
     /// Checks the settings that can be checked without the data directory.
     fn check(&self) -> std::result::Result<(), NodeError> {
+        self.http_access.check().map_err(settings)?;
         if self.id == Some(0) {
             return Err(settings("a node's id is a number from 1"));
         }
@@ -360,6 +366,7 @@ fn launch(
     directory: DataDirectory,
     data: &Path,
     listeners: Listeners,
+    http_access: HttpAccess,
     started: flume::Sender<()>,
 ) -> std::result::Result<Node, NodeError> {
     let (commands, incoming) = executor::channel();
@@ -393,6 +400,7 @@ fn launch(
             sessions: Arc::new(AtomicU64::new(EMBEDDED_SESSION_BIT)),
             tls: setup.tls.clone(),
             cores: setup.worker_cores(),
+            http_access: Arc::new(http_access),
         },
     })
 }

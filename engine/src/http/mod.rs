@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `connection.rs` | a caller's connection, and what holds for each request: its time, who asks |
 //! | `routes.rs` | which path does what |
+//! | `queries.rs` | the endpoints that run SQL statements |
 //! | `requests.rs` | what a caller asks, and who answers it: this node or the leader |
 //! | `replies.rs` | answers |
 //! | `bodies.rs` | the memory that bodies take |
@@ -35,6 +36,7 @@ mod io;
 mod merging;
 mod metrics;
 mod parameters;
+mod queries;
 mod queues;
 mod replies;
 mod requests;

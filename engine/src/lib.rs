@@ -31,6 +31,10 @@ macro_rules! mutation {
     };
 }
 
+// First, so that all other modules see its macros.
+#[macro_use]
+mod log;
+
 mod api;
 #[cfg(feature = "cli")]
 pub mod cli;
@@ -44,6 +48,7 @@ pub mod local_cluster;
 mod machine;
 #[allow(missing_docs, reason = "`internals` alone shows what is public in it")]
 mod peers;
+mod printable;
 mod server;
 #[allow(missing_docs, reason = "`internals` alone shows what is public in it")]
 mod shard;

@@ -5,7 +5,9 @@ use std::path::Path;
 
 /// The modules at the top of `engine/src`, from the lowest to the highest. Each may import those
 /// before it.
-const LAYERS: [&str; 19] = [
+const LAYERS: &[&str] = &[
+    "printable",
+    "log",
     "deadline",
     "stages",
     "whole_file",

@@ -29,6 +29,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::printable::escape_except;
 
 const FIRST_STEPS: &str = "To begin:
   ringlite serve
@@ -152,6 +153,8 @@ impl Nodes {
 
 /// Prints a line about what is done. It stays done if nobody reads that any more.
 fn tell(line: std::fmt::Arguments<'_>) {
+    let line = line.to_string();
+    let line = escape_except(&line, &['\n', '\t']);
     drop(writeln!(std::io::stdout(), "{line}"));
 }
 
@@ -165,7 +168,9 @@ fn finish(result: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("ringlite: {error}");
+            // The message may quote a database, a file or a node.
+            let message = error.to_string();
+            eprintln!("ringlite: {}", escape_except(&message, &['\n', '\t']));
             ExitCode::FAILURE
         }
     }

@@ -567,7 +567,7 @@ pub(super) fn apply_regain(node: &Node, directory: &Path) {
     };
     let word: serde_json::Value = serde_json::from_str(&word).unwrap_or_default();
     let (Some(name), Some(password)) = (word["user"].as_str(), word["password"].as_str()) else {
-        tracing::error!(
+        error!(
             "{} is damaged: run `ringlite user regain` again",
             path.display()
         );
@@ -577,18 +577,18 @@ pub(super) fn apply_regain(node: &Node, directory: &Path) {
         let users = node.database(USERS_DATABASE);
         match users.and_then(|users| give_all_rights(&users, name, password)) {
             Err(Error::NotLeader { .. }) => {
-                tracing::info!("{name:?} gets back in once there is a leader");
+                info!("{name:?} gets back in once there is a leader");
             }
             given => break given,
         }
     };
     match given.map(|()| fs::remove_file(&path)) {
-        Ok(Ok(())) => tracing::warn!("user {name:?} has all rights and a new password"),
-        Ok(Err(error)) => tracing::error!(
+        Ok(Ok(())) => warn!("user {name:?} has all rights and a new password"),
+        Ok(Err(error)) => error!(
             "remove {}, or each start gives {name:?} the same password: {error}",
             path.display()
         ),
-        Err(error) => tracing::error!("{name:?} does not get back in: {error}"),
+        Err(error) => error!("{name:?} does not get back in: {error}"),
     }
 }
 

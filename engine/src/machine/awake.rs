@@ -22,7 +22,7 @@ const NO_REQUEST: i32 = -1;
 pub(crate) fn device() -> Option<File> {
     let device = OpenOptions::new().write(true).open(DEVICE);
     if let Err(error) = &device {
-        tracing::info!(
+        info!(
             "cores sleep between the steps of a commit, which makes it slower: {DEVICE} cannot be \
              opened for writing: {error}"
         );
@@ -80,7 +80,7 @@ impl Awake {
         if let Some(device) = &mut *self.device.borrow_mut()
             && let Err(error) = device.write_all(&latency.to_ne_bytes())
         {
-            tracing::warn!("{DEVICE} does not take what the node asks for: {error}");
+            warn!("{DEVICE} does not take what the node asks for: {error}");
         }
     }
 }

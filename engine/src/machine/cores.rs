@@ -102,7 +102,7 @@ impl WorkerCores {
     pub(crate) fn settle(&self) -> EnteredSpan {
         let logs = self.logs();
         if let Err(error) = rustix::thread::sched_setaffinity(None, &self.allowed) {
-            tracing::warn!("a thread stays on the shard's core: {error}");
+            warn!("a thread stays on the shard's core: {error}");
         }
         logs
     }

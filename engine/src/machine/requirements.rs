@@ -19,7 +19,7 @@ pub(crate) fn no_ring() -> Option<&'static str> {
         let lockable = getrlimit(Resource::Memlock).current;
         refused
             .or_else(|| check_lockable(lockable).err())
-            .inspect(|why| tracing::warn!("{why}"))
+            .inspect(|why| warn!("{why}"))
     });
     why.as_deref()
 }

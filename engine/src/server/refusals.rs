@@ -58,7 +58,7 @@ impl Refusals {
             return;
         }
         make_room(&mut told, |at| at.elapsed() < TOLD_AGAIN_AFTER);
-        tracing::warn!("{text}");
+        warn!("{text}");
         told.insert(text, Instant::now());
     }
 

@@ -324,12 +324,12 @@ impl Tls {
                 current.stamps = stamps;
                 match Certificates::read(&self.files, self.policy.asks_clients) {
                     Ok(certificates) => {
-                        tracing::info!("the certificates have changed, and were read again");
+                        info!("the certificates have changed, and were read again");
                         current.certificates = Arc::new(certificates);
                     }
                     // Most likely one of two files has been replaced, and the other one will be.
                     Err(error) => {
-                        tracing::warn!("the certificates from before are used on: {error}");
+                        warn!("the certificates from before are used on: {error}");
                     }
                 }
             }

@@ -43,7 +43,7 @@ pub(crate) async fn connect_as(
     match executor::in_time(time, secured).await {
         // It may be of a version that has no TLS, or not be told yet.
         Err(error) if tls.allows_plain() => {
-            tracing::debug!("{address} is asked without TLS: {error}");
+            debug!("{address} is asked without TLS: {error}");
             Ok(Stream::plain(connect_socket(address, time).await?))
         }
         secured => secured,

@@ -143,7 +143,7 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
             let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
             let own = thread_native_id();
             if let Err(error) = set_thread_priority_and_policy(own, ThreadPriority::Min, idle) {
-                tracing::debug!("passwords are checked as fast as everything else: {error:?}");
+                debug!("passwords are checked as fast as everything else: {error:?}");
             }
             while let Ok(check) = waiting.recv() {
                 // Whoever asked may have gone away.
@@ -153,7 +153,7 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
             }
         });
     if let Err(error) = spawned {
-        tracing::warn!("the thread that checks passwords cannot be started: {error}");
+        warn!("the thread that checks passwords cannot be started: {error}");
     }
     checks
 }

@@ -26,10 +26,10 @@ pub(super) async fn watch(tls: Arc<Tls>) {
 fn tell(ends: SystemTime) {
     const REMEDY: &str = "write a new one over it; no restart is needed";
     match ends.duration_since(SystemTime::now()) {
-        Err(_) => tracing::error!(
+        Err(_) => error!(
             "the certificate of this node has expired, and nobody trusts it any more: {REMEDY}"
         ),
-        Ok(left) if left < TOLD_BEFORE => tracing::warn!(
+        Ok(left) if left < TOLD_BEFORE => warn!(
             "the certificate of this node expires in {} days: {REMEDY}",
             left.as_secs() / DAY.as_secs()
         ),

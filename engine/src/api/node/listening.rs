@@ -78,7 +78,7 @@ pub(super) fn warn_of_open_doors(listeners: &Listeners) {
     let all = listeners.all.iter().chain(&listeners.http);
     let addresses = all.filter_map(|at| at.local_addr().ok());
     for address in addresses.filter(|at| !at.ip().is_loopback()) {
-        tracing::warn!(
+        warn!(
             "everybody who reaches {address} can read and change all databases: protect it by a \
              firewall, or with TLS (--tls-cert, --tls-key, --tls-ca, --tls-ask-clients)"
         );

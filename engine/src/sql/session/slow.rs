@@ -53,6 +53,6 @@ impl SqlSession {
         let told: String = text.chars().take(LETTERS_MAX).collect();
         let more = if told.len() < text.len() { "..." } else { "" };
         let database = self.database.name();
-        tracing::warn!("a statement in {database:?} has taken {time:.3?}: {told:?}{more}");
+        warn!("a statement in {database:?} has taken {time:.3?}: {told:?}{more}");
     }
 }

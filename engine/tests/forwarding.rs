@@ -146,11 +146,9 @@ fn errors_are_those_of_the_leader() {
         let error = transaction.execute(sql, ()).unwrap_err();
         assert!(error.to_string().contains("was rolled back"), "{error}");
     }
-    // It would lose what is behind the NUL on its way.
-    for (sql, parameter) in [("SELECT ?", "a\0b"), ("SELECT ? \0", "a")] {
-        let error = database.query(sql, params![parameter]).unwrap_err();
-        assert!(error.to_string().contains("NUL"), "{error}");
-    }
+    // The SQL would be truncated on its way to the leader.
+    let error = database.query("SELECT ? \0", params!["a"]).unwrap_err();
+    assert!(error.to_string().contains("NUL"), "{error}");
     assert_eq!(integer(&database, "SELECT count(*) FROM k"), 1);
 }
 

@@ -294,14 +294,21 @@ fn what_the_peer_sends_for_null_can_be_read() {
 }
 
 #[test]
-fn texts_are_cut_at_a_nul() {
-    let mut out = Vec::new();
-    Request::Dump {
+fn a_name_or_sql_with_nul_is_not_encoded() {
+    let dump = Request::Dump {
         name: "a\0b".into(),
+    };
+    let execute = Request::ExecuteSql {
+        database: 0,
+        sql: "DELETE FROM t\0 WHERE false".into(),
+        parameters: Vec::new(),
+    };
+    for request in [dump, execute] {
+        let mut out = Vec::new();
+        let error = request.encode(&mut out).unwrap_err();
+        assert!(error.to_string().contains("NUL"), "{error}");
+        assert!(out.is_empty());
     }
-    .encode(&mut out)
-    .unwrap();
-    assert_eq!(out, hex("010000000f000000 6100000000000000"));
 }
 
 #[test]

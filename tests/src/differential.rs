@@ -39,11 +39,6 @@ pub trait Subject {
     /// # Errors
     /// Why there is no other.
     fn reopen(&mut self) -> Result<(), String>;
-
-    /// Whether a text ends at its first NUL on the way to and from this session.
-    fn cuts_texts(&self) -> bool {
-        false
-    }
 }
 
 /// What cases came to.
@@ -111,11 +106,7 @@ impl Pair<'_> {
         if statement.sql == Statement::REOPEN {
             return self.reopen().map(|()| Vec::new());
         }
-        let mut statement = statement.clone();
-        if self.subject.cuts_texts() {
-            statement.parameters.iter_mut().for_each(cut_text);
-        }
-        self.compare(&statement)
+        self.compare(statement)
     }
 
     fn reopen(&mut self) -> Result<(), Stop> {
@@ -129,10 +120,7 @@ impl Pair<'_> {
             Err(Broken::Failure(failure)) => Err(failure),
             Err(Broken::Lost(_)) => return Err(Stop::Lost),
         };
-        let mut expected = self.reference.query(&statement.sql, &statement.parameters);
-        if let (true, Ok(answer)) = (self.subject.cuts_texts(), &mut expected) {
-            answer.rows.iter_mut().flatten().for_each(cut_text);
-        }
+        let expected = self.reference.query(&statement.sql, &statement.parameters);
         match &expected {
             Ok(answer) => self.tally.rows += answer.rows.len(),
             Err(_) => self.tally.failed += 1,
@@ -230,14 +218,6 @@ impl Pair<'_> {
             tally: self.tally,
             mismatch,
         }
-    }
-}
-
-fn cut_text(value: &mut Value) {
-    if let Value::Text(text) = value
-        && let Some(end) = text.find('\0')
-    {
-        text.truncate(end);
     }
 }
 

@@ -253,10 +253,6 @@ impl Subject for Remote {
         self.executed = None;
         self.client.reconnect().map_err(|error| error.to_string())
     }
-
-    fn cuts_texts(&self) -> bool {
-        true
-    }
 }
 
 #[test]

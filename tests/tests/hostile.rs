@@ -311,7 +311,6 @@ fn sql_that_is_too_much_fails_and_the_node_goes_on() {
         "a".repeat(DEPTH),
         "%a".repeat(DEPTH / 2)
     );
-    let nul = "SELECT 1\0; SELECT 2".to_owned();
     for sql in [
         parentheses,
         selects,
@@ -321,7 +320,6 @@ fn sql_that_is_too_much_fails_and_the_node_goes_on() {
         columns,
         json,
         like,
-        nul,
     ] {
         let name = sql.chars().take(40).collect::<String>();
         let query = Request::QuerySql {

@@ -6,14 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ringlite_replica::request::TransactionState;
+use ringlite_replica::{request::TransactionState, rows::Value};
 
 use super::{error::ClientError, success};
 use crate::deadline;
 use crate::tls::{BlockingStream, Tls, host_of};
 use crate::wire::{
-    FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password, Principal,
-    Request, Response, WireError, told_transaction,
+    Dialect, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password,
+    Principal, Request, Response, WireError, is_text_with_nul, told_transaction,
 };
 
 /// The buffer for responses: what most of them fit, and the step in which it starts to grow.
@@ -42,6 +42,8 @@ pub(super) struct Connection {
     patience: Option<Patience>,
     at_work: Option<AtWork>,
     told: Option<TransactionState>,
+    /// The dialect that the server has confirmed.
+    dialect: Dialect,
 }
 
 /// Tells whether a server that has been silent for all its time has a reason.
@@ -109,6 +111,7 @@ impl Connection {
             patience: None,
             at_work: None,
             told: None,
+            dialect: Dialect::Dqlite,
         };
         if let Some(tls) = tls {
             connection.introduce(tls, timeout)?;
@@ -225,6 +228,14 @@ impl Connection {
         self.told
     }
 
+    /// Rejects parameters that this server would truncate.
+    pub(super) fn check_parameters(&self, parameters: &[Value]) -> Result<(), ClientError> {
+        match self.dialect == Dialect::Dqlite && parameters.iter().any(is_text_with_nul) {
+            true => Err(ClientError::Request(WireError::NulUnsupported)),
+            false => Ok(()),
+        }
+    }
+
     pub(super) fn address(&self) -> &str {
         &self.address
     }
@@ -268,6 +279,9 @@ impl Connection {
         let mut bytes = [0; FRAME_HEADER_BYTES];
         bytes.copy_from_slice(&self.received[self.start..self.start + FRAME_HEADER_BYTES]);
         self.told = told_transaction(bytes);
+        if Dialect::of_header(bytes) == Dialect::Extended {
+            self.dialect = Dialect::Extended;
+        }
         let header = FrameHeader::parse(bytes);
         let body_bytes = header
             .body_bytes(FRAME_BYTES_MAX)

@@ -175,9 +175,6 @@ impl Worker {
         if self.leadership.is_stopped() {
             return failed(Error::Stopped);
         }
-        if let Some(refusal) = refusal(&question.request) {
-            return failed(refusal);
-        }
         if self.leader.is_none() {
             let opens = matches!(question.request, Request::Open { .. });
             if self.options.is_transaction && !opens {
@@ -305,22 +302,6 @@ fn text_of(work: &Work) -> (&str, &[Value]) {
         } => (sql, parameters),
         other => unreachable!("a caller of the Rust API asks for no {other:?}"),
     }
-}
-
-/// Why a request cannot be sent: a text on the wire ends at its first NUL.
-fn refusal(request: &Request) -> Option<Error> {
-    let Request::Sql(work) = request else {
-        return None;
-    };
-    let (sql, parameters) = text_of(work);
-    let is_cut = |value: &Value| matches!(value, Value::Text(text) if text.contains('\0'));
-    (sql.contains('\0') || parameters.iter().any(is_cut)).then(|| {
-        Error::misuse(
-            rusqlite::ffi::SQLITE_MISUSE,
-            "a text with a NUL cannot be sent to the leader: pass it as a blob, with CAST(? AS \
-             TEXT)",
-        )
-    })
 }
 
 #[cfg(test)]

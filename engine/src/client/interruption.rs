@@ -130,8 +130,9 @@ impl Client {
     ) -> Result<(), ClientError> {
         self.until(interrupter, |client| {
             let database = u64::from(DATABASE_ID);
-            let first =
-                client.exchange(|out| wire::encode_query_sql(out, database, sql, parameters))?;
+            let first = client.exchange_with(parameters, |out| {
+                wire::encode_query_sql(out, database, sql, parameters)
+            })?;
             client.each_batch(first, each)
         })
     }
@@ -182,8 +183,9 @@ impl Client {
         parameters: &[Value],
         bytes_max: usize,
     ) -> Result<QueryEnd<RowBatch>, ClientError> {
-        let mut response = self
-            .exchange(|out| wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters))?;
+        let mut response = self.exchange_with(parameters, |out| {
+            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
+        })?;
         let mut whole: Option<RowBatch> = None;
         let mut bytes = 0;
         loop {

@@ -36,8 +36,8 @@ use crate::deadline;
 use crate::tls::{Tls, TlsFiles, TlsPolicy};
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    self, ClusterFormat, FailureCode, OPEN_EXISTING, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED,
-    OPEN_TELLS, OPEN_TRANSACTION, Request, Response, ServerEntry, VFS_NAME, WireError,
+    self, ClusterFormat, FailureCode, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN,
+    OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION, Request, Response, ServerEntry, VFS_NAME, WireError,
 };
 use connection::Connection;
 pub use error::{ClientError, TriedAddress};
@@ -287,7 +287,7 @@ impl Client {
         let here = if self.leader_only { OPEN_HERE } else { 0 };
         let request = Request::Open {
             name: database.to_owned(),
-            flags: flags | here | OPEN_TELLS,
+            flags: flags | here | OPEN_TELLS | OPEN_EXTENDED,
             vfs: VFS_NAME.into(),
         };
         match self.request_about(database, &request)? {
@@ -307,7 +307,7 @@ impl Client {
     /// [`ClientError::Failure`] of the first statement that fails; those before it stay done. On
     /// [`ClientError::is_outcome_unknown`] and on a lost connection nobody knows.
     pub fn execute(&mut self, sql: &str, parameters: &[Value]) -> Result<Executed, ClientError> {
-        let response = self.exchange(|out| {
+        let response = self.exchange_with(parameters, |out| {
             wire::encode_execute_sql(out, u64::from(DATABASE_ID), sql, parameters)
         })?;
         self.executed(response)
@@ -318,8 +318,9 @@ impl Client {
     /// # Errors
     /// As [`Client::execute`].
     pub fn query(&mut self, sql: &str, parameters: &[Value]) -> Result<RowBatch, ClientError> {
-        let response = self
-            .exchange(|out| wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters))?;
+        let response = self.exchange_with(parameters, |out| {
+            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
+        })?;
         self.collect(response)
     }
 
@@ -335,8 +336,9 @@ impl Client {
         parameters: &[Value],
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
-        let response = self
-            .exchange(|out| wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters))?;
+        let response = self.exchange_with(parameters, |out| {
+            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
+        })?;
         match self.each_batch(response, each)? {
             QueryEnd::Interrupted => Err(self.unexpected("ROWS", &Response::Empty)),
             QueryEnd::Whole(()) | QueryEnd::TooLarge => Ok(()),
@@ -361,7 +363,7 @@ impl Client {
         let [level, index_min, staleness_max_ms] = level.to_wire();
         let (database, sql) = (database.to_owned(), sql.to_owned());
         let read = Request::Read {
-            level,
+            level: level | OPEN_EXTENDED,
             index_min,
             staleness_max_ms,
             database: database.clone(),
@@ -402,8 +404,9 @@ impl Client {
         parameters: &[Value],
     ) -> Result<Executed, ClientError> {
         self.check(statement)?;
-        let response =
-            self.exchange(|out| wire::encode_execute(out, DATABASE_ID, statement.id, parameters))?;
+        let response = self.exchange_with(parameters, |out| {
+            wire::encode_execute(out, DATABASE_ID, statement.id, parameters)
+        })?;
         self.executed(response)
     }
 
@@ -417,8 +420,9 @@ impl Client {
         parameters: &[Value],
     ) -> Result<RowBatch, ClientError> {
         self.check(statement)?;
-        let response =
-            self.exchange(|out| wire::encode_query(out, DATABASE_ID, statement.id, parameters))?;
+        let response = self.exchange_with(parameters, |out| {
+            wire::encode_query(out, DATABASE_ID, statement.id, parameters)
+        })?;
         self.collect(response)
     }
 
@@ -690,6 +694,18 @@ impl Client {
     ) -> Result<Response, ClientError> {
         let response = self.exchange_any(encode)?;
         self.success(response)
+    }
+
+    /// [`Client::exchange`] of a request with these parameters.
+    fn exchange_with(
+        &mut self,
+        parameters: &[Value],
+        encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
+    ) -> Result<Response, ClientError> {
+        if let Some(connection) = &self.connection {
+            connection.check_parameters(parameters)?;
+        }
+        self.exchange(encode)
     }
 
     fn success(&self, response: Response) -> Result<Response, ClientError> {

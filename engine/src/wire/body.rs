@@ -84,10 +84,25 @@ impl<'a> BodyReader<'a> {
 
     /// A text that has to be UTF-8.
     pub(super) fn text(&mut self, field: &'static str) -> Result<&'a str, WireError> {
-        std::str::from_utf8(self.text_bytes(field)?).map_err(|error| WireError::NotUtf8 {
-            field,
-            valid_up_to: error.valid_up_to(),
-        })
+        utf8(self.text_bytes(field)?, field)
+    }
+
+    /// A text that is a parameter.
+    ///
+    /// Some clients write a string that contains NUL in full, followed by its terminator and
+    /// zeros. Its remainder then looks like padding that is not zero but ends with zero.
+    pub(super) fn parameter_text(&mut self, field: &'static str) -> Result<&'a str, WireError> {
+        let start = self.rest;
+        let text = self.text(field)?;
+        match &start[text.len()..start.len() - self.rest.len()] {
+            [padding @ .., 0] if padding.iter().any(|byte| *byte != 0) => Err(WireError::NulInText),
+            _ => Ok(text),
+        }
+    }
+
+    /// A text that is laid out like a blob.
+    pub(super) fn counted_text(&mut self, field: &'static str) -> Result<&'a str, WireError> {
+        utf8(self.blob(field)?, field)
     }
 
     /// The bytes of a blob, without its padding.
@@ -119,6 +134,21 @@ impl<'a> BodyReader<'a> {
             });
         }
         Ok(count as usize)
+    }
+}
+
+fn utf8<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, WireError> {
+    std::str::from_utf8(bytes).map_err(|error| WireError::NotUtf8 {
+        field,
+        valid_up_to: error.valid_up_to(),
+    })
+}
+
+/// Rejects a string that [`put_text`] would truncate.
+pub(super) fn check_string(text: &str, field: &'static str) -> Result<(), WireError> {
+    match text.contains('\0') {
+        true => Err(WireError::NulInString { field }),
+        false => Ok(()),
     }
 }
 

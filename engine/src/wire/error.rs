@@ -94,6 +94,18 @@ pub enum WireError {
     /// and every parameter after that is read wrong.
     #[error("a text has a NUL in it, which would end it here; pass such bytes as a BLOB")]
     NulInText,
+    /// SQL or a name contains a NUL, which would truncate it.
+    #[error("{field} contains a NUL character; pass such a value as a parameter")]
+    NulInString {
+        /// The field.
+        field: &'static str,
+    },
+    /// A TEXT parameter contains a NUL, and the server would truncate it.
+    #[error(
+        "a TEXT parameter contains a NUL character, which this version of the server cannot \
+         receive; upgrade it, or pass a BLOB and use CAST(? AS TEXT)"
+    )]
+    NulUnsupported,
     /// A request of a type that does not exist.
     #[error("unrecognized request type {kind}")]
     UnknownRequest {
@@ -179,6 +191,8 @@ impl WireError {
             Self::UnknownDescribeFormat { .. } => FailureCode::Format,
             Self::NotUtf8 { .. }
             | Self::NulInText
+            | Self::NulInString { .. }
+            | Self::NulUnsupported
             | Self::UnknownSchema { several: true, .. }
             | Self::RefusedParameterType { .. } => FailureCode::Error,
             Self::TooManyParameters { .. } | Self::UnalignedFile { .. } => FailureCode::TooBig,

@@ -28,7 +28,7 @@ const _: () = assert!(BODY_BYTES_MAX.is_multiple_of(WORD_BYTES as u64));
 /// byte 4     u8   type
 /// byte 5     u8   schema of that type
 /// byte 6     u8   unused, 0; in a response, for a client that has asked: the transaction
-/// byte 7     u8   unused, 0
+/// byte 7     u8   unused, 0; in a response, for a client that has asked: the dialect
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {

@@ -14,6 +14,7 @@
 pub(crate) mod backup_head;
 mod body;
 mod cluster;
+mod dialect;
 mod error;
 mod frame;
 mod open_flags;
@@ -27,11 +28,13 @@ mod tuple;
 mod value;
 
 pub use cluster::{ClusterFormat, MemberEntry, Role, ServerEntry};
+pub(crate) use dialect::Dialect;
 pub use error::{FailureCode, WireError};
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
 pub(crate) use frame::{tell_transaction, told_transaction};
 pub(crate) use open_flags::{
-    OPEN_EXISTING, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION,
+    OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
+    OPEN_TRANSACTION,
 };
 pub use principal::{Password, Principal};
 pub use request::{
@@ -41,6 +44,7 @@ pub use response::{DatabaseEntry, DumpFile, Response, decode_servers, dump_aroun
 pub(crate) use time_text::is_time;
 pub use tuple::PARAMETERS_MAX;
 pub use value::TypeCode;
+pub(crate) use value::is_text_with_nul;
 
 /// The word a client sends first.
 pub const PROTOCOL_VERSION: u64 = 1;

@@ -19,3 +19,6 @@ pub(crate) const OPEN_TRANSACTION: u64 = 1 << 36;
 
 /// Each response is to tell in its header whether a transaction is open.
 pub(crate) const OPEN_TELLS: u64 = 1 << 37;
+
+/// The client understands the extended dialect (`dialect.rs`). READ has this flag too.
+pub(crate) const OPEN_EXTENDED: u64 = 1 << 38;

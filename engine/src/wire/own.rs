@@ -4,6 +4,7 @@ use super::{
     body::{BodyReader, put_blob, put_text, put_u64},
     error::WireError,
     principal::{Password, Principal},
+    read_level::CODE_MASK,
     request::{Request, kind},
 };
 
@@ -69,11 +70,15 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             database,
             sql,
         } => {
-            put_u64(out, *level);
+            put_u64(out, *level & CODE_MASK);
             put_u64(out, *index_min);
             put_u64(out, *staleness_max_ms);
             put_text(out, database);
             put_text(out, sql);
+            // Older nodes ignore what follows the last field that they know.
+            if *level & !CODE_MASK != 0 {
+                put_u64(out, *level & !CODE_MASK);
+            }
         }
         _ => unreachable!("`Request` writes what dqlite has"),
     }
@@ -90,13 +95,7 @@ pub(super) fn decode(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, Wir
             body.u64("the unused word")?;
             Request::Status
         }
-        kind::READ => Request::Read {
-            level: body.u64("the level")?,
-            index_min: body.u64("the index to wait for")?,
-            staleness_max_ms: body.u64("the bound on staleness")?,
-            database: body.text("the name of the database")?.to_owned(),
-            sql: body.text("the SQL text")?.to_owned(),
-        },
+        kind::READ => decode_read(body)?,
         kind::JOIN => Request::Join {
             id: body.u64("the id of the node")?,
             incarnation: body.u64("the incarnation of the node")?,
@@ -168,5 +167,21 @@ fn decode_database(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, WireE
             Request::Databases
         }
         _ => return Err(WireError::UnknownRequest { kind }),
+    })
+}
+
+fn decode_read(body: &mut BodyReader<'_>) -> Result<Request, WireError> {
+    let level = body.u64("the level")?;
+    let index_min = body.u64("the index to wait for")?;
+    let staleness_max_ms = body.u64("the bound on staleness")?;
+    let database = body.text("the name of the database")?.to_owned();
+    let sql = body.text("the SQL text")?.to_owned();
+    let flags = body.peek_word().map_or(0, u64::from_le_bytes);
+    Ok(Request::Read {
+        level: level | (flags & !CODE_MASK),
+        index_min,
+        staleness_max_ms,
+        database,
+        sql,
     })
 }

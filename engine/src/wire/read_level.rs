@@ -49,7 +49,7 @@ impl ReadLevel {
     pub(crate) fn of_wire([code, index_min, staleness_max_ms]: [u64; 3]) -> Option<Self> {
         let staleness_max =
             (staleness_max_ms != NO_BOUND).then(|| Duration::from_millis(staleness_max_ms));
-        match code {
+        match code & CODE_MASK {
             1 => Some(Self::Leader),
             2 => Some(Self::Local {
                 index_min,
@@ -59,6 +59,9 @@ impl ReadLevel {
         }
     }
 }
+
+/// The bits of READ's `level` that are the level. The others are flags, as in OPEN.
+pub(super) const CODE_MASK: u64 = u32::MAX as u64;
 
 const NO_BOUND: u64 = u64::MAX;
 

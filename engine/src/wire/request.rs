@@ -3,7 +3,7 @@
 use ringlite_replica::rows::Value;
 
 use super::{
-    body::{BodyReader, put_text, put_u32, put_u64},
+    body::{BodyReader, check_string, put_text, put_u32, put_u64},
     cluster::{ClusterFormat, Role},
     error::WireError,
     frame::{BODY_BYTES_MAX, put_message},
@@ -17,6 +17,9 @@ pub const VFS_NAME: &str = "volatile";
 
 /// In the place of the role in ASSIGN: none.
 const ROLE_NOT_ASSIGNED: u64 = 3;
+
+/// The field with SQL, as errors name it.
+const SQL: &str = "the text of the statement";
 
 /// The type of each request, as in its frame header.
 pub(super) mod kind {
@@ -279,7 +282,7 @@ pub enum Request {
     },
     /// 0x82, ours: run one statement that reads, at a level below `linearizable`, on any node.
     Read {
-        /// 1 for `leader`, 2 for `local`.
+        /// 1 for `leader`, 2 for `local`. The upper 32 bits are flags, as in OPEN.
         level: u64,
         /// At `local`: wait until this index is applied.
         index_min: u64,
@@ -321,8 +324,8 @@ impl Request {
     /// Parameters use schema 0 up to 255 of them, and schema 1 above.
     ///
     /// # Errors
-    /// If the request is longer than a server accepts, or has more parameters than SQLite allows;
-    /// `out` is then as it was.
+    /// If the request is longer than a server accepts, has more parameters than SQLite allows, or
+    /// has a NUL in its SQL or in a database name; `out` is then as it was.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         match self {
             Self::Execute {
@@ -346,6 +349,7 @@ impl Request {
                 parameters,
             } => encode_query_sql(out, *database, sql, parameters),
             _ => put_message(out, self.kind(), BODY_BYTES_MAX, |out| {
+                self.check_strings()?;
                 Ok(self.put_body(out))
             }),
         }
@@ -388,6 +392,26 @@ impl Request {
             Self::LogIn { .. } => kind::LOG_IN,
             Self::ActFor { .. } => kind::ACT_FOR,
             Self::Read { .. } => kind::READ,
+        }
+    }
+
+    /// Rejects SQL and database names that a NUL would truncate.
+    fn check_strings(&self) -> Result<(), WireError> {
+        const NAME: &str = "the name of the database";
+        match self {
+            Self::Prepare { sql, .. } => check_string(sql, SQL),
+            Self::Read { database, sql, .. } => {
+                check_string(database, NAME).and(check_string(sql, SQL))
+            }
+            Self::Open { name, .. }
+            | Self::Dump { name }
+            | Self::CreateDatabase { name, .. }
+            | Self::DropDatabase { name }
+            | Self::StopWriter { name }
+            | Self::Digest { database: name, .. }
+            | Self::Backup { database: name, .. }
+            | Self::BeginRestore { database: name, .. } => check_string(name, NAME),
+            _ => Ok(()),
         }
     }
 
@@ -491,7 +515,6 @@ fn check_schema(kind: u8, schema: u8) -> Result<(), WireError> {
 fn decode_sql(kind: u8, schema: u8, body: &mut BodyReader<'_>) -> Result<Request, WireError> {
     const DATABASE: &str = "the id of the database";
     const STATEMENT: &str = "the id of the statement";
-    const SQL: &str = "the text of the statement";
     Ok(match kind {
         kind::OPEN => Request::Open {
             name: body.text("the name of the database")?.to_owned(),
@@ -652,6 +675,7 @@ fn put_sql(
     sql: &str,
     parameters: &[Value],
 ) -> Result<(), WireError> {
+    check_string(sql, SQL)?;
     put_message(out, kind, BODY_BYTES_MAX, |out| {
         put_u64(out, database);
         put_text(out, sql);

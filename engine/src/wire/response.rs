@@ -1,13 +1,12 @@
 //! What a server answers.
 
-use std::sync::Arc;
-
 use ringlite_replica::rows::{Column, ColumnKind, RowBatch};
 
 use super::{
     WORD_BYTES,
     body::{BodyReader, put_blob, put_i64, put_text, put_u32, put_u64},
     cluster::{ClusterFormat, MemberEntry, Role, ServerEntry},
+    dialect::Dialect,
     error::{FailureCode, WireError},
     frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, put_message},
     tuple::{put_row, row},
@@ -203,10 +202,17 @@ impl Response {
     /// [`WireError::TooLarge`] above [`FRAME_BYTES_MAX`] and [`WireError::UnalignedFile`]; `out` is
     /// then as it was, and [`Response::from`] the error can be sent instead.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
-        match self {
-            Self::Rows(batch) => encode_rows(batch, out),
-            _ => put_message(out, self.kind(), FRAME_BYTES_MAX, |out| self.put_body(out)),
-        }
+        self.encode_in(Dialect::Dqlite, out)
+    }
+
+    /// [`Response::encode`] in the dialect that the client has requested.
+    pub(crate) fn encode_in(&self, dialect: Dialect, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let start = out.len();
+        put_message(out, self.kind(), FRAME_BYTES_MAX, |out| {
+            self.put_body(out, dialect)
+        })?;
+        dialect.confirm(&mut out[start..]);
+        Ok(())
     }
 
     /// The name of its type, as the protocol's description calls it.
@@ -255,7 +261,7 @@ impl Response {
     }
 
     /// Writes the body and returns its schema.
-    fn put_body(&self, out: &mut Vec<u8>) -> Result<u8, WireError> {
+    fn put_body(&self, out: &mut Vec<u8>, dialect: Dialect) -> Result<u8, WireError> {
         match self {
             Self::Failure { code, message } => {
                 put_u64(out, *code);
@@ -295,7 +301,7 @@ impl Response {
                 put_i64(out, *last_insert_rowid);
                 put_u64(out, *changes);
             }
-            Self::Rows(batch) => put_rows(out, batch),
+            Self::Rows(batch) => put_rows(out, batch, dialect),
             Self::Empty => put_u64(out, 0),
             Self::Files(files) => put_files(out, files)?,
             Self::Metadata {
@@ -366,7 +372,8 @@ impl Response {
     ///
     /// SERVERS is read with roles, as [`Request::Cluster`](super::Request::Cluster) asks for them
     /// by default; for the other layout see [`decode_servers`]. Columns of rows have the kind
-    /// [`ColumnKind::Plain`], and values the storage class that their type stands for.
+    /// [`ColumnKind::Plain`] unless a Ringlite node lists their kinds, and values the storage class
+    /// that their type stands for.
     ///
     /// # Errors
     /// The body breaks the protocol: the connection is of no use any more.
@@ -465,7 +472,7 @@ impl Response {
 /// As [`Response::encode`].
 pub fn encode_rows(batch: &RowBatch, out: &mut Vec<u8>) -> Result<(), WireError> {
     put_message(out, kind::ROWS, FRAME_BYTES_MAX, |out| {
-        put_rows(out, batch);
+        put_rows(out, batch, Dialect::Dqlite);
         Ok(0)
     })
 }
@@ -574,14 +581,14 @@ fn members(reader: &mut BodyReader<'_>) -> Result<Vec<MemberEntry>, WireError> {
         .collect()
 }
 
-fn put_rows(out: &mut Vec<u8>, batch: &RowBatch) {
+fn put_rows(out: &mut Vec<u8>, batch: &RowBatch, dialect: Dialect) {
     put_u64(out, batch.columns.len() as u64);
     for column in batch.columns.iter() {
         put_text(out, &column.name);
     }
     if !batch.columns.is_empty() {
         for row in &batch.rows {
-            put_row(out, &batch.columns, row);
+            put_row(out, &batch.columns, row, dialect);
         }
     }
     out.extend_from_slice(if batch.complete {
@@ -589,11 +596,42 @@ fn put_rows(out: &mut Vec<u8>, batch: &RowBatch) {
     } else {
         &ROWS_FOLLOW
     });
+    let kinds = batch.columns.iter().map(|column| column.kind);
+    if dialect == Dialect::Extended && kinds.clone().any(|kind| kind != ColumnKind::Plain) {
+        let codes: Vec<u8> = kinds.map(kind_code).collect();
+        put_blob(out, &codes);
+    }
+}
+
+fn kind_code(kind: ColumnKind) -> u8 {
+    match kind {
+        ColumnKind::Plain => 0,
+        ColumnKind::DateTime => 1,
+        ColumnKind::Boolean => 2,
+    }
+}
+
+/// Reads the end marker of the rows, and the column kinds that the extended dialect adds.
+fn read_kinds(reader: &mut BodyReader<'_>, columns: &mut [Column]) -> Result<(), WireError> {
+    reader.u64("the mark at the end of the rows")?;
+    if reader.left() == 0 {
+        return Ok(());
+    }
+    for (column, code) in columns
+        .iter_mut()
+        .zip(reader.blob("the kinds of the columns")?)
+    {
+        let mut kinds = [ColumnKind::DateTime, ColumnKind::Boolean].into_iter();
+        column.kind = kinds
+            .find(|kind| kind_code(*kind) == *code)
+            .unwrap_or_default();
+    }
+    Ok(())
 }
 
 fn rows(reader: &mut BodyReader<'_>) -> Result<RowBatch, WireError> {
     let count = reader.count(WORD_BYTES, "the number of columns")?;
-    let columns: Arc<[Column]> = (0..count)
+    let mut columns: Vec<Column> = (0..count)
         .map(|_| {
             let name = reader.text_bytes("the name of a column")?;
             let name = String::from_utf8_lossy(name).into_owned();
@@ -619,8 +657,9 @@ fn rows(reader: &mut BodyReader<'_>) -> Result<RowBatch, WireError> {
             }
         }
     };
+    read_kinds(reader, &mut columns)?;
     Ok(RowBatch {
-        columns,
+        columns: columns.into(),
         rows,
         complete,
     })

@@ -5,8 +5,9 @@ use ringlite_replica::rows::{Column, ColumnKind, Value};
 use super::{
     WORD_BYTES,
     body::{BodyReader, padded, put_u32, put_zeros},
+    dialect::Dialect,
     error::WireError,
-    value::{TypeCode, column_value, parameter, put_value},
+    value::{column_value, parameter, put_value},
 };
 
 /// The most parameters one statement may have: what SQLite itself allows at most.
@@ -58,6 +59,8 @@ pub(super) fn parameters(reader: &mut BodyReader<'_>, schema: u8) -> Result<Vec<
 }
 
 /// Appends parameters and returns the schema they are in: the older one as long as they fit it.
+///
+/// A TEXT that contains NUL needs a server that has confirmed the extended dialect.
 pub(super) fn put_parameters(out: &mut Vec<u8>, values: &[Value]) -> Result<u8, WireError> {
     let count = values.len();
     if count == 0 {
@@ -80,17 +83,14 @@ pub(super) fn put_parameters(out: &mut Vec<u8>, values: &[Value]) -> Result<u8, 
             1
         }
     };
-    out.extend(
-        values
-            .iter()
-            .map(|value| TypeCode::of(value, ColumnKind::Plain) as u8),
+    let codes_at = out.len();
+    out.resize(
+        start + padded((codes_at - start + count) as u64) as usize,
+        0,
     );
-    put_zeros(
-        out,
-        padded((out.len() - start) as u64) as usize - (out.len() - start),
-    );
-    for value in values {
-        put_value(out, value);
+    for (index, value) in values.iter().enumerate() {
+        let code = put_value(out, value, ColumnKind::Plain, Dialect::Extended);
+        out[codes_at + index] = code;
     }
     Ok(schema)
 }
@@ -101,16 +101,13 @@ fn row_header_bytes(columns: usize) -> usize {
 }
 
 /// Appends a row: its type codes, column 0 in the low nibble of the first byte, then its values.
-pub(super) fn put_row(out: &mut Vec<u8>, columns: &[Column], row: &[Value]) {
+pub(super) fn put_row(out: &mut Vec<u8>, columns: &[Column], row: &[Value], dialect: Dialect) {
     assert_eq!(columns.len(), row.len(), "a row has one value per column");
     let start = out.len();
     put_zeros(out, row_header_bytes(row.len()));
     for (index, (value, column)) in row.iter().zip(columns).enumerate() {
-        let code = TypeCode::of(value, column.kind) as u8;
+        let code = put_value(out, value, column.kind, dialect);
         out[start + index / COLUMNS_PER_BYTE] |= code << (4 * (index % COLUMNS_PER_BYTE));
-    }
-    for value in row {
-        put_value(out, value);
     }
 }
 

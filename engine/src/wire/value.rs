@@ -4,12 +4,16 @@ use ringlite_replica::rows::{ColumnKind, Value};
 
 use super::{
     body::{BodyReader, put_blob, put_f64, put_i64, put_text, put_u64},
+    dialect::Dialect,
     error::WireError,
     time_text::is_time,
 };
 
 /// The last second of the year 9999. What is later is no time in seconds, but in milliseconds, say.
 const UNIX_TIME_MAX: i64 = 253_402_300_799;
+
+/// The type code of a TEXT that contains NUL, in the extended dialect: a length and bytes.
+const COUNTED_TEXT: u8 = 6;
 
 /// How a value is encoded. The first five are SQLite's storage classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,17 +75,33 @@ impl TypeCode {
     }
 }
 
-/// Appends a value. Its type code stands elsewhere; it does not change the bytes.
-///
-/// A TEXT is cut at its first NUL, as the peer does: this wire ends texts with one.
-pub(super) fn put_value(out: &mut Vec<u8>, value: &Value) {
+/// Whether dqlite's encoding of TEXT cannot represent the value.
+pub(crate) fn is_text_with_nul(value: &Value) -> bool {
+    matches!(value, Value::Text(text) if text.contains('\0'))
+}
+
+/// Appends a value of a column of `kind`, and returns its type code.
+pub(super) fn put_value(
+    out: &mut Vec<u8>,
+    value: &Value,
+    kind: ColumnKind,
+    dialect: Dialect,
+) -> u8 {
     match value {
         Value::Null => put_u64(out, 0),
         Value::Integer(integer) => put_i64(out, *integer),
         Value::Real(real) => put_f64(out, *real),
+        Value::Text(text) if is_text_with_nul(value) => {
+            put_blob(out, text.as_bytes());
+            return match dialect {
+                Dialect::Dqlite => TypeCode::Blob as u8,
+                Dialect::Extended => COUNTED_TEXT,
+            };
+        }
         Value::Text(text) => put_text(out, text),
         Value::Blob(bytes) => put_blob(out, bytes),
     }
+    TypeCode::of(value, kind) as u8
 }
 
 /// Reads a parameter: code 10 binds as TEXT and 11 as INTEGER 0 or 1; 9 is not accepted.
@@ -94,7 +114,10 @@ pub(super) fn parameter(
     Ok(match TypeCode::from_code(code) {
         Some(TypeCode::Integer) => Value::Integer(reader.i64(FIELD)?),
         Some(TypeCode::Float) => Value::Real(reader.f64(FIELD)?),
-        Some(TypeCode::Text | TypeCode::Iso8601) => Value::Text(reader.text(FIELD)?.to_owned()),
+        Some(TypeCode::Text | TypeCode::Iso8601) => {
+            Value::Text(reader.parameter_text(FIELD)?.to_owned())
+        }
+        None if code == COUNTED_TEXT => Value::Text(reader.counted_text(FIELD)?.to_owned()),
         Some(TypeCode::Blob) => Value::Blob(reader.blob(FIELD)?.to_vec()),
         Some(TypeCode::Null) => {
             reader.u64(FIELD)?;
@@ -136,6 +159,7 @@ pub(super) fn column_value(
             reader.u64(FIELD)?;
             Value::Null
         }
+        None if code == COUNTED_TEXT => Value::Text(reader.counted_text(FIELD)?.to_owned()),
         None => return Err(WireError::UnknownColumnType { column, code }),
     })
 }
@@ -163,6 +187,25 @@ mod tests {
     }
 
     #[test]
+    fn text_with_nul_keeps_its_bytes_in_both_dialects() {
+        let text = Value::Text("a\0b".into());
+        let blob = Value::Blob(b"a\0b".to_vec());
+        for (dialect, expected) in [(Dialect::Extended, &text), (Dialect::Dqlite, &blob)] {
+            let mut out = Vec::new();
+            let code = put_value(&mut out, &text, ColumnKind::DateTime, dialect);
+            let found = column_value(&mut BodyReader::new(&out), 0, code);
+            assert_eq!(found.as_ref(), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn a_parameter_that_continues_in_its_padding_is_rejected() {
+        let read = |body: &[u8]| parameter(&mut BodyReader::new(body), 0, 3);
+        assert_eq!(read(b"a\0b\0\0\0\0\0"), Err(WireError::NulInText));
+        assert_eq!(read(b"a\0\0\0\0\0\0\0"), Ok(Value::Text("a".into())));
+    }
+
+    #[test]
     fn codes_read_back_as_themselves() {
         for code in 0..=u8::MAX {
             if let Some(known) = TypeCode::from_code(code) {
@@ -177,7 +220,7 @@ mod tests {
         assert_eq!(read(&7u64.to_le_bytes(), 11), Ok(Value::Integer(1)));
         assert_eq!(read(&0u64.to_le_bytes(), 11), Ok(Value::Integer(0)));
         assert_eq!(read(b"2024\0...", 10), Ok(Value::Text("2024".into())));
-        for code in [0, 6, 9, 12, 255] {
+        for code in [0, 7, 9, 12, 255] {
             let error = read(&[0; 8], code).unwrap_err();
             assert_eq!(error, WireError::RefusedParameterType { index: 3, code });
             assert_eq!(

@@ -5,7 +5,7 @@ use std::ffi::CString;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 
 use rusqlite::ffi;
 
@@ -99,8 +99,28 @@ pub(crate) struct VfsInner {
     raw: RawVfs,
 }
 
-/// The C structure, a leaked box that the drop gives back.
+/// The C structure. It is never freed: `sqlite3_close` calls its `xDlClose` for each extension
+/// after it has closed the connection's files, which may have ended the registration.
 struct RawVfs(*mut ffi::sqlite3_vfs);
+
+/// The structures of ended registrations, which later ones reuse.
+static RETIRED: std::sync::Mutex<Vec<RawVfs>> = std::sync::Mutex::new(Vec::new());
+
+impl RawVfs {
+    fn new(vfs: ffi::sqlite3_vfs) -> Self {
+        let retired = RETIRED.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let Some(raw) = retired else {
+            return Self(Box::into_raw(Box::new(vfs)));
+        };
+        // SAFETY: the structure is allocated and unregistered. A connection that is still closing
+        // reads only `xDlClose`, and registrations differ only in these two fields.
+        unsafe {
+            (*raw.0).zName = vfs.zName;
+            (*raw.0).pAppData = vfs.pAppData;
+        }
+        raw
+    }
+}
 
 // SAFETY: after its registration only SQLite uses the structure, under its own mutex, until it is
 // unregistered in the drop of the owner.
@@ -126,7 +146,7 @@ impl Vfs {
                 databases: Mutex::new(HashMap::new()),
                 damaged: Mutex::new(Vec::new()),
                 pages,
-                raw: RawVfs(Box::into_raw(Box::new(raw))),
+                raw: RawVfs::new(raw),
             }
         });
         // SAFETY: the structure is complete, and it and what it points to stay in place until it is
@@ -191,12 +211,11 @@ impl VfsInner {
 
 impl Drop for VfsInner {
     fn drop(&mut self) {
-        // SAFETY: the structure is the one that was registered (or refused, which this ignores). No
-        // connection uses it any more, because each holds its database and that holds this.
-        unsafe {
-            ffi::sqlite3_vfs_unregister(self.raw.0);
-            drop(Box::from_raw(self.raw.0));
-        }
+        // SAFETY: the structure is the one that was registered (or rejected, which this ignores).
+        // No file uses it any more, because each holds its database and that holds this.
+        unsafe { ffi::sqlite3_vfs_unregister(self.raw.0) };
+        let mut retired = RETIRED.lock().unwrap_or_else(PoisonError::into_inner);
+        retired.push(RawVfs(self.raw.0));
     }
 }
 

@@ -72,14 +72,18 @@ impl MainFile {
                 })?
             }
         };
+        let sums = PageSums::open(directory, name, page_size)?;
+        // A truncated file keeps the size that its checksums record. The missing pages then fail
+        // their checks, and are repaired like other corrupt pages.
+        let checksummed_bytes = sums.page_count()? * u64::from(page_size.bytes());
         Ok(MainFile {
-            sums: PageSums::open(directory, name, page_size)?,
+            sums,
             file,
             path,
             page_size,
             pool,
             number: FILES_OPENED.fetch_add(1, Ordering::Relaxed),
-            bytes: AtomicU64::new(metadata.len()),
+            bytes: AtomicU64::new(metadata.len().max(checksummed_bytes)),
             replacing: Mutex::new(()),
             sync_failed: Mutex::new(false),
         })

@@ -73,6 +73,13 @@ impl PageSums {
         })
     }
 
+    /// The number of pages that have a checksum.
+    pub(crate) fn page_count(&self) -> Result<u64, VfsError> {
+        let metadata = self.file.metadata();
+        let metadata = metadata.map_err(|source| VfsError::io("examine", &self.path, source))?;
+        Ok(metadata.len() / SUM_BYTES as u64)
+    }
+
     /// Whether `page` is what was written last as the page of this number. With `may_wait_here` it
     /// waits for the disk on this thread without telling anybody.
     pub(crate) fn matches(

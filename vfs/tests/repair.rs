@@ -228,3 +228,22 @@ fn check_at(database: &Database, at: &CommitPoint) -> FileCheck {
         .check_file(ALL, usize::MAX)
         .unwrap()
 }
+
+#[test]
+fn a_file_that_was_truncated_while_closed_is_repaired() {
+    for kept_bytes in [0, 4096, 3 * 4096 + 100] {
+        let node = Node::new();
+        let database = filed(&node, PageSize::DEFAULT);
+        let replica = image(&database);
+        drop(database);
+        let path = node.path().join("rot.db");
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        file.set_len(kept_bytes).unwrap();
+
+        let database = node.vfs.reopen("rot.db", PageSize::DEFAULT).unwrap();
+        let missing = replica.len() - kept_bytes as usize / 4096;
+        assert_eq!(repair(&check(&database), &replica), missing);
+        assert_eq!(std::fs::read(&path).unwrap(), replica.concat());
+        assert_sound(&database.connect().unwrap());
+    }
+}

@@ -32,7 +32,8 @@ impl TemporaryContent {
                 done = into.len().min(bytes.len() - start);
                 into[..done].copy_from_slice(&bytes[start..start + done]);
             }
-            TemporaryContent::Spilled(UnnamedFile { file, .. }) => {
+            TemporaryContent::Spilled(spilled) => {
+                let file = &spilled.file;
                 while done < into.len() {
                     match file.read_at(&mut into[done..], offset + done as u64) {
                         Ok(0) => break,
@@ -41,6 +42,7 @@ impl TemporaryContent {
                         Err(error) => return Err(error),
                     }
                 }
+                spilled.check_write_back()?;
             }
         }
         into[done..].fill(0);

@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
@@ -80,6 +80,8 @@ pub(crate) struct UnnamedFile {
     granted_bytes: AtomicU64,
     /// The disk was given what lies before this.
     behind_bytes: AtomicU64,
+    /// Whether the kernel has reported a failed write-back, which it does only once.
+    has_lost_data: AtomicBool,
 }
 
 impl UnnamedFile {
@@ -93,6 +95,7 @@ impl UnnamedFile {
             file: unlinked_file(directory)?,
             granted_bytes: AtomicU64::new(0),
             behind_bytes: AtomicU64::new(0),
+            has_lost_data: AtomicBool::new(false),
         })
     }
 
@@ -129,14 +132,33 @@ impl UnnamedFile {
         }
         self.behind_bytes
             .store(next + BEHIND_BYTES, Ordering::Relaxed);
-        let sync_block = |offset: u64, how| {
-            let (offset, bytes) = (offset.cast_signed(), BEHIND_BYTES.cast_signed());
-            // SAFETY: the call takes numbers only. It promises nothing, so that it may fail.
-            unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset, bytes, how) };
-        };
-        sync_block(next, libc::SYNC_FILE_RANGE_WRITE);
+        self.sync_block(next, libc::SYNC_FILE_RANGE_WRITE);
         if next > 0 && disk_wait::may_wait() {
-            sync_block(next - BEHIND_BYTES, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
+            self.sync_block(next - BEHIND_BYTES, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
+        }
+    }
+
+    /// Starts or awaits the write-back of one block, and records if any data was lost.
+    fn sync_block(&self, offset: u64, flags: libc::c_uint) {
+        let (offset, bytes) = (offset.cast_signed(), BEHIND_BYTES.cast_signed());
+        // SAFETY: the call takes numbers only.
+        let code = unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset, bytes, flags) };
+        // Other errors mean that the call is not supported, which costs only speed.
+        let lost = [libc::EIO, libc::ENOSPC, libc::EDQUOT].map(Some);
+        if code != 0 && lost.contains(&io::Error::last_os_error().raw_os_error()) {
+            self.has_lost_data.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Fails if the disk has rejected any write-back so far. Call it after a read: the kernel may
+    /// have evicted the rejected page, and the read then returned stale data without an error.
+    pub(crate) fn check_write_back(&self) -> io::Result<()> {
+        // Waiting for a block beyond the end returns immediately, with the file's errors.
+        let beyond_end = self.granted_bytes.load(Ordering::Relaxed) + GROWTH_BYTES;
+        self.sync_block(beyond_end, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
+        match self.has_lost_data.load(Ordering::Relaxed) {
+            true => Err(io::Error::from_raw_os_error(libc::EIO)),
+            false => Ok(()),
         }
     }
 

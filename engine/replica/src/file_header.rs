@@ -43,18 +43,26 @@ pub fn check_header(start: &[u8], file_bytes: u64) -> Result<PageSize, &'static 
 /// # Errors
 /// As [`check_header`].
 pub fn check_whole(start: &[u8], file_bytes: u64) -> Result<(), &'static str> {
+    match file_bytes_min(start) > file_bytes {
+        true => Err("it has fewer pages than its header says, as if it were cut off"),
+        false => Ok(()),
+    }
+}
+
+/// The length of the pages that a header counts, or 0 if its count is not valid.
+pub fn file_bytes_min(header: &[u8]) -> u64 {
     let number = |at: usize| {
-        let bytes = start
+        let bytes = header
             .get(at..at + 4)
             .and_then(|bytes| bytes.try_into().ok());
         bytes.map_or(0, u32::from_be_bytes)
     };
     let (changes, pages, counted_at) = (number(24), number(28), number(92));
-    let page_bytes = page_size(start).map_or(0, |size| size.bytes());
-    // An old version of SQLite leaves the count as it is.
-    match changes == counted_at && u64::from(pages) * u64::from(page_bytes) > file_bytes {
-        true => Err("it has fewer pages than its header says, as if it were cut off"),
-        false => Ok(()),
+    let page_bytes = page_size(header).map_or(0, |size| size.bytes());
+    // Old versions of SQLite do not update the count.
+    match changes == counted_at {
+        true => u64::from(pages) * u64::from(page_bytes),
+        false => 0,
     }
 }
 

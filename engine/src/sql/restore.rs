@@ -25,8 +25,8 @@ const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
 /// A file on its way in. Dropping it removes the file.
 ///
-/// A thread of its own writes and syncs, so that the shard's core waits only for the last few
-/// megabytes at the end.
+/// A dedicated thread writes and syncs it. The last chunk is durable before it leaves the queue, so
+/// the leader learns of a failure before it proposes the end of the restore.
 pub(super) struct RestoreFile {
     path: PathBuf,
     /// None once everything has arrived.
@@ -131,16 +131,19 @@ fn write_all(
     queued: &AtomicUsize,
 ) -> io::Result<PageSumsBuilder> {
     let mut unsynced_bytes = 0;
+    let mut missing_bytes = 0;
     let mut sums = None;
     while let Ok(bytes) = pieces.recv() {
         let sums = sums.get_or_insert_with(|| {
+            missing_bytes = file_header::file_bytes_min(&bytes);
             // The leader has checked the first piece before it went into the log.
             PageSumsBuilder::new(file_header::page_size(&bytes).unwrap_or_default())
         });
         sums.update(&bytes);
         file.write_all(&bytes)?;
         unsynced_bytes += bytes.len();
-        if unsynced_bytes > UNSYNCED_BYTES_MAX {
+        missing_bytes = missing_bytes.saturating_sub(bytes.len() as u64);
+        if unsynced_bytes > UNSYNCED_BYTES_MAX || missing_bytes == 0 {
             file.sync_data()?;
             unsynced_bytes = 0;
         }
@@ -170,6 +173,19 @@ mod tests {
     use ringlite_vfs::PageSize;
 
     use super::*;
+
+    /// `/dev/null` accepts writes and fails syncs, like a disk that fails during write-back.
+    #[test]
+    fn a_failure_of_the_last_chunk_is_known_before_the_end_of_the_restore() {
+        let directory = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/null", directory.path().join("restore-7")).unwrap();
+        let file = RestoreFile::create(directory.path(), RestoreId(LogIndex(7))).unwrap();
+        file.write(ringlite_vfs::first_page(PageSize::DEFAULT).into());
+        while file.has_queued() {
+            std::thread::yield_now();
+        }
+        assert!(file.has_failed());
+    }
 
     /// A restore that is given up and another one may have the same id, as a new leader may reuse
     /// the index of an entry that was lost.

@@ -1,14 +1,13 @@
 //! What runs the tasks of a shard, on its pinned core.
 //!
-//! The thread is one of glommio's, which places it and has the memory for direct IO. The tasks are
-//! run by an executor of our own, as one task of glommio's that never waits, and sleep on a ring of
-//! its own: for sockets, files, timers, and what other threads tell. glommio keeps three rings, and
-//! arms and disarms timers on them around each sleep, which takes 8 to 10 system calls where this
-//! takes one. Hence nothing that glommio would have to do may be awaited here.
+//! Tasks sleep on one ring, for sockets, files, timers and wake-ups from other threads. Where
+//! io_uring is not available, epoll and threads do the same.
 //!
-//! Where io_uring is refused there is no glommio, and epoll and threads do what the ring does.
+//! glommio provides the buffers for direct IO and the channels between tasks. Its executor is not
+//! used: it takes 8 to 10 system calls for each sleep where this one takes one, it needs `/sys`,
+//! and in glommio 0.9 it leaks an eventfd once it has run a task.
 
-mod address;
+pub(crate) mod address;
 mod channel;
 mod holds;
 mod remote;
@@ -23,6 +22,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,14 +32,12 @@ use std::time::{Duration, Instant};
 use async_task::Task;
 use futures_lite::future::block_on;
 use glommio::io::DmaBuffer;
-use glommio::{LocalExecutorBuilder, Placement, PoolPlacement};
 use pin_project_lite::pin_project;
 use rustix::event::PollFlags;
 use rustix::thread::CpuSet;
 use slab::Slab;
 
 use crate::machine::cores::WorkerCores;
-use crate::machine::requirements;
 pub(crate) use address::connect;
 pub(crate) use channel::{Closed, Receiver, Sender, channel};
 pub(crate) use holds::Hold;
@@ -51,8 +49,6 @@ pub(crate) use tcp::{TcpListener, TcpStream};
 use timer::Timers;
 pub(crate) use timer::{Sleep, in_time, sleep};
 
-/// Below glommio's default, which is above the usual limit of locked memory.
-const IO_MEMORY_BYTES: usize = 4 << 20;
 /// After so many tasks the ring is looked at, if others wait for their turn.
 const TASKS_MAX: usize = 8;
 /// So much may a task get done before the others have their turn: reads and writes of sockets.
@@ -98,7 +94,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<Executor>>> = const { RefCell::new(None) };
 }
 
-/// As [`run`], with direct reads and writes of files, and on one core if it is told.
+/// Like [`run`], but first pins this thread to `core`, if one is given.
 ///
 /// # Errors
 /// The core does not exist, or the kernel gives no ring.
@@ -108,28 +104,20 @@ pub(crate) fn run_with_files<T: 'static>(
     spin: Spin,
     main: impl Future<Output = T> + 'static,
 ) -> io::Result<T> {
-    if requirements::no_ring().is_some() {
-        if let Some(core) = core {
-            let mut only = CpuSet::new();
-            if core < CpuSet::MAX_CPU {
-                only.set(core);
-            }
-            rustix::thread::sched_setaffinity(None, &only)?;
+    if let Some(core) = core {
+        let mut only = CpuSet::new();
+        if core < CpuSet::MAX_CPU {
+            only.set(core);
         }
-        return run(beside, spin, main);
+        rustix::thread::sched_setaffinity(None, &only).map_err(|error| {
+            io::Error::other(format!("this process cannot use that core ({error})"))
+        })?;
     }
-    let placement = core.map_or(Placement::Unbound, Placement::Fixed);
-    let thread = LocalExecutorBuilder::new(placement)
-        .io_memory(IO_MEMORY_BYTES)
-        .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
-    let thread = thread
-        .make()
-        .map_err(|error| io::Error::other(error.to_string()))?;
-    thread.run(async { run(beside, spin, main) })
+    run(beside, spin, main)
 }
 
-/// Runs `main`, and the tasks that are spawned, on this thread. Those that are left when `main` has
-/// ended are dropped, with all that they hold.
+/// Runs `main` and the tasks that it spawns on this thread. The remaining tasks are dropped when
+/// `main` ends or any task panics, which closes their connections and files.
 ///
 /// # Errors
 /// The kernel gives no ring.
@@ -160,21 +148,10 @@ pub(crate) fn run<T: 'static>(
         have_written,
     });
     CURRENT.set(Some(Rc::clone(&executor)));
-    let main = spawn(main);
-    loop {
-        executor.pass();
-        if main.is_finished() {
-            break;
-        }
-        match executor.has_ready() {
-            true => executor.ring.poll(),
-            false => executor.sleep(),
-        }
-    }
-    let ended = block_on(main);
+    let ended = catch_unwind(AssertUnwindSafe(|| executor.run_to_end(spawn(main))));
     executor.end();
     CURRENT.set(None);
-    Ok(ended)
+    Ok(ended.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
 /// The executor of this thread.
@@ -320,10 +297,7 @@ pub(crate) fn hold(file: BorrowedFd<'_>) -> io::Result<()> {
 
 /// Memory for direct reads and writes.
 pub(crate) fn allocate(bytes: usize) -> DmaBuffer {
-    match requirements::no_ring() {
-        None => glommio::allocate_dma_buffer(bytes),
-        Some(_) => glommio::allocate_dma_buffer_global(bytes),
-    }
+    glommio::allocate_dma_buffer_global(bytes)
 }
 
 /// Writes a buffer into a file; returns how many bytes were written. What was begun goes on if this
@@ -382,6 +356,19 @@ fn spin_here<T: 'static>(spin: Spin, does: impl Future<Output = T> + 'static) ->
 }
 
 impl Executor {
+    fn run_to_end<T>(&self, main: Task<T, bool>) -> T {
+        loop {
+            self.pass();
+            if main.is_finished() {
+                return block_on(main);
+            }
+            match self.has_ready() {
+                true => self.ring.poll(),
+                false => self.sleep(),
+            }
+        }
+    }
+
     fn has_ready(&self) -> bool {
         !self.urgent.borrow().is_empty() || !self.ready.borrow().is_empty()
     }

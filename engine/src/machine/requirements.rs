@@ -8,7 +8,7 @@ use io_uring::IoUring;
 use rustix::fs::statfs;
 use rustix::process::{Resource, getrlimit};
 
-/// The least that an executor of glommio takes.
+/// Some kernels charge the memory of rings to this limit.
 const LOCKABLE_BYTES_MIN: u64 = 512 << 10;
 
 /// Why io_uring is not used here, and what to do about it, which is logged once; `None` if it is.
@@ -56,7 +56,7 @@ fn why_no_ring(error: &io::Error) -> String {
 fn check_lockable(bytes: Option<u64>) -> Result<(), String> {
     match bytes {
         Some(bytes) if bytes < LOCKABLE_BYTES_MIN => Err(format!(
-            "a commit takes longer here, since io_uring needs 4 MiB of locked memory, and this \
+            "a commit takes longer here, since io_uring needs 512 KiB of locked memory, and this \
              process may lock {bytes} bytes: allow more by `ulimit -l 8192`, by LimitMEMLOCK=8M in \
              a unit of systemd, or by `docker run --ulimit memlock=8388608`"
         )),

@@ -1,37 +1,68 @@
-//! How a password lets somebody in, whatever he speaks.
+//! Password authentication, for dqlite's protocol and for HTTP.
 
+mod throttle;
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_replica::Error;
 
-use super::refusals::Refusals;
+use super::refusals::{Refusals, make_room};
 use crate::executor;
 use crate::machine::cores::WorkerCores;
+use crate::printable::shorten;
 use crate::users::{PasswordError, Passwords, Refused, Users};
 use crate::wire::Principal;
+use throttle::{Admission, Credentials, Throttle};
 
-/// Whoever cannot log in hears so after this time at the earliest, and no sooner if there is no
-/// such user.
+/// A failed login takes at least this long, whether or not the user exists.
 const REFUSED_AFTER: Duration = Duration::from_millis(250);
-/// No user has a longer name, in bytes.
-const NAME_BYTES_MAX: usize = 256;
+/// How often a login that waits for its check asks the throttle again.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long a login waits behind guesses from its address.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How much of a rejected user name is logged.
+const NAME_CHARACTERS_MAX: usize = 100;
 
 const WRONG_PASSWORD: &str = "the name of the user or the password is wrong";
+const TOO_MANY_GUESSES: Error = Error::Busy {
+    what: "too many different wrong passwords came from this address",
+};
 
-/// The door of an executor.
+/// Authenticates the clients of one executor.
 pub(crate) struct Logins {
     pub(crate) refusals: Refusals,
     passwords: Passwords,
     users: Arc<Users>,
+    hasher: RandomState,
+    addresses: RefCell<HashMap<IpAddr, Rc<Address>>>,
 }
 
-/// Who wants to log in.
+/// A login request.
 pub(crate) struct Login {
     pub(crate) address: IpAddr,
     pub(crate) user: String,
     pub(crate) password: String,
+}
+
+/// The logins from one address.
+struct Address {
+    throttle: RefCell<Throttle>,
+    /// Each channel disconnects when its [`Attempt`] ends.
+    attempts: RefCell<HashMap<Credentials, flume::Receiver<()>>>,
+}
+
+/// The one login that has its credentials checked, on behalf of all logins with equal ones. It is
+/// dropped early if its client disconnects, and another login then takes over.
+struct Attempt<'a> {
+    address: &'a Address,
+    credentials: Credentials,
+    _ended: flume::Sender<()>,
 }
 
 impl Logins {
@@ -41,62 +72,139 @@ impl Logins {
             refusals: Refusals::new(Arc::clone(&users)),
             passwords: Passwords::new(cores),
             users,
+            hasher: RandomState::new(),
+            addresses: RefCell::default(),
         }
     }
 
-    /// Who it is that has this name and password; `None` if nobody has to log in yet.
+    /// The user with this name and password, or `None` if the cluster has no users.
     ///
     /// # Errors
-    /// What to tell him, which takes its time.
+    /// The error for the client, after a delay.
     pub(crate) async fn log_in(&self, login: Login) -> Result<Option<Principal>, Error> {
         if self.users.is_open() {
             return Ok(None);
         }
         if self.users.is_starting() {
-            // Nor is it known yet whose password is right.
             return Err(Refused::Starting.into());
         }
-        let asked = Instant::now();
-        let address = login.address;
-        let name = login.user.clone();
-        let error = match self.check(login).await {
+        let arrived = Instant::now();
+        let checked = self.check(&login, arrived + WAIT_MAX).await;
+        let name = login.user;
+        let (reason, error) = match checked {
             Ok(Some(id)) => return Ok(Some(Principal::User { name, id })),
             Ok(None) => {
-                self.refusals.note_wrong(address);
-                let shown: String = name.chars().take(NAME_BYTES_MAX).collect();
-                let who = format!("user {shown:?} from {address}");
-                self.refusals.tell(&who, WRONG_PASSWORD);
-                Refused::Because(WRONG_PASSWORD.into()).into()
+                let reason = WRONG_PASSWORD.to_owned();
+                (reason.clone(), Refused::Because(reason).into())
             }
-            Err(busy) => busy,
+            Err(busy) => (busy.to_string(), busy),
         };
-        executor::sleep(REFUSED_AFTER.saturating_sub(asked.elapsed())).await;
+        let name = shorten(&name, NAME_CHARACTERS_MAX);
+        let who = format!("user {name:?} from {}", login.address);
+        self.refusals.tell(&who, &reason);
+        executor::sleep(REFUSED_AFTER.saturating_sub(arrived.elapsed())).await;
         Err(error)
     }
 
-    /// The id of the user whose password it is.
-    async fn check(&self, login: Login) -> Result<Option<i64>, Error> {
-        let known = match login.user.len() <= NAME_BYTES_MAX {
-            true => self.users.password_of(&login.user),
-            false => None,
-        };
-        if let Some((id, hash)) = &known
-            && self.passwords.check_known(hash, &login.password) == Some(true)
-        {
-            return Ok(Some(*id));
+    /// The id of the user, if the password is correct.
+    async fn check(&self, login: &Login, deadline: Instant) -> Result<Option<i64>, Error> {
+        loop {
+            let stored = self.users.password_of(&login.user);
+            if let Some((id, hash)) = &stored
+                && self.passwords.check_known(hash, &login.password) == Some(true)
+            {
+                return Ok(Some(*id));
+            }
+            let credentials = Credentials {
+                user: self.hasher.hash_one(&login.user),
+                // A wrong password may be correct once the stored one has changed.
+                password: self.hasher.hash_one((&stored, &login.password)),
+            };
+            let address = self.address(login.address);
+            let repeated = address.throttle.borrow_mut().repeat(credentials);
+            if let Some(delay) = repeated {
+                executor::sleep(delay).await;
+                return Ok(None);
+            }
+            let running = address.attempts.borrow().get(&credentials).cloned();
+            if let Some(running) = running {
+                let _ = running.recv_async().await;
+                continue;
+            }
+            let attempt = Attempt::new(&address, credentials);
+            attempt.wait_for_admission(deadline).await?;
+            let id = self.verify(stored, &login.password).await?;
+            if id.is_none() {
+                let mut throttle = address.throttle.borrow_mut();
+                throttle.record_wrong(credentials, Instant::now());
+            }
+            return Ok(id);
         }
-        let busy = Error::Busy {
-            what: "too many passwords from there were wrong, or are being checked",
-        };
-        let pause = self.refusals.pause(login.address);
-        executor::sleep(pause.ok_or_else(|| busy.clone())?).await;
-        let Some((id, hash)) = known else {
+    }
+
+    async fn verify(
+        &self,
+        stored: Option<(i64, String)>,
+        password: &str,
+    ) -> Result<Option<i64>, Error> {
+        let Some((id, hash)) = stored else {
             return Ok(None);
         };
-        match self.passwords.check(hash, login.password).await {
-            Ok(is_right) => Ok(is_right.then_some(id)),
-            Err(PasswordError::Busy) => Err(busy),
-            Err(_) => Ok(None),
+        match self.passwords.check(hash, password.to_owned()).await {
+            Ok(is_correct) => Ok(is_correct.then_some(id)),
+            Err(PasswordError::Length) => Ok(None),
+            Err(PasswordError::NoThread) => Err(Error::Busy {
+                what: "the thread that checks passwords is not running",
+            }),
         }
+    }
+
+    fn address(&self, address: IpAddr) -> Rc<Address> {
+        let now = Instant::now();
+        let mut addresses = self.addresses.borrow_mut();
+        if !addresses.contains_key(&address) {
+            make_room(&mut addresses, |known| {
+                Rc::strong_count(known) > 1 || known.throttle.borrow().has_wrong_guesses(now)
+            });
+        }
+        Rc::clone(addresses.entry(address).or_insert_with(|| {
+            Rc::new(Address {
+                throttle: RefCell::new(Throttle::new(now)),
+                attempts: RefCell::default(),
+            })
+        }))
+    }
+}
+
+impl<'a> Attempt<'a> {
+    fn new(address: &'a Address, credentials: Credentials) -> Self {
+        let (sender, receiver) = flume::bounded(0);
+        address.attempts.borrow_mut().insert(credentials, receiver);
+        Self {
+            address,
+            credentials,
+            _ended: sender,
+        }
+    }
+
+    async fn wait_for_admission(&self, deadline: Instant) -> Result<(), Error> {
+        let throttle = &self.address.throttle;
+        loop {
+            let now = Instant::now();
+            let admission = throttle.borrow_mut().admit(self.credentials, now);
+            let is_late = now > deadline && throttle.borrow().is_paused(now);
+            match admission {
+                Admission::Check => return Ok(()),
+                Admission::Wait if !is_late => executor::sleep(POLL_INTERVAL).await,
+                Admission::Wait | Admission::Reject => return Err(TOO_MANY_GUESSES),
+            }
+        }
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        self.address.throttle.borrow_mut().leave(self.credentials);
+        self.address.attempts.borrow_mut().remove(&self.credentials);
     }
 }

@@ -17,7 +17,7 @@ use thread_priority::{
 
 use crate::machine::cores::WorkerCores;
 
-/// How many may wait for a check.
+/// The length of the thread's queue.
 const CHECKS_MAX: usize = 64;
 /// How many proofs are kept.
 const PROOFS_MAX: usize = 4_096;
@@ -33,8 +33,8 @@ const PASSWORD_BYTES_MAX: usize = 1_024;
 pub(crate) enum PasswordError {
     #[error("a password has 1 to {PASSWORD_BYTES_MAX} bytes")]
     Length,
-    #[error("too many log in at this moment; retry later")]
-    Busy,
+    #[error("the thread that checks passwords is not running")]
+    NoThread,
 }
 
 pub(super) fn check_length(password: &str) -> Result<(), PasswordError> {
@@ -115,8 +115,11 @@ impl Passwords {
             is_right,
         };
         let thread = self.checks.get_or_init(|| start(self.cores.clone()));
-        thread.try_send(check).map_err(|_| PasswordError::Busy)?;
-        let is_right = answer.recv_async().await.map_err(|_| PasswordError::Busy)?;
+        // If the queue is full the login waits, since its password may be correct.
+        let sent = thread.send_async(check).await;
+        sent.map_err(|_| PasswordError::NoThread)?;
+        let is_right = answer.recv_async().await;
+        let is_right = is_right.map_err(|_| PasswordError::NoThread)?;
         if is_right && let Some(proof) = proof {
             let mut proofs = self.proofs();
             if proofs.len() >= PROOFS_MAX {

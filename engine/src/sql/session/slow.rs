@@ -6,9 +6,10 @@ use std::time::Duration;
 use ringlite_replica::request::{Source, StatementId, Work};
 
 use super::SqlSession;
+use crate::printable::shorten;
 
-/// So much of a text is told.
-const LETTERS_MAX: usize = 300;
+/// How much of a statement is logged.
+const CHARACTERS_MAX: usize = 300;
 
 /// What a piece of work runs.
 pub(super) enum Asked {
@@ -50,9 +51,8 @@ impl SqlSession {
             Asked::Other => return,
         };
         let text = text.unwrap_or_default();
-        let told: String = text.chars().take(LETTERS_MAX).collect();
-        let more = if told.len() < text.len() { "..." } else { "" };
+        let text = shorten(&text, CHARACTERS_MAX);
         let database = self.database.name();
-        warn!("a statement in {database:?} has taken {time:.3?}: {told:?}{more}");
+        warn!("a statement in {database:?} has taken {time:.3?}: {text:?}");
     }
 }

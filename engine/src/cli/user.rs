@@ -110,7 +110,7 @@ enum UserCommand {
     },
     /// Take over the users of rqlite, from the file that it was given with -auth
     ///
-    /// Users that are there already stay as they are.
+    /// All users are added in one transaction. Existing users are not changed.
     Import {
         #[command(flatten)]
         nodes: Nodes,
@@ -220,8 +220,8 @@ pub(crate) enum UserError {
     #[error(transparent)]
     Import(#[from] rqlite::ImportError),
     #[error(
-        "the first user has all rights, and nobody in the file has `all`: first run `ringlite user \
-         add` for somebody else"
+        "the first user has all rights, and no user in the file has `all` and a password: first \
+         run `ringlite user add` for an administrator"
     )]
     ImportsNoFirst,
     #[error("{0:?} is a right of the whole cluster: leave out --on")]
@@ -243,7 +243,7 @@ pub(crate) fn run(args: UserArgs) -> Result<(), UserError> {
             name: Name { name },
             password,
             grant,
-        } => add(&nodes, &name, || password.take(), grant),
+        } => add(&nodes, &name, &password, grant),
         UserCommand::Import { nodes, file } => import(&nodes, &file),
         UserCommand::Password {
             nodes,
@@ -270,8 +270,7 @@ pub(crate) fn run(args: UserArgs) -> Result<(), UserError> {
             let rights = grants(&grant.rights, grant.on.as_deref())?;
             let mut client = open(&nodes)?;
             require(&mut client, &name)?;
-            let sql = "INSERT OR IGNORE INTO grants (user, database, right) VALUES (?, ?, ?);";
-            Ok(each(&mut client, "", sql, Vec::new(), (&name, &rights))?)
+            Ok(add_grants(&mut client, &name, &rights)?)
         }
         UserCommand::Revoke {
             nodes,
@@ -415,45 +414,90 @@ fn require(client: &mut Client, name: &str) -> Result<(), UserError> {
     }
 }
 
-/// Runs `before`, and then `sql` for each right of a user, in one transaction.
-fn each(
-    client: &mut Client,
-    before: &str,
-    sql: &str,
-    mut parameters: Vec<Value>,
-    (name, rights): (&str, &[[Value; 2]]),
-) -> Result<(), ClientError> {
-    let script = script(before, sql, rights.len());
+fn add_grants(client: &mut Client, name: &str, rights: &[[Value; 2]]) -> Result<(), ClientError> {
+    let sql = "INSERT OR IGNORE INTO grants (user, database, right) VALUES (?, ?, ?);";
+    let mut parameters = Vec::new();
     for right in rights {
         parameters.push(Value::Text(name.to_owned()));
         parameters.extend_from_slice(right);
     }
+    let script = transaction(&sql.repeat(rights.len()));
     client.execute(&script, &parameters).map(drop)
 }
 
-fn script(before: &str, sql: &str, times: usize) -> String {
-    format!("BEGIN IMMEDIATE; {before} {} COMMIT", sql.repeat(times))
+fn transaction(statements: &str) -> String {
+    format!("BEGIN IMMEDIATE; {statements} COMMIT")
+}
+
+/// A user that is about to be added.
+struct NewUser {
+    name: String,
+    /// The hash, or NULL.
+    password: Value,
+    rights: Vec<[Value; 2]>,
+}
+
+impl NewUser {
+    fn new(name: &str, password: Option<&str>, rights: Vec<[Value; 2]>) -> Result<Self, UserError> {
+        Ok(Self {
+            name: name.to_owned(),
+            password: password.map(hashed).transpose()?.unwrap_or(Value::Null),
+            rights,
+        })
+    }
+
+    /// Whether the caller could authenticate as this user.
+    fn can_log_in(&self) -> bool {
+        self.password != Value::Null
+            || self.name == ANYBODY
+            || tls::own_name().as_ref() == Some(&self.name)
+    }
+}
+
+/// Opens the database of the users, or creates it. Also returns whether there are no users yet.
+fn open_or_create(nodes: &Nodes) -> Result<(Client, bool), UserError> {
+    let mut client = nodes.leader()?;
+    match client.open_for(SessionOptions::default(), USERS_DATABASE, false) {
+        Err(error) if is_missing(&error) => client.open(USERS_DATABASE)?,
+        opened => opened?,
+    }
+    let tables = client.query(crate::users::HAS_TABLES, &[])?;
+    Ok((client, tables.rows != [[Value::Integer(2)]]))
+}
+
+fn exists(client: &mut Client, name: &str) -> Result<bool, UserError> {
+    match require(client, name) {
+        Err(UserError::NoUser(_)) => Ok(false),
+        found => found.map(|()| true),
+    }
+}
+
+/// Adds users in one transaction. The caller may lose access with its commit, if these are the
+/// first users.
+fn insert(client: &mut Client, are_first: bool, users: &[NewUser]) -> Result<(), ClientError> {
+    let mut sql = String::from(if are_first { CREATE_TABLES } else { "" });
+    let mut parameters = Vec::new();
+    for user in users {
+        let name = Value::Text(user.name.clone());
+        sql.push_str("INSERT INTO users (name, password) VALUES (?, ?);");
+        parameters.extend([name.clone(), user.password.clone()]);
+        for right in &user.rights {
+            sql.push_str("INSERT INTO grants (user, database, right) VALUES (?, ?, ?);");
+            parameters.push(name.clone());
+            parameters.extend_from_slice(right);
+        }
+    }
+    client.execute(&transaction(&sql), &parameters).map(drop)
 }
 
 fn add(
     nodes: &Nodes,
     name: &str,
-    password: impl FnOnce() -> Result<Option<String>, UserError>,
+    password: &NewPassword,
     grant: NewRights,
 ) -> Result<(), UserError> {
     check_name(name)?;
-    let mut client = nodes.leader()?;
-    let is_first = match client.open_for(SessionOptions::default(), USERS_DATABASE, false) {
-        Err(error) if is_missing(&error) => {
-            client.open(USERS_DATABASE)?;
-            true
-        }
-        opened => {
-            opened?;
-            let tables = client.query(crate::users::HAS_TABLES, &[])?;
-            tables.rows != [[Value::Integer(2)]]
-        }
-    };
+    let (mut client, is_first) = open_or_create(nodes)?;
     let words = match is_first {
         true if !grant.grant.is_empty() && grant.grant != [ALL] => {
             return Err(UserError::FirstHasAll);
@@ -462,20 +506,15 @@ fn add(
         false => grant.grant,
     };
     let rights = grants(&words, grant.on.as_deref())?;
-    if !is_first && require(&mut client, name).is_ok() {
+    if !is_first && exists(&mut client, name)? {
         return Err(UserError::Exists(name.to_owned()));
     }
-    let password = password()?.as_deref().map(hashed).transpose()?;
-    let gets_in = password.is_some() || name == ANYBODY || tls::own_name().as_deref() == Some(name);
-    if is_first && !gets_in {
+    let user = NewUser::new(name, password.take()?.as_deref(), rights)?;
+    if is_first && !user.can_log_in() {
         return Err(UserError::FirstIsUnknown(name.to_owned()));
     }
-    let tables = if is_first { CREATE_TABLES } else { "" };
-    let before = format!("{tables} INSERT INTO users (name, password) VALUES (?, ?);");
-    let parameters = vec![Value::Text(name.into()), password.unwrap_or(Value::Null)];
-    let sql = "INSERT INTO grants (user, database, right) VALUES (?, ?, ?);";
-    match each(&mut client, &before, sql, parameters, (name, &rights)) {
-        // A name is the only thing that is there once.
+    match insert(&mut client, is_first, &[user]) {
+        // The name is the only unique column.
         Err(ClientError::Failure { code: 2067, .. }) => Err(UserError::Exists(name.to_owned())),
         Err(error) => Err(error.into()),
         Ok(()) if is_first && name != ANYBODY => {
@@ -489,37 +528,42 @@ fn add(
     }
 }
 
-/// Adds the users of a file of rqlite's.
+/// Adds the users of an rqlite file: all of them, or none.
 fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
-    for user in rqlite::read(file)? {
-        let rights: Vec<_> = match user.rights {
+    let imported = rqlite::read(file)?;
+    let (mut client, are_first) = open_or_create(nodes)?;
+    let (mut users, mut report) = (Vec::new(), Vec::new());
+    let mut has_administrator = !are_first;
+    for user in imported {
+        let name = &user.name;
+        check_name(name)?;
+        if !are_first && exists(&mut client, name)? {
+            report.push(format!("{name:?} is there already, and stays as it is"));
+            continue;
+        }
+        let words: Vec<_> = match user.rights {
             Rights::ALL => vec![ALL.to_owned()],
             rights => rights.words().map(str::to_owned).collect(),
         };
-        let told = rights.join(", ");
-        let grant = NewRights {
-            grant: rights,
-            on: None,
-        };
-        let (name, password) = (&user.name, user.password);
-        match add(nodes, name, || Ok(password), grant) {
-            Ok(()) => tell(format_args!("{name:?} has the rights: {told}")),
-            Err(UserError::Exists(_)) => {
-                tell(format_args!(
-                    "{name:?} is there already, and stays as it is"
-                ));
-                continue;
-            }
-            Err(UserError::FirstHasAll) => return Err(UserError::ImportsNoFirst),
-            Err(error) => return Err(error),
-        }
+        let new = NewUser::new(name, user.password.as_deref(), grants(&words, None)?)?;
+        has_administrator |= user.rights == Rights::ALL && new.can_log_in();
+        users.push(new);
+        report.push(format!("{name:?} has the rights: {}", words.join(", ")));
         if user.loads {
-            tell(format_args!(
+            report.push(format!(
                 "{name:?} can load SQL; to load SQLite files takes the right `operate`, which \
                  allows much more: see `ringlite user grant --help`"
             ));
         }
     }
+    if !has_administrator {
+        return Err(UserError::ImportsNoFirst);
+    }
+    insert(&mut client, are_first, &users)?;
+    if are_first {
+        report.push("From now on the cluster serves only its users".to_owned());
+    }
+    tell(format_args!("{}", report.join("\n")));
     Ok(())
 }
 
@@ -597,7 +641,10 @@ fn give_all_rights(users: &Database, name: &str, password: &str) -> ringlite_rep
                ON CONFLICT (name) DO UPDATE SET password = excluded.password;";
     let grant = "INSERT OR IGNORE INTO grants (user, database, right) VALUES (?, '', ?);";
     let rights: Vec<_> = Rights::ALL.words().collect();
-    let script = script(&format!("{CREATE_TABLES} {add}"), grant, rights.len());
+    let script = transaction(&format!(
+        "{CREATE_TABLES} {add} {}",
+        grant.repeat(rights.len())
+    ));
     let mut parameters = vec![Value::Text(name.into()), Value::Text(password.into())];
     for right in rights {
         parameters.push(Value::Text(name.into()));

@@ -39,6 +39,8 @@ pub(crate) enum ImportError {
          into the file, or leave it out and use `ringlite user password`"
     )]
     Hash(String),
+    #[error("the file has more than one entry for {0:?}: merge them")]
+    Duplicate(String),
 }
 
 #[derive(Deserialize)]
@@ -63,8 +65,14 @@ pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
         path: name(),
         source,
     })?;
-    let users = entries.into_iter().map(imported);
-    let mut users: Vec<_> = users.collect::<Result<_, _>>()?;
+    let mut users: Vec<Imported> = Vec::new();
+    for entry in entries {
+        let user = imported(entry)?;
+        if users.iter().any(|other| other.name == user.name) {
+            return Err(ImportError::Duplicate(user.name));
+        }
+        users.push(user);
+    }
     users.sort_by_key(|user| user.rights != Rights::ALL);
     Ok(users)
 }
@@ -99,7 +107,9 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
             true => ANYBODY.to_owned(),
             false => entry.username,
         },
-        password: entry.password.filter(|_| !is_anybody),
+        password: entry
+            .password
+            .filter(|password| !is_anybody && !password.is_empty()),
         rights,
     })
 }

@@ -10,10 +10,14 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::tell;
 
 const AUTHORITY: &str = "ca";
+const AUTHORITY_NAME: &str = "Ringlite authority";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 const AUTHORITY_DAYS: u32 = 3_650;
 
@@ -54,6 +58,11 @@ pub(crate) enum CertificatesError {
     Exists(PathBuf),
     #[error("{} has no key of an authority: {reason}", path.display())]
     Authority { path: PathBuf, reason: String },
+    #[error(
+        "{} is not the CA that this command created with the ca.key next to it: sign certificates \
+         with the tool that created that CA, or use an empty directory", .0.display()
+    )]
+    ForeignAuthority(PathBuf),
     #[error("{name:?} cannot have a certificate: {reason}")]
     Name { name: String, reason: String },
 }
@@ -71,7 +80,7 @@ pub(crate) fn run(args: &CertificatesArgs) -> Result<(), CertificatesError> {
     for hosts in &args.host {
         let hosts: Vec<_> = hosts
             .split(',')
-            .map(|host| host.trim().to_owned())
+            .map(|host| host.trim().trim_end_matches('.').to_owned())
             .collect();
         let uses = [
             ExtendedKeyUsagePurpose::ServerAuth,
@@ -109,7 +118,7 @@ fn authority_params() -> CertificateParams {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let name = &mut params.distinguished_name;
-    name.push(DnType::CommonName, "Ringlite authority");
+    name.push(DnType::CommonName, AUTHORITY_NAME);
     set_days(&mut params, AUTHORITY_DAYS);
     params
 }
@@ -117,13 +126,14 @@ fn authority_params() -> CertificateParams {
 /// The authority of this directory, which is made if there is none.
 fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CertificatesError> {
     let path = directory.join(format!("{AUTHORITY}.key"));
+    let certificate = directory.join(format!("{AUTHORITY}.pem"));
     let refused = |reason: String| CertificatesError::Authority {
         path: path.clone(),
         reason,
     };
     let key = match std::fs::read_to_string(&path) {
         Ok(text) => KeyPair::from_pem(&text).map_err(|error| refused(error.to_string()))?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !certificate.exists() => {
             let key = KeyPair::generate().map_err(|error| refused(error.to_string()))?;
             let certificate = authority_params().self_signed(&key);
             let certificate = certificate.map_err(|error| refused(error.to_string()))?;
@@ -132,7 +142,23 @@ fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CertificatesE
         }
         Err(error) => return Err(refused(error.to_string())),
     };
+    if certificate.exists() && !is_own_authority(&certificate, &key) {
+        return Err(CertificatesError::ForeignAuthority(certificate));
+    }
     Ok(Issuer::new(authority_params(), key))
+}
+
+/// Whether the file has a certificate for `key` with the name that this command writes as the
+/// issuer. During a change of CAs the file has several.
+fn is_own_authority(path: &Path, key: &KeyPair) -> bool {
+    let expected = format!("CN={AUTHORITY_NAME}");
+    let found = CertificateDer::pem_file_iter(path).into_iter().flatten();
+    found.flatten().any(|certificate| {
+        X509Certificate::from_der(&certificate).is_ok_and(|(_, certificate)| {
+            certificate.subject().to_string() == expected
+                && *certificate.public_key().subject_public_key.data == *key.public_key_raw()
+        })
+    })
 }
 
 fn sign(

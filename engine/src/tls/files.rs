@@ -1,19 +1,19 @@
 //! Certificates and keys, as they lie in files. Files that change are read again.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 
 use super::error::{TlsError, broken};
 use super::subject::Subject;
+use super::verifier::Verifier;
+use super::{diagnosis, host_of};
 
 /// How long files are taken to be as they were.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -108,54 +108,54 @@ pub(super) struct Certificates {
     pub(super) client: Arc<ClientConfig>,
     /// `None` without a certificate.
     pub(super) server: Option<Arc<ServerConfig>>,
-    nodes: Arc<WebPkiServerVerifier>,
-    /// What the own certificate says, and those between it and the authority.
+    verifier: Arc<Verifier>,
+    /// The own certificate and its intermediates.
+    chain: Vec<CertificateDer<'static>>,
+    /// The subjects of `chain`.
     own: Vec<Subject>,
 }
 
 impl Certificates {
     fn read(files: &TlsFiles, asks_clients: bool) -> Result<Self, TlsError> {
         let provider = Arc::new(provider());
-        let mut roots = RootCertStore::empty();
-        for authority in certificates(&files.authority)? {
-            let added = roots.add(authority);
-            added.map_err(|error| wrong(&files.authority, error.to_string()))?;
-        }
-        let roots = Arc::new(roots);
-        let nodes =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let nodes = nodes
-            .build()
-            .map_err(|error| wrong(&files.authority, error.to_string()))?;
+        let verifier = Verifier::new(certificates(&files.authority)?, &provider, asks_clients);
+        let verifier = verifier.map_err(|error| wrong(&files.authority, error.to_string()))?;
+        let verifier = Arc::new(verifier);
         let versions = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions();
         let client = versions
             .map_err(|error| wrong(&files.authority, error.to_string()))?
-            .with_webpki_verifier(Arc::clone(&nodes));
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::clone(&verifier) as _);
         let Some(own) = &files.own else {
             return Ok(Self {
                 client: Arc::new(client.with_no_client_auth()),
                 server: None,
-                nodes,
+                verifier,
+                chain: Vec::new(),
                 own: Vec::new(),
             });
         };
         let chain = certificates(&own.certificate)?;
-        let subjects = chain.iter().filter_map(Subject::of).collect();
         let key = PrivateKeyDer::from_pem_file(&own.key);
         let key = key.map_err(|error| {
-            let reason = format!("no private key in PEM can be read from it: {error}");
+            let reason = format!("no unencrypted private key in PEM can be read from it: {error}");
             wrong(&own.key, reason)
         })?;
         let client = client
             .with_client_auth_cert(chain.clone(), key.clone_key())
-            .map_err(|error| not_a_pair(own, &error))?;
-        let server = server_config(&provider, roots, asks_clients, chain, key);
+            .map_err(|error| unusable_pair(own, &error))?;
+        let server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map(|server| server.with_client_cert_verifier(Arc::clone(&verifier) as _))
+            .and_then(|server| server.with_single_cert(chain.clone(), key))
+            .map_err(|error| unusable_pair(own, &error))?;
         Ok(Self {
             client: Arc::new(client),
-            server: Some(Arc::new(server.map_err(|error| not_a_pair(own, &error))?)),
-            nodes,
-            own: subjects,
+            server: Some(Arc::new(server)),
+            verifier,
+            own: chain.iter().filter_map(Subject::of).collect(),
+            chain,
         })
     }
 
@@ -168,9 +168,13 @@ impl Certificates {
         let (own, between) = shown
             .and_then(<[_]>::split_first)
             .ok_or_else(|| broken(&rustls::Error::NoCertificatesPresented))?;
-        let checked =
-            self.nodes
-                .verify_server_cert(own, between, &server_name(host)?, &[], UnixTime::now());
+        let checked = self.verifier.verify_server_cert(
+            own,
+            between,
+            &server_name(host)?,
+            &[],
+            UnixTime::now(),
+        );
         checked.map(drop).map_err(|error| broken(&error))
     }
 }
@@ -183,26 +187,6 @@ impl Certificates {
 )]
 fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
-}
-
-fn server_config(
-    provider: &Arc<CryptoProvider>,
-    roots: Arc<RootCertStore>,
-    asks_clients: bool,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ServerConfig, rustls::Error> {
-    let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
-    let clients = match asks_clients {
-        true => clients,
-        false => clients.allow_unauthenticated(),
-    };
-    let clients = clients.build();
-    let clients = clients.map_err(|error| rustls::Error::General(error.to_string()))?;
-    ServerConfig::builder_with_provider(Arc::clone(provider))
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(clients)
-        .with_single_cert(chain, key)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -227,12 +211,25 @@ fn wrong(path: &Path, reason: impl Into<String>) -> TlsError {
     }
 }
 
-fn not_a_pair(own: &OwnFiles, error: &rustls::Error) -> TlsError {
-    let certificate = own.certificate.display();
-    wrong(
-        &own.key,
-        format!("it is no key for the certificate in {certificate}: {error}"),
-    )
+fn unusable_pair(own: &OwnFiles, error: &rustls::Error) -> TlsError {
+    match error {
+        rustls::Error::InconsistentKeys(_) => {
+            let certificate = own.certificate.display();
+            let reason = format!("it is no key for the certificate in {certificate}: {error}");
+            wrong(&own.key, reason)
+        }
+        rustls::Error::InvalidCertificate(_) => wrong(
+            &own.certificate,
+            format!("it is not a valid X.509 version 3 certificate: {error}"),
+        ),
+        _ => wrong(
+            &own.key,
+            format!(
+                "the type of this key is not supported: use ECDSA (P-256 or P-384), RSA (2048 to \
+                 4096 bits) or Ed25519 ({error})"
+            ),
+        ),
+    }
 }
 
 pub(super) fn server_name(host: &str) -> std::io::Result<ServerName<'static>> {
@@ -256,6 +253,8 @@ pub(crate) struct TlsPolicy {
 pub(crate) struct Tls {
     files: TlsFiles,
     policy: TlsPolicy,
+    /// The host in the address of the node that uses this. Clients have none.
+    node_host: OnceLock<String>,
     current: Mutex<Current>,
 }
 
@@ -263,6 +262,9 @@ struct Current {
     certificates: Arc<Certificates>,
     stamps: Vec<Option<(SystemTime, u64)>>,
     looked_at: Instant,
+    /// A reloaded certificate that is not used because it has a defect. It replaces the current one
+    /// when it becomes valid.
+    rejected: Option<Arc<Certificates>>,
 }
 
 impl std::fmt::Debug for Tls {
@@ -280,12 +282,39 @@ impl Tls {
         Ok(Arc::new(Self {
             files: files.clone(),
             policy,
+            node_host: OnceLock::new(),
             current: Mutex::new(Current {
                 certificates,
                 stamps,
                 looked_at: Instant::now(),
+                rejected: None,
             }),
         }))
+    }
+
+    /// Checks that this is a certificate for the node at `address`, now and at each reload.
+    ///
+    /// # Errors
+    /// Why other nodes would reject it.
+    pub(crate) fn check_for_node(&self, address: &str) -> Result<(), TlsError> {
+        self.node_host.get_or_init(|| host_of(address).to_owned());
+        self.check(&self.current())
+    }
+
+    /// The defect of the certificate that the node uses, or of the one that it will use after a
+    /// restart. Not for the core of a shard.
+    pub(crate) fn defect(&self) -> Option<TlsError> {
+        let used = self.current();
+        let rejected = self.lock().rejected.clone();
+        self.check(&rejected.unwrap_or(used)).err()
+    }
+
+    fn check(&self, certificates: &Certificates) -> Result<(), TlsError> {
+        let (Some(host), Some(own)) = (self.node_host.get(), &self.files.own) else {
+            return Ok(());
+        };
+        let defect = diagnosis::defect(&certificates.verifier, &certificates.chain, host);
+        defect.map_or(Ok(()), |defect| Err(wrong(&own.certificate, defect)))
     }
 
     pub(crate) fn allows_plain(&self) -> bool {
@@ -316,24 +345,44 @@ impl Tls {
 
     /// What the files hold now. Not for the core of a shard: they may have to be read.
     pub(super) fn current(&self) -> Arc<Certificates> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.lock();
         if current.looked_at.elapsed() >= LOOK_AGAIN_AFTER {
             current.looked_at = Instant::now();
             let stamps = self.files.stamps();
             if stamps != current.stamps {
                 current.stamps = stamps;
-                match Certificates::read(&self.files, self.policy.asks_clients) {
-                    Ok(certificates) => {
-                        info!("the certificates have changed, and were read again");
-                        current.certificates = Arc::new(certificates);
-                    }
-                    // Most likely one of two files has been replaced, and the other one will be.
-                    Err(error) => {
-                        warn!("the certificates from before are used on: {error}");
-                    }
-                }
+                self.reload(&mut current);
+            } else if let Some(valid) = current.rejected.take_if(|it| self.check(it).is_ok()) {
+                info!("the new certificate has become valid, and is now in use");
+                current.certificates = valid;
             }
         }
         Arc::clone(&current.certificates)
+    }
+
+    fn reload(&self, current: &mut Current) {
+        current.rejected = None;
+        let new = match Certificates::read(&self.files, self.policy.asks_clients) {
+            Ok(new) => Arc::new(new),
+            // Most likely one of two files has been replaced, and the other one will be.
+            Err(error) => return warn!("the certificates from before are used on: {error}"),
+        };
+        // A change of the trusted CAs always takes effect, since it may revoke one.
+        let previous = &current.certificates;
+        let has_same_cas = previous.verifier.trusted() == new.verifier.trusted();
+        match self.check(&new) {
+            Ok(()) => info!("the certificates have changed, and were read again"),
+            Err(defect) if has_same_cas && self.check(previous).is_ok() => {
+                warn!("{defect}. The previous certificate stays in use until this node restarts");
+                current.rejected = Some(new);
+                return;
+            }
+            Err(defect) => warn!("{defect}. Other nodes will reject this node"),
+        }
+        current.certificates = new;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,6 +3,8 @@
 //! | file | owns |
 //! |---|---|
 //! | `files.rs` | certificates and keys in files, which are read again when they change |
+//! | `verifier.rs` | certificate verification, including a shared self-signed certificate |
+//! | `diagnosis.rs` | a node's check of its own certificate |
 //! | `subject.rs` | whom a certificate is of |
 //! | `session.rs` | the TLS of one connection, without IO |
 //! | `stream.rs` | a connection of an executor, plain or encrypted |
@@ -12,11 +14,13 @@
 
 mod blocking;
 mod carried;
+mod diagnosis;
 mod error;
 mod files;
 mod session;
 mod stream;
 mod subject;
+mod verifier;
 
 pub(crate) use blocking::BlockingStream;
 pub(crate) use carried::Carried;

@@ -12,7 +12,10 @@ pub(crate) struct Subject {
     /// Its common name, or else its first other name.
     pub(crate) name: String,
     /// Where it is reached, if it serves.
-    hosts: Vec<String>,
+    pub(super) hosts: Vec<String>,
+    /// A peer can present a CA certificate only if it is the shared one, which is valid for every
+    /// address.
+    pub(super) is_ca: bool,
     /// Until when it can be used.
     pub(super) ends: SystemTime,
 }
@@ -31,20 +34,27 @@ impl Subject {
         let common = common.and_then(|name| name.as_str().ok());
         let common = common.filter(|name| !name.is_empty()).map(str::to_owned);
         let ends = certificate.validity().not_after.timestamp();
+        let name = common.or_else(|| names.iter().find_map(|name| plain(name)));
         Some(Self {
-            name: common.or_else(|| names.iter().find_map(|name| plain(name)))?,
+            name: name.or_else(|| certificate.is_ca().then(String::new))?,
             hosts: hosts.filter(|_| serves).collect(),
+            is_ca: certificate.is_ca(),
             ends: UNIX_EPOCH + Duration::from_secs(u64::try_from(ends).unwrap_or(0)),
         })
     }
 
     /// Whether it is for a server.
     pub(crate) fn serves(&self) -> bool {
-        !self.hosts.is_empty()
+        self.is_ca || !self.hosts.is_empty()
     }
 
     /// Whether it is for the server at `host`.
     pub(crate) fn serves_at(&self, host: &str) -> bool {
+        if self.is_ca {
+            return true;
+        }
+        // Certificates never have the final dot of a fully qualified name.
+        let host = host.strip_suffix('.').unwrap_or(host);
         let address: Option<IpAddr> = host.parse().ok();
         let host = address.map_or_else(|| host.to_owned(), |address| address.to_string());
         let domain = host.split_once('.').map(|(_, domain)| domain);
@@ -83,10 +93,12 @@ mod tests {
         let subject = |hosts: &[&str]| Subject {
             name: "node".into(),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
+            is_ca: false,
             ends: UNIX_EPOCH,
         };
         for (hosts, host, expected) in [
             (&["db1.example"][..], "DB1.example", true),
+            (&["db1.example"], "db1.example.", true),
             (&["db1.example"], "db2.example", false),
             (&["*.example"], "db2.example", true),
             (&["*.example"], "a.db2.example", false),

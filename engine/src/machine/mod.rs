@@ -3,5 +3,6 @@
 
 pub(crate) mod awake;
 pub(crate) mod cores;
+pub(crate) mod memory;
 pub mod probe;
 pub(crate) mod requirements;

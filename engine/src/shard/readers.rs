@@ -6,8 +6,12 @@
 //! it leads, and when it last heard of a leader. How far each database is committed its connections
 //! know by themselves (`ringlite_vfs::Database::show_committed`).
 
+mod freshness;
+mod interrupts;
+mod threads;
+
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -25,78 +29,15 @@ use crate::sql::direct::Direct;
 use crate::sql::reader::{ReadFailure, ReadStopper, Reader};
 use crate::sql::{Access, RunLimits};
 use crate::tls::Tls;
-use crate::wire::read_level::{ReadLevel, milliseconds};
+use crate::wire::read_level::ReadLevel;
+use freshness::Freshness;
+use interrupts::Interrupts;
+use threads::{JOBS_MAX, Threads};
 
 /// Connections of one database that are kept for later reads.
 const READERS_KEPT: usize = 16;
 /// A read whose connection was rolled back under it begins anew so often.
 const ATTEMPTS: usize = 3;
-
-type ReadJob = Box<dyn FnOnce() + Send>;
-
-/// Threads for those who ask and must not block. There are as many as reads run at once, up to a
-/// bound, because a read may have to wait.
-struct Threads {
-    cores: WorkerCores,
-    jobs: flume::Sender<ReadJob>,
-    waiting_jobs: flume::Receiver<ReadJob>,
-    /// The jobs that have not come to their end.
-    unfinished: Arc<AtomicUsize>,
-    count: AtomicUsize,
-}
-
-/// Threads for reads that others wait for.
-const THREADS_MAX: usize = 32;
-/// Reads that wait for a thread, and as many that wait for what they ask for to be applied.
-const JOBS_MAX: usize = 1_024;
-
-impl Threads {
-    fn new(cores: WorkerCores) -> Self {
-        let (jobs, waiting_jobs) = flume::bounded(JOBS_MAX);
-        Self {
-            cores,
-            jobs,
-            waiting_jobs,
-            unfinished: Arc::default(),
-            count: AtomicUsize::new(0),
-        }
-    }
-
-    fn run(&self, job: ReadJob) -> Result<()> {
-        // Nobody can see whether a thread is idle: it may have its next job already, and not run
-        // yet.
-        let unfinished = self.unfinished.fetch_add(1, Ordering::SeqCst) + 1;
-        let count = self.count.load(Ordering::SeqCst);
-        if unfinished > count && count < THREADS_MAX {
-            self.add();
-        }
-        self.jobs.try_send(job).map_err(|_| {
-            self.unfinished.fetch_sub(1, Ordering::SeqCst);
-            Error::Busy {
-                what: "too many reads wait for a thread",
-            }
-        })
-    }
-
-    fn add(&self) {
-        let (jobs, cores) = (self.waiting_jobs.clone(), self.cores.clone());
-        let unfinished = Arc::clone(&self.unfinished);
-        let spawned = std::thread::Builder::new()
-            .name("ringlite-read".into())
-            .spawn(move || {
-                let _logs = cores.settle();
-                // The channel ends with the node.
-                while let Ok(job) = jobs.recv() {
-                    job();
-                    unfinished.fetch_sub(1, Ordering::SeqCst);
-                }
-            });
-        match spawned {
-            Ok(_) => drop(self.count.fetch_add(1, Ordering::SeqCst)),
-            Err(error) => tracing::warn!("a thread for reads cannot be started: {error}"),
-        }
-    }
-}
 
 /// One database as readers share it.
 pub(crate) struct ReadDatabase {
@@ -207,6 +148,7 @@ impl SharedReader {
 /// A read that waits for an index to be applied. If this is dropped, the read hears that it was
 /// not.
 struct WaitingRead {
+    session: SessionId,
     index_min: u64,
     deadline: Instant,
     applied: flume::Sender<()>,
@@ -221,17 +163,14 @@ pub(crate) struct Published {
 
 /// What the readers of a shard share.
 pub(crate) struct Readers {
-    base: Instant,
     applied: AtomicU64,
     leadership: Arc<Leadership>,
-    /// When a leader was heard of last, in ns from `base`; 0 for never.
-    contact: AtomicU64,
+    freshness: Freshness,
     /// Until when nobody else can lead, in ns of the shard's clock.
     alone_until: AtomicU64,
     /// Nobody else keeps one for longer than a read takes: it has the database's file open.
     databases: Mutex<HashMap<String, Arc<ReadDatabase>>>,
-    /// Counts the reads.
-    begun: AtomicU64,
+    interrupts: Interrupts,
     waiting: Mutex<Vec<WaitingRead>>,
     /// Whether any read may wait.
     has_waiting: AtomicBool,
@@ -249,13 +188,12 @@ impl Readers {
         tls: Option<Arc<Tls>>,
     ) -> Self {
         Self {
-            base: Instant::now(),
             applied: AtomicU64::new(0),
             leadership: Arc::new(Leadership::new(limits.statement_time, tls)),
-            contact: AtomicU64::new(0),
+            freshness: Freshness::new(),
             alone_until: AtomicU64::new(0),
             databases: Mutex::default(),
-            begun: AtomicU64::new(0),
+            interrupts: Interrupts::default(),
             waiting: Mutex::default(),
             has_waiting: AtomicBool::new(false),
             threads: Threads::new(cores),
@@ -266,9 +204,27 @@ impl Readers {
 
     /// A leader was heard of at this time, or a moment later.
     pub(crate) fn heard_leader(&self, at: Instant) {
-        let at = at.saturating_duration_since(self.base).as_nanos();
-        let at = u64::try_from(at).unwrap_or(u64::MAX);
-        self.contact.store(at.max(1), Ordering::Relaxed);
+        self.leader_reported(at, 1);
+    }
+
+    /// A message of the leader arrived at this time, or a moment later. It reported this commit
+    /// index, which is 0 if the leader sends this node no log.
+    pub(crate) fn leader_reported(&self, at: Instant, commit: u64) {
+        let applied = self.applied.load(Ordering::Relaxed);
+        self.freshness.heard(at, commit, applied);
+    }
+
+    /// Whether this node hears a leader but does not get its data in time, as on a spare.
+    pub(crate) fn lags(&self) -> bool {
+        !self.leadership.is_serving() && self.freshness.lags()
+    }
+
+    /// Fails with [`Error::TooStale`] if this node's data can be older than `limit`.
+    pub(crate) fn check_freshness(&self, limit: Option<Duration>) -> Result<()> {
+        match limit {
+            Some(limit) if !self.leadership.is_serving() => self.freshness.check(limit),
+            _ => Ok(()),
+        }
     }
 
     /// Nobody else can lead until then.
@@ -298,6 +254,7 @@ impl Readers {
     pub(crate) fn publish(&self, now: Published) {
         self.leadership.set_serving(now.serving);
         self.applied.store(now.applied, Ordering::Release);
+        self.freshness.applied(now.applied);
         // A read says that it waits before it looks for the last time. So either it sees what was
         // published, or it is seen here.
         fence(Ordering::SeqCst);
@@ -354,6 +311,8 @@ impl Readers {
 
     /// Ends what is being read for a session.
     pub(crate) fn interrupt(&self, session: SessionId) {
+        self.interrupts.record(session);
+        lock(&self.waiting).retain(|waiting| waiting.session != session);
         for database in lock(&self.databases).values() {
             let is_its = |read: RequestId, _| read.session == session;
             database.stop(is_its, ReadStopper::interrupt);
@@ -375,10 +334,11 @@ impl Readers {
         self.read_time
     }
 
-    fn new_read(&self, session: SessionId) -> RequestId {
-        RequestId {
-            session,
-            serial: self.begun.fetch_add(1, Ordering::Relaxed),
+    /// A read checks this once [`Readers::interrupt`] can find it, since that may have come first.
+    fn check_interrupt(&self, read: RequestId) -> Result<()> {
+        match self.interrupts.covers(read) {
+            true => Err(Error::interrupted()),
+            false => Ok(()),
         }
     }
 
@@ -392,7 +352,7 @@ impl Readers {
         parameters: &[Value],
         bytes_max: usize,
     ) -> Result<RowBatch> {
-        let read = (self.new_read(session), None);
+        let read = (self.interrupts.new_read(session), None);
         self.read(read, level, database, |reader, limits| {
             reader.query(sql, parameters, bytes_max, limits, true)
         })
@@ -405,8 +365,8 @@ impl Readers {
         database: &ReadDatabase,
         ask: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
     ) -> Result<T> {
-        if let Some(applied) = self.admit(level)? {
-            applied.recv().map_err(|_| self.not_applied())?;
+        if let Some(applied) = self.admit(read, level)? {
+            applied.recv().map_err(|_| self.not_applied(read))?;
         }
         match self.read_committed((read, access), database, ask) {
             Ok(answer) => {
@@ -428,7 +388,10 @@ impl Readers {
         for _ in 0..ATTEMPTS {
             let mut reader = database.take_reader().map_err(ReadFailure::Connection)?;
             let running = reader.begin(read, access.clone());
-            let answered = ask(&mut reader.reader, &self.limits);
+            let answered = match self.check_interrupt(read) {
+                Ok(()) => ask(&mut reader.reader, &self.limits),
+                Err(error) => Ok(Err(error)),
+            };
             drop(running);
             match answered {
                 Err(ReadFailure::Connection(_)) if reader.reader.is_ended() => {
@@ -454,7 +417,7 @@ impl Readers {
         parameters: &[Value],
         bytes_max: usize,
     ) -> Option<Result<RowBatch>> {
-        let read = (self.new_read(session), None);
+        let read = (self.interrupts.new_read(session), None);
         let ask = |reader: &mut Reader, limits: &RunLimits| {
             reader.query(sql, parameters, bytes_max, limits, false)
         };
@@ -473,16 +436,17 @@ impl Readers {
         database: &ReadDatabase,
         mut work: impl FnMut(&Direct) -> Result<T>,
     ) -> Result<T> {
-        if let Some(applied) = self.admit(level)? {
-            applied.recv().map_err(|_| self.not_applied())?;
+        let read = self.interrupts.new_read(session);
+        if let Some(applied) = self.admit(read, level)? {
+            applied.recv().map_err(|_| self.not_applied(read))?;
         }
         for _ in 0..ATTEMPTS {
             let mut shared = database.take_reader()?;
-            let running = shared.begin(self.new_read(session), None);
+            let running = shared.begin(read, None);
             let SharedReader { reader, place } = shared;
             let worked = match reader.begin(self.limits) {
                 Ok(direct) => {
-                    let worked = work(&direct);
+                    let worked = self.check_interrupt(read).and_then(|()| work(&direct));
                     (worked, Reader::of(&direct))
                 }
                 Err((error, reader)) => (Err(error), reader),
@@ -555,12 +519,12 @@ impl Readers {
         + Send
         + 'static,
     ) -> Result<T> {
+        let read = self.interrupts.new_read(session);
         // The wait takes no thread: others need it that can be answered at once.
-        if let Some(applied) = self.admit(level)? {
+        if let Some(applied) = self.admit(read, level)? {
             let applied = applied.recv_async().await;
-            applied.map_err(|_| self.not_applied())?;
+            applied.map_err(|_| self.not_applied(read))?;
         }
-        let read = self.new_read(session);
         // This is dropped after the receiver of the answer, which the thread looks at before it
         // begins.
         let _awaited = AwaitedRead {
@@ -570,35 +534,34 @@ impl Readers {
         let (answer, answered) = flume::bounded(1);
         let readers = Arc::clone(self);
         self.threads.run(Box::new(move || {
-            if !answer.is_disconnected() {
-                let rows = readers.read((read, access), level, &database, ask);
-                // Whoever asked may have gone away.
-                drop(answer.send(rows));
-            }
+            // From here on `AwaitedRead` finds the read.
+            let ask = |reader: &mut Reader, limits: &RunLimits| match answer.is_disconnected() {
+                true => Ok(Err(Error::interrupted())),
+                false => ask(reader, limits),
+            };
+            let rows = readers.read((read, access), level, &database, ask);
+            // Whoever asked may have gone away.
+            drop(answer.send(rows));
         }))?;
         answered.recv_async().await.map_err(|_| Error::Stopped)?
     }
 
     /// Whether a read at this level may begin: at once, or as soon as it is told that what it asks
     /// for is applied.
-    fn admit(&self, level: ReadLevel) -> Result<Option<flume::Receiver<()>>> {
+    fn admit(&self, read: RequestId, level: ReadLevel) -> Result<Option<flume::Receiver<()>>> {
         match level {
             ReadLevel::Linearizable | ReadLevel::Leader => self.confirm(level).map(|()| None),
             ReadLevel::Local {
                 index_min,
                 staleness_max,
             } => {
-                if let Some(limit) = staleness_max
-                    && !self.leadership.is_serving()
-                {
-                    self.check_contact(limit)?;
-                }
-                self.wait_for(index_min)
+                self.check_freshness(staleness_max)?;
+                self.wait_for(read, index_min)
             }
         }
     }
 
-    fn wait_for(&self, index_min: u64) -> Result<Option<flume::Receiver<()>>> {
+    fn wait_for(&self, read: RequestId, index_min: u64) -> Result<Option<flume::Receiver<()>>> {
         let is_applied = || self.applied.load(Ordering::Acquire) >= index_min;
         if is_applied() {
             return Ok(None);
@@ -607,6 +570,7 @@ impl Readers {
         if self.leadership.is_stopped() {
             return Err(Error::Stopped);
         }
+        self.check_interrupt(read)?;
         if waiting.len() >= JOBS_MAX {
             // Whoever asked may have gone away.
             waiting.retain(|waiting| !waiting.applied.is_disconnected());
@@ -627,6 +591,7 @@ impl Readers {
             time => time,
         };
         waiting.push(WaitingRead {
+            session: read.session,
             index_min,
             deadline: deadline::after(patience),
             applied,
@@ -635,31 +600,13 @@ impl Readers {
     }
 
     /// Why a read is not told that what it asks for is applied.
-    fn not_applied(&self) -> Error {
+    fn not_applied(&self, read: RequestId) -> Error {
         match self.leadership.is_stopped() {
+            false if self.interrupts.covers(read) => Error::interrupted(),
             true => Error::Stopped,
             false => Error::Busy {
                 what: "this node has not applied the index that was asked for",
             },
-        }
-    }
-
-    fn check_contact(&self, limit: Duration) -> Result<()> {
-        let contact = self.contact.load(Ordering::Relaxed);
-        let age = self
-            .base
-            .elapsed()
-            .checked_sub(Duration::from_nanos(contact));
-        match age {
-            Some(age) if contact > 0 && age > limit => Err(Error::TooStale {
-                age_ms: milliseconds(age),
-                limit_ms: milliseconds(limit),
-            }),
-            _ if contact == 0 => Err(Error::TooStale {
-                age_ms: u64::MAX,
-                limit_ms: milliseconds(limit),
-            }),
-            _ => Ok(()),
         }
     }
 
@@ -695,7 +642,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// The channel hands a job to a thread that is idle and has not woken yet.
     /// A core that stands still could not take it back.
     #[test]
     fn a_lead_ends_in_time_though_nobody_says_so() {
@@ -708,27 +654,5 @@ mod tests {
         assert!(!readers.leads_alone());
         readers.leads_alone_until(Duration::MAX);
         assert!(readers.leads_alone());
-    }
-
-    #[test]
-    fn no_read_waits_behind_a_long_one_for_want_of_a_thread() {
-        let threads = Threads::new(WorkerCores::beside(None, &[0]));
-        for _ in 0..50 {
-            let (done, ended) = flume::bounded(1);
-            let (release, held) = flume::bounded(1);
-            let first = done.clone();
-            threads
-                .run(Box::new(move || first.send(()).unwrap()))
-                .unwrap();
-            ended.recv().unwrap();
-            // Its thread is about to wait again.
-            std::thread::sleep(Duration::from_millis(1));
-            threads.run(Box::new(move || held.recv().unwrap())).unwrap();
-            threads
-                .run(Box::new(move || done.send(()).unwrap()))
-                .unwrap();
-            ended.recv_timeout(Duration::from_secs(20)).unwrap();
-            release.send(()).unwrap();
-        }
     }
 }

@@ -1,0 +1,119 @@
+//! How old this node's data can be.
+//!
+//! Hearing from the leader does not make data fresh: a spare gets heartbeats but no log, and a
+//! member that catches up gets both. A message counts from the moment it arrived, but only once the
+//! node has applied everything that it then knew to be committed.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use ringlite_replica::{Error, Result};
+
+use crate::wire::read_level::milliseconds;
+
+/// A node whose data is older than this, although it hears the leader, is not keeping up.
+const LAG_MAX: Duration = Duration::from_secs(1);
+const NEVER: u64 = 0;
+
+/// Written by the shard only. Times are nanoseconds since `base`.
+pub(super) struct Freshness {
+    base: Instant,
+    /// When the last message of a leader arrived.
+    heard_at: AtomicU64,
+    /// When the last message that counts arrived.
+    current_at: AtomicU64,
+    /// The highest commit index that a leader has reported.
+    commit: AtomicU64,
+    /// The oldest message that does not count yet, and the index that it waits for.
+    pending_at: AtomicU64,
+    pending_index: AtomicU64,
+}
+
+impl Freshness {
+    pub(super) fn new() -> Self {
+        Self {
+            base: Instant::now(),
+            heard_at: AtomicU64::new(NEVER),
+            current_at: AtomicU64::new(NEVER),
+            commit: AtomicU64::new(0),
+            pending_at: AtomicU64::new(NEVER),
+            pending_index: AtomicU64::new(0),
+        }
+    }
+
+    /// A message of the leader arrived. `commit` is 0 if the leader sends this node no log.
+    pub(super) fn heard(&self, at: Instant, commit: u64, applied: u64) {
+        let at = at.saturating_duration_since(self.base).as_nanos();
+        let at = u64::try_from(at).unwrap_or(u64::MAX).max(1);
+        self.heard_at.store(at, Relaxed);
+        if commit == 0 {
+            return;
+        }
+        let commit = self.commit.fetch_max(commit, Relaxed).max(commit);
+        if commit <= applied || self.pending_at.load(Relaxed) == NEVER {
+            self.pending_at.store(at, Relaxed);
+            self.pending_index.store(commit, Relaxed);
+        }
+        self.applied(applied);
+    }
+
+    pub(super) fn applied(&self, applied: u64) {
+        let at = self.pending_at.load(Relaxed);
+        if at != NEVER && self.pending_index.load(Relaxed) <= applied {
+            self.current_at.store(at, Relaxed);
+            self.pending_at.store(NEVER, Relaxed);
+        }
+    }
+
+    /// Whether the node hears a leader but does not get its data in time.
+    pub(super) fn lags(&self) -> bool {
+        match (self.heard_at.load(Relaxed), self.current_at.load(Relaxed)) {
+            (NEVER, _) => false,
+            (_, NEVER) => true,
+            (heard, current) => Duration::from_nanos(heard.saturating_sub(current)) > LAG_MAX,
+        }
+    }
+
+    /// Fails with [`Error::TooStale`] if the data can be older than `limit`.
+    pub(super) fn check(&self, limit: Duration) -> Result<()> {
+        let age_ms = match self.current_at.load(Relaxed) {
+            NEVER => u64::MAX,
+            at => match self.base.elapsed().saturating_sub(Duration::from_nanos(at)) {
+                age if age <= limit => return Ok(()),
+                age => milliseconds(age),
+            },
+        };
+        let limit_ms = milliseconds(limit);
+        Err(Error::TooStale { age_ms, limit_ms })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_counts_once_its_commit_index_is_applied() {
+        let freshness = Freshness::new();
+        let at = |seconds| freshness.base + Duration::from_secs(seconds);
+        let is_fresh = || freshness.check(Duration::MAX).is_ok();
+        assert!(!is_fresh() && !freshness.lags());
+        // A spare.
+        freshness.heard(at(1), 0, 5);
+        assert!(!is_fresh() && freshness.lags());
+        // It catches up. A heartbeat reports only what it has received so far.
+        freshness.heard(at(2), 9, 5);
+        freshness.heard(at(4), 6, 6);
+        assert!(!is_fresh());
+        freshness.applied(9);
+        assert!(is_fresh() && freshness.lags());
+        freshness.heard(at(5), 9, 9);
+        assert!(!freshness.lags());
+        // Under load it is always slightly behind.
+        for second in 6..12 {
+            freshness.heard(at(second), second + 10, second + 9);
+            freshness.applied(second + 10);
+            assert!(!freshness.lags());
+        }
+    }
+}

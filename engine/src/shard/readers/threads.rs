@@ -1,0 +1,104 @@
+//! The thread pool for reads of asynchronous callers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use ringlite_replica::{Error, Result};
+
+use crate::machine::cores::WorkerCores;
+
+type ReadJob = Box<dyn FnOnce() + Send>;
+
+/// Threads for those who ask and must not block. There are as many as reads run at once, up to a
+/// bound, because a read may have to wait.
+pub(super) struct Threads {
+    cores: WorkerCores,
+    jobs: flume::Sender<ReadJob>,
+    waiting_jobs: flume::Receiver<ReadJob>,
+    /// The jobs that have not come to their end.
+    unfinished: Arc<AtomicUsize>,
+    count: AtomicUsize,
+}
+
+/// Threads for reads that others wait for.
+const THREADS_MAX: usize = 32;
+/// Reads that wait for a thread, and as many that wait for what they ask for to be applied.
+pub(super) const JOBS_MAX: usize = 1_024;
+
+impl Threads {
+    pub(super) fn new(cores: WorkerCores) -> Self {
+        let (jobs, waiting_jobs) = flume::bounded(JOBS_MAX);
+        Self {
+            cores,
+            jobs,
+            waiting_jobs,
+            unfinished: Arc::default(),
+            count: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn run(&self, job: ReadJob) -> Result<()> {
+        // Nobody can see whether a thread is idle: it may have its next job already, and not run
+        // yet.
+        let unfinished = self.unfinished.fetch_add(1, Ordering::SeqCst) + 1;
+        let count = self.count.load(Ordering::SeqCst);
+        if unfinished > count && count < THREADS_MAX {
+            self.add();
+        }
+        self.jobs.try_send(job).map_err(|_| {
+            self.unfinished.fetch_sub(1, Ordering::SeqCst);
+            Error::Busy {
+                what: "too many reads wait for a thread",
+            }
+        })
+    }
+
+    fn add(&self) {
+        let (jobs, cores) = (self.waiting_jobs.clone(), self.cores.clone());
+        let unfinished = Arc::clone(&self.unfinished);
+        let spawned = std::thread::Builder::new()
+            .name("ringlite-read".into())
+            .spawn(move || {
+                let _logs = cores.settle();
+                // The channel ends with the node.
+                while let Ok(job) = jobs.recv() {
+                    job();
+                    unfinished.fetch_sub(1, Ordering::SeqCst);
+                }
+            });
+        match spawned {
+            Ok(_) => drop(self.count.fetch_add(1, Ordering::SeqCst)),
+            Err(error) => warn!("a thread for reads cannot be started: {error}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// The channel hands a job to a thread that is idle and has not woken yet.
+    #[test]
+    fn no_read_waits_behind_a_long_one_for_want_of_a_thread() {
+        let threads = Threads::new(WorkerCores::beside(None, &[0]));
+        for _ in 0..50 {
+            let (done, ended) = flume::bounded(1);
+            let (release, held) = flume::bounded(1);
+            let first = done.clone();
+            threads
+                .run(Box::new(move || first.send(()).unwrap()))
+                .unwrap();
+            ended.recv().unwrap();
+            // Its thread is about to wait again.
+            std::thread::sleep(Duration::from_millis(1));
+            threads.run(Box::new(move || held.recv().unwrap())).unwrap();
+            threads
+                .run(Box::new(move || done.send(()).unwrap()))
+                .unwrap();
+            ended.recv_timeout(Duration::from_secs(20)).unwrap();
+            release.send(()).unwrap();
+        }
+    }
+}

@@ -35,6 +35,12 @@ pub(super) struct Queues {
     newest: Cell<u64>,
 }
 
+impl Queues {
+    pub(super) async fn drain(&self) {}
+
+    pub(super) fn log_unfinished(&self) {}
+}
+
 pub(super) struct Queued {
     pub(super) asked: Asked,
     pub(super) batch: Batch,

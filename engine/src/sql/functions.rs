@@ -79,7 +79,7 @@ pub(crate) fn add(connection: &Connection) -> rusqlite::Result<()> {
         };
         let body = std::ptr::from_ref(body).cast_mut().cast();
         // SAFETY: the body is a static, and what `call` takes its user data for.
-        unsafe { register(connection, name, arguments, call, body)? };
+        unsafe { register(connection, name, arguments, PURE, call, body)? };
     }
     Ok(())
 }
@@ -88,8 +88,17 @@ pub(crate) fn add(connection: &Connection) -> rusqlite::Result<()> {
 pub(super) type Function =
     unsafe extern "C" fn(*mut ffi::sqlite3_context, c_int, *mut *mut ffi::sqlite3_value);
 
-/// Gives a connection a function that depends on nothing but its arguments, in the place of any of
-/// that name.
+/// The flags of a function that depends on nothing but its arguments.
+pub(super) const PURE: c_int = ffi::SQLITE_DETERMINISTIC | ffi::SQLITE_INNOCUOUS;
+
+/// Whether one call of this function of SQLite can take long even with values that are small enough
+/// for the shard's core: matching takes up to pattern x text steps. These functions cannot be
+/// replaced, because the query planner uses an index only for the built-in ones.
+pub(super) fn is_costly(name: &str) -> bool {
+    name.eq_ignore_ascii_case("like") || name.eq_ignore_ascii_case("glob")
+}
+
+/// Gives a connection a function, in the place of any of that name.
 ///
 /// # Safety
 /// The function may be called with `user_data` as long as the connection is open.
@@ -97,6 +106,7 @@ pub(super) unsafe fn register(
     connection: &Connection,
     name: &CStr,
     arguments: c_int,
+    flags: c_int,
     function: Function,
     user_data: *mut c_void,
 ) -> rusqlite::Result<()> {
@@ -107,7 +117,7 @@ pub(super) unsafe fn register(
             connection.handle(),
             name.as_ptr(),
             arguments,
-            ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC | ffi::SQLITE_INNOCUOUS,
+            ffi::SQLITE_UTF8 | flags,
             user_data,
             Some(function),
             None,

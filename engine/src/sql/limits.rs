@@ -3,6 +3,8 @@
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
+use super::watch::allocations;
+
 /// A text, a blob, or a row, in bytes. Larger transactions do not fit into the log's entries
 /// either.
 pub(super) const LENGTH_MAX: i32 = 64 << 20;
@@ -46,6 +48,8 @@ pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
 
 /// Bounds the memory of all of SQLite in this process, unless its owner has done so already.
 pub(super) fn bound_heap() {
+    // The calls below initialise SQLite, after which its allocator cannot be changed.
+    allocations::install();
     // SAFETY: both calls may be made at any time and from any thread; a negative number asks for
     // the limit that is set, and 0 means none.
     unsafe {

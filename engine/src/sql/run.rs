@@ -11,6 +11,7 @@ use ringlite_vfs::{Missing, with_disk_wait};
 use super::joint_commit::SessionDatabase;
 use super::session::SqlSession;
 use super::watch::Stopper;
+use super::watch::allocations::while_running;
 
 /// As much as a thread has by default. It is mapped with a guard page below it, and takes memory
 /// only where it was touched.
@@ -74,7 +75,8 @@ pub struct Paused {
 //   session; the shard keeps only a `Stopper`, which is made for other threads;
 // - its SQLite connection is open with `SQLITE_OPEN_NOMUTEX`, so that no mutex of the connection is
 //   held where a hook is called, and SQLite's global mutexes are held only within calls of its
-//   allocator, its page cache and its VFS, none of which call a hook;
+//   allocator, its page cache and its VFS. Of these only the allocator calls a hook, which releases
+//   the allocator's mutex and does not pause while another one is held (`watch/allocations.rs`);
 // - it pauses only in `Watch::must_stop`, which is called from the progress handler, from the
 //   authorizer and from the loops of `SqlSession` over rows and statements, in `Watch::go_to_core`,
 //   which is called from the commit hook and between two statements, and as the VFS's `DiskWait`
@@ -83,6 +85,9 @@ pub struct Paused {
 //   three hooks, the VFS's read or write, and SQLite's virtual machine, parser, code generator and
 //   pager (which holds none of its own mutexes while it reads or writes a file): none has the
 //   address of a thread-local at hand, or a lock, and no panic is under way;
+// - it also pauses before a heavy step and where SQLite allocates, which adds the frames of SQL
+//   functions and virtual tables. Ours and SQLite's use no thread-locals, and `docs/SQL.md` requires
+//   the same of extensions across their calls of SQLite;
 // - the file handles of the VFS are tied to one connection, not to a thread.
 //
 // SAFETY: so nothing on that stack, or reachable from it, is tied to a thread.
@@ -95,7 +100,7 @@ impl Paused {
         let Some(mut body) = self.body.take() else {
             unreachable!("a paused run has its coroutine")
         };
-        match body.resume(()) {
+        match while_running(&self.stopper.watch, || body.resume(())) {
             CoroutineResult::Yield(()) => {
                 self.body = Some(body);
                 match self.stopper.watch.wants_core() {
@@ -121,6 +126,12 @@ impl Paused {
     /// What it has to have from the disk to go on; none if it has paused for something else.
     pub(crate) fn missing(&self) -> Option<Missing> {
         self.stopper.watch.missing()
+    }
+
+    /// Whether it has left the core because it used up its time there. Other runs have left to wait
+    /// for the disk or as a precaution, and may well be short.
+    pub(super) fn is_long(&self) -> bool {
+        self.missing().is_none() && !self.stopper.watch.is_heavy()
     }
 
     /// The request that it answers.
@@ -198,13 +209,14 @@ pub(super) fn begin(
         stopper
             .watch
             .set_pauser(std::ptr::from_ref(pauser).cast_mut());
+        stopper.watch.before_work(&work);
         let finished = run_to_end(session, work);
         stopper.watch.set_pauser(std::ptr::null_mut());
         finished
     });
     let told = Arc::clone(&stopper.watch);
     let resumed = match may_leave {
-        true => with_disk_wait(told, || body.resume(())),
+        true => with_disk_wait(told, || while_running(&stopper.watch, || body.resume(()))),
         false => body.resume(()),
     };
     match resumed {

@@ -2,13 +2,16 @@
 //! not with the product of these: nothing can interrupt a call, and two texts of some megabytes
 //! kept a core for hours.
 
+mod random_blob;
+
 use std::ffi::{CStr, c_int};
 
 use memchr::memmem;
 use rusqlite::{Connection, ffi};
 
-use super::functions::{Function, register};
+use super::functions::{Function, PURE, register};
 use super::limits::TRIMMED_BYTES_MAX;
+use super::watch::allocations::before_processing;
 
 /// The name of each in SQL, its number of arguments, and what it does.
 static FUNCTIONS: [(&CStr, c_int, Function); 5] = [
@@ -25,9 +28,18 @@ type Value = ffi::sqlite3_value;
 pub(super) fn add(connection: &Connection) -> rusqlite::Result<()> {
     for (name, arguments, function) in FUNCTIONS {
         // SAFETY: the function takes no user data.
-        unsafe { register(connection, name, arguments, function, std::ptr::null_mut())? };
+        unsafe {
+            register(
+                connection,
+                name,
+                arguments,
+                PURE,
+                function,
+                std::ptr::null_mut(),
+            )?
+        };
     }
-    Ok(())
+    random_blob::add(connection)
 }
 
 /// An argument as text; `None` if it is NULL, or there is no memory for it.
@@ -177,6 +189,10 @@ fn replaced(within: &[u8], what: &[u8], by: &[u8], bytes_max: usize) -> Option<V
     let mut text = Vec::with_capacity(within.len());
     let mut rest = 0;
     for at in memmem::find_iter(within, what) {
+        let bytes = text.len() + (at - rest) + by.len();
+        if bytes > text.capacity() {
+            before_processing(bytes);
+        }
         text.extend_from_slice(&within[rest..at]);
         text.extend_from_slice(by);
         rest = at + what.len();

@@ -1,8 +1,10 @@
 //! What a run looks at while it runs: when it has to pause, when it has to stop, and why.
 
+pub(super) mod allocations;
 mod companion;
+mod leaving;
 
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -72,8 +74,8 @@ impl Default for RunLimits {
     fn default() -> Self {
         Self {
             core_time: Duration::from_millis(1),
-            // Some tens of microseconds.
-            look_steps: 10_000,
+            // About ten microseconds with small values.
+            look_steps: 1_000,
             statement_time: Duration::from_secs(30),
             slow_time: Duration::from_secs(1),
             threads_wait: true,
@@ -111,6 +113,10 @@ pub(super) struct Watch {
     may_block: AtomicBool,
     may_write: AtomicBool,
     writes: AtomicBool,
+    /// Whether the run has to stay away from the core, however little time it has used there.
+    is_heavy: AtomicBool,
+    /// The interval of the connection's progress handler, in instructions.
+    look_steps: AtomicI32,
     /// Whether the run is away from the core.
     is_away: AtomicBool,
     /// Whether it has paused because it has to go on on the core.
@@ -151,6 +157,8 @@ impl Watch {
             may_block: AtomicBool::new(false),
             may_write: AtomicBool::new(false),
             writes: AtomicBool::new(false),
+            is_heavy: AtomicBool::new(false),
+            look_steps: AtomicI32::new(0),
             is_away: AtomicBool::new(false),
             wants_core: AtomicBool::new(false),
             is_committing: AtomicBool::new(false),
@@ -367,6 +375,13 @@ impl Watch {
 
     pub(super) fn set_attached(&self, has_attached: bool) {
         self.has_attached.store(has_attached, Ordering::Relaxed);
+    }
+
+    /// Whether the run may pause in the middle of whatever it does.
+    fn may_pause(&self) -> bool {
+        !self.pauser.load(Ordering::Relaxed).is_null()
+            && self.may_leave.load(Ordering::Relaxed)
+            && !self.is_committing.load(Ordering::Relaxed)
     }
 
     /// Returns whether it could.

@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -110,7 +111,7 @@ impl StagingArea {
         self.clear()?;
         let directory = self.directory();
         let make = || -> std::io::Result<()> {
-            std::fs::create_dir(&directory)?;
+            std::fs::DirBuilder::new().mode(0o700).create(&directory)?;
             File::open(&self.shard)?.sync_all()
         };
         make().map_err(|source| StorageError::io("make", &directory, source))?;

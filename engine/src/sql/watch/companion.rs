@@ -56,13 +56,6 @@ impl Watch {
         }
         is_open && !self.is_stopped() && !self.is_abandoned.load(Ordering::Relaxed)
     }
-
-    /// Whether the run may pause in the middle of whatever it does.
-    fn may_pause(&self) -> bool {
-        !self.pauser.load(Ordering::Relaxed).is_null()
-            && self.may_leave.load(Ordering::Relaxed)
-            && !self.is_committing.load(Ordering::Relaxed)
-    }
 }
 
 impl Companion for Watch {

@@ -487,7 +487,11 @@ impl Replica {
         }
         let bound = self.fileable();
         let targets = databases.iter().map(|file| file.target);
-        let owed = targets.filter(|target| *target > bound).max();
+        let owed = match databases.is_empty() {
+            // No file shows how far the log was applied, which `ringlite recover` needs to know.
+            true => Some(bound),
+            false => targets.filter(|target| *target > bound).max(),
+        };
         let Some(configuration) = self.raft.configuration_at(base).cloned() else {
             unreachable!("the log does not reach from {base} on");
         };

@@ -31,8 +31,8 @@ use crate::tls::Stream;
 use crate::users::Rights;
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    self, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION,
-    PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response,
+    self, Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
+    OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response,
 };
 use callers::Caller;
 use habits::{code_behind_rows, is_commit, plain_name};
@@ -71,6 +71,8 @@ struct ClientConnection {
     options: SessionOptions,
     /// What responses tell of the transaction, for a client that has asked for it.
     told: Option<TransactionState>,
+    /// How values are encoded for this client.
+    dialect: Dialect,
     /// Whether the client takes a COMMIT for one of unknown outcome after dqlite's own code for it,
     /// and runs nothing again by itself after that.
     knows_doubt: bool,
@@ -115,6 +117,7 @@ pub(super) async fn serve(
             ..SessionOptions::default()
         },
         told: None,
+        dialect: Dialect::Dqlite,
         place,
     };
     connection.live(None).await
@@ -224,7 +227,7 @@ impl ClientConnection {
     /// Sends a response, which is in memory only once meanwhile.
     async fn write(&mut self, response: Response) -> std::io::Result<()> {
         self.outgoing.clear();
-        if let Err(error) = response.encode(&mut self.outgoing) {
+        if let Err(error) = response.encode_in(self.dialect, &mut self.outgoing) {
             self.outgoing.clear();
             let failure = Response::Failure {
                 code: error.failure_code(),
@@ -256,6 +259,7 @@ impl ClientConnection {
             ends_failed_scripts: flags & OPEN_SHARED != 0,
             is_transaction: flags & OPEN_TRANSACTION != 0,
         };
+        self.dialect = Dialect::of_flags(flags);
         self.told = (flags & OPEN_TELLS != 0).then_some(TransactionState::None);
         let users = self.gateway.shards.users();
         let rights = users.rights(self.caller.account, Some(&database));
@@ -304,6 +308,7 @@ impl ClientConnection {
                 database,
                 sql,
             } => {
+                self.dialect = Dialect::of_flags(level);
                 let level = ReadLevel::of_wire([level, index_min, staleness_max_ms]);
                 return self.read(level, &database, sql).await;
             }

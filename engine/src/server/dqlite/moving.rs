@@ -24,7 +24,7 @@ use crate::server::admission::Place;
 use crate::server::doors::MovedConnection;
 use crate::shard::commands::ShardCommand;
 use crate::tls::{Detached, Stream};
-use crate::wire::{FailureCode, Request};
+use crate::wire::{Dialect, FailureCode, Request};
 
 /// Where a session is whose connection is elsewhere.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +51,7 @@ pub(crate) struct MovedClient {
     legacy: bool,
     options: SessionOptions,
     told: Option<TransactionState>,
+    dialect: Dialect,
     knows_doubt: bool,
     home: Option<HomeSession>,
     restores: Option<HomeSession>,
@@ -86,6 +87,7 @@ pub(crate) async fn go_on(moved: MovedClient, gateway: Rc<Gateway>) -> std::io::
         gateway,
         options: moved.options,
         told: moved.told,
+        dialect: moved.dialect,
         place: moved.place,
         caller: moved.caller,
     };
@@ -174,6 +176,7 @@ impl ClientConnection {
             legacy: self.legacy,
             options: self.options,
             told: self.told,
+            dialect: self.dialect,
             knows_doubt: self.knows_doubt,
             home,
             restores: self.restores,

@@ -64,8 +64,9 @@ pub enum Step {
     End {
         /// Whether there is work for another turn at once.
         goes_on: bool,
-        /// Whether the leader has said something.
-        heard_leader: bool,
+        /// The commit index that the leader has reported in this turn; 0 if it sends this node no
+        /// log.
+        heard_leader: Option<u64>,
     },
 }
 
@@ -101,7 +102,7 @@ pub struct Driver {
     has_sent_round: bool,
     /// How many of the requests had come by then.
     before_round: usize,
-    heard_leader: bool,
+    heard_leader: Option<u64>,
 }
 
 impl Driver {
@@ -118,7 +119,7 @@ impl Driver {
             since_us: 0,
             has_sent_round: false,
             before_round: 0,
-            heard_leader: false,
+            heard_leader: None,
         }
     }
 
@@ -296,15 +297,16 @@ impl Driver {
         let Some(news) = news else {
             return self.enter(Stage::Returns, now_us);
         };
-        let speaker = match &news {
-            Input::Receive {
-                from,
-                message: Message::Heartbeat { .. } | Message::Append { .. },
-            } => Some(*from),
+        let report = match &news {
+            Input::Receive { from, message } => reported_commit(message).map(|at| (*from, at)),
             _ => None,
         };
         self.replica.step(news);
-        self.heard_leader |= speaker.is_some() && self.replica.leader_id() == speaker;
+        if let Some((from, commit)) = report
+            && self.replica.leader_id() == Some(from)
+        {
+            self.heard_leader = self.heard_leader.max(Some(commit));
+        }
     }
 
     fn take_request(&mut self, now_us: u64) {
@@ -322,6 +324,21 @@ impl Driver {
             Some(request) => self.replica.step(request),
             None => self.enter(Stage::Captures, now_us),
         }
+    }
+}
+
+/// The index that a follower must apply to be up to date, according to a leader's message.
+fn reported_commit(message: &Message) -> Option<u64> {
+    match message {
+        Message::Append { commit, .. } => Some(commit.0),
+        Message::Heartbeat { commit, .. } if commit.0 == 0 => Some(0),
+        // Its commit index is capped at what this node has received.
+        Message::Heartbeat {
+            commit,
+            matched_by_all,
+            ..
+        } => Some(commit.0.max(matched_by_all.0)),
+        _ => None,
     }
 }
 

@@ -43,8 +43,8 @@ impl Shard {
                     self.publish_lead();
                     self.peers.flush_all();
                     self.writer.flush();
-                    if heard_leader {
-                        self.readers.heard_leader(begun);
+                    if let Some(commit) = heard_leader {
+                        self.readers.leader_reported(begun, commit);
                     }
                     if goes_on {
                         self.work.raise();

@@ -148,6 +148,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
         principal,
         account,
         is_forwarded: parts.headers.contains_key(FORWARDED),
+        address: caller.address,
     })
 }
 

@@ -18,7 +18,7 @@ use rustix::net::RecvFlags;
 use super::Http;
 use super::bodies::{Leaving, NoRoom};
 use super::io::Io;
-use super::replies::{Answer, without_room};
+use super::replies::{Answer, Body, without_room};
 use super::requests::{COPIES, Forwardable};
 use crate::executor;
 use crate::tls::{self, Tls};
@@ -30,9 +30,13 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Connections with one leader that are kept.
 const IDLE_MAX: usize = 64;
 
+/// In the extensions of a request whose body is in a file: reads it anew for each attempt.
+#[derive(Clone)]
+pub(super) struct StoredBody(pub(super) Arc<dyn Fn() -> Body + Send + Sync>);
+
 /// A connection with a leader.
 struct Connection {
-    requests: SendRequest<Leaving>,
+    requests: SendRequest<Body>,
     socket: OwnedFd,
 }
 
@@ -101,7 +105,7 @@ pub(super) async fn forward(
                 false => return Err(Unanswered::NotSent),
             }
         }
-        let asks = in_name_of(principal, request)?;
+        let asks = in_name_of(principal, address, request)?;
         is_sent.set(true);
         let answered = connection.requests.try_send_request(asks).await;
         let answered = match answered {
@@ -124,16 +128,21 @@ pub(super) async fn forward(
 /// The request as it goes to another node.
 fn in_name_of(
     principal: &Principal,
+    address: &str,
     Forwardable { parts, body }: &Forwardable,
-) -> Result<Request<Leaving>, Unanswered> {
-    let mut request = Request::new(Leaving(body.clone()));
+) -> Result<Request<Body>, Unanswered> {
+    let mut request = Request::new(match parts.extensions.get::<StoredBody>() {
+        Some(stored) => stored.0(),
+        None => Leaving(body.clone()).boxed_unsync(),
+    });
     *request.method_mut() = parts.method.clone();
     *request.uri_mut() = parts.uri.clone();
-    for name in ["content-type", "host"] {
-        if let Some(value) = parts.headers.get(name) {
-            request.headers_mut().insert(name, value.clone());
-        }
+    if let Some(value) = parts.headers.get("content-type") {
+        request.headers_mut().insert("content-type", value.clone());
     }
+    // The leader need not accept the name by which the client knows this node.
+    let host = HeaderValue::from_str(address).map_err(|_| Unanswered::NotSent)?;
+    request.headers_mut().insert("host", host);
     let vouched = HeaderValue::from_str(&words(principal)).map_err(|_| Unanswered::NotSent)?;
     request.headers_mut().insert(FORWARDED, vouched);
     Ok(request)

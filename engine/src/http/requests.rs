@@ -1,6 +1,7 @@
 //! What a caller asks, and who answers it: this node or the leader.
 
 use std::cell::Cell;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,19 @@ pub(super) struct Asked {
     pub(super) account: Account,
     /// Another node has sent it on.
     pub(super) is_forwarded: bool,
+    /// Where the connection comes from.
+    pub(super) address: IpAddr,
+}
+
+impl Asked {
+    /// Logs and counts the error if it is a denied permission.
+    pub(super) fn report_denial(&self, http: &Http, error: &Error) {
+        let users = http.node.shards.users();
+        if error.code() == ffi::SQLITE_AUTH && users.has_any() {
+            let who = format!("{} from {}", users.name(self.account), self.address);
+            http.logins.refusals.tell(&who, &error.to_string());
+        }
+    }
 }
 
 /// A request that another node may have to answer.

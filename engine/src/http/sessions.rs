@@ -119,6 +119,30 @@ impl Drop for Busy<'_> {
     }
 }
 
+/// A session that one request has for itself. Dropping it closes it, which rolls back.
+pub(super) struct Dedicated<'a> {
+    busy: Busy<'a>,
+    id: SessionId,
+    account: Account,
+}
+
+impl Dedicated<'_> {
+    /// Opens the database, and creates it if the account may.
+    pub(super) async fn open(&self) -> Result<()> {
+        let create = self
+            .busy
+            .sessions
+            .may_create(self.account, self.busy.database)?;
+        let database = self.busy.database.to_owned();
+        self.ask(Request::Open { database, create }).await.map(drop)
+    }
+
+    pub(super) async fn ask(&self, request: Request) -> Result<Reply> {
+        let owner = (self.account, self.busy.database);
+        self.busy.sessions.ask(owner, self.id, request).await
+    }
+}
+
 impl Sessions {
     pub(super) fn new(node: Remote) -> Self {
         Self {
@@ -203,17 +227,23 @@ impl Sessions {
         database: &str,
         requests: Vec<Request>,
     ) -> Result<()> {
+        let session = self.dedicated(account, database);
+        for request in requests {
+            session.ask(request).await?;
+        }
+        Ok(())
+    }
+
+    /// A new session at the shard of the database, outside the pools.
+    pub(super) fn dedicated<'a>(&'a self, account: Account, database: &'a str) -> Dedicated<'a> {
         let id = self.new_id();
-        let _busy = Busy {
+        let busy = Busy {
             sessions: self,
             database,
             pool: None,
             id: Some(id),
         };
-        for request in requests {
-            self.ask((account, database), id, request).await?;
-        }
-        Ok(())
+        Dedicated { busy, id, account }
     }
 
     fn may_create(&self, account: Account, database: &str) -> Result<bool> {

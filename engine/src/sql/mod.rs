@@ -23,6 +23,7 @@ pub(crate) mod reader;
 mod restore;
 mod run;
 mod session;
+pub(crate) mod settings;
 mod statement;
 mod text_functions;
 mod verb;
@@ -58,6 +59,7 @@ pub use run::{Paused, Resumed, Returned};
 use session::SqlSession;
 pub use session::Wanted;
 pub(crate) use session::{ends_with_its_call, looks_like_lone_write};
+use settings::ForeignKeysDefault;
 pub(crate) use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
@@ -122,6 +124,7 @@ pub struct Sql {
     vacuum_directory: Option<Arc<Path>>,
     place: ShardPlace,
     users: Arc<Users>,
+    foreign_keys: ForeignKeysDefault,
 }
 
 impl Sql {
@@ -158,6 +161,7 @@ impl Sql {
             vacuum_directory: None,
             place: ShardPlace::LONE,
             users: Arc::default(),
+            foreign_keys: ForeignKeysDefault::default(),
         })
     }
 
@@ -174,6 +178,17 @@ impl Sql {
     /// What sessions may do that run for others than the node itself.
     pub(crate) fn set_users(&mut self, users: Arc<Users>) {
         self.users = users;
+    }
+
+    /// Sets whether foreign keys are enforced in sessions that have not chosen. Open transactions
+    /// keep the value that they began with.
+    pub fn set_foreign_keys_default(&mut self, is_on: bool) {
+        self.foreign_keys.set(is_on);
+    }
+
+    /// That default, for read-only connections.
+    pub(crate) fn foreign_keys_default(&self) -> ForeignKeysDefault {
+        self.foreign_keys.clone()
     }
 
     /// The sessions whose open transactions have used rights that are revoked. Those that run are

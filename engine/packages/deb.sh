@@ -6,6 +6,7 @@ set -euo pipefail
 program=$(realpath "$1")
 out=$(realpath "$2")
 cd "$(dirname "$0")"
+umask 022
 
 root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
@@ -17,9 +18,10 @@ echo /etc/default/ringlite >"$root/DEBIAN/conffiles"
 
 version=$("${NATIVE:-$program}" --version | cut -d' ' -f2)
 case $(readelf --file-header "$program") in
-  *AArch64*) architecture=arm64 ;;
-  *) architecture=$(dpkg --print-architecture) ;;
+  *AArch64*) architecture=arm64 target=aarch64-unknown-linux-gnu ;;
+  *) architecture=$(dpkg --print-architecture) target= ;;
 esac
+./notices.sh ringlite "$target" >"$root/usr/share/doc/ringlite/THIRD-PARTY-NOTICES"
 # The newest symbol of the C library that the program wants.
 glibc=$(readelf --version-info "$program" |
   grep --only-matching 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort --version-sort | tail -1)

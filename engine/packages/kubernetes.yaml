@@ -1,12 +1,25 @@
-# Three nodes that find each other: kubectl apply --filename kubernetes.yaml
-# Programs reach them at ringlite:9001, in the same namespace.
+# A cluster of three nodes: kubectl apply --filename kubernetes.yaml
+# Build the image from the Containerfile, push it to your registry, and name it under `image`.
+#
+# Applications connect to this Service, at ringlite-client:9001. It lists only pods that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: ringlite-client
+spec:
+  selector:
+    app: ringlite
+  ports:
+    - port: 9001
+---
+# The nodes discover each other through this Service, which also gives each pod its DNS name.
 apiVersion: v1
 kind: Service
 metadata:
   name: ringlite
 spec:
   clusterIP: None
-  # The nodes look for each other here before they can serve.
+  # No pod is ready before the nodes have found each other and elected a leader.
   publishNotReadyAddresses: true
   selector:
     app: ringlite
@@ -20,7 +33,10 @@ metadata:
 spec:
   serviceName: ringlite
   replicas: 3
+  # Starting the pods in order would wait forever for the first one to become ready.
   podManagementPolicy: Parallel
+  # A restarted pod has a new IP address, and cluster DNS may cache the old one for 30 s.
+  minReadySeconds: 30
   selector:
     matchLabels:
       app: ringlite
@@ -29,8 +45,11 @@ spec:
       labels:
         app: ringlite
     spec:
+      # A node transfers leadership and checkpoints its databases when it stops.
+      terminationGracePeriodSeconds: 60
       securityContext:
         fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
         runAsNonRoot: true
       topologySpreadConstraints:
         - maxSkew: 1
@@ -41,21 +60,26 @@ spec:
               app: ringlite
       containers:
         - name: ringlite
-          image: ringlite
+          image: ringlite:0.2.0
           env:
             - name: NAME
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
           args:
+            # dqlite clients are redirected to this name. For those in other namespaces, use
+            # $(NAME).ringlite.NAMESPACE.svc:9001.
             - --address=$(NAME).ringlite:9001
             - --expect=3
             - --discover=dns:ringlite:9001
           ports:
             - containerPort: 9001
+          # Passes when the leader reaches this node and the node has caught up, so that a rolling
+          # update keeps the quorum. With TLS add `scheme: HTTPS`.
           readinessProbe:
-            exec:
-              command: [ringlite, cluster, status, "127.0.0.1:9001"]
+            httpGet:
+              path: /readyz?sync&allow_spare
+              port: 9001
             periodSeconds: 5
             timeoutSeconds: 5
           securityContext:

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -28,13 +29,28 @@ fn package(script: &str, into: &Path) -> String {
     package.trim_end().to_owned()
 }
 
+/// The notices name linked crates with their licence texts, and no build or test dependencies.
+fn assert_has_notices(prefix: &Path) {
+    let notices = prefix.join("share/doc/ringlite/THIRD-PARTY-NOTICES");
+    let notices = std::fs::read_to_string(notices).unwrap();
+    for text in ["==== rustls ", "==== glommio ", "Microsoft Corporation"] {
+        assert!(notices.contains(text), "no {text}");
+    }
+    for text in ["==== proptest ", "==== cc ", "==== serde_derive "] {
+        assert!(!notices.contains(text), "{text}");
+    }
+}
+
 #[test]
 fn for_any_linux() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut unpacks = Command::new("tar");
-    unpacks.arg("--directory").arg(directory.path());
-    unpacks.args(["--strip-components=1", "--extract", "--file"]);
-    run(unpacks.arg(package("tar.sh", directory.path())));
+    package("tar.sh", directory.path());
+    let guide = std::fs::read_to_string(packages().join("../../docs/operations.md")).unwrap();
+    let documented = guide.lines().find(|line| line.starts_with("tar "));
+    let unpacks = documented.unwrap().replace("/usr/local", ".");
+    let mut shell = Command::new("sh");
+    run(shell.args(["-c", &unpacks]).current_dir(directory.path()));
+    assert_has_notices(directory.path());
     let installed = directory.path().join("bin/ringlite");
     let told = run(Command::new(installed).args(["demo", "--help"]));
     assert!(told.contains("Usage: ringlite demo"), "{told}");
@@ -70,6 +86,7 @@ fn for_debian() {
     dpkg.arg(format!("--root={}", root.display()));
     run(dpkg.args(["--install", &package]));
 
+    assert_has_notices(&root.join("usr"));
     let read = |path: &str| std::fs::read_to_string(Path::join(&root, path)).unwrap();
     assert!(read("etc/passwd").contains("ringlite:"));
     let unit = read("usr/lib/systemd/system/ringlite.service");
@@ -164,4 +181,44 @@ fn in_a_container() {
         ("HEALTHCHECK", &command(checks)),
     ]);
     assert!(run(&mut unshare).contains("42"));
+}
+
+#[test]
+fn the_kubernetes_manifest_names_this_version_and_a_probe_that_needs_a_leader() {
+    let read = |name| std::fs::read_to_string(packages().join(name)).unwrap();
+    let manifest = read("kubernetes.yaml");
+    let image = concat!("ringlite:", env!("CARGO_PKG_VERSION"));
+    assert!(manifest.contains(&format!("image: {image}\n")));
+    assert!(read("Containerfile").contains(&format!("--tag {image} ")));
+
+    let mut lines = manifest.lines();
+    let path = lines.find_map(|line| line.trim().strip_prefix("path: "));
+    let probe = |address: &str| {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "--silent",
+            "--output",
+            "/dev/null",
+            "--write-out",
+            "%{http_code}",
+        ]);
+        let url = format!("http://{address}{}", path.unwrap());
+        process::run(curl.arg(url), b"", LIMIT).stdout
+    };
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    let expect = |address: &str, expected: &str| {
+        wait_until(expected, || {
+            let status = probe(address);
+            (status == expected).then_some(()).ok_or(status)
+        });
+    };
+    let addresses = nodes.addresses();
+    addresses.iter().for_each(|address| expect(address, "200"));
+    (0..3).for_each(|number| nodes.kill(number));
+    nodes.restart(0);
+    expect(&addresses[0], "503");
 }

@@ -45,3 +45,28 @@ pub(crate) fn shorten(text: &str, characters_max: usize) -> Cow<'_, str> {
     let omitted = text.len() - head.len() - tail.len();
     Cow::Owned(format!("{head}[... {omitted} bytes ...]{tail}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn controls_are_escaped_and_other_text_is_kept() {
+        let text = "Löwe 狮\\\r\n\u{1b}[2J\u{9b}\u{202e}";
+        assert_eq!(escape(text), r"Löwe 狮\\r\n\u{1b}[2J\u{9b}\u{202e}");
+        assert_eq!(escape_except("a\r\n", &['\n']), "a\\r\n");
+        assert_eq!(shorten("äbcdefghij", 6), "äbcd[... 4 bytes ...]ij");
+    }
+
+    proptest! {
+        #[test]
+        fn any_text_becomes_one_short_line(text in "(?s).{0,60}", limit in 0..40_usize) {
+            let short = shorten(&text, limit);
+            prop_assert_eq!(short == text, text.chars().count() <= limit);
+            prop_assert!(short.chars().count() <= limit + "[... 240 bytes ...]".len());
+            prop_assert!(!escape(&short).contains(is_unprintable));
+        }
+    }
+}

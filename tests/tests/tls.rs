@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite::local_cluster::{Launch, LocalCluster};
+use ringlite::local_cluster::{Launch, LocalCluster, free_addresses};
 use ringlite::{Client, ClientOptions, TlsFiles};
 use ringlite_tests::certificates::{self, options as files};
 use ringlite_tests::nodes::{Nodes, wait_until};
@@ -103,7 +103,7 @@ fn a_node_whose_certificate_is_not_its_own_is_no_member() {
     certify(&own, &["--host", "elsewhere.example"]);
     let mut nodes = grown(directory.path(), &words(&files(&own, HOST)));
 
-    // Who joins needs a certificate for his address.
+    // The cluster checks a joining node too. One whose directory exists does not refuse to start.
     for (name, reason) in [
         ("client-app", "its certificate is not that of a node"),
         (
@@ -112,6 +112,10 @@ fn a_node_whose_certificate_is_not_its_own_is_no_member() {
         ),
     ] {
         let number = nodes.add(str::to_owned);
+        let node = &nodes.nodes[number];
+        let builder = ringlite::Node::builder(&node.data).listen(&node.listen);
+        let unreachable = builder.join(free_addresses(1).unwrap()).start().unwrap();
+        unreachable.stop().unwrap();
         nodes.set_arguments(&words(&files(&own, name)));
         nodes.join_as(number);
         wait_until("a node that is refused", || {

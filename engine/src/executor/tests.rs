@@ -508,3 +508,19 @@ fn more_watches_end_at_once_than_the_ring_holds() {
     });
     ended.recv_timeout(LONG).unwrap();
 }
+
+#[test]
+fn a_panic_closes_the_connections_of_all_tasks() {
+    let (listener, address) = listen();
+    let thread = spawn_here(move || async move {
+        let stream = TcpStream::connect(address, LONG).await.unwrap();
+        spawn(async move { (&stream).read(&mut [0]).await }).detach();
+        yield_now().await;
+        spawn(async { panic!("on purpose") }).detach();
+        std::future::pending::<()>().await;
+    });
+    let (mut far, _) = listener.accept().unwrap();
+    far.set_read_timeout(Some(LONG)).unwrap();
+    assert!(thread.join().is_err());
+    assert_eq!(far.read(&mut [0]).unwrap(), 0);
+}

@@ -1,0 +1,142 @@
+//! Password logins under load, the import of users, and client text in the log.
+
+use std::process::Command;
+use std::sync::Barrier;
+use std::time::Duration;
+
+use ringlite::{Client, ClientError, ClientOptions, TlsFiles};
+use ringlite_tests::certificates;
+use ringlite_tests::nodes::Nodes;
+use ringlite_tests::process::{self, Finished};
+use tempfile::TempDir;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const PATIENT: ClientOptions = ClientOptions {
+    find_leader_timeout: Duration::from_secs(120),
+    connect_timeout: Duration::from_secs(120),
+    request_timeout: Duration::from_secs(120),
+};
+const USERS: &str = r#"[
+    {"username": "reader", "password": "secret-1", "perms": ["query"]},
+    {"username": "admin", "password": "secret-2", "perms": ["all"]},
+    {"username": "nobody", "password": "secret-3"}]"#;
+
+/// A node with TLS.
+struct Server {
+    nodes: Nodes,
+    directory: TempDir,
+}
+
+impl Server {
+    fn start() -> Self {
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        certificates::make(PROGRAM, directory.path(), &["--host", "127.0.0.1"]);
+        let options = certificates::options(directory.path(), "127.0.0.1");
+        let options: Vec<_> = options.iter().map(String::as_str).collect();
+        let nodes = Nodes::start(PROGRAM, directory.path(), &options);
+        Self { nodes, directory }
+    }
+
+    fn with_users() -> Self {
+        let server = Self::start();
+        server.import(USERS).succeeded();
+        server
+    }
+
+    /// Imports users without credentials.
+    fn import(&self, users: &str) -> Finished {
+        std::fs::write(self.directory.path().join("auth.json"), users).unwrap();
+        let mut command = Command::new(PROGRAM);
+        command.current_dir(self.directory.path());
+        command.args(["user", "import", &self.nodes.nodes[0].address]);
+        command.args(["auth.json", "--tls-ca", "ca.pem"]);
+        process::run(&mut command, b"", PATIENT.request_timeout)
+    }
+
+    fn log_in(&self, user: &str, password: &str) -> Result<Client, ClientError> {
+        let files = TlsFiles::trusting(self.directory.path().join("ca.pem"));
+        let files = files.with_password(user, password);
+        Client::connect_to_with_tls(&self.nodes.nodes[0].address, PATIENT, &files)
+    }
+
+    /// Logs in as `reader` with all these passwords at once.
+    fn log_in_concurrently(&self, passwords: &[&str]) -> Vec<Result<(), String>> {
+        let barrier = Barrier::new(passwords.len());
+        let log_in = |password| {
+            barrier.wait();
+            let client = self.log_in("reader", password);
+            client.map(drop).map_err(|error| error.to_string())
+        };
+        std::thread::scope(|scope| {
+            let threads = passwords.iter().map(|it| scope.spawn(|| log_in(it)));
+            let threads: Vec<_> = threads.collect();
+            threads.into_iter().map(|it| it.join().unwrap()).collect()
+        })
+    }
+}
+
+#[test]
+fn an_import_adds_all_users_or_none() {
+    let server = Server::start();
+    let too_long = USERS.replace("secret-3", &"x".repeat(2_000));
+    assert!(server.import(&too_long).refusal().contains("1024 bytes"));
+    let no_administrator = USERS.replace("\"password\": \"secret-2\",", "");
+    assert!(server.import(&no_administrator).refusal().contains("`all`"));
+    let twice = USERS.replace("nobody", "reader");
+    assert!(server.import(&twice).refusal().contains("more than one"));
+
+    server.import(USERS).succeeded();
+    for (number, user) in (1..).zip(["reader", "admin", "nobody"]) {
+        server.log_in(user, &format!("secret-{number}")).unwrap();
+    }
+    assert!(server.log_in("admin", "secret-1").is_err());
+}
+
+#[test]
+fn a_large_pool_logs_in_at_once() {
+    let server = Server::with_users();
+    for outcome in server.log_in_concurrently(&["secret-1"; 150]) {
+        outcome.unwrap();
+    }
+}
+
+#[test]
+fn a_client_with_an_old_password_does_not_lock_out_its_address() {
+    let server = Server::with_users();
+    for outcome in server.log_in_concurrently(&["outdated"; 4]) {
+        assert!(outcome.unwrap_err().contains("password is wrong"));
+    }
+    for outcome in server.log_in_concurrently(&["secret-1"; 30]) {
+        outcome.unwrap();
+    }
+}
+
+/// The pauses are lower bounds, which a slow machine cannot violate.
+#[test]
+fn guesses_are_slowed_down_and_the_correct_password_waits_for_its_turn() {
+    let server = Server::with_users();
+    let begun = std::time::Instant::now();
+    for guess in ["a", "b", "c", "d"] {
+        assert!(server.log_in("reader", guess).is_err());
+    }
+    for outcome in server.log_in_concurrently(&["secret-1"; 30]) {
+        outcome.unwrap();
+    }
+    assert!(begun.elapsed() >= Duration::from_millis(250 + 500 + 1_000));
+}
+
+#[test]
+fn names_from_clients_are_escaped_and_shortened_in_the_log() {
+    let server = Server::with_users();
+    let name = format!("\nforged\u{1b}[2J{}", "y".repeat(10_000));
+    assert!(server.log_in(&name, "secret").is_err());
+    let mut client = server.log_in("nobody", "secret-3").unwrap();
+    assert!(client.open(&name.repeat(100)).is_err());
+
+    let log = server.nodes.words(0);
+    assert_eq!(log.lines().filter(|it| it.contains("forged")).count(), 2);
+    for line in log.lines() {
+        assert!(line.len() < 1_000 && !line.contains('\u{1b}'), "{line}");
+        assert!(!line.starts_with("forged"), "{line}");
+    }
+}

@@ -350,6 +350,8 @@ pub struct Batch {
     pub names_tables: bool,
     /// How long they may take, if that is less than any others may.
     pub time_max: Option<Nanoseconds>,
+    /// Whether a transaction may stay open for the session's next batch, as in a long script.
+    pub keeps_transaction: bool,
     /// How far they have come.
     pub progress: BatchProgress,
 }
@@ -363,6 +365,7 @@ impl Batch {
             is_transaction: false,
             names_tables: false,
             time_max: None,
+            keeps_transaction: false,
             progress: BatchProgress::default(),
         }
     }

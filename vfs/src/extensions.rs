@@ -22,6 +22,16 @@ pub struct Extension {
     pub entry_point: Option<String>,
 }
 
+impl Extension {
+    /// Loads it into a connection of plain SQLite.
+    ///
+    /// # Errors
+    /// The library cannot be loaded, or its entry point fails.
+    pub fn load(&self, connection: &Connection) -> Result<(), VfsError> {
+        load_one(connection, self)
+    }
+}
+
 /// Room for what SQLite and the loader say.
 const MESSAGE_BYTES: usize = 512;
 

@@ -1,10 +1,15 @@
 //! `ringlite backup` and `ringlite restore`: a database as a file, out of a cluster and into one.
 
-use std::path::PathBuf;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
 
+use tempfile::TempPath;
+
+use super::output::report;
 use super::progress::Progress;
 use super::{Nodes, dump_file, tell, tls};
-use crate::client::{ClientError, ClientOptions, SourceFile};
+use crate::client::{Client, ClientError, ClientOptions, SourceFile};
+use crate::wire::backup_head::BackupHead;
 
 /// How often a copy or an upload is begun anew because the leader has changed.
 const ATTEMPTS_MAX: usize = 5;
@@ -20,7 +25,8 @@ pub(crate) struct BackupArgs {
     /// The name of the database
     #[arg(value_name = "DB")]
     database: String,
-    /// The file; one that is there is replaced
+    /// The file; one that is there is replaced. With -, the copy goes to standard output, and is
+    /// complete only if the exit status is 0
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Copy what the first node named has applied, whether it leads or not, which spares the leader
@@ -41,7 +47,7 @@ pub(crate) struct RestoreArgs {
     /// The name of the database
     #[arg(value_name = "DB")]
     database: String,
-    /// The file
+    /// The file; - is standard input, which is kept in TMPDIR meanwhile
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Replace the database if there is one of this name; what is open on it is ended
@@ -96,6 +102,11 @@ pub(crate) enum RestoreError {
 /// # Errors
 /// Those of the connection, the cluster and the file. The caller prints it.
 pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
+    let is_piped = is_standard_stream(&args.file);
+    if is_piped && io::stdout().is_terminal() {
+        let reason = "it is a terminal; redirect it to a file or a pipe";
+        return Err(stdout_error(io::Error::other(reason)));
+    }
     let mut client = if args.local {
         let addresses = args.nodes.addresses();
         let address = addresses.first().map_or("", String::as_str);
@@ -107,25 +118,75 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
     let head = loop {
         attempts_left -= 1;
         let progress = Progress::begin(&format!("backing up {}", args.database));
-        let report = |done, total| progress.advance(done, total);
-        match client.backup(&args.database, args.local, &args.file, report) {
+        let advance = |done, total| progress.advance(done, total);
+        let copied = match is_piped {
+            // What has been written cannot be taken back.
+            true => backup_to_stdout(&mut client, args, || attempts_left = 0, advance),
+            false => client.backup(&args.database, args.local, &args.file, advance),
+        };
+        match copied {
             Ok(head) => break head,
             Err(error) if attempts_left > 0 && is_worth_repeating(&error) => {
                 drop(progress);
-                eprintln!("beginning anew: {error}");
+                report(format_args!("beginning anew: {error}"));
                 client.reconnect()?;
             }
             Err(error) => return Err(error),
         }
     };
-    tell(format_args!(
-        "{}: {} pages of {} bytes, the state at index {}",
-        args.file.display(),
-        head.page_count,
-        head.page_size,
-        head.applied.0
-    ));
+    let summary = format!(
+        "{} pages of {} bytes, the state at index {}",
+        head.page_count, head.page_size, head.applied.0
+    );
+    match is_piped {
+        true => report(format_args!("{}: {summary}", args.database)),
+        false => tell(format_args!("{}: {summary}", args.file.display())),
+    }
     Ok(())
+}
+
+fn is_standard_stream(file: &Path) -> bool {
+    file.as_os_str() == "-"
+}
+
+fn backup_to_stdout(
+    client: &mut Client,
+    args: &BackupArgs,
+    mut on_write: impl FnMut(),
+    progress: impl FnMut(u64, u64),
+) -> Result<BackupHead, ClientError> {
+    let mut out = io::stdout().lock();
+    let write = |bytes: &[u8]| {
+        on_write();
+        out.write_all(bytes).map_err(stdout_error)
+    };
+    let head = client.stream_backup(&args.database, args.local, write, progress)?;
+    out.flush().map_err(stdout_error)?;
+    Ok(head)
+}
+
+fn stdout_error(source: io::Error) -> ClientError {
+    ClientError::File {
+        path: "standard output".into(),
+        action: "write the backup to",
+        source,
+    }
+}
+
+/// A temporary SQLite file with the content of standard input or of a dump; `None` if `file` can
+/// be restored as it is.
+fn temporary_copy(file: &Path) -> io::Result<Option<TempPath>> {
+    let mut spooled = None;
+    if is_standard_stream(file) {
+        let mut copy = tempfile::NamedTempFile::new()?;
+        io::copy(&mut io::stdin().lock(), &mut copy)?;
+        spooled = Some(copy.into_temp_path());
+    }
+    let file = spooled.as_deref().unwrap_or(file);
+    match dump_file::is_dump(file) {
+        true => dump_file::load(file).map(Some),
+        false => Ok(spooled),
+    }
 }
 
 /// Whether the node has changed its role meanwhile, so that another attempt may well succeed.
@@ -143,13 +204,10 @@ fn is_worth_repeating(error: &ClientError) -> bool {
 /// # Errors
 /// Those of the file, the connection and the cluster. The caller prints it.
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
-    let loaded = dump_file::is_dump(&args.file).then(|| dump_file::load(&args.file));
-    let loaded = loaded
-        .transpose()
-        .map_err(|error| ClientError::NotRestorable {
-            path: args.file.clone(),
-            reason: error.to_string(),
-        })?;
+    let loaded = temporary_copy(&args.file).map_err(|error| ClientError::NotRestorable {
+        path: args.file.clone(),
+        reason: error.to_string(),
+    })?;
     let checking = Progress::begin(&format!("checking {}", args.file.display()));
     let mut file = SourceFile::open(loaded.as_deref().unwrap_or(&args.file), !args.no_check)?;
     drop(checking);
@@ -160,8 +218,8 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     loop {
         attempts_left -= 1;
         let progress = Progress::begin(&format!("restoring {}", args.database));
-        let report = |done, total| progress.advance(done, total);
-        let sent = client.send_restore(&args.database, &mut file, args.replace, report);
+        let advance = |done, total| progress.advance(done, total);
+        let sent = client.send_restore(&args.database, &mut file, args.replace, advance);
         drop(progress);
         let is_sent = sent.is_ok();
         let error = match sent.and_then(|()| client.finish_restore()) {
@@ -174,7 +232,7 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         if attempts_left == 0 || !is_worth_repeating(&error) {
             return Err(error.into());
         }
-        eprintln!("beginning anew: {error}");
+        report(format_args!("beginning anew: {error}"));
         client.reconnect()?;
     }
     tell(format_args!(

@@ -33,7 +33,7 @@ const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocks
 /// It writes to the disk for a second, into a file that it removes.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Where the node's data would be: a directory that is there
+    /// Where the node's data would be; it need not exist yet
     #[arg(value_name = "DIR", default_value = ".")]
     directory: PathBuf,
 }
@@ -105,7 +105,19 @@ fn io_uring() -> Finding {
     Finding::new("io_uring", found, why)
 }
 
+/// `serve` creates a missing directory, on the file system of its nearest existing ancestor.
+fn nearest_existing(directory: &Path) -> io::Result<PathBuf> {
+    for ancestor in std::path::absolute(directory)?.ancestors() {
+        match ancestor.symlink_metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            found => return found.map(|_| ancestor.to_owned()),
+        }
+    }
+    Err(io::ErrorKind::NotFound.into())
+}
+
 fn disk(directory: &Path) -> io::Result<Finding> {
+    let directory = &nearest_existing(directory)?;
     let times = probe::raw_write(directory, WRITE_BYTES, WRITE_TIME)?;
     let [p50, p99] = [0.5, 0.99].map(|quantile| times.value_at_quantile(quantile) / 1_000);
     let advice = match () {

@@ -12,12 +12,10 @@ use rusqlite::{Connection, ffi, limits::Limit};
 use tempfile::TempPath;
 
 use super::progress::Progress;
-use super::script_file::{Piece, ScriptFile};
+use super::script_file;
 use super::text_file::TextFile;
+use crate::client::script_file::Piece;
 use crate::client::tokens::tokens;
-
-/// Twice the longest row that a node reads, as a BLOB has two digits for a byte, and some more.
-const STATEMENT_BYTES_MAX: usize = 160 << 20;
 
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;
@@ -40,7 +38,7 @@ pub(super) fn is_dump(path: &Path) -> bool {
 pub(super) fn load(path: &Path) -> io::Result<TempPath> {
     let file = File::open(path)?;
     let bytes = Some(file.metadata()?.len()).filter(|bytes| *bytes > 0);
-    let mut script = ScriptFile::new(file, STATEMENT_BYTES_MAX)?;
+    let mut script = script_file::open(file)?;
     let database = tempfile::NamedTempFile::new()?.into_temp_path();
     let connection = open(&database).map_err(io::Error::other)?;
     let progress = Progress::begin(&format!("loading {}", path.display()));
@@ -50,12 +48,14 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
                 Piece::Command(line) => format!("{} is for `ringlite shell`", line.trim()),
                 Piece::Statement(statement) => match execute(&connection, statement.bytes()) {
                     Ok(()) => continue,
-                    Err(message) => format!("{message}, in line {}", statement.line),
+                    Err(message) => {
+                        format!("{message}, in line {}{}", statement.line, advice(&message))
+                    }
                 },
             };
             return Err(io::Error::other(failure));
         }
-        progress.advance_of(script.read_bytes(), bytes);
+        progress.advance_of(script.input().read_bytes(), bytes);
     }
     match connection.is_autocommit() {
         // A database without a table has no page until something is written.
@@ -67,6 +67,20 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
         false => Err(io::Error::other(
             "it ends within a transaction, as if it were cut off",
         )),
+    }
+}
+
+/// Plain SQLite on this machine lacks the extensions that the nodes load.
+fn advice(message: &str) -> &'static str {
+    let kinds = [
+        "no such function",
+        "no such module",
+        "no such collation",
+        "no such tokenizer",
+    ];
+    match kinds.iter().any(|kind| message.contains(kind)) {
+        true => "; if the nodes load an extension that has it, pipe the dump into `ringlite shell`",
+        false => "",
     }
 }
 

@@ -1,8 +1,11 @@
 //! What commands print: tables for people, JSON for programs.
 
+use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets::UTF8_FULL_CONDENSED};
+
+use crate::printable;
 
 /// The narrowest terminal that a table is wrapped for, in columns.
 const TERMINAL_COLUMNS_MIN: u16 = 20;
@@ -73,7 +76,8 @@ pub(crate) fn print_table(
     header: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> io::Result<()> {
-    let rows: Vec<_> = rows.into_iter().collect();
+    let escaped = |row: Vec<String>| row.iter().map(|cell| visible(cell)).collect::<Vec<_>>();
+    let rows: Vec<_> = rows.into_iter().map(escaped).collect();
     let is_number = |text: &String| text == "-" || text.parse::<f64>().is_ok();
     let mut table = new_table(terminal_columns());
     table.set_header(header);
@@ -95,8 +99,15 @@ pub(crate) fn print_table(
 /// # Errors
 /// Those of the output.
 pub(crate) fn print_json(out: &mut impl Write, value: &serde_json::Value) -> io::Result<()> {
-    serde_json::to_writer_pretty(&mut *out, value)?;
-    out.write_all(b"\n")
+    let mut json = String::new();
+    for character in serde_json::to_string_pretty(value)?.chars() {
+        // JSON itself escapes only the C0 controls. All others are in the basic plane.
+        match printable::escape_except(character.encode_utf8(&mut [0; 4]), &['\n']) {
+            Cow::Borrowed(_) => json.push(character),
+            Cow::Owned(_) => json.push_str(&format!("\\u{:04x}", u32::from(character))),
+        }
+    }
+    writeln!(out, "{json}")
 }
 
 /// A terminal that does not tell its width, or none worth fitting, gets tables as they are.
@@ -118,19 +129,12 @@ pub(super) fn new_table(terminal_columns: Option<u16>) -> Table {
 
 /// The text with its control characters made visible, so that data cannot steer the terminal.
 pub(super) fn visible(text: &str) -> String {
-    let is_harmless = |c: char| !c.is_control() || c == '\n';
-    if text.chars().all(is_harmless) {
-        return text.to_owned();
-    }
-    let mut shown = String::with_capacity(text.len() + 8);
-    for c in text.chars() {
-        if is_harmless(c) {
-            shown.push(c);
-        } else {
-            shown.extend(c.escape_default());
-        }
-    }
-    shown
+    printable::escape_except(text, &['\n']).into_owned()
+}
+
+/// Prints a note or an error to standard error. It may quote stored data.
+pub(super) fn report(message: std::fmt::Arguments<'_>) {
+    drop(writeln!(io::stderr(), "{}", visible(&message.to_string())));
 }
 
 fn flatten(prefix: &str, value: &serde_json::Value, fields: &mut Vec<(String, String)>) {
@@ -145,8 +149,8 @@ fn flatten(prefix: &str, value: &serde_json::Value, fields: &mut Vec<(String, St
                 flatten(&name, value, fields);
             }
         }
-        serde_json::Value::String(text) => fields.push((prefix.to_owned(), visible(text))),
-        other => fields.push((prefix.to_owned(), visible(&other.to_string()))),
+        serde_json::Value::String(text) => fields.push((prefix.to_owned(), text.clone())),
+        other => fields.push((prefix.to_owned(), other.to_string())),
     }
 }
 

@@ -13,7 +13,7 @@ use data_encoding::HEXLOWER;
 use ringlite_replica::rows::{Column, RowBatch, Value};
 
 use super::output::{Format, new_table, terminal_columns, visible};
-use crate::client::literal::{quoted, text_literal};
+use crate::client::literal::{quoted, real_literal, text_literal};
 
 /// The most rows of one drawn table, and the most bytes of its values.
 const TABLE_ROWS_MAX: usize = 10_000;
@@ -321,8 +321,7 @@ fn write_joined(
 pub(super) fn literal<'a>(style: &'a Style, value: &'a Value) -> Cow<'a, str> {
     match value {
         Value::Null => "NULL".into(),
-        Value::Real(f64::INFINITY) => "9e999".into(),
-        Value::Real(f64::NEG_INFINITY) => "-9e999".into(),
+        Value::Real(real) => real_literal(*real).into(),
         Value::Text(text) => text_literal(text.as_bytes()).into(),
         _ => style.text(value),
     }

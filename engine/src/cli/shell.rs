@@ -19,12 +19,13 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 
+use ringlite_replica::rows::Value;
 use rustyline::error::ReadlineError;
 
 pub(crate) use command::CommandError;
 pub(crate) use session::{Session, StatementError, Stop};
 
-use super::output::Format;
+use super::output::{Format, report};
 use super::{Nodes, tls};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::wire::read_level::ReadLevel;
@@ -32,6 +33,8 @@ use command::Next;
 use destination::Destination;
 use parameters::Parameters;
 use session::Printed;
+
+pub(super) const DEFAULT_DATABASE: &str = "main.db";
 
 /// The status of a program that the signal of a broken pipe ends.
 const BROKEN_PIPE_STATUS: i32 = 141;
@@ -50,7 +53,7 @@ pub(crate) struct ShellArgs {
     #[command(flatten)]
     nodes: Nodes,
     /// The database; it is created on its first use
-    #[arg(long, value_name = "NAME", default_value = "main.db")]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_DATABASE)]
     pub(crate) db: String,
     /// How fresh what is read has to be
     ///
@@ -185,7 +188,15 @@ impl Shell {
     /// Runs a statement and prints its rows.
     fn run_statement(&mut self, sql: &str) -> Result<Printed, StatementError> {
         let parameters = self.parameters.of(sql);
-        let ran = self.session.run_with(sql, &parameters, &mut self.out);
+        self.run_statement_with(sql, &parameters)
+    }
+
+    fn run_statement_with(
+        &mut self,
+        sql: &str,
+        values: &[Value],
+    ) -> Result<Printed, StatementError> {
+        let ran = self.session.run_with(sql, values, &mut self.out);
         let ended = self.out.end_result();
         ran.and_then(|printed| Ok(ended.map(|()| printed)?))
     }
@@ -252,7 +263,13 @@ pub(crate) fn run(args: &ShellArgs) -> Result<(), ShellError> {
 /// A session at the leader, in a database that is created on its first use.
 pub(super) fn open(nodes: &Nodes, database: &str, format: Format) -> Result<Session, ClientError> {
     let mut client = leader(nodes)?;
-    client.open(database)?;
+    if database == DEFAULT_DATABASE {
+        client.open(database)?;
+    } else if !client.open_existing(database)? {
+        client.open(database)?;
+        // The name may be mistyped.
+        report(format_args!("created the new database {database}"));
+    }
     Ok(Session::new(client, format))
 }
 

@@ -31,6 +31,18 @@ impl Client {
         self.change_database(name, &create)
     }
 
+    /// [`Client::open`] that returns false instead of creating the database.
+    #[cfg(feature = "cli")]
+    pub(crate) fn open_existing(&mut self, name: &str) -> Result<bool, ClientError> {
+        const NOT_FOUND: u64 = crate::wire::FailureCode::NotFound as u64;
+        match self.open_with(name, crate::wire::OPEN_EXISTING) {
+            Err(ClientError::Failure {
+                code: NOT_FOUND, ..
+            }) => Ok(false),
+            opened => opened.map(|()| true),
+        }
+    }
+
     /// Drops a database on all nodes. Whoever has it open is told so by the next answer.
     ///
     /// # Errors
@@ -88,6 +100,28 @@ impl Client {
         database: &str,
         local: bool,
         path: &Path,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<BackupHead, ClientError> {
+        let cannot = |action| {
+            move |source| ClientError::File {
+                path: path.to_owned(),
+                action,
+                source,
+            }
+        };
+        let mut file = WholeFile::create(path).map_err(cannot("create"))?;
+        let write = |bytes: &[u8]| file.write(bytes).map_err(cannot("write"));
+        let head = self.stream_backup(database, local, write, progress)?;
+        file.finish().map_err(cannot("finish"))?;
+        Ok(head)
+    }
+
+    /// [`Client::backup`] that hands the bytes of the file to `write` as they arrive.
+    pub(crate) fn stream_backup(
+        &mut self,
+        database: &str,
+        local: bool,
+        mut write: impl FnMut(&[u8]) -> Result<(), ClientError>,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<BackupHead, ClientError> {
         let backup = Request::Backup {
@@ -106,28 +140,6 @@ impl Client {
             },
             other => return Err(self.unexpected("BACKUP", &other)),
         };
-        let copied = self.receive_backup(&head, path, &mut progress);
-        if matches!(&copied, Err(ClientError::File { .. })) {
-            // The rest of the answer is on its way; there is no way to call it off.
-            self.connection = None;
-        }
-        copied.map(|()| head)
-    }
-
-    fn receive_backup(
-        &mut self,
-        head: &BackupHead,
-        path: &Path,
-        progress: &mut impl FnMut(u64, u64),
-    ) -> Result<(), ClientError> {
-        let cannot = |action| {
-            move |source| ClientError::File {
-                path: path.to_owned(),
-                action,
-                source,
-            }
-        };
-        let mut file = WholeFile::create(path).map_err(cannot("create"))?;
         let mut done = 0;
         while done < head.bytes() {
             let response = self.receive_success()?;
@@ -138,10 +150,11 @@ impl Client {
             if bytes.is_empty() || done > head.bytes() {
                 return Err(self.unexpected(BACKUP_BYTES, &response));
             }
-            file.write(bytes).map_err(cannot("write"))?;
+            // The rest of the answer is on its way; there is no way to call it off.
+            write(bytes).inspect_err(|_| self.connection = None)?;
             self.call_out(|| progress(done, head.bytes()));
         }
-        file.finish().map_err(cannot("finish"))
+        Ok(head)
     }
 
     /// Sends a database file to the leader, where nothing of it is visible before

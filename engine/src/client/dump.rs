@@ -2,15 +2,17 @@
 //!
 //! All of it is read in one transaction. The one difference from sqlite3: a virtual table is
 //! created by its statement and filled with its rows, where sqlite3 writes the schema table and the
-//! tables inside of it. Only one that its rows would not make again is written in that way.
+//! tables inside of it. Only one that its rows would not make again, or one of an extension, is
+//! written in that way.
 
 use std::io::{self, Write};
 
+use data_encoding::HEXUPPER;
 use ringlite_replica::rows::{RowBatch, Value};
 
-use super::literal::{like_any, quoted, text_literal};
+use super::literal::{like_any, quoted, real_literal, text_literal};
 use super::tokens::{all_tokens, tokens};
-use super::virtual_table::{Content, Module, shadows, sizes};
+use super::virtual_table::{Content, Module, is_of_extension, shadow_pattern, shadows, sizes};
 
 /// The tables with a statement of their own: plain ones, then virtual ones, which may be about
 /// plain ones.
@@ -22,6 +24,12 @@ const TABLES: &str = "SELECT name, sql, rootpage = 0 FROM sqlite_schema \
 const OTHERS: &str = "SELECT sql FROM sqlite_schema \
     WHERE type IN ('index', 'trigger', 'view') AND sql IS NOT NULL AND {wanted} \
     ORDER BY type DESC, rowid";
+
+/// The most columns of a result.
+const COLUMNS_MAX: usize = 2000;
+
+/// So many bytes of a BLOB are converted to digits at once.
+const HEX_CHUNK_BYTES: usize = 32 << 10;
 
 /// Where the statements of a dump run, all in one transaction.
 pub(crate) trait Snapshot {
@@ -53,7 +61,7 @@ pub(crate) fn dump<S: Snapshot>(
         from,
         out,
         encoding,
-        patterns,
+        patterns: patterns.to_vec(),
     };
     dump.all()
 }
@@ -78,19 +86,34 @@ struct Dump<'a, S, W> {
     from: &'a mut S,
     out: &'a mut W,
     encoding: Encoding,
-    patterns: &'a [String],
+    patterns: Vec<String>,
 }
 
 impl<S: Snapshot, W: Write> Dump<'_, S, W> {
     fn all(&mut self) -> Result<(), S::Error> {
         self.print("PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\n")?;
-        let wanted = like_any("tbl_name", self.patterns);
-        let mut tables = self.tables(&wanted)?;
+        let mut tables = self.tables(&like_any("tbl_name", &self.patterns))?;
+        let of_extensions = |table: &&Table| table.is_virtual && is_of_extension(&table.sql);
+        let of_extensions: Vec<_> = tables
+            .iter()
+            .filter(of_extensions)
+            .map(|at| at.name.clone())
+            .collect();
+        if !self.patterns.is_empty() && !of_extensions.is_empty() {
+            self.patterns
+                .extend(of_extensions.iter().map(|name| shadow_pattern(name)));
+            tables = self.tables(&like_any("tbl_name", &self.patterns))?;
+        }
+        let wanted = like_any("tbl_name", &self.patterns);
         let virtuals = tables.iter().filter(|table| table.is_virtual);
         let inner: Vec<_> = virtuals.flat_map(|at| shadows(&at.name, &at.sql)).collect();
         tables.retain(|table| !inner.contains(&table.name));
         for table in &tables {
-            self.table(table)?;
+            let is_shadow = |owner: &String| is_named_as_shadow(&table.name, owner);
+            match !table.is_virtual && of_extensions.iter().any(is_shadow) {
+                true => self.table_with_rowids(table)?,
+                false => self.table(table)?,
+            }
         }
         let counts = |table: &&Table| {
             tokens(&table.sql).any(|token| token.eq_ignore_ascii_case("AUTOINCREMENT"))
@@ -109,7 +132,7 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         let statistics = "SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_stat1'";
         if !self.from.query(statistics)?.rows.is_empty() {
             self.print("ANALYZE sqlite_schema;\n")?;
-            self.rows("sqlite_stat1", &like_any("tbl", self.patterns))?;
+            self.rows("sqlite_stat1", &like_any("tbl", &self.patterns))?;
         }
         for row in self.from.query(&OTHERS.replace("{wanted}", &wanted))?.rows {
             self.statement(text_in(&row, 0)?)?;
@@ -146,6 +169,7 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         let table = quoted(name);
         let question = match (Module::of(sql).map(Module::content), sizes(name, sql)) {
             (Some(Content::None), _) => return false,
+            _ if is_of_extension(sql) => return false,
             // It may know only some rows of its content.
             (Some(Content::External), Some(sizes)) => format!(
                 "SELECT 1 WHERE (SELECT count(*) FROM {table}) = (SELECT count(*) FROM {})",
@@ -187,8 +211,24 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         }
     }
 
+    /// A shadow table of an extension, which may refer to its rows by rowids that are no column.
+    fn table_with_rowids(&mut self, table: &Table) -> Result<(), S::Error> {
+        let (name, literal) = (quoted(&table.name), text_literal(table.name.as_bytes()));
+        let has_rowids =
+            format!("SELECT 1 FROM pragma_table_list({literal}) WHERE schema = 'main' AND NOT wr");
+        if self.from.query(&has_rowids)?.rows.is_empty() {
+            return self.table(table);
+        }
+        self.statement(&table.sql)?;
+        let mut columns = self.columns(&table.name, "hidden = 0")?;
+        columns.insert(0, "_rowid_".to_owned());
+        self.insert(&format!("{name}({})", columns.join(",")), &columns, &name)
+    }
+
     fn bare(&mut self, table: &Table) -> Result<(), S::Error> {
-        let [name, sql] = [&table.name, &table.sql].map(|text| text_literal(text.as_bytes()));
+        // Loaders recognise this INSERT by its plain literals.
+        let literal = |text: &String| format!("'{}'", text.replace('\'', "''"));
+        let [name, sql] = [&table.name, &table.sql].map(literal);
         self.print(&format!(
             "PRAGMA writable_schema=ON;\n\
              INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)\
@@ -224,16 +264,12 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         columns: &[impl AsRef<str>],
         from: &str,
     ) -> Result<(), S::Error> {
-        let values: Vec<_> = columns.iter().map(|name| exactly(name.as_ref())).collect();
-        let select = format!("SELECT {} FROM main.{from}", values.join(", "));
+        let select = format!("SELECT {} FROM main.{from}", select_list(columns));
         let (out, encoding) = (&mut *self.out, self.encoding);
         self.from.query_each(&select, &mut |batch| {
             for row in &batch.rows {
-                write!(out, "INSERT INTO {into} VALUES")?;
-                for (position, value) in row.iter().enumerate() {
-                    out.write_all(if position == 0 { b"(" } else { b"," })?;
-                    write_literal(out, value, encoding)?;
-                }
+                write!(out, "INSERT INTO {into} VALUES(")?;
+                write_literals(out, row, columns.len(), encoding)?;
                 out.write_all(b");\n")?;
             }
             Ok(())
@@ -266,23 +302,75 @@ fn text_in(row: &[Value], column: usize) -> io::Result<&str> {
     }
 }
 
-/// SQL that gives a text as its bytes, which no protocol changes, and any other value as SQLite's
-/// own literal.
-fn exactly(column: &str) -> String {
-    format!("iif(typeof({column}) = 'text', CAST({column} AS BLOB), quote({column}))")
+fn is_named_as_shadow(name: &str, owner: &str) -> bool {
+    name.strip_prefix(owner)
+        .is_some_and(|rest| rest.starts_with('_'))
 }
 
-/// Writes what [`exactly`] has given.
-fn write_literal(out: &mut impl Write, value: &Value, encoding: Encoding) -> io::Result<()> {
-    match (value, encoding) {
-        (Value::Text(literal), _) => out.write_all(literal.as_bytes()),
-        (Value::Blob(text), Encoding::Utf8) => out.write_all(text_literal(text).as_bytes()),
-        (Value::Blob(text), Encoding::Utf16(unit)) => {
-            let units: Vec<_> = text.as_chunks().0.iter().copied().map(unit).collect();
-            out.write_all(text_literal(String::from_utf16_lossy(&units).as_bytes()).as_bytes())
-        }
-        _ => Err(io::Error::other("the server has sent no literal")),
+/// The columns of a query that returns TEXT as its bytes, which no protocol changes.
+///
+/// An additional column has a digit for each value, 1 for a BLOB. A table that is too wide for that
+/// returns its BLOBs as literals instead, which limits them to half the usual size.
+fn select_list(columns: &[impl AsRef<str>]) -> String {
+    let has_digits = columns.len() < COLUMNS_MAX;
+    let value = |name: &str| match has_digits {
+        true => format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), {name})"),
+        false => format!(
+            "CASE typeof({name}) WHEN 'text' THEN CAST({name} AS BLOB) \
+             WHEN 'blob' THEN quote({name}) ELSE {name} END"
+        ),
+    };
+    let mut list: Vec<_> = columns.iter().map(|name| value(name.as_ref())).collect();
+    if has_digits {
+        let digit = |name: &_| format!("(typeof({}) = 'blob')", AsRef::as_ref(name));
+        let digits: Vec<_> = columns.iter().map(digit).collect();
+        // SQLite limits the depth of an expression.
+        let groups = digits
+            .chunks(50)
+            .map(|group| format!("({})", group.join("||")));
+        list.push(format!("''||{}", groups.collect::<Vec<_>>().join("||")));
     }
+    list.join(", ")
+}
+
+/// Writes the `count` values of a row of [`select_list`], separated by commas.
+fn write_literals(
+    out: &mut impl Write,
+    row: &[Value],
+    count: usize,
+    encoding: Encoding,
+) -> io::Result<()> {
+    let digits = match row.get(count) {
+        Some(Value::Text(digits)) => digits.as_bytes(),
+        _ => &[],
+    };
+    for (position, value) in row.iter().take(count).enumerate() {
+        out.write_all(if position == 0 { b"" } else { b"," })?;
+        match (value, encoding) {
+            (Value::Null, _) => out.write_all(b"NULL"),
+            (Value::Integer(integer), _) => write!(out, "{integer}"),
+            (Value::Real(real), _) => out.write_all(real_literal(*real).as_bytes()),
+            (Value::Text(literal), _) => out.write_all(literal.as_bytes()),
+            (Value::Blob(bytes), _) if digits.get(position) == Some(&b'1') => {
+                write_blob(out, bytes)
+            }
+            (Value::Blob(text), Encoding::Utf8) => out.write_all(text_literal(text).as_bytes()),
+            (Value::Blob(text), Encoding::Utf16(unit)) => {
+                let units: Vec<_> = text.as_chunks().0.iter().copied().map(unit).collect();
+                let text = String::from_utf16_lossy(&units);
+                out.write_all(text_literal(text.as_bytes()).as_bytes())
+            }
+        }?;
+    }
+    Ok(())
+}
+
+fn write_blob(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    out.write_all(b"X'")?;
+    for chunk in bytes.chunks(HEX_CHUNK_BYTES) {
+        out.write_all(HEXUPPER.encode(chunk).as_bytes())?;
+    }
+    out.write_all(b"'")
 }
 
 #[cfg(test)]
@@ -314,10 +402,11 @@ mod tests {
                 Value::Blob(vec![0, 255]),
                 Value::Blob(Vec::new()),
             ] {
-                let select = format!("SELECT {}", exactly("?1"));
-                let given = connection.query_row(&select, [&value], |row| row.get(0));
+                let select = format!("SELECT {}", select_list(&["?1"]));
+                let given =
+                    connection.query_row(&select, [&value], |row| Ok([row.get(0)?, row.get(1)?]));
                 let mut literal = b"SELECT ".to_vec();
-                write_literal(&mut literal, &given.unwrap(), encoding).unwrap();
+                write_literals(&mut literal, &given.unwrap(), 1, encoding).unwrap();
                 let literal = String::from_utf8(literal).unwrap();
                 assert!(!literal.contains("\r\n"), "{literal:?}");
                 let back: Value = again.query_row(&literal, [], |row| row.get(0)).unwrap();

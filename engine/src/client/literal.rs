@@ -20,6 +20,15 @@ pub(crate) fn text_literal(bytes: &[u8]) -> String {
     }
 }
 
+/// The shortest SQL for a REAL that SQLite reads back as the same bits.
+pub(crate) fn real_literal(real: f64) -> String {
+    match real {
+        f64::INFINITY => "9e999".to_owned(),
+        f64::NEG_INFINITY => "-9e999".to_owned(),
+        _ => format!("{real:?}"),
+    }
+}
+
 /// SQL that is true if `name` is like one of the patterns, or there are none.
 pub(crate) fn like_any(name: &str, patterns: &[String]) -> String {
     let like = |pattern: &String| {

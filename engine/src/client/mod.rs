@@ -7,6 +7,7 @@
 mod connection;
 mod databases;
 pub(crate) mod dump;
+pub(crate) mod dump_load;
 mod error;
 pub(crate) mod forwarder;
 pub(crate) mod interrupter;
@@ -18,6 +19,7 @@ pub(crate) mod literal;
 mod members;
 mod options;
 pub(crate) mod script;
+pub(crate) mod script_file;
 mod source_file;
 pub(crate) mod statement_text;
 pub(crate) mod tokens;

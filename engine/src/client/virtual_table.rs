@@ -111,6 +111,21 @@ pub(crate) fn shadows(table: &str, sql: &str) -> Vec<String> {
         .collect()
 }
 
+/// Whether the module is not one of SQLite's own, so that its shadow tables are unknown.
+pub(crate) fn is_of_extension(sql: &str) -> bool {
+    let without_storage = ["fts5vocab", "fts4aux", "fts3tokenize", "dbstat"];
+    Module::of(sql).is_none() && !without_storage.contains(&Arguments::of(sql).module())
+}
+
+/// A LIKE pattern for the names that shadow tables of this table can have.
+pub(crate) fn shadow_pattern(table: &str) -> String {
+    let escaped = table
+        .replace('\\', "\\\\")
+        .replace('%', "\\%")
+        .replace('_', "\\_");
+    format!("{escaped}\\_%")
+}
+
 /// The table of an index that has a row for each row that it knows, if it has one.
 pub(crate) fn sizes(table: &str, sql: &str) -> Option<String> {
     shadows(table, sql)

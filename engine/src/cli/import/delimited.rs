@@ -43,6 +43,7 @@ pub(super) struct Delimited<'a> {
 struct Column {
     name: String,
     reading: Reading,
+    majority: Reading,
     /// An empty cell is an empty text in it.
     is_never_null: bool,
 }
@@ -127,12 +128,13 @@ impl<'a> Delimited<'a> {
                 continue;
             }
             match survey.judge(around) {
-                Ok(reading) => {
-                    self.notes.extend(survey.changed_date(reading));
+                Ok(verdict) => {
+                    self.notes.extend(verdict.note);
                     let has_texts = |at: &target::Column| at.affinity() == Some(Type::Text);
                     self.columns[place] = Some(Column {
                         name,
-                        reading,
+                        reading: verdict.reading,
+                        majority: verdict.majority,
                         is_never_null: known.is_some_and(|at| !at.takes_null && has_texts(at)),
                     });
                 }
@@ -155,7 +157,7 @@ impl<'a> Delimited<'a> {
     fn check_header(&self, target: &Target) -> Result<()> {
         let first = &self.layout.first;
         let columns = self.columns.iter().zip(first.cells());
-        let readings = columns.filter_map(|(column, cell)| Some((column.as_ref()?.reading, cell)));
+        let readings = columns.filter_map(|(column, cell)| Some((column.as_ref()?.majority, cell)));
         let mut typed =
             readings.filter(|(reading, _)| !matches!(reading, Reading::Text | Reading::Blob));
         let is_year = |cell: &str| {

@@ -16,16 +16,25 @@ const VALUES: usize = 4096;
 const BYTES: usize = 512 << 10;
 
 const SAVEPOINT: &str = "ringlite_import";
+const ROWS_SAVEPOINT: &str = "ringlite_rows";
 
 /// How far an import has got for good.
 #[derive(Default)]
 pub(super) struct Committed {
     pub(super) rows: u64,
+    /// Rows that the table has skipped without an error.
+    ignored: u64,
     /// Where the last of them begins.
     last_line: u64,
 }
 
 impl Committed {
+    pub(super) fn note(&self) -> Option<String> {
+        let rows = crate::cli::rows(self.ignored);
+        let cause = "an ON CONFLICT IGNORE constraint or a trigger of the table";
+        (self.ignored > 0).then(|| format!("{rows} skipped by {cause}"))
+    }
+
     /// What an error leaves in the table.
     pub(super) fn left_after(&self, error: &ImportError) -> String {
         let is_unknown = matches!(
@@ -33,7 +42,7 @@ impl Committed {
             ImportError::Statement(StatementError::OutcomeUnknown(_))
         );
         let (rows, last) = (crate::cli::rows(self.rows), self.last_line);
-        match (self.rows, is_unknown) {
+        match (last, is_unknown) {
             (0, true) => "Its first transaction is imported as a whole, or nothing.".into(),
             (0, false) => "Nothing is imported.".into(),
             (_, true) => {
@@ -64,6 +73,7 @@ pub(super) fn all(
         values: Vec::new(),
         lines: Vec::new(),
         bytes: 0,
+        inserted: 0,
         prepared: None,
     };
     writer.begin()?;
@@ -72,6 +82,10 @@ pub(super) fn all(
             writer.session.execute(&creation(&target.name, &columns))?;
         }
         let mut count = 0;
+        let counts = |sent: u64, inserted: u64| match target.is_view {
+            true => (sent, 0),
+            false => (inserted, sent.saturating_sub(inserted)),
+        };
         rows.each(source, &mut |line, row| {
             if line <= options.after {
                 return Ok(());
@@ -81,14 +95,15 @@ pub(super) fn all(
             if options.batch.is_some_and(|rows| count % rows == 0) {
                 source.check_is_unchanged()?;
                 writer.commit()?;
-                (committed.rows, committed.last_line) = (count, line);
+                (committed.rows, committed.ignored) = counts(count, writer.inserted);
+                committed.last_line = line;
                 writer.begin()?;
             }
             Ok(())
         })?;
         source.check_is_unchanged()?;
         writer.commit()?;
-        committed.rows = count;
+        (committed.rows, committed.ignored) = counts(count, writer.inserted);
         Ok(())
     };
     let written = write();
@@ -121,6 +136,8 @@ struct Writer<'a> {
     values: Vec<Value>,
     lines: Vec<u64>,
     bytes: usize,
+    /// How many rows SQLite has counted as inserted.
+    inserted: u64,
     /// The last statement, with the text of its values.
     prepared: Option<(String, PreparedStatement)>,
 }
@@ -185,15 +202,22 @@ impl Writer<'_> {
         if places.is_empty() {
             return Ok(());
         }
+        // With ON CONFLICT FAIL, a statement that fails keeps the rows before the rejected one.
+        self.session
+            .execute(&format!("SAVEPOINT {ROWS_SAVEPOINT}"))?;
         match self.execute(places.join(","), &values) {
-            Err(error) if error.is_of_statement() => {}
-            sent => return Ok(sent?),
+            Err(error) if error.is_of_statement() => {
+                self.session
+                    .execute(&format!("ROLLBACK TO {ROWS_SAVEPOINT}"))?;
+                let rows = lines.into_iter().zip(places).zip(values.chunks(self.width));
+                for ((line, places), row) in rows {
+                    self.execute(places, row)
+                        .map_err(|source| ImportError::Row { line, source })?;
+                }
+            }
+            sent => sent?,
         }
-        for ((line, places), row) in lines.into_iter().zip(places).zip(values.chunks(self.width)) {
-            self.execute(places, row)
-                .map_err(|source| ImportError::Row { line, source })?;
-        }
-        Ok(())
+        Ok(self.session.execute(&format!("RELEASE {ROWS_SAVEPOINT}"))?)
     }
 
     fn execute(
@@ -213,7 +237,8 @@ impl Writer<'_> {
             .session
             .ask_once(|client| client.execute_prepared(&statement, values));
         self.prepared = Some((places, statement));
-        done.map(drop)
+        self.inserted += done?.changes;
+        Ok(())
     }
 
     fn forget_statement(&mut self) {
@@ -224,7 +249,7 @@ impl Writer<'_> {
     }
 }
 
-/// The parameters of a row. A text ends at a NUL on the wire, so that one goes as an escape.
+/// The parameters of a row. A NUL goes as an escape, which older nodes accept too.
 fn places(row: &mut [Value]) -> String {
     let mut places = String::new();
     for value in row {

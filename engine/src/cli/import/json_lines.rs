@@ -4,7 +4,7 @@
 //! array, an object and an integer of more than 64 bits are texts, just as they stand.
 
 use std::collections::HashMap;
-use std::io::{BufRead, Read};
+use std::io::{self, BufRead};
 
 use ringlite_replica::rows::Value;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
@@ -12,7 +12,8 @@ use serde_json::value::RawValue;
 
 use super::options::{Options, Type};
 use super::source::{self, Source, not_utf8};
-use super::target::Target;
+use super::survey::Reading;
+use super::target::{self, Target};
 use super::{COLUMNS_MAX, ImportError, ROW_BYTES_MAX, Result, Rows, TakeRow, shown};
 
 /// A real has every integer up to this one.
@@ -34,6 +35,22 @@ struct Column {
     has_reals: bool,
     has_integers: bool,
     has_large: bool,
+    /// That of an existing column.
+    affinity: Option<Type>,
+}
+
+impl Column {
+    /// JSON has no BLOBs and no infinity. An existing column reads them as the shell prints them.
+    fn converted(&self, value: Value) -> Value {
+        match (&value, self.affinity) {
+            (Value::Text(text), Some(Type::Blob)) => Reading::Blob.value(text).unwrap_or(value),
+            (Value::Text(text), Some(Type::Real)) if text == "inf" => Value::Real(f64::INFINITY),
+            (Value::Text(text), Some(Type::Real)) if text == "-inf" => {
+                Value::Real(f64::NEG_INFINITY)
+            }
+            _ => value,
+        }
+    }
 }
 
 /// Whether the file is JSON, by its options or by how it begins.
@@ -45,7 +62,7 @@ pub(super) fn is_json(source: &Source, options: &Options) -> Result<bool> {
     // A comment may stand before it.
     let lines = text
         .fill_buf()?
-        .split(|byte| *byte == b'\n')
+        .split(|byte| matches!(byte, b'\n' | b'\r'))
         .map(<[u8]>::trim_ascii);
     let mut lines = lines.filter(|line| !line.is_empty()).take(2);
     let begins_object = |line: &[u8]| {
@@ -118,6 +135,7 @@ impl<'a> JsonLines<'a> {
             known.unwrap_or_else(|| {
                 self.columns.push(Column {
                     name,
+                    affinity: target.column(key).and_then(target::Column::affinity),
                     ..Column::default()
                 });
                 self.columns.len() - 1
@@ -152,7 +170,7 @@ impl Rows for JsonLines<'_> {
             let mut row = vec![Value::Null; self.columns.len()];
             for (key, value) in members {
                 if let Some(place) = self.places.get(&key).ok_or_else(source::changed)? {
-                    row[*place] = value;
+                    row[*place] = self.columns[*place].converted(value);
                 }
             }
             take(line, &mut row)
@@ -168,12 +186,9 @@ fn each_object(
     let (mut input, mut bytes) = (source.text()?, Vec::new());
     for line in 1.. {
         bytes.clear();
-        match (&mut input)
-            .take(ROW_BYTES_MAX as u64)
-            .read_until(b'\n', &mut bytes)?
-        {
+        match read_line(&mut input, &mut bytes)? {
             0 => break,
-            ROW_BYTES_MAX => {
+            ROW_BYTES_MAX.. => {
                 let what = format!("has more than {} MiB", ROW_BYTES_MAX >> 20);
                 return Err(no_object(line, &what));
             }
@@ -198,6 +213,24 @@ fn each_object(
         }
     }
     Ok(())
+}
+
+/// Reads a line that ends with LF, CR LF or CR, or stops after [`ROW_BYTES_MAX`]. Returns its length.
+fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<usize> {
+    while line.len() < ROW_BYTES_MAX {
+        let available = input.fill_buf()?;
+        let end = memchr::memchr2(b'\n', b'\r', available);
+        let taken = end.map_or(available.len(), |at| at + 1);
+        line.extend_from_slice(&available[..taken]);
+        input.consume(taken);
+        if end.is_some() || taken == 0 {
+            break;
+        }
+    }
+    if line.ends_with(b"\r") && input.fill_buf()?.starts_with(b"\n") {
+        input.consume(1);
+    }
+    Ok(line.len())
 }
 
 fn no_object(line: u64, what: &str) -> ImportError {

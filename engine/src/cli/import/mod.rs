@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use clap::{CommandFactory, Parser};
 use ringlite_replica::rows::Value;
 
-use super::output::Format;
+use super::output::{Format, report};
 use super::shell::{self, Session, StatementError};
 use super::{Nodes, tell};
 use options::Options;
@@ -41,8 +41,9 @@ const QUOTED_CHARACTERS_MAX: usize = 40;
 /// As many as a table may have.
 const COLUMNS_MAX: usize = 2000;
 
-/// The longest row that a node takes.
-const ROW_BYTES_MAX: usize = 64 << 20;
+/// The longest row of a file: twice the largest row of a table, as a BLOB has two digits for each
+/// byte, and a margin.
+const ROW_BYTES_MAX: usize = 130 << 20;
 
 /// Read CSV, TSV or JSON Lines into a table, all of it or nothing
 ///
@@ -58,7 +59,7 @@ pub(crate) struct ImportArgs {
     /// The table; without it, the name of the file up to its ending
     table: Option<String>,
     /// The database; it is created on its first use
-    #[arg(long, value_name = "NAME", default_value = "main.db")]
+    #[arg(long, value_name = "NAME", default_value = shell::DEFAULT_DATABASE)]
     db: String,
     #[command(flatten)]
     options: Options,
@@ -213,8 +214,8 @@ fn import(
         source.begin("importing");
         insert::all(session, (&source, &*rows), &target, options, &mut committed)?;
         drop(source);
-        for note in rows.notes() {
-            eprintln!("{}: {note}", path.display());
+        for note in rows.notes().into_iter().chain(committed.note()) {
+            report(format_args!("{}: {note}", path.display()));
         }
         let count = super::rows(committed.rows);
         let column = |(name, kind): (String, &str)| format!("{name} {kind}").trim().to_owned();
@@ -227,8 +228,7 @@ fn import(
             false => format!("{count} imported into {table}"),
         })
     };
-    let done = all().map(|told| super::output::visible(&told));
-    done.map_err(|error| ImportError::Ended {
+    all().map_err(|error| ImportError::Ended {
         path: path.display().to_string(),
         left: committed.left_after(&error),
         source: Box::new(error),

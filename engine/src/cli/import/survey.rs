@@ -1,8 +1,8 @@
 //! What a column is, judged by all its cells.
 //!
 //! It is of numbers, or of dates, if all its cells are. If at least half of them are and others are
-//! not, or if they can be read in two ways, there is a doubt, which an option decides. Anything
-//! else is text.
+//! not, a new column is text with a note, and an existing one needs an option. So do cells that can
+//! be read in two ways. Anything else is text.
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ringlite_replica::rows::Value;
@@ -61,6 +61,14 @@ impl Reading {
     }
 }
 
+/// The decision about a column.
+pub(super) struct Verdict {
+    pub(super) reading: Reading,
+    /// What most cells are, even if the column is read as text because of the others.
+    pub(super) majority: Reading,
+    pub(super) note: Option<String>,
+}
+
 /// A cell that a message quotes.
 struct Example {
     line: u64,
@@ -95,6 +103,12 @@ struct Numbers {
     has_reals: bool,
     has_large: bool,
     has_other_than_serials: bool,
+    /// Numbers that may be codes, such as `12E3` or `+49`.
+    code_like: Count,
+    /// Those with several digits before the `E`, which is not how exponents are usually written.
+    likely_codes: Count,
+    /// Whether a cell is negative or has a fraction, which no code does.
+    has_quantities: bool,
 }
 
 impl Numbers {
@@ -121,6 +135,17 @@ impl Numbers {
             _ => self.has_reals = true,
         }
         self.has_other_than_serials |= !SERIALS.contains(&real(number));
+        let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|at| at.is_ascii_digit());
+        match cell.split_once(['e', 'E', '+']) {
+            Some(("", rest)) if is_digits(rest) => self.code_like.add(line, cell),
+            Some((mantissa, rest)) if is_digits(mantissa) && is_digits(rest) => {
+                self.code_like.add(line, cell);
+                if mantissa.len() > 1 {
+                    self.likely_codes.add(line, cell);
+                }
+            }
+            _ => self.has_quantities |= !is_digits(cell),
+        }
     }
 }
 
@@ -188,6 +213,7 @@ pub(super) struct Survey<'a> {
     told: Option<Type>,
     /// What its table says.
     affinity: Option<Type>,
+    is_new: bool,
     is_named_as_date: bool,
     filled: Count,
     numbers: [Numbers; 2],
@@ -211,6 +237,7 @@ impl<'a> Survey<'a> {
             name,
             options,
             affinity: column.and_then(Column::affinity),
+            is_new: column.is_none(),
             is_named_as_date: words.any(|word| DATE_WORDS.contains(&word)),
             filled: Count::default(),
             numbers: Default::default(),
@@ -264,34 +291,124 @@ impl<'a> Survey<'a> {
     }
 
     /// How it is to be read, or what has to be decided.
-    pub(super) fn judge(&self, around: Surroundings) -> Judged<Reading> {
-        match self.told.or(self.affinity) {
-            Some(Type::Text | Type::Skip) if self.told.is_some() => Ok(Reading::Text),
-            Some(Type::Blob) => Ok(Reading::Blob),
-            Some(Type::Integer | Type::Real) => self.as_numbers(around),
-            Some(Type::Date) => self.as_dates(),
-            _ if self.is_empty() => Ok(Reading::Text),
-            _ if self.dates.written.cells > 0
-                && self.is_most(&self.dates.others[self.order() as usize]) =>
-            {
-                self.as_dates()
-            }
-            Some(Type::Text | Type::Skip) => Ok(Reading::Text),
-            None => {
-                let numbers = &self.numbers[self.likely_mark(around) as usize];
-                // 12a and 3rd are no numbers with a unit.
-                let labels = if numbers.other_units.cells > 0 {
-                    numbers.dressed.cells
-                } else {
-                    0
-                };
-                let is_text = 2 * (numbers.others.cells + labels) > self.filled.cells;
-                match numbers.has_codes || is_text {
-                    true => Ok(Reading::Text),
-                    false => self.as_numbers(around),
-                }
-            }
+    pub(super) fn judge(&self, around: Surroundings) -> Judged<Verdict> {
+        if let Some(verdict) = self.kept_as_text(around) {
+            return Ok(verdict);
         }
+        let reading = match self.told.or(self.affinity) {
+            Some(Type::Text | Type::Skip) if self.told.is_some() => Reading::Text,
+            Some(Type::Blob) => Reading::Blob,
+            Some(Type::Integer | Type::Real) => self.as_numbers(around)?,
+            Some(Type::Date) => self.as_dates()?,
+            _ if self.is_mostly_dates() => self.as_dates()?,
+            None if self.is_mostly_numbers(around) => self.as_numbers(around)?,
+            _ => Reading::Text,
+        };
+        let note = match reading {
+            Reading::Number(mark, _) => self.number_note(mark, around),
+            _ => self.changed_date(reading),
+        };
+        Ok(Verdict {
+            reading,
+            majority: reading,
+            note,
+        })
+    }
+
+    fn is_mostly_dates(&self) -> bool {
+        self.dates.written.cells > 0 && self.is_most(&self.dates.others[self.order() as usize])
+    }
+
+    fn is_mostly_numbers(&self, around: Surroundings) -> bool {
+        let numbers = &self.numbers[self.likely_mark(around) as usize];
+        // 12a and 3rd are no numbers with a unit.
+        let labels = match numbers.other_units.cells {
+            0 => 0,
+            _ => numbers.dressed.cells,
+        };
+        let is_text = 2 * (numbers.others.cells + labels) > self.filled.cells;
+        !(self.is_empty() || numbers.has_codes || is_text)
+    }
+
+    /// The verdict on a new column that would lose something as numbers or dates.
+    fn kept_as_text(&self, around: Surroundings) -> Option<Verdict> {
+        if !self.is_new || self.told.is_some() {
+            return None;
+        }
+        let mark = self.likely_mark(around);
+        let numbers = &self.numbers[mark as usize];
+        let (majority, kind, other) = match () {
+            () if self.is_mostly_dates() => {
+                let others = &self.dates.others[self.order() as usize];
+                (Reading::Date(self.order(), mark), "date", &others.first)
+            }
+            () if self.is_mostly_numbers(around) => (
+                Reading::Number(mark, "REAL"),
+                "number",
+                &numbers.others.first,
+            ),
+            () => return None,
+        };
+        let (Example { line, cell }, reason) = match other {
+            Some(other) => {
+                let null = typed(&other.cell);
+                (
+                    other,
+                    format!("is not a {kind}; --null {null} would make it NULL"),
+                )
+            }
+            None if matches!(majority, Reading::Date(..)) => return None,
+            None => match (&numbers.other_units.first, &numbers.likely_codes.first) {
+                (Some(other), _) => (other, "has a different unit".to_owned()),
+                (None, Some(code)) if !numbers.has_quantities => {
+                    let as_real = self.option("real");
+                    (
+                        code,
+                        format!("looks like a code; {as_real} would make it a number"),
+                    )
+                }
+                _ => return None,
+            },
+        };
+        let (name, cell) = (shown(&self.name), shown(cell));
+        Some(Verdict {
+            reading: Reading::Text,
+            majority,
+            note: Some(format!(
+                "column {name} is stored as TEXT: {cell} in line {line} {reason}"
+            )),
+        })
+    }
+
+    /// Reports a reading of numbers that is only the most likely one.
+    fn number_note(&self, mark: Mark, around: Surroundings) -> Option<String> {
+        let numbers = &self.numbers[mark as usize];
+        let is_assumed = self
+            .options
+            .decimal
+            .or(self.sure_mark())
+            .or(around.mark)
+            .is_none();
+        let (example, alternative) = match (&self.two_faced.first, &numbers.code_like.first) {
+            (Some(cell), _) if is_assumed => (
+                cell,
+                "if the point separates thousands, use --decimal comma".to_owned(),
+            ),
+            (_, Some(cell)) if self.told.is_none() && !numbers.has_quantities => (
+                cell,
+                format!("if it is a code, use {}", self.option("text")),
+            ),
+            _ => return None,
+        };
+        let value = match number::read(&example.cell, mark)?.value {
+            Value::Real(real) => format!("{real:?}"),
+            Value::Integer(integer) => integer.to_string(),
+            _ => return None,
+        };
+        let (name, cell) = (shown(&self.name), shown(&example.cell));
+        Some(format!(
+            "in column {name}, {cell} is stored as the number {value}; {alternative}"
+        ))
     }
 
     /// Whether at least half of the cells are not among these.
@@ -416,7 +533,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether its reading changes how cells are written.
-    pub(super) fn changed_date(&self, reading: Reading) -> Option<String> {
+    fn changed_date(&self, reading: Reading) -> Option<String> {
         let Example { cell, .. } = self.dates.written.first.as_ref()?;
         match (reading, reading.value(cell)?) {
             (Reading::Date(..), Value::Text(date)) => Some(format!(

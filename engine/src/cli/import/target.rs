@@ -13,6 +13,8 @@ pub(super) struct Target {
     pub(super) name: String,
     /// Whether a foreign key of it points to rows of its own.
     pub(super) refers_to_itself: bool,
+    /// Whether it is a view, for which SQLite counts no inserted rows.
+    pub(super) is_view: bool,
     /// Those that take values; none if the table is still to be made.
     pub(super) columns: Vec<Column>,
 }
@@ -38,6 +40,11 @@ impl Target {
         let found = session.rows(&format!(
             "SELECT name, upper(type), \"notnull\" FROM pragma_table_info({arguments})"
         ))?;
+        let views = format!(
+            "SELECT 1 FROM {}.sqlite_master WHERE type = 'view' AND name = {} COLLATE NOCASE",
+            quoted(schema.unwrap_or("main")),
+            text_literal(table.as_bytes())
+        );
         let column = |row: Vec<Value>| match <[Value; 3]>::try_from(row) {
             Ok([Value::Text(name), Value::Text(declared), not_null]) => Ok(Column {
                 name,
@@ -51,6 +58,7 @@ impl Target {
         Ok(Self {
             name: names().rev().map(quoted).collect::<Vec<_>>().join("."),
             refers_to_itself: !session.rows(&references)?.rows.is_empty(),
+            is_view: !session.rows(&views)?.rows.is_empty(),
             columns: found.rows.into_iter().map(column).collect::<Result<_>>()?,
         })
     }

@@ -86,7 +86,6 @@ fn a_doubt_names_the_option_that_gives_the_clean_file() {
         (format!("{CLEAN},,Total,1221.875,\n"), "--omit 5"),
         (format!("{CLEAN}4,10"), "--omit 5"),
         (format!("{CLEAN}4,1,a, b,2,2024-01-01"), "--omit 5"),
-        (changed(&[("day\n", "day\n,,,EUR,\n")]), "--omit 2"),
         (changed(&[("1234.5", "1234.5 €")]), "--type price=real"),
         (changed(&[("-12.75", "(12.75)")]), "--type price=real"),
         (
@@ -118,12 +117,17 @@ fn a_doubt_names_the_option_that_gives_the_clean_file() {
 #[test]
 fn each_option_decides_what_its_message_says() {
     for (file, named, option, last_row) in [
-        ("a\n1\n2\nn/a", "--null n/a", "--null n/a", "[Null]"),
         (
-            "a b\n1\n2\nn/a",
+            "1\n2\n3\nn/a",
+            "--no-header",
+            "--no-header --null n/a",
+            "[Null]",
+        ),
+        (
+            "a b\n1 kg\n2 kg",
             "--type 'a b=text'",
             "--type 'a b=text'",
-            "[Text(\"n/a\")]",
+            "[Text(\"2 kg\")]",
         ),
         (
             "a;b\nx;1.234",
@@ -164,10 +168,10 @@ fn each_option_decides_what_its_message_says() {
             "[Text(\"Sum\"), Integer(2)]",
         ),
         (
-            "a,b\n1,2\n x,",
+            "a,b\n1,2\n 3 m,",
             "line 3, column \"a\"",
             "--text",
-            "[Text(\" x\"), Text(\"\")]",
+            "[Text(\" 3 m\"), Text(\"\")]",
         ),
     ] {
         let refusal = read_with(file.as_bytes(), "").unwrap_err().to_string();
@@ -184,6 +188,56 @@ fn what_only_looks_like_a_number_stays_text() {
     let expected = "column_1 INTEGER, a TEXT, A_2 TEXT, 2020 INTEGER\n";
     assert!(told(file, "").starts_with(expected), "{}", told(file, ""));
     assert!(told("a,b\n\"\",\" \"\n1x,", "--type a=text").contains("[Text(\"\"), Text(\" \")]"));
+}
+
+#[test]
+fn an_uncertain_column_is_imported_with_a_note() {
+    for (file, last_row, noted) in [
+        ("a\nNA\n2\n1.50", "Text(\"1.50\")", "--null NA"),
+        ("a\n1\n2\n3 m\n4 ft", "Text(\"4 ft\")", "different unit"),
+        (
+            "a\nnever\n31.01.2024",
+            "Text(\"31.01.2024\")",
+            "is not a date",
+        ),
+        ("a\n7E10\n12E3", "Text(\"12E3\")", "--type a=real"),
+        (
+            "a\n1234567\n12345e7",
+            "Text(\"12345e7\")",
+            "looks like a code",
+        ),
+        ("a\n0.5\n12E3", "Real(12000.0)", ""),
+        ("a\n5\n1e3", "Real(1000.0)", "--type a=text"),
+        ("a\n+1\n+49", "Integer(49)", "--type a=text"),
+        ("a\tb\n16.012\tx", "Real(16.012)", "--decimal comma"),
+        ("a\tb\n0.5\tx\n16.012\tx", "Real(16.012)", ""),
+    ] {
+        let all = told(file, "");
+        assert!(all.lines().last().unwrap().contains(last_row), "{all}");
+        let (source, options) = (
+            Source::of_bytes(file.as_bytes(), None).unwrap(),
+            Options::default(),
+        );
+        let notes = read(&source, &options, &Target::default())
+            .unwrap()
+            .notes()
+            .concat();
+        assert!(
+            notes.contains(noted) && notes.is_empty() == noted.is_empty(),
+            "{file}: {notes}"
+        );
+    }
+}
+
+#[test]
+fn json_lines_may_have_any_line_ends() {
+    let file = "{\"a\":1}\n{\"a\":2}\n";
+    for end in ["\r", "\r\n"] {
+        assert_eq!(told(&file.replace('\n', end), ""), told(file, ""));
+        let broken = format!("{file}{{").replace('\n', end);
+        let refusal = read_with(broken.as_bytes(), "").unwrap_err().to_string();
+        assert!(refusal.contains("line 3"), "{refusal}");
+    }
 }
 
 #[test]

@@ -183,6 +183,11 @@ impl Shell {
             ("backup" | "restore", _) if self.session.in_transaction() => {
                 return Err(refused(format!("end the transaction before .{name}")));
             }
+            ("backup" | "restore", [.., "-"]) => {
+                return Err(refused(format!(
+                    "for a pipe, use `ringlite {name} ADDR DB -`"
+                )));
+            }
             ("backup" | "restore", [path] | ["main", path]) => {
                 // These do not stop half-way: ctrl-c ends the shell, and nothing has happened.
                 self.session.stop.set(true);

@@ -1,12 +1,16 @@
 //! Where results go: the standard output, or the file of `.output` or `.once`.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Stdout, Write};
+use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+
+use crate::printable;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Destination {
     stdout: BufWriter<Stdout>,
+    /// A terminal gets control characters as escapes, in every format.
+    is_terminal: bool,
     file: Option<Redirection>,
 }
 
@@ -21,6 +25,7 @@ impl Default for Destination {
     fn default() -> Self {
         Self {
             stdout: BufWriter::with_capacity(BUFFER_BYTES, io::stdout()),
+            is_terminal: io::stdout().is_terminal(),
             file: None,
         }
     }
@@ -65,6 +70,14 @@ impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.file {
             Some(file) => file.out.write(bytes),
+            // Every caller writes whole characters.
+            None if self.is_terminal => {
+                let text = String::from_utf8_lossy(bytes);
+                let escaped = printable::escape_except(&text, &['\n', '\t']);
+                self.stdout
+                    .write_all(escaped.as_bytes())
+                    .map(|()| bytes.len())
+            }
             None => self.stdout.write(bytes),
         }
     }

@@ -6,13 +6,10 @@ use std::ops::ControlFlow;
 use ringlite_replica::rows::RowBatch;
 
 use super::session::{Session, StatementError};
-use crate::client::ClientError;
 use crate::client::dump::{self, Snapshot};
 
 /// The transaction that all of it is read in.
 const SAVEPOINT: &str = "ringlite_dump";
-
-const TOO_BIG: u64 = rusqlite::ffi::SQLITE_TOOBIG as u64;
 
 /// Writes the open database to `out`, or its tables that are like one of the patterns.
 pub(super) fn dump(
@@ -54,12 +51,6 @@ impl Snapshot for Session {
                     Err(_) => ControlFlow::Break(()),
                 }
             })
-        })
-        .map_err(|error| match error {
-            StatementError::Failed(ClientError::Failure { code: TOO_BIG, .. }) => {
-                StatementError::TooLongForDump
-            }
-            error => error,
         })?;
         taken
     }

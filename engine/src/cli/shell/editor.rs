@@ -59,7 +59,7 @@ impl Assistant {
             .filter_map(ask)
             .flat_map(|at| at.rows.concat());
         let name = |value| match value {
-            Value::Text(name) if !name.contains(char::is_control) => Some(name),
+            Value::Text(name) if crate::printable::escape(&name) == name => Some(name),
             _ => None,
         };
         values.filter_map(name).collect()

@@ -15,7 +15,7 @@ use super::{
     session::{Printed, Session},
 };
 use crate::api::{StatementKind, StatementText};
-use crate::cli::{rows, tell};
+use crate::cli::{output::report, rows, tell};
 use crate::client::script::Script;
 
 type Editor = rustyline::Editor<Assistant, FileHistory>;
@@ -85,7 +85,7 @@ fn read_statements(shell: &mut Shell, editor: &mut Editor) -> Result<(), ShellEr
             match command::run(shell, &command) {
                 Ok(command::Next::GoOn) => {}
                 Ok(command::Next::Quit) => return Ok(()),
-                Err(error) => eprintln!("Error: {error}"),
+                Err(error) => report(format_args!("Error: {error}")),
             }
             continue;
         }
@@ -120,7 +120,7 @@ fn run_statement(shell: &mut Shell, sql: &str) -> bool {
     let printed = match shell.run_statement(sql) {
         Ok(printed) => printed,
         Err(error) => {
-            eprintln!("Error: {error}");
+            report(format_args!("Error: {error}"));
             return false;
         }
     };

@@ -8,17 +8,17 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
+use ringlite_replica::rows::Value;
+
 use super::command::{self, Next};
 use super::session::StatementError;
-use super::virtual_tables::VirtualTables;
-use super::{Shell, ShellError};
+use super::{Shell, ShellError, virtual_tables};
 use crate::cli::progress::Progress;
-use crate::cli::script_file::{Piece, ScriptFile, Statement};
+use crate::cli::script_file;
+use crate::client::dump_load::{DumpLoader, SQL_BYTES_MAX, Step};
+use crate::client::script_file::{Piece, Statement};
 use crate::client::statement_text::may_return_written;
 use crate::client::tokens::tokens;
-
-/// What a node takes as the SQL of a request.
-const STATEMENT_BYTES_MAX: usize = 16 << 20;
 
 /// INSERTs go together up to this length.
 const TOGETHER_BYTES: usize = 256 << 10;
@@ -49,7 +49,7 @@ pub(super) fn run(
         shell,
         inserts: Vec::new(),
         inserts_bytes: 0,
-        virtual_tables: VirtualTables::default(),
+        loader: DumpLoader::default(),
         is_dump: false,
         quiet_since: Instant::now(),
         progress: None,
@@ -66,7 +66,7 @@ struct Run<'a> {
     /// What is to go in one request, with the line of each.
     inserts: Vec<(u64, String)>,
     inserts_bytes: usize,
-    virtual_tables: VirtualTables,
+    loader: DumpLoader,
     /// Whether it has begun as sqlite3's dumps do.
     is_dump: bool,
     /// Since then nothing may have been printed.
@@ -80,7 +80,7 @@ impl Run<'_> {
             io::ErrorKind::FileTooLarge => ShellError::NotLoadable(error.to_string()),
             _ => ShellError::Input(error),
         };
-        let mut file = ScriptFile::new(input, STATEMENT_BYTES_MAX).map_err(unreadable)?;
+        let mut file = script_file::open(input).map_err(unreadable)?;
         while let Some(pieces) = file.next_pieces().map_err(unreadable)? {
             for piece in pieces {
                 match piece {
@@ -101,7 +101,7 @@ impl Run<'_> {
                 let progress = self
                     .progress
                     .get_or_insert_with(|| Progress::begin("loading"));
-                progress.advance_of(file.read_bytes(), bytes);
+                progress.advance_of(file.input().read_bytes(), bytes);
             }
         }
         Ok(Next::GoOn)
@@ -116,7 +116,22 @@ impl Run<'_> {
                  file, as with `iconv -f WINDOWS-1252 -t UTF-8`"
             )));
         };
-        let first = tokens(&sql).next().unwrap_or_default().to_ascii_uppercase();
+        match self.loader.next(&sql) {
+            Step::Skip => Ok(()),
+            Step::Run(sql, parameters) => self.run(line, &sql, &parameters),
+            Step::Commit(tables) => {
+                self.send_inserts()?;
+                for table in &tables {
+                    virtual_tables::create(&mut self.shell.session, table)?;
+                }
+                self.run(line, &sql, &[])
+            }
+        }
+    }
+
+    /// Runs a statement, or queues it. `literals` are those that were too long to stay in it.
+    fn run(&mut self, line: u64, sql: &str, literals: &[Value]) -> Result<(), ShellError> {
+        let first = tokens(sql).next().unwrap_or_default().to_ascii_uppercase();
         let shell = &*self.shell;
         let goes_with_others = matches!(first.as_str(), "INSERT" | "REPLACE")
             && shell.session.in_transaction()
@@ -125,11 +140,11 @@ impl Run<'_> {
             && shell.parameters.is_empty()
             && sql.len() < TOGETHER_BYTES
             && sql.ends_with(';')
-            && !may_return_written(&sql)
-            && !self.virtual_tables.is_about_schema(&sql);
+            && !may_return_written(sql)
+            && literals.is_empty();
         if goes_with_others {
             self.inserts_bytes += sql.len();
-            self.inserts.push((line, sql.into_owned()));
+            self.inserts.push((line, sql.to_owned()));
             return match self.inserts_bytes < TOGETHER_BYTES {
                 true => Ok(()),
                 false => self.send_inserts(),
@@ -141,13 +156,19 @@ impl Run<'_> {
             self.may_print();
         }
         let stopped = self.shell.session.stop.check();
-        stopped.map_err(|error| self.failure(line, &sql, error))?;
-        if self.virtual_tables.takes(&mut self.shell.session, &sql)? {
-            return Ok(());
+        stopped.map_err(|error| self.failure(line, sql, error))?;
+        if sql.len() > SQL_BYTES_MAX {
+            return Err(ShellError::NotLoadable(format!(
+                "the statement in line {line} has more than {} MiB",
+                SQL_BYTES_MAX >> 20
+            )));
         }
         let started = Instant::now();
-        let ran = self.shell.run_statement(&sql);
-        ran.map_err(|error| self.failure(line, &sql, error))?;
+        let ran = match literals {
+            [] => self.shell.run_statement(sql),
+            _ => self.shell.run_statement_with(sql, literals),
+        };
+        ran.map_err(|error| self.failure(line, sql, error))?;
         if self.shell.has_timer == Some(true) {
             eprintln!("Run Time: real {:.3}", started.elapsed().as_secs_f64());
         }

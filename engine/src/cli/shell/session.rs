@@ -44,9 +44,6 @@ pub(crate) enum StatementError {
     /// A statement that writes and returns rows was interrupted when it had written everything.
     #[error("interrupted within the result: what the statement has written stays")]
     InterruptedWithinRows,
-    /// The literals of a row are longer than a node lets a row be.
-    #[error("a row has more than 32 MiB of BLOBs, which is too much for a dump; .backup copies it")]
-    TooLongForDump,
     /// Ctrl-c has come between two statements.
     #[error("interrupted")]
     Stopped,

@@ -1,17 +1,16 @@
-//! The virtual tables of a dump of sqlite3, made without writing the schema by hand.
+//! Creates the virtual tables of a dump, whose shadow tables have been loaded as ordinary tables.
 //!
-//! Such a dump inserts the statement of a virtual table into `sqlite_schema`, and fills the plain
-//! tables that it consists of. A node allows neither for a virtual table that exists. So the
-//! statement is kept back here, and those tables are loaded as any others. At the end the rows are
-//! taken out of them, they are dropped, and the virtual table is created and filled.
+//! Full-text indexes and R-trees are rebuilt: their rows are copied out of the shadow tables, these
+//! are dropped, and the virtual table is created and filled. That needs no special permission. Any
+//! other virtual table adopts its shadow tables as they are.
 
 use ringlite_replica::rows::Value;
 
 use super::ShellError;
 use super::session::{Session, StatementError};
-use crate::client::literal::{quoted, text_literal};
-use crate::client::tokens::{tokens, unquoted};
-use crate::client::virtual_table::{Content, Module, shadows, sizes};
+use crate::client::dump_load::VirtualTable;
+use crate::client::literal::{like_any, quoted, text_literal};
+use crate::client::virtual_table::{Content, Module, shadow_pattern, shadows, sizes};
 
 /// Copies of the tables that are dropped: the rows, and the settings or the leaves of a tree.
 const ROWS: &str = "temp.ringlite_rows";
@@ -20,88 +19,73 @@ const MORE: &str = "temp.ringlite_more";
 /// So many leaves of an R-tree are read at once. Each has up to 51 rows.
 const LEAVES: usize = 16;
 
-/// What a script has kept back.
-#[derive(Default)]
-pub(super) struct VirtualTables {
-    /// Whether it believes that it may write the schema.
-    is_writable: bool,
-    /// The name and the statement of each.
-    waiting: Vec<(String, String)>,
-}
+const SAVEPOINT: &str = "ringlite_rebuild";
 
-impl VirtualTables {
-    /// Whether an INSERT may be one that [`VirtualTables::takes`].
-    pub(super) fn is_about_schema(&self, sql: &str) -> bool {
-        let is_schema = |name| matches!(name, "sqlite_schema" | "sqlite_master");
-        self.is_writable && tokens(sql).nth(2).is_some_and(is_schema)
-    }
-
-    /// Looks at the next statement of a transaction; true if it is not to be run.
-    pub(super) fn takes(&mut self, session: &mut Session, sql: &str) -> Result<bool, ShellError> {
-        if !session.in_transaction() {
-            *self = Self::default();
-            return Ok(false);
-        }
-        let start: Vec<_> = tokens(sql).take(6).collect();
-        match start.join(" ").to_ascii_uppercase().as_str() {
-            "PRAGMA WRITABLE_SCHEMA = ON ;" => self.is_writable = true,
-            "PRAGMA WRITABLE_SCHEMA = OFF ;" if self.is_writable => self.is_writable = false,
-            // SQLite has made it with the first table that needs it. That may have been dropped.
-            "CREATE TABLE IF NOT EXISTS SQLITE_SEQUENCE" if self.is_writable => {}
-            "DELETE FROM SQLITE_SEQUENCE ;" => {
-                let is_there = "SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_sequence'";
-                return Ok(session
-                    .rows(is_there)
-                    .is_ok_and(|found| found.rows.is_empty()));
-            }
-            "COMMIT ;" | "COMMIT" | "COMMIT TRANSACTION ;" | "END ;" | "END TRANSACTION ;" => {
-                for (name, sql) in std::mem::take(self).waiting {
-                    create(session, &name, &sql)?;
-                }
-                return Ok(false);
-            }
-            _ if self.is_about_schema(sql) => {
-                let texts = tokens(sql).filter(|token| token.starts_with('\''));
-                match texts.map(unquoted).collect::<Vec<_>>().as_slice() {
-                    [_, name, _, sql] if sql.starts_with("CREATE VIRTUAL TABLE ") => {
-                        self.waiting.push((name.clone(), sql.clone()));
-                    }
-                    _ => return Ok(false),
-                }
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
+pub(super) fn create(session: &mut Session, table: &VirtualTable) -> Result<(), ShellError> {
+    let failed = |why: &dyn std::fmt::Display| {
+        let name = &table.name;
+        ShellError::NotLoadable(format!("cannot create the virtual table {name}: {why}"))
+    };
+    let mut create = || Ok(rebuild(session, table)? || adopt(session, table)?);
+    match create().map_err(|error: StatementError| failed(&error))? {
+        true => Ok(()),
+        false => Err(failed(&"the leader's version is too old for it")),
     }
 }
 
-fn create(session: &mut Session, name: &str, sql: &str) -> Result<(), ShellError> {
-    let refused = |why: &dyn std::fmt::Display| {
-        ShellError::NotLoadable(format!("the virtual table {name} cannot be made: {why}"))
+/// Returns false, and changes nothing, if its rows would not give the same table.
+fn rebuild(session: &mut Session, table: &VirtualTable) -> Result<bool, StatementError> {
+    let VirtualTable { name, sql } = table;
+    let module = match Module::of(sql) {
+        Some(module) if module.content() != Content::None => module,
+        Some(_) => return Ok(false),
+        None if !session.rows(&possible_shadows(name))?.rows.is_empty() => return Ok(false),
+        // It stores nothing in the database.
+        None => return succeeds(session, |session| session.execute(sql).map(|()| true)),
     };
-    let Some(module) = Module::of(sql) else {
-        return session.execute(sql).map_err(|error| refused(&error));
+    let count = |session: &mut Session| {
+        let query = |sizes: String| format!("SELECT count(*) FROM {}", quoted(&sizes));
+        sizes(name, sql)
+            .map(|sizes| session.rows(&query(sizes)))
+            .transpose()
     };
-    if module.content() == Content::None {
-        return Err(refused(
-            &"the dump has no rows from which its index follows",
-        ));
-    }
-    let count = |session: &mut Session| match sizes(name, sql) {
-        Some(sizes) => session
-            .rows(&format!("SELECT count(*) FROM {}", quoted(&sizes)))
-            .map(Some),
-        None => Ok(None),
-    };
-    let mut make = || {
+    succeeds(session, |session| {
         let before = count(session)?;
         Table { name, module }.make(session, sql)?;
+        // An index may cover only some rows of its external content.
         Ok(count(session)? == before)
+    })
+}
+
+/// Runs `work`, and undoes it unless it returns true.
+fn succeeds(
+    session: &mut Session,
+    work: impl FnOnce(&mut Session) -> Result<bool, StatementError>,
+) -> Result<bool, StatementError> {
+    session.execute(&format!("SAVEPOINT {SAVEPOINT}"))?;
+    let is_done = match work(session) {
+        Err(error) if error.is_of_statement() => false,
+        done => done?,
     };
-    match make().map_err(|error: StatementError| refused(&error))? {
-        true => Ok(()),
-        false => Err(refused(&"its index does not have all rows of its content")),
+    if !is_done {
+        session.execute(&format!("ROLLBACK TO {SAVEPOINT}"))?;
     }
+    session.execute(&format!("RELEASE {SAVEPOINT}"))?;
+    Ok(is_done)
+}
+
+/// Returns false if the node has ignored the PRAGMA, as older ones do.
+fn adopt(session: &mut Session, table: &VirtualTable) -> Result<bool, StatementError> {
+    let count = "SELECT count(*) FROM main.sqlite_schema";
+    let before = session.rows(count)?;
+    session.execute(&table.adoption())?;
+    Ok(session.rows(count)? != before)
+}
+
+/// A query for the tables that are named like shadow tables of this one.
+fn possible_shadows(name: &str) -> String {
+    let named = like_any("name", &[shadow_pattern(name)]);
+    format!("SELECT 1 FROM main.sqlite_schema WHERE type = 'table' AND {named} LIMIT 1")
 }
 
 struct Table<'a> {

@@ -11,7 +11,7 @@ use crate::entry::Entry;
 use crate::log::entry_bytes;
 use crate::message::Message;
 use crate::progress::{Mode, Progress};
-use crate::types::NodeId;
+use crate::types::{LogIndex, NodeId};
 
 impl Raft {
     /// A round of heartbeats, with a number of its own, if a tick or a read asks for one.
@@ -51,6 +51,11 @@ impl Raft {
         };
         let commit = self.log.commit().min(progress.match_index);
         progress.told_commit = progress.told_commit.max(commit);
+        // A peer that gets no entries learns from 0 that its data is not current.
+        let commit = match progress.role.replicates() && progress.mode != Mode::Snapshot {
+            true => commit,
+            false => LogIndex::ZERO,
+        };
         let matched_by_all = self.matched_by_all;
         self.send(
             to,

@@ -1,6 +1,7 @@
 //! A data directory that a node holds.
 
 use std::fs::File;
+use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -59,6 +60,7 @@ impl DataDirectory {
         let make = |path: &Path| {
             std::fs::create_dir_all(path).map_err(|source| StorageError::io("make", path, source))
         };
+        reject_file(root)?;
         make(root)?;
         // The ring opens files without a current directory, so that only whole paths will do.
         let root = &root
@@ -262,6 +264,26 @@ pub(super) fn lock_existing(root: &Path) -> Result<File, StorageError> {
         Err(source) => Err(StorageError::io("read", &first, source)),
         Ok(_) => lock(root),
     }
+}
+
+/// Explains the mistake of naming a file, typically a SQLite database, as the data directory.
+fn reject_file(root: &Path) -> Result<(), StorageError> {
+    const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
+    if !root.is_file() {
+        return Ok(());
+    }
+    let mut magic = [0; SQLITE_MAGIC.len()];
+    let read = File::open(root).and_then(|mut file| file.read_exact(&mut magic));
+    let why = match read.is_ok() && magic == SQLITE_MAGIC {
+        true => format!(
+            "it is a SQLite database file, but a node needs a data directory: name a new \
+             directory, then copy the file into the cluster with `ringlite restore ADDR DB {}`",
+            root.display()
+        ),
+        false => "it is a file, but a node needs a data directory".to_owned(),
+    };
+    let source = std::io::Error::new(ErrorKind::NotADirectory, why);
+    Err(StorageError::io("use", root, source))
 }
 
 /// How many shards a directory has.

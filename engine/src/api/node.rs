@@ -6,6 +6,7 @@ mod first_cores;
 mod life;
 mod listening;
 mod remote;
+mod stopping;
 mod timeouts;
 mod twins;
 
@@ -21,10 +22,10 @@ use ringlite_replica::{NodeAddress, Result, Status};
 
 pub use self::builder::NodeBuilder;
 pub(crate) use self::remote::Remote;
+pub(crate) use self::stopping::StopStep;
 use super::database::Database;
 use crate::server::Doors;
 use crate::server::http::HttpCaller;
-use crate::shard::commands::ShardCommand;
 use crate::stages::StageTimes;
 use crate::storage::StorageError;
 use crate::wire::DatabaseEntry;
@@ -59,11 +60,8 @@ pub enum NodeError {
         /// What the leader says.
         reason: String,
     },
-    /// No executor with io_uring can be had.
-    #[error(
-        "cannot start an io_uring executor on core {core}: {reason}; it needs Linux 6.1 or newer, \
-         io_uring allowed, and 4 MiB of lockable memory"
-    )]
+    /// The thread or the executor of a shard cannot be started.
+    #[error("cannot start a shard on core {core}: {reason}")]
     Executor {
         /// The core.
         core: usize,
@@ -119,6 +117,7 @@ pub struct Node {
     listens_at: Option<SocketAddr>,
     doors: Doors,
     remote: Remote,
+    stopping: stopping::Stopping,
 }
 
 impl Node {
@@ -237,6 +236,11 @@ impl Node {
         self.doors.open_http()
     }
 
+    /// The steps of a stop that the HTTP thread performs. To be called once.
+    pub(crate) fn stop_steps(&self) -> flume::Receiver<StopStep> {
+        self.stopping.subscribe()
+    }
+
     /// The node as other parts of its process reach it.
     pub(crate) fn remote(&self) -> Remote {
         self.remote.clone()
@@ -244,8 +248,8 @@ impl Node {
 
     /// A handle that stops the node from elsewhere.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
-        let commands = self.remote.commands.clone();
-        move || drop(commands.send(ShardCommand::Stop))
+        let (stopping, commands) = (self.stopping.clone(), self.remote.commands.clone());
+        move || stopping.begin(&commands)
     }
 
     /// Waits until the node has stopped.
@@ -261,13 +265,15 @@ impl Node {
     /// # Errors
     /// If it could not go on before.
     pub fn stop(mut self) -> std::result::Result<(), NodeError> {
-        drop(self.remote.commands.send(ShardCommand::Stop));
+        self.stopping.begin(&self.remote.commands);
         self.join()
     }
 
     fn join(&mut self) -> std::result::Result<(), NodeError> {
         let first = self.thread.take().map_or(Ok(()), life::end_of);
-        self.others.wait().and(first)
+        let ended = self.others.wait().and(first);
+        self.stopping.finish();
+        ended
     }
 }
 
@@ -279,7 +285,7 @@ impl fmt::Debug for Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        drop(self.remote.commands.send(ShardCommand::Stop));
+        self.stopping.begin(&self.remote.commands);
         let _logs = self.remote.cores.logs();
         if let Err(error) = self.join() {
             tracing::error!("{error}");

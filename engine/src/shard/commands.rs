@@ -45,6 +45,13 @@ pub(crate) enum ShardCommand {
         database: String,
         pieces: flume::Sender<Result<BackupPiece>>,
     },
+    /// A backup of what this node has applied, with or without a leader.
+    LocalBackup {
+        database: String,
+        pieces: flume::Sender<Result<BackupPiece>>,
+    },
+    /// Replies when the disk has taken the chunks of restores that have arrived so far.
+    AwaitRestoreWrites(flume::Sender<()>),
     /// Ends the transactions that have used rights which are revoked.
     RightsChanged,
     /// Looks at what the first shard has told the others.
@@ -69,7 +76,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             ShardCommand::Ask { asker, .. } => {
                 drop(asker.reply.send(Err(Error::NotLeader { leader: None })));
             }
-            ShardCommand::Backup { pieces, .. } => {
+            ShardCommand::Backup { pieces, .. } | ShardCommand::LocalBackup { pieces, .. } => {
                 drop(pieces.send(Err(Error::NotLeader { leader: None })));
             }
             ShardCommand::Read { reply, .. } => {
@@ -84,6 +91,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::LongestHold(_)
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
+            | ShardCommand::AwaitRestoreWrites(_)
             // A shard looks at that when it starts.
             | ShardCommand::RightsChanged
             | ShardCommand::Follow => {}
@@ -115,8 +123,20 @@ impl Shard {
                 }
                 ShardCommand::Databases(reply) => drop(reply.send(self.databases())),
                 ShardCommand::Backup { database, pieces } => {
-                    let backup = back_up(Rc::clone(self), database, pieces);
+                    let backup = back_up(Rc::clone(self), database, false, pieces);
                     executor::spawn(backup).detach();
+                }
+                ShardCommand::LocalBackup { database, pieces } => {
+                    let backup = back_up(Rc::clone(self), database, true, pieces);
+                    executor::spawn(backup).detach();
+                }
+                ShardCommand::AwaitRestoreWrites(reply) => {
+                    let shard = Rc::clone(self);
+                    let written = async move {
+                        shard.restores_are_written().await;
+                        let _ = reply.send(());
+                    };
+                    executor::spawn(written).detach();
                 }
                 ShardCommand::RightsChanged => self.revoke_rights(),
                 ShardCommand::Follow => self.follow(),
@@ -127,9 +147,14 @@ impl Shard {
 }
 
 /// Copies a database for another thread, which takes the pieces as fast as it can.
-async fn back_up(shard: Rc<Shard>, database: String, pieces: flume::Sender<Result<BackupPiece>>) {
+async fn back_up(
+    shard: Rc<Shard>,
+    database: String,
+    is_local: bool,
+    pieces: flume::Sender<Result<BackupPiece>>,
+) {
     let copied = async {
-        let mut backup = Backup::begin(shard, &database, false).await?;
+        let mut backup = Backup::begin(shard, &database, is_local).await?;
         let mut piece = BackupPiece::Head(backup.head());
         // Whoever has asked may have gone away.
         while pieces.send_async(Ok(piece)).await.is_ok() && !backup.is_complete() {

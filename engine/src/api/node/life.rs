@@ -138,7 +138,7 @@ pub(super) async fn run(
     others: OtherShards,
     started: flume::Sender<()>,
 ) -> std::result::Result<(), NodeError> {
-    stop_all_at_end(&setup.shards);
+    let _stops_all = StopsAll(setup.shards.clone());
     let gateway = gateway_of(&directory, &setup);
     executor::spawn(server::serve(listeners, Rc::clone(&gateway))).detach();
     if let Some(tls) = &setup.tls {
@@ -176,19 +176,13 @@ async fn form_and_run(
     run_shard(directory, &setup, gateway, commands, started).await
 }
 
-/// Tells all shards to stop when this thread, which is that of one, ends. Also if a task of it has
-/// panicked: the executor then drops no other task, so that no guard in one of them would do.
-fn stop_all_at_end(shards: &Shards) {
-    struct StopsAll(Shards);
-    impl Drop for StopsAll {
-        fn drop(&mut self) {
-            self.0.stop();
-        }
+/// Tells all shards to stop when it is dropped: when one of them ends, also by a panic.
+struct StopsAll(Shards);
+
+impl Drop for StopsAll {
+    fn drop(&mut self) {
+        self.0.stop();
     }
-    thread_local! {
-        static AT_END: RefCell<Option<StopsAll>> = const { RefCell::new(None) };
-    }
-    AT_END.set(Some(StopsAll(shards.clone())));
 }
 
 pub(super) type ShardThread = JoinHandle<std::result::Result<(), NodeError>>;
@@ -225,7 +219,7 @@ impl OtherShards {
             let lock = directory.lock();
             let thread = start_executor(setup, number, lock, move || async move {
                 let setup = own_setup;
-                stop_all_at_end(&setup.shards);
+                let _stops_all = StopsAll(setup.shards.clone());
                 let gateway = gateway_of(&directory, &setup);
                 executor::spawn(door.serve(Rc::clone(&gateway))).detach();
                 run_shard(directory, &setup, &gateway, &commands, started).await
@@ -586,7 +580,7 @@ mod tests {
             Ok(())
         });
         let panics = executor::spawn_here(move || async move {
-            stop_all_at_end(&shards);
+            let _stops_all = StopsAll(shards);
             executor::spawn(async { panic!("on purpose") }).detach();
             std::future::pending::<std::result::Result<(), NodeError>>().await
         });

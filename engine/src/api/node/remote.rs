@@ -40,6 +40,8 @@ pub(crate) struct Remote {
     /// For threads beside the shards.
     pub(crate) cores: WorkerCores,
     pub(crate) http_access: Arc<HttpAccess>,
+    /// The SQLite extensions that the node loads.
+    pub(crate) extensions: Arc<[ringlite_vfs::Extension]>,
 }
 
 impl Remote {

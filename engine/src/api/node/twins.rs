@@ -9,7 +9,7 @@ use super::remote::ask;
 use super::{Node, NodeBuilder, NodeError};
 use crate::api::Database;
 use crate::api::on_thread::{NoThread, on_thread};
-use crate::shard::commands::{Commands, ShardCommand};
+use crate::shard::commands::ShardCommand;
 use crate::stages::StageTimes;
 use crate::wire::DatabaseEntry;
 
@@ -20,11 +20,11 @@ impl From<NoThread> for NodeError {
 }
 
 /// Stops a node when it is dropped, as the node itself does.
-struct Stops(Commands);
+struct Stops<Stop: Fn()>(Stop);
 
-impl Drop for Stops {
+impl<Stop: Fn()> Drop for Stops<Stop> {
     fn drop(&mut self) {
-        drop(self.0.send(ShardCommand::Stop));
+        (self.0)();
     }
 }
 
@@ -115,7 +115,7 @@ impl Node {
     /// # Errors
     /// The same.
     pub async fn wait_async(self) -> std::result::Result<(), NodeError> {
-        let _stops = Stops(self.remote.commands.clone());
+        let _stops = Stops(self.stopper());
         on_thread(move || self.wait()).await?
     }
 

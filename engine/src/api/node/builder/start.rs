@@ -11,9 +11,11 @@ use rustix::thread::CpuSet;
 
 use super::NodeBuilder;
 use crate::api::extensions::Extensions;
+use crate::api::node::expiry;
 use crate::api::node::first_cores::default_cores;
 use crate::api::node::life::{self, OtherShards, ShardSetup};
 use crate::api::node::listening::{listen_all, listen_at_any_port, warn_of_open_doors};
+use crate::api::node::stopping::Stopping;
 use crate::api::node::{EMBEDDED_SESSION_BIT, Node, NodeError, Remote, settings, stopped};
 use crate::executor::{self, Spin};
 use crate::machine::{awake, requirements};
@@ -46,6 +48,9 @@ impl NodeBuilder {
         let at_any_port = listen_at_any_port(&mut self.listen)?;
         let is_port_chosen = at_any_port.is_some();
         let own_address = self.own_address()?;
+        if let Some(tls) = &tls {
+            expiry::check_at_start(tls, &own_address, &self.data)?;
+        }
         let listeners = listen_all(at_any_port, self.listen.as_deref(), self.http.as_deref())?;
         if tls.is_none() {
             warn_of_open_doors(&listeners);
@@ -391,6 +396,7 @@ fn launch(
         thread: Some(life::start_executor(setup, 0, lock, life)?),
         others,
         listens_at,
+        stopping: Stopping::default(),
         doors: setup.doors.clone(),
         remote: Remote {
             commands,
@@ -401,6 +407,7 @@ fn launch(
             tls: setup.tls.clone(),
             cores: setup.worker_cores(),
             http_access: Arc::new(http_access),
+            extensions: setup.extensions.as_slice().into(),
         },
     })
 }

@@ -79,6 +79,8 @@ pub(super) struct Observed {
     pub(super) optimizes: bool,
     /// It begins or ends a transaction.
     pub(super) control: Option<Control>,
+    /// It calls a function of which one call can take long.
+    pub(super) is_costly: bool,
     /// It creates a view.
     pub(super) creates_view: bool,
     /// It switches `auto_vacuum` on for this schema.
@@ -183,6 +185,7 @@ impl Observed {
             // Of a full-text index (FTS3, FTS4).
             AuthAction::Function { function_name } => {
                 self.optimizes |= function_name.eq_ignore_ascii_case("optimize");
+                self.is_costly |= super::functions::is_costly(function_name);
             }
             AuthAction::Transaction { operation } => {
                 self.control = Some(match operation {

@@ -167,7 +167,7 @@ impl Sql {
             databases,
             run: self.runs,
             writes: true,
-            waits_for_disk: false,
+            is_long: true,
             lent: Some((request, Arc::clone(&direct))),
             stopper,
         };

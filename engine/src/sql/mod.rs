@@ -67,8 +67,8 @@ use writers::Writers;
 
 use crate::users::Users;
 
-/// Runs that may be away from the core at once, without those that wait for the disk, which need no
-/// thread.
+/// Long runs that may be away from the core at once. Those that wait for the disk or have left as a
+/// precaution do not count.
 const AWAY_MAX: usize = 256;
 
 /// What has become of a run.
@@ -90,7 +90,7 @@ struct Away {
     databases: Arc<[SessionDatabase]>,
     run: u64,
     writes: bool,
-    waits_for_disk: bool,
+    is_long: bool,
     /// The request that it was lent for, if it was.
     lent: Option<(RequestId, Arc<Direct>)>,
     stopper: Arc<Stopper>,
@@ -353,9 +353,9 @@ impl Sql {
 
     /// Takes note of a run that leaves the core, unless too many are away.
     fn leave(&mut self, paused: Paused) -> Started {
-        let waits_for_disk = paused.missing().is_some();
-        let long = self.away.values().filter(|away| !away.waits_for_disk);
-        if !waits_for_disk && long.count() >= AWAY_MAX {
+        let is_long = paused.is_long();
+        let long = self.away.values().filter(|away| away.is_long);
+        if is_long && long.count() >= AWAY_MAX {
             paused.stop(StopReason::TooManyLong);
             return Started::Ran(self.end_here(paused));
         }
@@ -365,7 +365,7 @@ impl Sql {
             databases: Arc::clone(&paused.databases),
             run: paused.run,
             writes,
-            waits_for_disk,
+            is_long,
             lent: None,
             stopper: Arc::clone(&paused.stopper),
         };

@@ -159,9 +159,8 @@ impl SqlSession {
             .and_then(|()| counts.install(&connection))
             .map_err(|error| failed(&error))?;
         ringlite_vfs::accompany(&connection, "main", watch.clone());
-        let looks_at = Arc::clone(&watch);
-        connection
-            .progress_handler(look_steps, Some(move || looks_at.must_stop()))
+        watch
+            .watch_progress(&connection, look_steps)
             .map_err(|error| failed(&error))?;
         let own = SessionDatabase {
             schema: c"main".into(),
@@ -504,7 +503,9 @@ impl SqlSession {
             self.counts.note_write();
         }
         let times_renewed = statement.times_renewed();
-        let stepped = self.step(statement);
+        let (watch, is_costly) = (&self.stopper.watch, statement.is_costly());
+        let step = || self.step(statement);
+        let stepped = watch.first_step(&self.connection, is_costly, takes_snapshots, step);
         let is_renewed = statement.times_renewed() > times_renewed;
         if takes_snapshots && is_renewed && statement.is_readonly() && self.stopper.watch.is_away()
         {

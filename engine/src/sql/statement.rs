@@ -66,6 +66,7 @@ pub(super) struct Statement {
     asks_session: bool,
     is_outdated: bool,
     optimizes: bool,
+    is_costly: bool,
     creates_view: bool,
     switches_auto_vacuum_on: Option<Box<str>>,
     verb: Verb,
@@ -133,6 +134,7 @@ impl Statement {
             asks_session: observed.asks_session,
             is_outdated: false,
             optimizes: observed.optimizes,
+            is_costly: observed.is_costly,
             creates_view: observed.creates_view,
             switches_auto_vacuum_on: observed.switches_auto_vacuum_on,
             verb: observed.verb,
@@ -236,6 +238,11 @@ impl Statement {
         let steps =
             unsafe { ffi::sqlite3_stmt_status(self.raw, ffi::SQLITE_STMTSTATUS_VM_STEP, 1) };
         u64::from(steps.cast_unsigned())
+    }
+
+    /// Whether it calls a function of which one call can take long.
+    pub(super) fn is_costly(&self) -> bool {
+        self.is_costly
     }
 
     /// Whether it creates a view.
@@ -456,6 +463,7 @@ impl Statement {
         });
         // It may have been compiled anew.
         self.optimizes |= observed.optimizes;
+        self.is_costly |= observed.is_costly;
         self.needs.add_all(&observed.needs);
         let stepped = match code {
             ffi::SQLITE_ROW => Ok(Step::Row),

@@ -4,6 +4,8 @@
 //! that a session could keep neither statements nor half-read results. This is the thin layer
 //! over `sqlite3_stmt` that a session needs, and no more.
 
+mod rows;
+
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
 use std::fs::File;
@@ -13,7 +15,7 @@ use std::sync::Arc;
 
 use ringlite_replica::{
     Error,
-    rows::{Column, ColumnKind, Value},
+    rows::{Column, Value},
 };
 use rusqlite::{Connection, ffi};
 
@@ -21,7 +23,6 @@ use super::access::{Needs, not_authorized};
 use super::authorizer::{self, Call, Kind, Observed, Refusal};
 use super::joint_commit::schemas;
 use super::last_error::last_error;
-use super::limits::LENGTH_MAX;
 use super::verb::Verb;
 use crate::users::Rights;
 
@@ -530,121 +531,6 @@ impl Statement {
             ffi::SQLITE_OK => Ok(()),
             code => Err(last_error(&self.connection, code)),
         }
-    }
-
-    /// The columns of its rows. Asked for after the first step, since a step may compile it anew.
-    pub(super) fn columns(&self) -> Arc<[Column]> {
-        let renewed = self.times_renewed();
-        let known = self.columns.take().filter(|(at, _)| *at == renewed);
-        let columns = known.map_or_else(|| self.read_columns(), |(_, columns)| columns);
-        self.columns.set(Some((renewed, Arc::clone(&columns))));
-        columns
-    }
-
-    fn read_columns(&self) -> Arc<[Column]> {
-        // SAFETY: the statement is live; names and declared types are NUL-terminated texts that
-        // stay valid until the next call on the statement, and are copied here.
-        unsafe {
-            (0..ffi::sqlite3_column_count(self.raw))
-                .map(|column| Column {
-                    name: text_at(ffi::sqlite3_column_name(self.raw, column)).unwrap_or_default(),
-                    kind: ColumnKind::of_declared_type(
-                        text_at(ffi::sqlite3_column_decltype(self.raw, column)).as_deref(),
-                    ),
-                })
-                .collect()
-        }
-    }
-
-    /// The columns, with the names of their tables before their own.
-    pub(super) fn columns_of_tables(&self) -> Arc<[Column]> {
-        let columns = self.columns();
-        let named = (0..).zip(&*columns).map(|(number, column)| {
-            // SAFETY: as in `columns`.
-            let table = unsafe { text_at(ffi::sqlite3_column_table_name(self.raw, number)) };
-            let name = match table {
-                Some(table) => format!("{table}.{}", column.name),
-                None => column.name.clone(),
-            };
-            Column {
-                name,
-                kind: column.kind,
-            }
-        });
-        named.collect()
-    }
-
-    /// The values of the current row, and about how much memory they take, in bytes.
-    ///
-    /// # Errors
-    /// If there is no memory for a text or blob that SQLite makes only now, and if they have more
-    /// bytes than a row may have: SQLite can have one of them in many columns.
-    pub(super) fn row(&self) -> Result<(Vec<Value>, usize), Error> {
-        // SAFETY: the statement is live.
-        let columns = unsafe { ffi::sqlite3_data_count(self.raw) };
-        let mut values = Vec::with_capacity(usize::try_from(columns).unwrap_or(0));
-        let mut copied = 0;
-        // SAFETY: the statement stands on a row; the pointer of a text or blob is valid for the
-        // length that SQLite tells right after it, and is copied at once.
-        unsafe {
-            for column in 0..columns {
-                let value = match ffi::sqlite3_column_type(self.raw, column) {
-                    ffi::SQLITE_INTEGER => {
-                        Value::Integer(ffi::sqlite3_column_int64(self.raw, column))
-                    }
-                    ffi::SQLITE_FLOAT => Value::Real(ffi::sqlite3_column_double(self.raw, column)),
-                    ffi::SQLITE_TEXT => {
-                        let text = ffi::sqlite3_column_text(self.raw, column);
-                        let text = self.copy(column, text.cast(), &mut copied)?;
-                        match String::from_utf8(text) {
-                            Ok(text) => Value::Text(text),
-                            // Nothing of it is lost this way, and every client can take it.
-                            Err(error) => Value::Blob(error.into_bytes()),
-                        }
-                    }
-                    ffi::SQLITE_BLOB => {
-                        let blob = ffi::sqlite3_column_blob(self.raw, column);
-                        Value::Blob(self.copy(column, blob.cast(), &mut copied)?)
-                    }
-                    _ => Value::Null,
-                };
-                values.push(value);
-            }
-        }
-        let own = size_of::<Vec<Value>>() + values.len() * size_of::<Value>();
-        Ok((values, own + copied))
-    }
-
-    /// # Safety
-    /// `start` must be what SQLite gave for the column of the current row just before.
-    unsafe fn copy(
-        &self,
-        column: c_int,
-        start: *const u8,
-        copied: &mut usize,
-    ) -> Result<Vec<u8>, Error> {
-        if start.is_null() {
-            // It is empty, or could not be made.
-            // SAFETY: the connection is open.
-            let code = unsafe { ffi::sqlite3_errcode(self.connection.handle()) };
-            return match code {
-                ffi::SQLITE_NOMEM => Err(last_error(&self.connection, code)),
-                _ => Ok(Vec::new()),
-            };
-        }
-        // SAFETY: the statement is live, and SQLite tells the length of what it gave.
-        let value = unsafe {
-            let length = ffi::sqlite3_column_bytes(self.raw, column);
-            std::slice::from_raw_parts(start, usize::try_from(length).unwrap_or(0))
-        };
-        *copied += value.len();
-        if *copied > LENGTH_MAX as usize {
-            return Err(Error::Sqlite {
-                code: ffi::SQLITE_TOOBIG,
-                message: format!("a row of the result has more than {LENGTH_MAX} bytes"),
-            });
-        }
-        Ok(value.to_vec())
     }
 }
 

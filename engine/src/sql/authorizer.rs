@@ -175,8 +175,15 @@ impl Observed {
                 code: ffi::SQLITE_DETACH,
                 ..
             } => self.special = Some(Special::Detach),
-            AuthAction::Pragma { pragma_name, .. } => {
+            AuthAction::Pragma {
+                pragma_name,
+                pragma_value,
+            } => {
                 self.is_pragma = true;
+                if pragma_name.eq_ignore_ascii_case("adopt_virtual_table") {
+                    let value = pragma_value.unwrap_or_default();
+                    self.special = Some(Special::AdoptVirtualTable(value.into()));
+                }
                 self.optimizes |= pragma_name.eq_ignore_ascii_case("optimize");
                 if pragma_name.eq_ignore_ascii_case("delete_database") {
                     self.special = Some(Special::DeleteDatabase);

@@ -156,7 +156,7 @@ pub(super) fn needed(name: &str, value: Option<&str>) -> Rights {
         Rights::SCHEMA
     } else if reads.iter().any(is) {
         Rights::READ
-    } else if is(&"delete_database") {
+    } else if is(&"delete_database") || is(&"adopt_virtual_table") {
         Rights::OPERATE
     } else {
         // About the connection, or about what tables there are.

@@ -1,5 +1,6 @@
 //! One session's SQLite connection: its statements, its running query, its open transaction.
 
+mod adoption;
 mod attached;
 mod auto_vacuum;
 mod batch;

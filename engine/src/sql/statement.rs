@@ -42,6 +42,8 @@ pub(super) enum Special {
     Detach,
     /// It is `PRAGMA delete_database`, which SQLite does not know.
     DeleteDatabase,
+    /// It is `PRAGMA adopt_virtual_table` with this value, which SQLite does not know either.
+    AdoptVirtualTable(Box<str>),
 }
 
 /// What a statement does to the transaction that it runs in, or begins.

@@ -14,6 +14,9 @@ impl SqlSession {
     pub(super) fn step_special(&self, statement: &mut Statement) -> Result<Step, Error> {
         let (what, name) = match statement.special() {
             Some(Special::DeleteDatabase) => return self.ask_deletion().map(|()| Step::Done),
+            Some(Special::AdoptVirtualTable(value)) => {
+                return self.adopt_virtual_table(value).map(|()| Step::Done);
+            }
             Some(Special::Attach(name)) => ("ATTACH", Some(name.clone())),
             _ => ("DETACH", None),
         };

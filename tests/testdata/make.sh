@@ -124,6 +124,13 @@ dump() {
   stop
 }
 
+# Moves directories into an archive. Segments are mostly zeros.
+pack() {
+  tar --create --sparse --hole-detection=raw --xattrs --sort=name \
+    --owner=0 --group=0 --numeric-owner "${@:2}" | gzip -9n >"$archives/$1.tar.gz"
+  rm -r "${@:2}"
+}
+
 # The data of a node with so many shards that was stopped, or killed, in its second life.
 make() {
   local archive=$1 end=$2 shards=$3 name
@@ -138,10 +145,33 @@ make() {
     killed) kill_a_writing_node "$@" ;;
   esac
   dump
-  # Segments are zeros for the most part.
-  tar --create --sparse --hole-detection=raw --xattrs --sort=name \
-    --owner=0 --group=0 --numeric-owner data expected | gzip -9n >"$archives/$archive.tar.gz"
-  rm -r data copy expected
+  pack "$archive" data expected
+  rm -r copy
+}
+
+# Users, and a transaction too large for memory, in a node that is killed before a checkpoint.
+make_with_users() {
+  "$ringlite" certificates keys --host 127.0.0.1 --client root >/dev/null
+  local -x RINGLITE_TLS_CA=keys/ca.pem
+  local -x RINGLITE_TLS_CERT=keys/client-root.pem RINGLITE_TLS_KEY=keys/client-root.key
+  local own=(--tls-cert keys/127.0.0.1.pem --tls-key keys/127.0.0.1.key --wal-size 1GiB)
+  start data "${own[@]}"
+  fill main.db
+  "$ringlite" user add "$address" root
+  "$ringlite" user add "$address" writer --grant read,write --on main.db
+  stop
+  start data "${own[@]}"
+  "$ringlite" user add "$address" reader --grant read --password-from <(echo "correct horse")
+  sql main.db "INSERT INTO written
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 6000)
+    SELECT i, printf('%d %.3500c', i, 'x') FROM n"
+  kill -9 "$node"
+  wait "$node" 2>/dev/null || true
+  node=
+  while "$ringlite" inspect data | grep '"in_use": true' >/dev/null; do :; done
+  (($(stat --format %s data/shard-0/databases/main.db) < 1000000)) ||
+    fail "the large transaction was checkpointed; was the machine busy?"
+  pack users-killed data
 }
 
 make stopped stopped 1 main.db
@@ -149,3 +179,4 @@ make killed killed 1 main.db
 # The second database is in the second shard.
 make two-shards-stopped stopped 2 main.db a.db
 make two-shards-killed killed 2 main.db a.db
+make_with_users >/dev/null

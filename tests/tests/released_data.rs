@@ -1,5 +1,4 @@
-//! Data that a released version has stored open whole, and can be changed. `tests/testdata` has
-//! them.
+//! Data that a released version has stored (`tests/testdata`) opens completely and accepts writes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite::{Client, ClientOptions, Value};
+use ringlite::{Client, ClientError, ClientOptions, TlsFiles, Value};
 use ringlite_tests::lone_node::LoneNode;
-use ringlite_tests::process;
+use ringlite_tests::{certificates, process};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -43,6 +42,50 @@ fn of_two_shards_that_were_stopped() {
 #[test]
 fn of_two_shards_that_were_killed() {
     open_those_of_all_versions("two-shards-killed.tar.gz");
+}
+
+/// One user and the large transaction are only in the log. `make.sh` has what was written.
+#[test]
+fn with_users_and_a_large_transaction() {
+    let archive = "testdata/1d1f9ef/users-killed.tar.gz";
+    let directory = unpacked(&Path::new(env!("CARGO_MANIFEST_DIR")).join(archive));
+    let keys = directory.path();
+    let clients = ["--client=root", "--client=writer", "--client=stranger"];
+    certificates::make(
+        PROGRAM,
+        keys,
+        &[&["--host=127.0.0.1"], &clients[..]].concat(),
+    );
+    let node = ringlite::Node::builder(keys.join("data")).listen("127.0.0.1:0");
+    let own = TlsFiles::trusting(keys.join("ca.pem"));
+    let own = own.with_certificate(keys.join("127.0.0.1.pem"), keys.join("127.0.0.1.key"));
+    let node = node.tls(own).start().unwrap();
+    let addresses = [node.listens_at().unwrap().to_string()];
+    let open = |files: TlsFiles| -> Result<Client, ClientError> {
+        let mut client = Client::connect_with_tls(&addresses, ClientOptions::default(), &files)?;
+        client.open("main.db")?;
+        Ok(client)
+    };
+    let reader =
+        |password| TlsFiles::trusting(keys.join("ca.pem")).with_password("reader", password);
+
+    let mut client = open(reader("correct horse")).unwrap();
+    let count = "SELECT count(*) FROM written WHERE text = printf('%d %.3500c', number, 'x')";
+    let found = client.query(count, &[]).unwrap().rows;
+    assert_eq!(found, [[Value::Integer(6000)]]);
+    let delete = "DELETE FROM written WHERE number = 1";
+    client.execute(delete, &[]).unwrap_err();
+    assert!(open(reader("wrong")).is_err());
+    assert!(open(certificates::client(keys, "stranger")).is_err());
+
+    let mut client = open(certificates::client(keys, "writer")).unwrap();
+    assert_eq!(client.execute(delete, &[]).unwrap().changes, 1);
+    client.execute("DROP TABLE written", &[]).unwrap_err();
+    let mut client = open(certificates::client(keys, "root")).unwrap();
+    let verdict = client.query("PRAGMA integrity_check", &[]).unwrap().rows;
+    assert_eq!(verdict, [[Value::Text("ok".to_owned())]]);
+    client.execute("DROP TABLE written", &[]).unwrap();
+    node.stop().unwrap();
 }
 
 fn open_those_of_all_versions(archive: &str) {

@@ -1,10 +1,11 @@
-//! A program that was written against the first release. It has to compile and to work in every
-//! later version, unchanged: if it does not, the library is to be mended, and not the program.
+//! A program written against the released APIs. It must compile and pass, unchanged, in every later
+//! version: if it does not, fix the library and not this program.
 //!
-//! It uses all that the release lets a program have from a node, a client or an error, and names
-//! each type by its path there. A program may take a struct of public fields apart with all of
-//! them, and match an enum exhaustively that is not `non_exhaustive`. This one does both, so that
-//! neither can grow. What is newer than the release has its tests elsewhere.
+//! It uses everything that a release lets a program get from a node, a client or an error, and
+//! names each type by its released path. A program may destructure a struct with public fields,
+//! and match an enum exhaustively unless it is `non_exhaustive`. This one does both, so neither
+//! can grow. `since_1d1f9ef` covers the additions of the second release; the other modules cover
+//! the first one, ee7340a.
 
 mod client;
 mod client_errors;
@@ -13,6 +14,7 @@ mod errors;
 mod machine;
 mod members;
 mod node;
+mod since_1d1f9ef;
 mod storage_errors;
 mod traits;
 mod values;

@@ -1,0 +1,79 @@
+"""Programs written against a released wheel keep working.
+
+`python test_released_api.py` prints the API of the installed wheel, for `tests/testdata`.
+"""
+
+import inspect
+import tempfile
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import ringlite
+
+TESTDATA = Path(__file__).parents[2] / "testdata"
+PROTOCOLS = {"__enter__", "__exit__", "__iter__", "__next__", "__getitem__", "__len__"}
+
+
+def signature_facts(name: str, function: Callable[..., object]) -> Iterator[str]:
+    """One fact for each way to pass a parameter, so that a new optional one changes none."""
+    required = 0
+    for place, parameter in enumerate(inspect.signature(function).parameters.values()):
+        is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        has_default = parameter.default is not parameter.empty
+        default = f" = {parameter.default!r}" if has_default else ""
+        required += not (is_variadic or has_default)
+        if is_variadic:
+            yield f"{name} takes {parameter.kind.description} arguments"
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
+            yield f"{name} takes argument {place}{default}"
+        is_named = parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY)
+        if is_named and parameter.name != "self":
+            yield f"{name} takes {parameter.name}{default}"
+    yield f"{name} requires {required} arguments"
+
+
+def member_facts(instance: object) -> Iterator[str]:
+    kind = type(instance)
+    for member in dir(instance):
+        if member in PROTOCOLS:
+            yield f"{kind.__name__}.{member}"
+        elif member.startswith("_"):
+            continue
+        elif inspect.isfunction(function := getattr(kind, member, None)):
+            yield from signature_facts(f"{kind.__name__}.{member}", function)
+        else:
+            yield f"{kind.__name__}.{member}"
+
+
+def module_facts() -> Iterator[str]:
+    for name in ringlite.__all__:
+        value = getattr(ringlite, name)
+        yield name
+        if inspect.isclass(value) and issubclass(value, Exception):
+            yield from (f"{name} is a {base.__name__}" for base in value.__mro__[1:-2])
+        elif inspect.isfunction(value) or name in ("Node", "Cluster"):
+            yield from signature_facts(name, value)
+    for name in ("apilevel", "paramstyle", "threadsafety"):
+        yield f"{name} = {getattr(ringlite, name)!r}"
+
+
+def api(cluster: ringlite.Cluster) -> set[str]:
+    node = cluster.leader()
+    connection = node.connect("released")
+    connection.row_factory = ringlite.Row
+    cursor = connection.execute("SELECT 1")
+    instances = [cluster, node, connection, cursor, cursor.fetchone()]
+    facts = {fact for instance in instances for fact in member_facts(instance)}
+    connection.close()
+    return facts.union(module_facts())
+
+
+def test_every_released_name_and_parameter_remains(cluster: ringlite.Cluster) -> None:
+    released = set((TESTDATA / "1d1f9ef/python-api.txt").read_text().splitlines())
+    assert "Cursor.fetchmany takes size = None" in released
+    assert sorted(released - api(cluster)) == []
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as directory, ringlite.Cluster(directory) as started:
+        print(*sorted(api(started)), sep="\n")

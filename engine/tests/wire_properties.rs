@@ -172,6 +172,7 @@ fn request() -> impl Strategy<Value = Request> {
                 failure_domain: numbers[2],
                 weight: numbers[3],
                 shards: numbers[4],
+                settings: address.clone().into_bytes(),
                 address,
                 was_member,
                 databases_max: numbers[5],

@@ -20,6 +20,9 @@ const VERSION_WITH_LEVEL: u16 = 2;
 const HEADER_BYTES: usize = 8;
 /// The id, the role, zero, the length of the context.
 const MEMBER_BYTES: usize = 12;
+/// The settings are encoded as a spare with this id, which no node has. Older versions can then
+/// still read the configuration, and report its format level instead of corruption.
+const SETTINGS_ID: NodeId = NodeId(0);
 
 /// What nodes may write into the log and say to each other. Each level adds something to the one
 /// before.
@@ -31,7 +34,9 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version understands. Each has a line in `docs/FORMAT.md`.
-    pub const NEWEST: FormatLevel = FormatLevel(3);
+    pub const NEWEST: FormatLevel = FormatLevel(4);
+    /// The level from which on a configuration may have [settings](Configuration::settings).
+    pub const SETTINGS: FormatLevel = FormatLevel(4);
 }
 
 impl std::fmt::Display for FormatLevel {
@@ -96,6 +101,7 @@ pub struct Member {
 pub struct Configuration {
     members: Vec<Member>,
     format_level: FormatLevel,
+    settings: Bytes,
 }
 
 impl Configuration {
@@ -123,6 +129,7 @@ impl Configuration {
         let configuration = Configuration {
             members,
             format_level: FormatLevel::default(),
+            settings: Bytes::new(),
         };
         if !configuration.members.is_empty() && configuration.voter_count() == 0 {
             return Err(ConfigurationError::NoVoter);
@@ -157,6 +164,22 @@ impl Configuration {
     /// What the log may hold from this configuration on.
     pub fn format_level(&self) -> FormatLevel {
         self.format_level
+    }
+
+    /// The same members and format level with other settings.
+    ///
+    /// # Panics
+    /// If the format level allows none, or they are longer than [`CONTEXT_BYTES_MAX`].
+    #[must_use]
+    pub fn with_settings(self, settings: Bytes) -> Configuration {
+        assert!(settings.is_empty() || self.format_level >= FormatLevel::SETTINGS);
+        assert!(settings.len() <= CONTEXT_BYTES_MAX);
+        Configuration { settings, ..self }
+    }
+
+    /// The caller's cluster-wide settings, which the core does not interpret.
+    pub fn settings(&self) -> &Bytes {
+        &self.settings
     }
 
     /// All members, in order of their ids.
@@ -231,8 +254,16 @@ impl Configuration {
         if members.is_empty() {
             return Err(ConfigurationError::NoVoter);
         }
-        let changed = Configuration::new(members)?;
-        Ok(changed.with_format_level(self.format_level))
+        self.with_members(members)
+    }
+
+    /// The same format level and settings with other members.
+    ///
+    /// # Errors
+    /// As [`Configuration::new`].
+    pub fn with_members(&self, members: Vec<Member>) -> Result<Configuration, ConfigurationError> {
+        let changed = Configuration::new(members)?.with_format_level(self.format_level);
+        Ok(changed.with_settings(self.settings.clone()))
     }
 
     /// The payload of an entry with this configuration; `docs/FORMAT.md` has the byte table.
@@ -242,10 +273,15 @@ impl Configuration {
             FormatLevel(0) => VERSION,
             _ => VERSION_WITH_LEVEL,
         });
-        out.put_u16_le(self.members.len() as u16);
+        let settings = (!self.settings.is_empty()).then(|| Member {
+            id: SETTINGS_ID,
+            role: MemberRole::Spare,
+            context: self.settings.clone(),
+        });
+        out.put_u16_le((self.members.len() + usize::from(settings.is_some())) as u16);
         out.put_u16_le(self.format_level.0);
         out.put_u16_le(0);
-        for member in &self.members {
+        for member in settings.iter().chain(&self.members) {
             out.put_u64_le(member.id.0);
             out.put_u8(member.role as u8);
             out.put_u8(0);
@@ -301,7 +337,17 @@ impl Configuration {
         if !payload.is_empty() {
             return malformed("end");
         }
-        Ok(Configuration::new(members)?.with_format_level(format_level))
+        let mut settings = Bytes::new();
+        let has_settings = members.first().is_some_and(|first| first.id == SETTINGS_ID);
+        if has_settings && format_level >= FormatLevel::SETTINGS {
+            let Member { role, context, .. } = members.remove(0);
+            if role != MemberRole::Spare || !(1..=CONTEXT_BYTES_MAX).contains(&context.len()) {
+                return malformed("settings");
+            }
+            settings = context;
+        }
+        let configuration = Configuration::new(members)?.with_format_level(format_level);
+        Ok(configuration.with_settings(settings))
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use ringlite_raft::NodeId;
 
-use crate::members::RoleTargets;
+use crate::members::ClusterSettings;
 use crate::payload;
 use crate::shard_place::ShardPlace;
 
@@ -40,14 +40,10 @@ pub struct Config {
     pub raft: ringlite_raft::Config,
     /// Which of the node's shards it is.
     pub shard: ShardPlace,
-    /// Whether the shards' leaders are spread over the voters.
-    pub spread: bool,
     /// Addresses of nodes that the configuration in the log does not tell, or not yet.
     pub members: Vec<NodeAddress>,
-    /// How many voters and standbys this node keeps while it leads. The same on all nodes.
-    pub roles: RoleTargets,
-    /// How long a voter may be silent before a standby takes its place.
-    pub voter_gone_ticks: u64,
+    /// The cluster-wide settings that this node was started with.
+    pub options: ClusterSettings,
     /// How long a change of members may take, such as to let one catch up.
     pub member_wait_ticks: u64,
     /// How long a request waits for the write lock.
@@ -95,21 +91,11 @@ pub struct Config {
 impl Config {
     /// The defaults, for ticks of 10 ms.
     pub fn new(raft: ringlite_raft::Config, members: Vec<NodeAddress>) -> Self {
-        // Whoever starts with more voters wants them.
-        let voters = raft
-            .bootstrap
-            .voter_count()
-            .max(RoleTargets::default().voters);
         Self {
             raft,
             shard: ShardPlace::LONE,
-            spread: false,
             members,
-            roles: RoleTargets {
-                voters,
-                ..RoleTargets::default()
-            },
-            voter_gone_ticks: 6_000,
+            options: ClusterSettings::default(),
             member_wait_ticks: 3_000,
             write_wait_ticks: 500,
             write_idle_ticks: 1_000,

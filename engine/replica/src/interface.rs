@@ -1,5 +1,6 @@
 //! What goes into a replica and what comes out of it.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -13,9 +14,9 @@ use crate::config::NodeAddress;
 use crate::databases::DatabaseFile;
 use crate::databases::DatabaseId;
 use crate::databases::{Offer, SnapshotHead, SnapshotId, SnapshotOutcome};
-use crate::members::Guidance;
 use crate::members::MemberStatus;
 use crate::members::member::Member;
+use crate::members::{ClusterSettings, Guidance};
 use crate::payload::{DatabaseChange, RestoreId};
 use crate::request::{
     MayWrite, Ran, Reply, Request, RequestId, SessionId, SessionOptions, StopReason,
@@ -151,6 +152,8 @@ pub enum Input {
     HandOver,
     /// What the first shard of this node has come to know; for the other ones.
     Guided(Guidance),
+    /// What the node has learned about its cluster outside this shard's log.
+    Cluster(ClusterNews),
     /// The node is about to stop: nothing new is taken, and everything that is committed goes
     /// into the database files.
     Flush,
@@ -215,6 +218,17 @@ pub enum Input {
     },
 }
 
+/// Information about the cluster that does not come from a shard's own log.
+#[derive(Debug)]
+pub enum ClusterNews {
+    /// For the first shard: the leader has recorded the options that this node was started with.
+    OptionsRecorded,
+    /// For the first shard: the nodes that vote in any other shard.
+    VotersOfOtherShards(BTreeSet<NodeId>),
+    /// For the other shards: the settings that are in effect in the first one.
+    Settings(ClusterSettings),
+}
+
 /// What a replica wants done.
 #[derive(Debug)]
 pub enum Effect {
@@ -253,7 +267,7 @@ pub enum Effect {
         /// The log begins behind this entry, as far as the databases need it.
         base: LogIndex,
         /// Targets up to here came with a snapshot, and this node's log may end before them; 0 for
-        /// none.
+        /// none. Without databases: the index up to which the log is applied.
         owed: LogIndex,
         /// The members as of the base.
         configuration: Configuration,

@@ -70,13 +70,13 @@ pub use databases::{
 };
 pub use driver::{Driver, Step};
 pub use error::{CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, Result};
-pub use interface::{DatabaseEffect, Effect, Input, Status};
+pub use interface::{ClusterNews, DatabaseEffect, Effect, Input, Status};
 use log_window::LogWindow;
 use member::Member;
 use members::Members;
 pub use members::{
-    Caller, FormatLevels, Guidance, GuidanceStamp, MemberStatus, OwnCluster, RoleTargets,
-    discovery, follows, gives_way, member,
+    Caller, ClusterSettings, FormatLevels, Guidance, GuidanceStamp, MemberStatus, OwnCluster,
+    RoleTargets, discovery, follows, gives_way, is_young, member,
 };
 pub use positions::Positions;
 use request::{MayWrite, SessionId};
@@ -196,6 +196,7 @@ impl Replica {
                 commit_point,
             } => self.entry_applied(database, index, commit_point),
             Input::HandOver => self.hand_over(None, self.successor()),
+            Input::Cluster(news) => self.take_news(news),
             Input::Guided(guidance) => self.guided(guidance),
             Input::Flush => self.flush(),
             Input::Room { bytes } => self.raft.step(ToRaft::Room { bytes }),

@@ -139,6 +139,11 @@ pub enum MemberRequest {
         /// The member.
         id: NodeId,
     },
+    /// Record the cluster-wide settings that a node was started with.
+    Configure {
+        /// Those that it does not specify stay as they are.
+        options: crate::ClusterSettings,
+    },
     /// Hand leadership over; answered when this node leads no longer.
     Transfer {
         /// To this voter; `None` for the best one.

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::user;
@@ -31,8 +32,9 @@ pub(crate) struct ServeArgs {
     data: Option<PathBuf>,
     /// Where the node listens for clients and other nodes [default: its address in --cluster]
     ///
-    /// Without DIR it is 127.0.0.1:9001, which only this machine reaches.
-    #[arg(long, value_name = "HOST:PORT")]
+    /// Without DIR it is 127.0.0.1:9001, which only this machine reaches. If the option is repeated,
+    /// the last one counts.
+    #[arg(long, value_name = "HOST:PORT", overrides_with = "listen")]
     listen: Option<String>,
     /// Where to listen for HTTP alone; the other port speaks it, too
     #[arg(long, value_name = "HOST:PORT")]
@@ -86,18 +88,6 @@ pub(crate) struct ServeArgs {
     /// No other node may ever have had it.
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     id: Option<u64>,
-    /// How many voters a leader keeps [default: 3, or as many as the cluster began with]
-    ///
-    /// Give all nodes the same.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
-    #[arg(help_heading = CLUSTER)]
-    voters: Option<u16>,
-    /// How many standbys a leader keeps; they have all data, and can replace voters
-    #[arg(long, value_name = "N", default_value_t = 3, help_heading = CLUSTER)]
-    standbys: u16,
-    /// How long a voter may be silent before a standby replaces it
-    #[arg(long, value_name = "TIME", default_value = "60s", help_heading = CLUSTER)]
-    voter_gone_after: humantime::Duration,
     /// A number for what can fail as a whole, such as a rack; voters are spread over these
     ///
     /// Nodes that can fail together have the same number. [default: what the cluster knows, or 0]
@@ -116,6 +106,30 @@ pub(crate) struct ServeArgs {
     /// does not start with this. [default: the newest level that this version understands]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     format_level_max: Option<u16>,
+
+    /// How many voters the cluster keeps [default: 3, or as many as it began with]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(help_heading = STORED)]
+    voters: Option<u16>,
+    /// How many standbys it keeps; they have all data, and can replace voters [default: 3]
+    #[arg(long, value_name = "N", help_heading = STORED)]
+    standbys: Option<u16>,
+    /// How long a voter may be silent before a standby replaces it [default: 60s]
+    #[arg(long, value_name = "TIME", help_heading = STORED)]
+    voter_gone_after: Option<humantime::Duration>,
+    /// Spread the shards' leaders over the voters; otherwise one node leads all shards
+    ///
+    /// The shell and the Rust client go to the leader of a database's shard. Other clients are
+    /// served through the node that leads the first shard. --spread=false turns it off again.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", help_heading = STORED)]
+    spread: Option<bool>,
+    /// Whether sessions enforce foreign keys by default [default: on]
+    ///
+    /// A session can still choose with PRAGMA foreign_keys. `off` needs format level 4.
+    #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true, help_heading = STORED)]
+    foreign_keys: Option<bool>,
 
     /// How often a leader gives a sign of life
     ///
@@ -188,12 +202,6 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "N", help_heading = CORES)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u32>,
-    /// Spread the shards' leaders over the voters; otherwise one node leads all shards
-    ///
-    /// The shell and the Rust client go to the leader of a database's shard. Other clients are
-    /// served through the node that leads the first shard. Give all nodes the same.
-    #[arg(long, help_heading = CORES)]
-    spread: bool,
     /// The cores that the shards are pinned to, taken in turn: 2,3,... [default: all]
     ///
     /// The default begins with the core that the disk interrupts. Several nodes on one machine
@@ -241,6 +249,7 @@ pub(crate) struct ServeArgs {
 
 /// The topics that the options are listed under.
 const CLUSTER: &str = "Cluster";
+const STORED: &str = "Stored in the cluster (the last node started with the option decides)";
 const ELECTIONS: &str = "Elections";
 const LIMITS: &str = "Limits for clients";
 const STORAGE: &str = "Memory, log and snapshots";
@@ -321,11 +330,8 @@ impl ServeArgs {
                     .map(|member| (member.id, member.address)),
             )
             .join(self.join)
-            .standbys(self.standbys.into())
-            .voter_gone_after(self.voter_gone_after.into())
             .timeouts(self.heartbeat.into(), self.election_timeout.into())
             .lease(self.lease)
-            .spread(self.spread)
             .cores(self.cores)
             .save_power(self.save_power)
             .transaction_bytes(self.transaction_size.as_u64())
@@ -340,52 +346,55 @@ impl ServeArgs {
             .idle_time(self.idle_time.into())
             .tls_allow_plain(self.tls_allow_plain)
             .tls_ask_clients(self.tls_ask_clients);
-        if let Some((expect, source)) = self.expect.zip(self.discover) {
-            builder = builder.discover(expect, source);
-        }
-        if let Some(files) = tls {
-            builder = builder.tls(files);
-        }
-        if let Some(address) = self.http {
-            builder = builder.http(address);
-        }
-        if let Some(spin) = self.spin {
-            builder = builder.spin(spin);
-        }
-        if let Some(id) = self.id {
-            builder = builder.id(id);
-        }
-        if let Some(address) = self.address {
-            builder = builder.address(address);
-        }
-        if let Some(voters) = self.voters {
-            builder = builder.voters(voters.into());
-        }
-        if let Some(failure_domain) = self.failure_domain {
-            builder = builder.failure_domain(failure_domain);
-        }
-        if let Some(weight) = self.weight {
-            builder = builder.weight(weight);
-        }
-        if let Some(level) = self.format_level_max {
-            builder = builder.format_level_max(level);
-        }
-        if let Some(shards) = self.shards {
-            builder = builder.shards(shards);
-        }
-        if let Some(directory) = self.vacuum_into {
-            builder = builder.vacuum_into(directory);
-        }
-        let hosts = self.http_allow_host.into_iter();
-        builder = hosts.fold(builder, NodeBuilder::http_allow_host);
-        let origins = self.http_allow_origin.into_iter();
-        builder = origins.fold(builder, NodeBuilder::http_allow_origin);
+        let discovery = self.expect.zip(self.discover);
+        builder = set(builder, discovery, |it, (expect, source)| {
+            it.discover(expect, source)
+        });
+        builder = set(builder, tls, NodeBuilder::tls);
+        builder = set(builder, self.http, NodeBuilder::http);
+        builder = set(builder, self.spin, NodeBuilder::spin);
+        builder = set(builder, self.id, NodeBuilder::id);
+        builder = set(builder, self.address, NodeBuilder::address);
+        builder = set(builder, self.voters.map(Into::into), NodeBuilder::voters);
+        builder = set(
+            builder,
+            self.standbys.map(Into::into),
+            NodeBuilder::standbys,
+        );
+        let gone_after = self.voter_gone_after.map(Into::into);
+        builder = set(builder, gone_after, NodeBuilder::voter_gone_after);
+        builder = set(builder, self.spread, NodeBuilder::spread);
+        builder = set(builder, self.foreign_keys, NodeBuilder::foreign_keys);
+        builder = set(builder, self.failure_domain, NodeBuilder::failure_domain);
+        builder = set(builder, self.weight, NodeBuilder::weight);
+        builder = set(
+            builder,
+            self.format_level_max,
+            NodeBuilder::format_level_max,
+        );
+        builder = set(builder, self.shards, NodeBuilder::shards);
+        builder = set(builder, self.vacuum_into, NodeBuilder::vacuum_into);
+        builder = set(builder, self.http_allow_host, NodeBuilder::http_allow_host);
+        builder = set(
+            builder,
+            self.http_allow_origin,
+            NodeBuilder::http_allow_origin,
+        );
         for text in &self.extension {
             let (path, entry_point) = split_extension(text);
             builder = builder.extension(path, entry_point);
         }
         builder
     }
+}
+
+/// Calls `setter` with each value of an option that is optional or repeatable.
+fn set<T>(
+    builder: NodeBuilder,
+    values: impl IntoIterator<Item = T>,
+    setter: impl FnMut(NodeBuilder, T) -> NodeBuilder,
+) -> NodeBuilder {
+    values.into_iter().fold(builder, setter)
 }
 
 /// Runs a node until it is told to stop or cannot go on.
@@ -411,9 +420,10 @@ pub(crate) fn run(args: ServeArgs, tls: Option<TlsFiles>) -> Result<(), NodeErro
     }
     allow_descriptors();
     // Before the node starts its thread, so that no signal finds the default action.
-    let mut signals = Signals::new([SIGINT, SIGTERM]).map_err(|error| NodeError::Settings {
-        what: format!("signals cannot be handled: {error}"),
-    })?;
+    let mut signals =
+        Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(|error| NodeError::Settings {
+            what: format!("signals cannot be handled: {error}"),
+        })?;
     let node = args.into_builder(&data, listen, tls).start()?;
     if let Some(address) = node.listens_at() {
         tracing::info!("listening on {address}");
@@ -423,9 +433,13 @@ pub(crate) fn run(args: ServeArgs, tls: Option<TlsFiles>) -> Result<(), NodeErro
     }
     let stop = node.stopper();
     std::thread::spawn(move || {
-        if signals.forever().next().is_some() {
-            tracing::info!("stopping");
-            stop();
+        for signal in signals.forever() {
+            if signal == SIGHUP {
+                info!("SIGHUP is ignored: certificates are reloaded automatically");
+            } else {
+                info!("stopping");
+                return stop();
+            }
         }
     });
     user::apply_regain(&node, &data);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::NodeId;
-use ringlite_replica::{SHARDS_MAX, request::MemberRequest};
+use ringlite_replica::{ClusterSettings, SHARDS_MAX, request::MemberRequest};
 
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::executor;
@@ -35,6 +35,8 @@ pub(crate) struct Introduction {
     pub(crate) weight: Option<u64>,
     /// For how many databases it has file descriptors; `None` for what the cluster knows.
     pub(crate) databases_max: Option<u16>,
+    /// Cluster-wide settings for the leader to record.
+    pub(crate) options: ClusterSettings,
 }
 
 impl Introduction {
@@ -49,6 +51,7 @@ impl Introduction {
             was_member: identity.cluster.is_some(),
             databases_max: self.databases_max.unwrap_or(0).into(),
             format_level_max: identity.format_level_max.0.into(),
+            settings: self.options.encode().to_vec(),
         }
     }
 

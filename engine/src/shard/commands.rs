@@ -41,6 +41,11 @@ pub(crate) enum ShardCommand {
     LongestHold(flume::Sender<Hold>),
     FormatLevels(flume::Sender<FormatLevels>),
     Databases(flume::Sender<Vec<DatabaseEntry>>),
+    /// Checks that a node which wants to join has file descriptors for this shard's databases.
+    CheckNewcomer {
+        databases_max: Option<u16>,
+        reply: flume::Sender<Result<()>>,
+    },
     Backup {
         database: String,
         pieces: flume::Sender<Result<BackupPiece>>,
@@ -54,7 +59,7 @@ pub(crate) enum ShardCommand {
     AwaitRestoreWrites(flume::Sender<()>),
     /// Ends the transactions that have used rights which are revoked.
     RightsChanged,
-    /// Looks at what the first shard has told the others.
+    /// Looks at what the shards of the node have published for each other.
     Follow,
     Stop,
 }
@@ -92,6 +97,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
             | ShardCommand::AwaitRestoreWrites(_)
+            | ShardCommand::CheckNewcomer { .. }
             // A shard looks at that when it starts.
             | ShardCommand::RightsChanged
             | ShardCommand::Follow => {}
@@ -138,8 +144,15 @@ impl Shard {
                     };
                     executor::spawn(written).detach();
                 }
+                ShardCommand::CheckNewcomer {
+                    databases_max,
+                    reply,
+                } => {
+                    let checked = self.with_replica(|at| at.check_newcomer(false, databases_max));
+                    drop(reply.send(checked));
+                }
                 ShardCommand::RightsChanged => self.revoke_rights(),
-                ShardCommand::Follow => self.follow(),
+                ShardCommand::Follow => self.follow_other_shards(),
                 ShardCommand::Stop => return,
             }
         }

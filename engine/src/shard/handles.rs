@@ -3,9 +3,11 @@
 //! Shards share nothing on the way of a commit: each has its own executor, Raft group, log and
 //! databases.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use ringlite_replica::{Guidance, ShardPlace, shard_of};
+use ringlite_raft::NodeId;
+use ringlite_replica::{ClusterSettings, Guidance, ShardPlace, shard_of};
 
 use super::commands::{Commands, ShardCommand};
 use super::readers::Readers;
@@ -28,6 +30,10 @@ struct Known {
     handles: OnceLock<Box<[ShardHandle]>>,
     /// What the first shard has told the others.
     guidance: Mutex<Option<Guidance>>,
+    /// The settings in effect; `None` until the first shard has read its log.
+    settings: Mutex<Option<ClusterSettings>>,
+    /// The voters that each shard but the first needs.
+    voters: Mutex<BTreeMap<u32, BTreeSet<NodeId>>>,
     users: Arc<Users>,
     /// Where the members are reached.
     members: Mutex<Arc<[String]>>,
@@ -41,17 +47,11 @@ impl Shards {
 
     /// Where the members are reached, as the first shard knows it.
     pub(crate) fn members(&self) -> Arc<[String]> {
-        let members = self.0.members.lock();
-        Arc::clone(&members.unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.0.members))
     }
 
     pub(crate) fn set_members(&self, addresses: impl Iterator<Item = String>) {
-        let mut members = self
-            .0
-            .members
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        *members = addresses.collect();
+        *lock(&self.0.members) = addresses.collect();
     }
 
     /// Makes the shards known, in their order. To be called once.
@@ -89,22 +89,54 @@ impl Shards {
 
     /// What the first shard has told the others last.
     pub(crate) fn guidance(&self) -> Option<Guidance> {
-        self.lock_guidance().clone()
+        lock(&self.0.guidance).clone()
     }
 
     /// Tells all shards but the first what that one has decided.
     pub(crate) fn guide(&self, guidance: Guidance) {
-        *self.lock_guidance() = Some(guidance);
-        for other in self.all().unwrap_or_default().iter().skip(1) {
-            // A shard that has stopped follows nobody.
-            drop(other.commands.send(ShardCommand::Follow));
+        *lock(&self.0.guidance) = Some(guidance);
+        self.notify_followers();
+    }
+
+    /// The cluster-wide settings in effect; `None` until the first shard has read its log.
+    pub(crate) fn settings(&self) -> Option<ClusterSettings> {
+        *lock(&self.0.settings)
+    }
+
+    /// Publishes the first shard's settings. Returns the previous ones.
+    pub(crate) fn set_settings(&self, settings: ClusterSettings) -> Option<ClusterSettings> {
+        let before = lock(&self.0.settings).replace(settings);
+        if before != Some(settings) {
+            self.notify_followers();
+        }
+        before
+    }
+
+    /// The nodes that vote in any shard but the first.
+    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+        lock(&self.0.voters).values().flatten().copied().collect()
+    }
+
+    /// Publishes the voters that a shard needs, for the first shard.
+    pub(crate) fn set_voters(&self, shard: u32, voters: &BTreeSet<NodeId>) {
+        let before = lock(&self.0.voters).insert(shard, voters.clone());
+        if before.as_ref() != Some(voters) {
+            notify(self.all().unwrap_or_default().iter().take(1));
         }
     }
 
-    fn lock_guidance(&self) -> MutexGuard<'_, Option<Guidance>> {
-        self.0
-            .guidance
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+    fn notify_followers(&self) {
+        notify(self.all().unwrap_or_default().iter().skip(1));
     }
+}
+
+fn notify<'a>(shards: impl Iterator<Item = &'a ShardHandle>) {
+    for shard in shards {
+        // A shard that has stopped follows nobody.
+        drop(shard.commands.send(ShardCommand::Follow));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

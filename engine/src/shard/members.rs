@@ -1,11 +1,13 @@
 //! A shard and the other members: who they are, the links with them, and what they are told.
 
+mod settings;
+
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_raft::NodeId;
 use ringlite_replica::{
-    Error, Input, NodeAddress, Replica,
+    ClusterNews, Error, Input, NodeAddress, Replica,
     member::Member,
     request::{Request, SessionOptions},
 };
@@ -56,8 +58,13 @@ impl Shard {
             };
             return asked.reply().await.map(drop).map_err(refused);
         }
-        // Only the leader is asked, and no other member: one that was recovered leads another
-        // cluster.
+        self.introduce_to_leader(introduction).await
+    }
+
+    /// The same over the network. Only the leader is asked, and no other member: one that was
+    /// recovered leads another cluster.
+    async fn introduce_to_leader(&self, introduction: &Introduction) -> Result<(), ClientError> {
+        let identity = self.peers.identity();
         let leader = self.leader().map(|leader| leader.address);
         let leader: Vec<String> = leader.into_iter().collect();
         let tls = self.peers.tls();
@@ -70,6 +77,9 @@ impl Shard {
         if self.place().is_first() {
             let addresses = members.iter().map(|member| member.address.clone());
             self.shards.set_members(addresses);
+            self.publish_settings();
+        } else {
+            executor::spawn(Rc::clone(self).publish_voters()).detach();
         }
         let described = members
             .iter()
@@ -90,6 +100,30 @@ impl Shard {
         }
         let members: Vec<_> = members.iter().map(storage::KnownMember::from).collect();
         self.run_links(self.peers.set(&members));
+    }
+
+    /// Publishes the voters that this shard needs, until its configuration is committed.
+    async fn publish_voters(self: Rc<Self>) {
+        while !self.has_halted() {
+            let voters = self.with_replica(Replica::needed_voters);
+            self.shards.set_voters(self.place().number, &voters);
+            let raft = self.with_replica(Replica::consensus);
+            if raft.configuration_index <= raft.commit {
+                return;
+            }
+            executor::sleep(TICK).await;
+        }
+    }
+
+    /// Takes what the other shards of the node have published for this one.
+    pub(crate) fn follow_other_shards(&self) {
+        if self.place().is_first() {
+            let voters = ClusterNews::VotersOfOtherShards(self.shards.voters());
+            self.push(Input::Cluster(voters));
+        } else {
+            self.follow_settings();
+            self.follow();
+        }
     }
 
     /// Hands leadership over, if this node has it and somebody can take it, and waits for the end

@@ -1,7 +1,8 @@
 //! A data directory that a node holds.
 
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -57,9 +58,6 @@ impl DataDirectory {
         owner: &Owner<'_>,
         segment_bytes: u64,
     ) -> Result<Self, StorageError> {
-        let make = |path: &Path| {
-            std::fs::create_dir_all(path).map_err(|source| StorageError::io("make", path, source))
-        };
         reject_file(root)?;
         make(root)?;
         // The ring opens files without a current directory, so that only whole paths will do.
@@ -119,8 +117,7 @@ impl DataDirectory {
         for directory in self.shards() {
             let shard = directory.shard();
             for path in [shard.log(), shard.databases(), directory.temporary()] {
-                std::fs::create_dir_all(&path)
-                    .map_err(|source| StorageError::io("make", &path, source))?;
+                make(&path)?;
             }
         }
         Ok(())
@@ -255,6 +252,19 @@ impl DataDirectory {
             _ => self.shard().path().join("tmp"),
         }
     }
+}
+
+/// Creates directories that only the node's user can access.
+pub(super) fn private() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder
+}
+
+/// Creates a private directory and its missing parents. Existing ones keep their permissions.
+fn make(path: &Path) -> Result<(), StorageError> {
+    let made = private().recursive(true).create(path);
+    made.map_err(|source| StorageError::io("make", path, source))
 }
 
 /// Takes a directory that exists away from every node, until the file is closed.
@@ -447,7 +457,7 @@ fn begin_again(
     }
     let aside = root.join(format!("set-aside-{:016x}", gave_way.incarnation));
     let failed = |source| StorageError::io("set aside what is in", root, source);
-    std::fs::create_dir_all(&aside).map_err(failed)?;
+    make(&aside)?;
     // Should this be interrupted, it goes on with the rest.
     for shard in (0..gave_way.shards).map(|shard| shard_directory::path_in(root, shard)) {
         if let Some(name) = shard.file_name().filter(|_| shard.exists()) {

@@ -352,9 +352,9 @@ impl Forced {
             role: MemberRole::Voter,
             context: described.context(),
         };
-        match Configuration::new(vec![member]) {
-            // The log may hold what the level allows.
-            Ok(configuration) => configuration.with_format_level(self.configuration.format_level()),
+        // The log may hold what the level allows, and the settings still apply.
+        match self.configuration.with_members(vec![member]) {
+            Ok(configuration) => configuration,
             Err(error) => unreachable!("one voter is a configuration: {error}"),
         }
     }
@@ -384,7 +384,7 @@ impl Forced {
             .map(name)
             .find(|path| !path.exists())
             .unwrap_or_else(|| name(0));
-        match std::fs::create_dir(&path) {
+        match directory::private().create(&path) {
             Ok(()) => Ok(path),
             Err(source) => Err(StorageError::io("make", &path, source)),
         }
@@ -424,9 +424,11 @@ impl Forced {
 fn ended_behind(recovered: &Recovered) -> Result<Vec<DatabaseId>, StorageError> {
     let databases = &recovered.manifest.databases;
     let applied = databases.iter().map(|database| database.applied).max();
+    // A manifest without databases has that index in another field.
+    let applied = applied.unwrap_or(recovered.manifest.owed);
     let mut made = BTreeSet::new();
     for record in &recovered.log().records {
-        if record.kind != EntryKind::Data || Some(record.index) > applied {
+        if record.kind != EntryKind::Data || record.index > applied {
             continue;
         }
         // What cannot be read a start refuses, too, and says why.

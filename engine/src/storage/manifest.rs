@@ -45,6 +45,7 @@ pub struct Manifest {
     pub log: LogStart,
     /// Targets up to here are of an installed snapshot: the files came from another node, so that
     /// they are no evidence of what this node's log has held. 0 once the log holds it durably.
+    /// Without databases: the index up to which the log was applied.
     pub owed: LogIndex,
     /// The files of a snapshot have become the databases, and may still lie under other names; see
     /// `Staging`.

@@ -48,6 +48,7 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             was_member,
             databases_max,
             format_level_max,
+            settings,
         } => {
             for number in [id, incarnation, failure_domain, weight, shards] {
                 put_u64(out, *number);
@@ -56,6 +57,9 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             put_u64(out, u64::from(*was_member));
             put_u64(out, *databases_max);
             put_u64(out, *format_level_max);
+            if !settings.is_empty() {
+                put_blob(out, settings);
+            }
         }
         Request::LeaderOf { database } => put_text(out, database),
         Request::LogIn { user, password } => {
@@ -111,6 +115,10 @@ pub(super) fn decode(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, Wir
             format_level_max: match body.left() {
                 0 => 0,
                 _ => body.u64("the highest format level that it understands")?,
+            },
+            settings: match body.left() {
+                0 => Vec::new(),
+                _ => body.blob("the settings of the cluster")?.to_owned(),
             },
         },
         kind::LEADER_OF => Request::LeaderOf {

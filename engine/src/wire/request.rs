@@ -261,6 +261,8 @@ pub enum Request {
         databases_max: u64,
         /// The highest format level that it understands; 0 for an older node, which does not tell.
         format_level_max: u64,
+        /// Encoded cluster-wide settings to record; empty for none. An older leader ignores them.
+        settings: Vec<u8>,
     },
     /// 0x98, ours: who leads the shard of a database; answered as [`Request::Leader`] is.
     LeaderOf {

@@ -23,8 +23,22 @@ fn three() -> Configuration {
 #[test]
 fn the_bytes_are_those_of_the_golden_file() {
     let raised = three().with_format_level(FormatLevel(0x0102));
-    let both = [three(), raised].map(|configuration| configuration.encode().to_vec());
-    hex::check("configuration.hex", &both);
+    let all = [three(), raised, with_settings()];
+    let all = all.map(|configuration| configuration.encode().to_vec());
+    hex::check("configuration.hex", &all);
+}
+
+fn with_settings() -> Configuration {
+    let raised = three().with_format_level(FormatLevel::SETTINGS);
+    raised.with_settings(Bytes::from_static(b"set"))
+}
+
+#[test]
+fn settings_survive_encoding_and_changes_of_members() {
+    let decoded = Configuration::decode(with_settings().encode());
+    assert_eq!(decoded, Ok(with_settings()));
+    let changed = with_settings().changed(&MembershipChange::Remove { id: NodeId(3) });
+    assert_eq!(changed.expect("a possible change").settings(), "set");
 }
 
 #[test]
@@ -167,7 +181,7 @@ proptest! {
     #[test]
     fn whatever_can_be_read_is_what_would_be_written(
         members in any_members(),
-        level in 0..3_u16,
+        level in 0..6_u16,
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
         cut in any::<prop::sample::Index>(),

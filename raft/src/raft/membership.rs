@@ -8,6 +8,7 @@ use crate::progress::Progress;
 use crate::refusal::{ChangeError, NotLeader, Unfit};
 use crate::status::{Membership, PeerStatus, Role};
 use crate::types::{EntryId, LogIndex, NodeId};
+use bytes::Bytes;
 
 impl Raft {
     /// The newest configuration in this node's log, committed or not: the one that counts.
@@ -57,14 +58,19 @@ impl Raft {
     }
 
     /// Appends an entry behind which the log may hold more than before, and returns its index. It
-    /// counts as a change of the members does.
+    /// counts as a change of the members does. The same entry stores `settings`.
     ///
     /// # Errors
     /// It is not possible now. Nothing was appended.
     ///
     /// # Panics
-    /// If the level is no higher than before, or higher than this node understands.
-    pub fn raise_format_level(&mut self, to: FormatLevel) -> Result<LogIndex, ChangeError> {
+    /// If the level is no higher than before, or higher than this node understands; and as
+    /// [`Configuration::with_settings`].
+    pub fn raise_format_level(
+        &mut self,
+        to: FormatLevel,
+        settings: Bytes,
+    ) -> Result<LogIndex, ChangeError> {
         let configuration = self.changeable()?;
         let reached = configuration.format_level();
         assert!(
@@ -72,7 +78,23 @@ impl Raft {
             "format level {to} follows on {reached}"
         );
         let raised = configuration.clone().with_format_level(to);
-        Ok(self.append_own(EntryKind::Configuration, raised.encode()))
+        Ok(self.append_own(
+            EntryKind::Configuration,
+            raised.with_settings(settings).encode(),
+        ))
+    }
+
+    /// Appends an entry with other [settings](Configuration::settings), and returns its index. It
+    /// counts as a change of the members does.
+    ///
+    /// # Errors
+    /// It is not possible now. Nothing was appended.
+    ///
+    /// # Panics
+    /// As [`Configuration::with_settings`].
+    pub fn change_settings(&mut self, settings: Bytes) -> Result<LogIndex, ChangeError> {
+        let changed = self.changeable()?.clone().with_settings(settings);
+        Ok(self.append_own(EntryKind::Configuration, changed.encode()))
     }
 
     /// The newest configuration, if this leader may let another one follow now.

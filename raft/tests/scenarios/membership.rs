@@ -375,7 +375,10 @@ fn raised_entry(index: u64, level: u16) -> Entry {
 fn the_format_level_is_raised_like_the_members_are_changed() {
     let mut a = serving();
     let newest = FormatLevel::NEWEST;
-    assert_eq!(a.raise_format_level(newest), Ok(LogIndex(3)));
+    assert_eq!(
+        a.raise_format_level(newest, bytes::Bytes::new()),
+        Ok(LogIndex(3))
+    );
     turn(&mut a);
     assert_eq!(
         a.configuration().format_level(),

@@ -103,7 +103,7 @@ impl Cluster {
         let is_first_level = raft.configuration().format_level() < FormatLevel::NEWEST;
         if is_first_level && random.per_mille(50) {
             // As with any change, a refusal is fine.
-            let _ = raft.raise_format_level(FormatLevel::NEWEST);
+            let _ = raft.raise_format_level(FormatLevel::NEWEST, "settings".into());
             return;
         }
         let id = NodeId(random.between(1, size));

@@ -65,7 +65,7 @@ pub(crate) struct Settings {
 fn first_format_level_max(scheme: Option<Scheme>, random: &mut Random) -> FormatLevel {
     let newest = FormatLevel::NEWEST;
     match scheme {
-        None => random.one_of(&[FormatLevel(0), FormatLevel(2), newest, newest]),
+        None => random.one_of(&[FormatLevel(0), FormatLevel(2), FormatLevel(3), newest]),
         Some(_) => newest,
     }
 }
@@ -167,8 +167,9 @@ impl Settings {
         raft.window_bytes_max = self.window_bytes_max;
         raft.log_cache_bytes_max = self.log_cache_bytes_max;
         let mut config = Config::new(raft, identity.known.clone());
-        config.roles = self.roles;
-        config.voter_gone_ticks = self.voter_gone_ticks;
+        config.options.voters = Some(self.roles.voters);
+        config.options.standbys = Some(self.roles.standbys);
+        config.options.voter_gone_ticks = Some(self.voter_gone_ticks);
         config.member_wait_ticks = 150;
         config.write_wait_ticks = 60;
         config.write_idle_ticks = self.write_idle_ticks;

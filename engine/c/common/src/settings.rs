@@ -177,6 +177,7 @@ fn with(builder: NodeBuilder, name: &str, value: &str) -> Parsed<Option<NodeBuil
         "snapshot-rate" => builder.snapshot_rate(bytes_within(value, &SNAPSHOT_RATES)?),
         "shards" => builder.shards(parse(value)?),
         "spread" => builder.spread(parse(value)?),
+        "foreign-keys" => builder.foreign_keys(on_or_off(value)?),
         "cores" => builder.cores(list(value, parse::<usize>)?),
         "save-power" => builder.save_power(parse(value)?),
         "spin" => builder.spin(spin_time(value)?),
@@ -194,6 +195,15 @@ fn with(builder: NodeBuilder, name: &str, value: &str) -> Parsed<Option<NodeBuil
 fn parse<T: FromStr<Err: Display>>(text: &str) -> Parsed<T> {
     let parsed = text.trim().parse();
     parsed.map_err(|error: T::Err| error.to_string())
+}
+
+/// Also accepts the notation of a switch, which is what Python's `True` and `False` become.
+fn on_or_off(text: &str) -> Parsed<bool> {
+    match text.trim() {
+        "on" | "true" => Ok(true),
+        "off" | "false" => Ok(false),
+        _ => Err("it is `on` or `off`".into()),
+    }
 }
 
 fn list<T>(text: &str, item: impl Fn(&str) -> Parsed<T>) -> Parsed<Vec<T>> {
@@ -281,6 +291,7 @@ mod tests {
             .wal_bytes(1 << 20)
             .cores([2, 3])
             .lease(true)
+            .foreign_keys(false)
             .extension("/b:c/a.so", None)
             .extension("b.so", Some("init"));
         let values = [
@@ -291,6 +302,7 @@ mod tests {
             ("wal-size", "1MiB"),
             ("cores", "2,3"),
             ("lease", "true"),
+            ("foreign-keys", "off"),
             ("extension", "/b:c/a.so"),
             ("extension", "b.so:init"),
         ];

@@ -5,14 +5,17 @@
 //! no other change is under way; so a goal that takes several changes, and one that is asked for
 //! again after a change of leaders, need no memory of what was done.
 
-use ringlite_raft::{ChangeError, LogIndex, MemberRole, Membership, MembershipChange, NodeId};
+use bytes::Bytes;
+use ringlite_raft::{
+    ChangeError, FormatLevel, LogIndex, MemberRole, Membership, MembershipChange, NodeId,
+};
 
 use super::following::voter_lost_by;
 use super::member::{Member, check_address};
 use super::roles::{Candidate, Presence, next_change};
 use crate::clients::Until;
 use crate::request::{MemberRequest, Reply, RequestId};
-use crate::{Effect, Error, Replica};
+use crate::{ClusterSettings, Effect, Error, Replica};
 
 /// How many requests may be under way.
 const GOALS_MAX: usize = 64;
@@ -35,6 +38,8 @@ pub(super) struct Goal {
 enum Step {
     Done(Reply),
     Change(MembershipChange),
+    /// The configuration has to store these settings.
+    Store(Bytes),
     /// Something has to happen first; what is the matter if it does not.
     Wait(&'static str),
 }
@@ -151,6 +156,7 @@ impl Replica {
         if !self.serving || self.is_flushing() {
             return;
         }
+        self.record_own_options();
         let mut goals = std::mem::take(&mut self.members.goals);
         goals.retain_mut(|goal| self.pursue(goal));
         goals.append(&mut self.members.goals);
@@ -176,23 +182,39 @@ impl Replica {
                 "without it, those of the voters that answer would be no majority: bring the \
                  others back, or remove one of them first",
             ),
+            Step::Change(change) => self.after_other_shards(change).map_or(
+                Step::Wait(
+                    "other shards still need the member's vote: leave the node running, and retry",
+                ),
+                Step::Change,
+            ),
             step => step,
         });
-        match step {
-            Ok(Step::Done(reply)) => self.answer(id, Ok(reply), Until::AllOfTheLog),
-            Ok(Step::Change(change)) => match self.raft.change_membership(&change) {
-                Ok(_) => return true,
-                Err(error) if may_pass(&error) && self.now < goal.deadline => return true,
-                Err(ChangeError::NotLeader(_)) => self.refuse(id, self.not_leader()),
-                Err(error) => {
-                    let error = refused(error.to_string());
-                    self.answer(id, Err(error), Until::AllOfTheLog);
-                }
-            },
+        let proposed = match step {
+            Ok(Step::Change(change)) => self.raft.change_membership(&change),
+            Ok(Step::Store(settings)) => self.raft.change_settings(settings),
             Ok(Step::Wait(_)) if self.now < goal.deadline => return true,
-            Ok(Step::Wait(what)) => self.refuse(id, Error::Busy { what }),
-            Err(error) => self.answer(id, Err(error), Until::AllOfTheLog),
+            Ok(Step::Wait(what)) => {
+                self.refuse(id, Error::Busy { what });
+                return false;
+            }
+            Ok(Step::Done(reply)) => return self.end_goal(id, Ok(reply)),
+            Err(error) => return self.end_goal(id, Err(error)),
+        };
+        match proposed {
+            Ok(_) => true,
+            Err(error) if may_pass(&error) && self.now < goal.deadline => true,
+            Err(ChangeError::NotLeader(_)) => {
+                self.refuse(id, self.not_leader());
+                false
+            }
+            Err(error) => self.end_goal(id, Err(refused(error.to_string()))),
         }
+    }
+
+    /// Answers a goal. Returns false, as [`Replica::pursue`] does then.
+    fn end_goal(&mut self, id: RequestId, reply: Result<Reply, Error>) -> bool {
+        self.answer(id, reply, Until::AllOfTheLog);
         false
     }
 
@@ -287,8 +309,19 @@ impl Replica {
                     None => Err(no_member(*id)),
                 }
             }
+            MemberRequest::Configure { options } => self.step_to_settings(*options),
             MemberRequest::Transfer { .. } => unreachable!("a transfer is no goal"),
         }
+    }
+
+    fn step_to_settings(&self, options: ClusterSettings) -> Result<Step, Error> {
+        if self.format_level() < FormatLevel::SETTINGS {
+            // Not a wait: the level may stay for days, and a waiting goal blocks changes of roles.
+            let what = "the cluster has not reached the format level that stores settings";
+            return Err(Error::Busy { what });
+        }
+        let settings = self.settings_with(options);
+        Ok(settings.map_or(Step::Done(Reply::Done), Step::Store))
     }
 
     fn step_to_role(&self, member: &Member, role: MemberRole) -> Step {
@@ -380,7 +413,14 @@ impl Replica {
     }
 
     /// Whether a node may join that the members do not know.
-    fn check_newcomer(&self, was_member: bool, databases_max: Option<u16>) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// It was removed, or has too few file descriptors for the databases of this shard.
+    pub fn check_newcomer(
+        &self,
+        was_member: bool,
+        databases_max: Option<u16>,
+    ) -> Result<(), Error> {
         if was_member {
             return Err(refused(
                 "the node was removed from the cluster; start it with an empty data directory and \
@@ -446,15 +486,17 @@ impl Replica {
         if !can_change || self.raft.configuration().members().len() < 2 {
             return;
         }
-        let candidates = self.candidates();
-        if let Some((id, role)) = next_change(&candidates, self.config.roles) {
-            let change = MembershipChange::SetRole { id, role };
+        let settings = self.settings();
+        let candidates = self.candidates(settings.voter_gone_ticks());
+        if let Some((id, role)) = next_change(&candidates, settings.roles())
+            && let Some(change) = self.after_other_shards(MembershipChange::SetRole { id, role })
+        {
             // What is not possible now may be so with the next tick.
             drop(self.raft.change_membership(&change));
         }
     }
 
-    fn candidates(&self) -> Vec<Candidate> {
+    fn candidates(&self, voter_gone_ticks: u64) -> Vec<Candidate> {
         let own = self.raft.id();
         let presence = |id: NodeId| {
             let mut peers = self.raft.peers();
@@ -463,7 +505,7 @@ impl Replica {
                 Some(peer) => u64::from(peer.silent_ticks),
                 None => u64::MAX,
             };
-            if silent >= self.config.voter_gone_ticks {
+            if silent >= voter_gone_ticks {
                 Presence::Gone
             } else if silent >= u64::from(self.config.raft.election_timeout_ticks_min) {
                 Presence::Silent

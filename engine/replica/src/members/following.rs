@@ -6,6 +6,11 @@
 //! change at a time, by the rules of its own log: a voter is made of who has caught up with *this*
 //! log. A leader whose node is behind with the first shard's log may undo a step of another one;
 //! that is put right as soon as it knows more, and no step can lose anything that is committed.
+//!
+//! The first shard waits for the others before it removes a member or makes it a spare, see
+//! `after_other_shards`.
+
+use std::collections::BTreeSet;
 
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
@@ -104,11 +109,41 @@ impl Replica {
         self.members.following.guidance = Some(guidance);
     }
 
+    /// The nodes whose vote this shard may need: the voters of the committed configuration and of
+    /// the newest one.
+    pub fn needed_voters(&self) -> BTreeSet<NodeId> {
+        let committed = self.raft.configuration_at(self.raft.commit());
+        let both = committed.into_iter().chain([self.raft.configuration()]);
+        both.flat_map(ringlite_raft::Configuration::voters)
+            .collect()
+    }
+
+    /// The step that the first shard may take towards `change` now; `None` if it has to wait.
+    ///
+    /// A member stays a standby for as long as it votes in another shard. Once removed, it may be
+    /// switched off, which could cost that shard its quorum. As a spare it would receive no log,
+    /// and never learn that it has to give up the shards that it leads.
+    pub(super) fn after_other_shards(&self, change: MembershipChange) -> Option<MembershipChange> {
+        let id = change.member();
+        let ends_replication = match &change {
+            MembershipChange::Remove { .. } => true,
+            MembershipChange::SetRole { role, .. } => !role.replicates(),
+            _ => false,
+        };
+        if !ends_replication || !self.members.voters_of_other_shards.contains(&id) {
+            return Some(change);
+        }
+        let role = MemberRole::Standby;
+        let is_voter = self.raft.configuration().is_voter(id);
+        is_voter.then_some(MembershipChange::SetRole { id, role })
+    }
+
     /// This node has just been elected.
     pub(crate) fn settle_as_leader(&mut self) {
         let timeout = u64::from(self.config.raft.election_timeout_ticks_max);
         self.members.following.settled_at = self.now + SETTLE_TIMEOUTS * timeout;
         self.members.following.attempt = None;
+        self.note_found_roles();
     }
 
     /// Whether it has led for so long that it may hand leadership over.
@@ -219,7 +254,7 @@ impl Replica {
 
     fn wanted_leader(&self, guidance: &Guidance) -> Option<NodeId> {
         let first = guidance.leader?;
-        if !self.config.spread {
+        if !self.settings().spreads() {
             return Some(first);
         }
         let voters = guidance.members.iter();

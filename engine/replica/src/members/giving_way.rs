@@ -8,6 +8,10 @@
 //! An address may also have changed hands, and members of an old cluster call at one that is not
 //! theirs any more. They must not stop a healthy node. So only a node gives way that is alone and
 //! has just begun.
+//!
+//! If other nodes have lost their directories too, they may join the new cluster before the first
+//! call. Such a cluster gives way on stronger evidence, which the nodes collect among each other
+//! (`peers/giving_way.rs` in the engine).
 
 /// How long after the beginning of its cluster a node gives way, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;
@@ -33,12 +37,25 @@ pub struct Caller {
     pub means_member: bool,
 }
 
+/// Whether something that began at `since` is young enough to give way at the time `now`.
+pub fn is_young(since: u64, now: u64) -> bool {
+    since != 0 && (since..since.saturating_add(YOUNG_SECONDS)).contains(&now)
+}
+
+impl Caller {
+    /// Whether it is of another cluster than `own`, and takes the node for a member of that one.
+    pub fn claims_from(&self, own: u128) -> bool {
+        ![0, own].contains(&self.cluster) && self.means_member
+    }
+}
+
 /// Whether the node, which has heard the call at the time `now`, has to leave its address to the
 /// cluster of the caller.
 pub fn gives_way(own: &OwnCluster, caller: &Caller, now: u64) -> bool {
-    let is_young = (own.begun..own.begun.saturating_add(YOUNG_SECONDS)).contains(&now);
-    let is_other = ![0, own.cluster].contains(&caller.cluster);
-    own.members == 1 && is_young && is_other && caller.means_member && !mutation!(StrangerStays)
+    own.members == 1
+        && is_young(own.begun, now)
+        && caller.claims_from(own.cluster)
+        && !mutation!(StrangerStays)
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ impl Replica {
         let to = self.common_format_level().min(limit);
         if to > reached {
             // What is not possible now may be so with the next tick.
-            drop(self.raft.raise_format_level(to));
+            drop(self.raft.raise_format_level(to, self.settings_at(to)));
         }
     }
 

@@ -9,20 +9,23 @@ mod level;
 pub mod member;
 mod roles;
 mod room;
+mod settings;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringlite_raft::{FormatLevel, NodeId};
 
-use crate::Replica;
+use crate::{ClusterNews, Replica};
 use changes::Goal;
 pub use changes::MemberStatus;
 use following::Following;
 pub use following::{Guidance, GuidanceStamp, follows};
-pub use giving_way::{Caller, OwnCluster, gives_way};
+pub use giving_way::{Caller, OwnCluster, gives_way, is_young};
 use handover::{Handover, HeldBack};
 pub use level::FormatLevels;
 pub use roles::RoleTargets;
+pub use settings::ClusterSettings;
+use settings::Settings;
 
 /// What a replica does about the members of the cluster.
 #[derive(Debug, Default)]
@@ -30,6 +33,9 @@ pub(crate) struct Members {
     /// What clients want changed.
     goals: Vec<Goal>,
     following: Following,
+    /// On the first shard: the nodes that vote in any other shard, as far as this node knows.
+    voters_of_other_shards: BTreeSet<NodeId>,
+    settings: Settings,
     handover: Option<Handover>,
     /// Requests that wait for the end of the handover.
     held_back: VecDeque<HeldBack>,
@@ -52,6 +58,14 @@ impl Members {
 }
 
 impl Replica {
+    pub(crate) fn take_news(&mut self, news: ClusterNews) {
+        match news {
+            ClusterNews::OptionsRecorded => self.options_recorded(),
+            ClusterNews::VotersOfOtherShards(ids) => self.members.voters_of_other_shards = ids,
+            ClusterNews::Settings(settings) => self.adopt_settings(settings),
+        }
+    }
+
     /// The connection from a node broke.
     pub(crate) fn peer_lost(&mut self, peer: NodeId) {
         self.members.format_levels_max.remove(&peer);

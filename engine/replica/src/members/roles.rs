@@ -78,7 +78,7 @@ pub(super) fn next_change(
         .or_else(|| promote_to_voter(view, missing))
         .or_else(|| demote_voter(view, targets.voters))
         // Whoever shall vote is a standby first.
-        .or_else(|| keep_standbys(view, targets.standbys + missing))
+        .or_else(|| keep_standbys(view, targets.standbys.saturating_add(missing)))
 }
 
 use MemberRole::{Spare, Standby, Voter};

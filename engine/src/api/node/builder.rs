@@ -12,6 +12,7 @@ use ringlite_vfs::Extension;
 use super::life::ShardSettings;
 use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
+use crate::shard;
 use crate::tls::TlsFiles;
 
 /// Settings of a node, for [`Node::builder`](crate::Node::builder).
@@ -180,25 +181,29 @@ impl NodeBuilder {
         self
     }
 
-    /// How many voters this node keeps while it leads; 3 unless told, or as many as the cluster
-    /// began with. The same on all nodes.
+    /// How many voters the cluster keeps; by default 3, or as many as it began with.
+    ///
+    /// This is a cluster-wide setting: the cluster stores it, and it holds under every leader until
+    /// any node is started with another value. A node that is started without it changes nothing.
     #[must_use]
     pub fn voters(mut self, voters: usize) -> Self {
-        self.settings.voters = Some(voters);
+        self.settings.cluster.voters = Some(voters);
         self
     }
 
     /// How many standbys it keeps, which have all data and take the place of voters; 3 unless told.
+    /// A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn standbys(mut self, standbys: usize) -> Self {
-        self.settings.standbys = Some(standbys);
+        self.settings.cluster.standbys = Some(standbys);
         self
     }
 
-    /// How long a voter may be silent before a standby takes its place; 60 s unless told.
+    /// How long a voter may be silent before a standby takes its place; 60 s unless told. A
+    /// cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn voter_gone_after(mut self, limit: Duration) -> Self {
-        self.settings.voter_gone_after = limit;
+        self.settings.cluster.voter_gone_ticks = Some(shard::ticks(limit));
         self
     }
 
@@ -283,10 +288,22 @@ impl NodeBuilder {
 
     /// Spreads the leaders of the shards over the voters: that of shard `k` is the `k`-th voter
     /// behind the one that leads the first shard, in the order of ids. Otherwise one node leads all
-    /// of them, as clients of dqlite want it, who know one leader. The same on all nodes.
+    /// of them, as clients of dqlite want it, who know one leader. A cluster-wide setting, like
+    /// [`voters`](Self::voters).
     #[must_use]
     pub fn spread(mut self, spread: bool) -> Self {
-        self.settings.spread = spread;
+        self.settings.cluster.spread = Some(spread);
+        self
+    }
+
+    /// Whether sessions enforce foreign keys unless they choose otherwise with `PRAGMA
+    /// foreign_keys`; on by default. A cluster-wide setting, like [`voters`](Self::voters).
+    ///
+    /// Turning it off needs format level 4. The node stops with an error if its cluster has not
+    /// reached that level.
+    #[must_use]
+    pub fn foreign_keys(mut self, enforce: bool) -> Self {
+        self.settings.cluster.foreign_keys = Some(enforce);
         self
     }
 

@@ -10,7 +10,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringlite_raft::{MemberRole, NodeId};
-use ringlite_replica::{Config, NodeAddress, Replica, SHARDS_MAX, ShardPlace, member::Member};
+use ringlite_replica::{
+    ClusterSettings, Config, NodeAddress, Replica, SHARDS_MAX, ShardPlace, member::Member,
+};
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
 use tracing::Span;
@@ -47,12 +49,9 @@ const FIRST_TIMEOUT_TICKS: u32 = 5;
 /// tell more.
 #[derive(Clone, Debug)]
 pub(super) struct ShardSettings {
-    pub(super) voters: Option<usize>,
-    pub(super) standbys: Option<usize>,
-    pub(super) voter_gone_after: Duration,
+    pub(super) cluster: ClusterSettings,
     pub(super) timeouts: Timeouts,
     pub(super) lease: bool,
-    pub(super) spread: bool,
     pub(super) transaction_bytes: u64,
     pub(super) wal_bytes: u64,
     pub(super) page_cache_bytes: usize,
@@ -67,12 +66,9 @@ pub(super) struct ShardSettings {
 impl Default for ShardSettings {
     fn default() -> Self {
         Self {
-            voters: None,
-            standbys: None,
-            voter_gone_after: Duration::from_secs(60),
+            cluster: ClusterSettings::default(),
             timeouts: Timeouts::default(),
             lease: false,
-            spread: false,
             transaction_bytes: sql::TRANSACTION_BYTES_DEFAULT,
             wal_bytes: ringlite_replica::WAL_BYTES_DEFAULT,
             page_cache_bytes: VfsOptions::PAGE_POOL_BYTES_DEFAULT,
@@ -393,6 +389,18 @@ fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
     options
 }
 
+fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Result<Sql, NodeError> {
+    let mut sql = Sql::with_options(vfs_options(directory, setup))
+        .map_err(|error| settings(format!("SQLite cannot be set up: {error}")))?;
+    if let Some(directory) = &setup.vacuum_directory {
+        sql.allow_vacuum_into(directory.clone());
+    }
+    sql.set_limits(setup.settings.limits);
+    sql.set_place(directory.place());
+    sql.set_users(Arc::clone(setup.shards.users()));
+    Ok(sql)
+}
+
 async fn start_shard(
     directory: &DataDirectory,
     setup: &ShardSetup,
@@ -413,16 +421,7 @@ async fn start_shard(
         &recovered.manifest.databases,
     )
     .map_err(|error| settings(format!("the data directory does not fit: {error}")))?;
-    let options = vfs_options(directory, setup);
-    let mut sql = Sql::with_options(options).map_err(|error| NodeError::Settings {
-        what: format!("SQLite cannot be set up: {error}"),
-    })?;
-    if let Some(directory) = &setup.vacuum_directory {
-        sql.allow_vacuum_into(directory.clone());
-    }
-    sql.set_limits(setup.settings.limits);
-    sql.set_place(place);
-    sql.set_users(Arc::clone(setup.shards.users()));
+    let sql = start_sql(directory, setup)?;
     let (writer, log) = storage::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.tls.clone());
@@ -450,11 +449,18 @@ async fn start_shard(
     .map_err(|error| NodeError::Settings {
         what: format!("the threads for long statements cannot be started: {error}"),
     })?;
+    if place.is_first() {
+        shard.publish_settings();
+    }
     shard.open_databases();
     shard.skip(recovered.ended_databases()?);
     recovered.for_each_committed(|entry| shard.replay(&entry))?;
     shard.begin_with_users();
-    shard.follow();
+    // No statement may run before the first shard has found the default for foreign keys.
+    while setup.shards.settings().is_none() {
+        executor::sleep(Duration::from_millis(1)).await;
+    }
+    shard.follow_other_shards();
     shard.start();
     gateway.shard.replace(Some(Rc::clone(&shard)));
     meet_members(&shard, setup);
@@ -470,6 +476,11 @@ fn meet_members(shard: &Rc<Shard>, setup: &ShardSetup) {
     if shard.place().is_first() {
         let introducing = introduce_changes(Rc::clone(shard), setup.introduction.clone());
         executor::spawn(introducing).detach();
+        let with_options = Introduction {
+            options: setup.settings.cluster,
+            ..setup.introduction.clone()
+        };
+        executor::spawn(Rc::clone(shard).record_options(with_options)).detach();
     }
 }
 
@@ -504,16 +515,13 @@ fn replica_config(
     });
     let mut config = Config::new(raft, known.collect());
     config.shard = place;
-    config.spread = setup.settings.spread;
+    config.options = setup.settings.cluster;
     config.databases_max = (server::databases_max() / place.count as usize).max(1);
     config.snapshot_ticks = shard::ticks(setup.settings.read_time);
     config.write_wait_ticks = shard::ticks(setup.settings.write_wait);
     config.write_idle_ticks = shard::ticks(setup.settings.idle_time);
     config.set_wal_bytes(setup.settings.wal_bytes);
     config.log_window_bytes = setup.settings.log_window_bytes;
-    config.roles.voters = setup.settings.voters.unwrap_or(config.roles.voters);
-    config.roles.standbys = setup.settings.standbys.unwrap_or(config.roles.standbys);
-    config.voter_gone_ticks = shard::ticks(setup.settings.voter_gone_after);
     Ok(config)
 }
 

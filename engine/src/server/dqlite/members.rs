@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use ringlite_raft::{EntryId, FormatLevel, MemberRole, NodeId, Role as RaftRole};
 use ringlite_replica::{
-    Error, FormatLevels, MemberStatus, NodeAddress, Replica, Status, follows,
+    ClusterSettings, Error, FormatLevels, MemberStatus, NodeAddress, Replica, Status, follows,
     request::{MemberRequest, Reply},
 };
 
@@ -39,41 +39,10 @@ impl ClientConnection {
             return Ok(None);
         }
         let wanted = match request {
-            Request::Join {
-                id,
-                incarnation,
-                failure_domain,
-                weight,
-                shards,
-                address,
-                was_member,
-                databases_max,
-                format_level_max,
-            } => {
-                let place = self.shard.place();
-                if ![0, u64::from(place.count)].contains(&shards) {
-                    let refusal = format!(
-                        "the cluster has {} shard(s), and the node was started with --shards \
-                         {shards}: leave the option out, with an empty data directory",
-                        place.count
-                    );
-                    let refusal = Response::failure(FailureCode::Error, refusal);
-                    self.write(refusal).await?;
-                    return Ok(None);
-                }
-                let told = |number: u64| (number != u64::MAX).then_some(number);
-                MemberRequest::Join {
-                    id: node(id),
-                    incarnation,
-                    address,
-                    failure_domain: told(failure_domain),
-                    weight: told(weight),
-                    databases_max: u16::try_from(databases_max).ok().filter(|max| *max > 0),
-                    was_member,
-                    format_level_max: FormatLevel(
-                        u16::try_from(format_level_max).unwrap_or(u16::MAX),
-                    ),
-                }
+            Request::Join { .. } => {
+                let response = self.join(request).await?;
+                self.write(response).await?;
+                return Ok(None);
             }
             Request::Add { id, address } => MemberRequest::Add {
                 id: node(id),
@@ -89,6 +58,70 @@ impl ClientConnection {
         };
         self.change_members(wanted).await?;
         Ok(None)
+    }
+
+    /// Adds a node or updates what is known about it, and records the settings that it brings.
+    async fn join(&mut self, request: Request) -> std::io::Result<Response> {
+        let Request::Join {
+            id,
+            incarnation,
+            failure_domain,
+            weight,
+            shards,
+            address,
+            was_member,
+            databases_max,
+            format_level_max,
+            settings,
+        } = request
+        else {
+            unreachable!("only called for JOIN");
+        };
+        let count = self.shard.place().count;
+        if ![0, u64::from(count)].contains(&shards) {
+            let refusal = format!(
+                "the cluster has {count} shard(s), and the node was started with --shards \
+                 {shards}: leave the option out, with an empty data directory"
+            );
+            return Ok(Response::failure(FailureCode::Error, refusal));
+        }
+        let Some(options) = ClusterSettings::decode(&settings) else {
+            let refusal = "the leader does not know these cluster settings: upgrade it first";
+            return Ok(Response::failure(FailureCode::Error, refusal));
+        };
+        let databases_max = u16::try_from(databases_max).ok().filter(|max| *max > 0);
+        if !was_member && let Err(error) = self.check_descriptors(databases_max).await {
+            return Ok(response_to(Err(error)));
+        }
+        let told = |number: u64| (number != u64::MAX).then_some(number);
+        let wanted = MemberRequest::Join {
+            id: node(id),
+            incarnation,
+            address,
+            failure_domain: told(failure_domain),
+            weight: told(weight),
+            databases_max,
+            was_member,
+            format_level_max: FormatLevel(u16::try_from(format_level_max).unwrap_or(u16::MAX)),
+        };
+        let mut reply = self.ask(Ask::Members(wanted)).await?.reply;
+        if reply.is_ok() && !options.is_empty() {
+            let recorded = self.ask(Ask::Members(MemberRequest::Configure { options }));
+            reply = recorded.await?.reply.and(reply);
+        }
+        Ok(match reply {
+            Ok(Reply::Joined { id }) => self.joined(id),
+            reply => response_to(reply),
+        })
+    }
+
+    /// Checks that a new node has file descriptors for the databases of every shard.
+    async fn check_descriptors(&self, databases_max: Option<u16>) -> Result<(), Error> {
+        let check = |reply| ShardCommand::CheckNewcomer {
+            databases_max,
+            reply,
+        };
+        self.of_all_shards(check).await.into_iter().collect()
     }
 
     /// The answer to a question about the cluster, or about this node as a member; `None` to any
@@ -148,11 +181,7 @@ impl ClientConnection {
         if has_to_follow && answer.reply.is_ok() && self.shard.place().count > 1 {
             answer.reply = self.all_shards_follow().await.map(|()| Reply::Done);
         }
-        let response = match answer.reply {
-            Ok(Reply::Joined { id }) => self.joined(id),
-            reply => response_to(reply),
-        };
-        self.write(response).await?;
+        self.write(response_to(answer.reply)).await?;
         if answer.is_interrupted {
             self.write(Response::Empty).await?;
         }
@@ -231,6 +260,7 @@ impl ClientConnection {
         for shard in first["shards"].as_array_mut().into_iter().flatten() {
             self.hide_databases(shard);
         }
+        first["settings"] = settings_json(self.shard.with_replica(Replica::settings));
         first["long_work"] = self.long_work().await;
         first["users"] = users.has_any().into();
         first["refusals"] = users.refusals().into();
@@ -328,6 +358,17 @@ impl From<Role> for MemberRole {
             Role::Spare => Self::Spare,
         }
     }
+}
+
+/// The cluster-wide settings as a JSON object.
+fn settings_json(settings: ClusterSettings) -> serde_json::Value {
+    serde_json::json!({
+        "voters": settings.roles().voters,
+        "standbys": settings.roles().standbys,
+        "voter_gone_after_ms": ticks_to_ms(settings.voter_gone_ticks()),
+        "spread": settings.spreads(),
+        "foreign_keys": settings.enforces_foreign_keys(),
+    })
 }
 
 /// The status of a shard as a JSON object.

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
-use ringlite_replica::{RoleTargets, SHARDS_MAX, Status, member::check_address};
+use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, Status, member::check_address};
 use rustix::thread::CpuSet;
 
 use super::NodeBuilder;
@@ -29,7 +29,7 @@ use crate::tls::{Tls, TlsPolicy};
 
 /// How long a shard's thread looks around before it sleeps where waking takes about as long.
 const SPIN_ASLEEP: Duration = Duration::from_micros(50);
-/// How long a node alone may take until it serves.
+/// How long a node alone waits for a leader, unless it is certain to become the leader itself.
 const SERVES_WITHIN: Duration = Duration::from_secs(10);
 
 impl NodeBuilder {
@@ -67,16 +67,9 @@ impl NodeBuilder {
                  in place of 0 (--listen HOST:PORT)",
             ));
         }
-        let mut cores = match self.cores.is_empty() {
-            false => std::mem::take(&mut self.cores),
-            true => default_cores(&self.data, identity),
-        };
+        let cores = self.shard_cores(identity);
         // So many executors there will be.
         let shards = identity.shards as usize;
-        if !identity.joins {
-            // The others are for what runs beside. Who joins does not know yet how many there are.
-            cores.truncate(shards);
-        }
         let keep_awake = !self.save_power && awake::device().is_some();
         let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
         let spin = self.spin_or_default(keep_awake, allowed_cores);
@@ -111,6 +104,19 @@ impl NodeBuilder {
         serving(node, self.data)
     }
 
+    /// The cores that the shards are pinned to, taken in turn.
+    fn shard_cores(&self, identity: &Identity) -> Vec<usize> {
+        let mut cores = match self.cores.is_empty() {
+            false => self.cores.clone(),
+            true => default_cores(&self.data, identity),
+        };
+        if !identity.joins {
+            // The others are for what runs beside. Who joins does not know yet how many there are.
+            cores.truncate(identity.shards as usize);
+        }
+        cores
+    }
+
     /// Where the others are discovered, if they are. Those that are expected are kept as voters.
     fn discovered(&mut self) -> std::result::Result<Option<Seeds>, NodeError> {
         let Some((expected, source)) = &self.discovery else {
@@ -127,8 +133,9 @@ impl NodeBuilder {
                 "a cluster begins with 1 to {MEMBERS_MAX} nodes (--expect)"
             )));
         }
-        let voters = RoleTargets::default().voters.max(*expected);
-        self.settings.voters.get_or_insert(voters);
+        if *expected > RoleTargets::default().voters {
+            self.settings.cluster.voters.get_or_insert(*expected);
+        }
         let source = source.parse().map_err(|why: String| settings(why))?;
         let (Source::Addresses { name, .. } | Source::Services { name }) = &source;
         self.http_access.hosts.push(name.clone());
@@ -158,6 +165,8 @@ impl NodeBuilder {
             failure_domain: self.failure_domain,
             weight: self.weight,
             databases_max: Some(u16::try_from(server::databases_max()).unwrap_or(u16::MAX)),
+            // They are recorded when the node runs as a member.
+            options: ClusterSettings::default(),
         }
     }
 
@@ -178,7 +187,15 @@ impl NodeBuilder {
                 FormatLevel::NEWEST
             )));
         }
-        if self.settings.voters == Some(0) {
+        if self.format_level_max < FormatLevel::SETTINGS
+            && !self.settings.cluster.enforces_foreign_keys()
+        {
+            return Err(settings(format!(
+                "--foreign-keys off needs format level {}: leave out --format-level-max",
+                FormatLevel::SETTINGS
+            )));
+        }
+        if self.settings.cluster.voters == Some(0) {
             return Err(settings("a cluster has at least one voter"));
         }
         if self.settings.read_time.is_zero() {
@@ -412,14 +429,28 @@ fn launch(
     })
 }
 
+/// Whether a shard has a leader, or needs nothing but its own disk and CPU time to become one.
+fn will_have_leader(status: &Status) -> bool {
+    let is_sole_member = matches!(&status.members[..], [only] if only.member.id == status.id);
+    status.leader.is_some() || (is_sole_member && status.debt.is_none())
+}
+
 /// Waits until a node serves that was alone when it started, or tells why it does not.
 fn serving(node: Node, data: PathBuf) -> std::result::Result<Node, NodeError> {
     let is_alone = |status: &Status| status.members.len() == 1;
     if !node.status().as_ref().is_some_and(is_alone) {
         return Ok(node);
     }
-    let Err(error) = node.wait_for_all_leaders(SERVES_WITHIN) else {
-        return Ok(node);
+    let error = loop {
+        let Err(error) = node.wait_for_all_leaders(SERVES_WITHIN) else {
+            return Ok(node);
+        };
+        // A slow machine is no reason to fail: the next start would be as slow.
+        let statuses = node.shard_statuses();
+        if !statuses.is_ok_and(|statuses| statuses.iter().all(will_have_leader)) {
+            break error;
+        }
+        warn!("still starting: the disk is slow or the machine is overloaded");
     };
     // It has stopped, and tells why.
     if node.remote.commands.is_closed() {

@@ -15,6 +15,7 @@ use rustix::fs::OFlags;
 use rustix::net::{AddressFamily, SocketType};
 
 use super::*;
+use crate::machine::requirements;
 
 const LONG: Duration = Duration::from_secs(20);
 

@@ -1,22 +1,18 @@
-//! The cluster, as rqlite's clients want to know it.
+//! `GET /status`, `/nodes` and `/leader`: the cluster in the form that rqlite's clients expect.
 
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
-use hyper::StatusCode;
-use ringlite_raft::{MemberRole, NodeId};
-use ringlite_replica::{
-    Error, MemberStatus, Status,
-    request::{MemberRequest, Request},
-};
+use ringlite_raft::MemberRole;
+use ringlite_replica::{MemberStatus, Status};
 use serde_json::{Map, Value, json};
 
-use super::Http;
 use super::parameters::Parameters;
-use super::replies::{Answer, plain};
-use super::requests::{Asked, Forwardable, at_leader, failed};
+use super::probes::{self, PROBE_TIME_MAX};
+use super::{Http, readiness};
+use crate::executor;
 use crate::shard::commands::ShardCommand;
 use crate::shard::handles::ShardHandle;
-use crate::users::Rights;
 
 /// Where the first shard stands.
 pub(super) async fn first_status(http: &Http) -> Option<Status> {
@@ -28,7 +24,7 @@ pub(super) async fn status_of(http: &Http, database: &str) -> Option<Status> {
     status_at(http.node.shards.of(database)?).await
 }
 
-async fn status_at(shard: &ShardHandle) -> Option<Status> {
+pub(super) async fn status_at(shard: &ShardHandle) -> Option<Status> {
     let (reply, status) = flume::bounded(1);
     shard.commands.send(ShardCommand::Status(reply)).ok()?;
     status.recv_async().await.ok()
@@ -44,79 +40,103 @@ pub(super) async fn is_voter(http: &Http) -> bool {
 }
 
 fn node(http: &Http, member: &MemberStatus, status: &Status) -> Value {
-    let id = member.member.id;
-    let is_leader = status.leader.as_ref().is_some_and(|leader| leader.id == id);
+    let member = &member.member;
     let scheme = if http.node.tls.is_some() {
         "https"
     } else {
         "http"
     };
-    let address = &member.member.address;
     json!({
-        "id": id.0.to_string(),
-        "api_addr": format!("{scheme}://{address}"),
-        "addr": address,
+        "id": member.id.0.to_string(),
+        "api_addr": format!("{scheme}://{}", member.address),
+        "addr": member.address,
         "version": env!("CARGO_PKG_VERSION"),
-        "voter": member.member.role.to_string() == "voter",
-        "reachable": is_leader || member.silent_ticks.is_none_or(|ticks| ticks < 200),
-        "leader": is_leader,
+        "voter": member.role == MemberRole::Voter,
+        "reachable": true,
+        "leader": status.leader.as_ref().is_some_and(|leader| leader.id == member.id),
     })
 }
 
-/// The members: an object by their ids, or with `ver=2` a list.
+/// The members, each probed from this node: an object by their ids, or with `ver=2` a list.
 pub(super) async fn nodes(http: &Rc<Http>, parameters: &Parameters) -> Value {
-    let Some(status) = first_status(http).await else {
-        return json!({});
-    };
-    let all = status
-        .members
+    let timeout = parameters.timeout().min(PROBE_TIME_MAX);
+    let status = first_status(http).await;
+    let mut probes = Vec::new();
+    for (status, member) in status
         .iter()
-        .map(|member| node(http, member, &status));
-    let is_told = |node: &Value| parameters.has("nonvoters") || node["voter"] == true;
-    let told: Vec<Value> = all.filter(is_told).collect();
-    if parameters.get("ver") == Some("2") {
-        return json!({"nodes": told});
+        .flat_map(|it| it.members.iter().map(move |at| (it, at)))
+    {
+        if parameters.has("nonvoters") || member.member.role == MemberRole::Voter {
+            let (node, is_own) = (node(http, member, status), member.member.id == status.id);
+            let probe = probe(Rc::clone(http), member.clone(), node, is_own, timeout);
+            probes.push(executor::spawn(probe));
+        }
     }
-    let by_id = told.into_iter().map(|node| {
+    let mut nodes = Vec::new();
+    for probe in probes {
+        nodes.push(probe.await);
+    }
+    if parameters.get("ver") == Some("2") {
+        return json!({"nodes": nodes});
+    }
+    let by_id = nodes.into_iter().map(|node| {
         let id = node["id"].as_str().unwrap_or_default().to_owned();
         (id, node)
     });
     Value::Object(by_id.collect::<Map<_, _>>())
 }
 
+/// Adds the round-trip time to a member's `node` object, or the reason why it is not reachable.
+async fn probe(
+    http: Rc<Http>,
+    member: MemberStatus,
+    mut node: Value,
+    is_own: bool,
+    timeout: Duration,
+) -> Value {
+    let member = member.member;
+    let started = Instant::now();
+    let error = match is_own {
+        true => None,
+        false => match probes::status_at(&http, &member.address, timeout).await {
+            Ok(status) if status["id"] == member.id.0 => None,
+            Ok(_) => Some("another node responds at this address".to_owned()),
+            Err(error) => Some(error),
+        },
+    };
+    if let Some(error) = error {
+        node["reachable"] = false.into();
+        node["error"] = error.into();
+    } else {
+        let time = started.elapsed();
+        node["time"] = time.as_secs_f64().into();
+        node["time_s"] = format!("{time:?}").into();
+    }
+    node
+}
+
 /// The leader, if there is one.
-pub(super) async fn leader(http: &Rc<Http>) -> Option<Value> {
+pub(super) async fn leader(http: &Http) -> Option<Value> {
     let status = first_status(http).await?;
     let leader = status.leader.as_ref()?.id;
-    let member = status
-        .members
-        .iter()
-        .find(|member| member.member.id == leader)?;
+    let member = status.members.iter().find(|at| at.member.id == leader)?;
     Some(node(http, member, &status))
 }
 
-pub(super) async fn status(http: &Rc<Http>, parameters: &Parameters) -> Value {
+pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
     let status = first_status(http).await;
-    let leader = status.as_ref().and_then(|status| status.leader.as_ref());
-    let leader = leader.map_or(
-        json!({"addr": "", "node_id": ""}),
-        |leader| json!({"addr": leader.address, "node_id": leader.id.0.to_string()}),
-    );
+    let extensions = http
+        .node
+        .extensions
+        .iter()
+        .filter_map(|extension| extension.path.file_name());
+    let extensions: Vec<_> = extensions.map(|name| name.to_string_lossy()).collect();
     let all = json!({
         "build": {"version": env!("CARGO_PKG_VERSION")},
+        "extensions": {"names": extensions},
         "http": {"tls": http.node.tls.is_some()},
         "node": {"id": status.as_ref().map(|status| status.id.0.to_string())},
-        "store": {
-            "leader": leader,
-            "node_id": status.as_ref().map(|status| status.id.0.to_string()),
-            "raft": {
-                "state": status.as_ref().map(|status| format!("{:?}", status.role)),
-                "term": status.as_ref().map(|status| status.term),
-                "commit_index": status.as_ref().map(|status| status.commit.0),
-                "applied_index": status.as_ref().map(|status| status.applied.0),
-            },
-            "sqlite3": {"version": rusqlite::version(), "fk_constraints": "enabled"},
-        },
+        "store": store(http, status.as_ref()),
     });
     let Some(key) = parameters.get("key") else {
         return all;
@@ -125,91 +145,42 @@ pub(super) async fn status(http: &Rc<Http>, parameters: &Parameters) -> Value {
     part.cloned().unwrap_or(json!({}))
 }
 
-fn may_operate(http: &Http, asked: &Asked) -> Result<(), Error> {
-    let users = http.node.shards.users();
-    Ok(users.check(asked.account, Rights::OPERATE, None)?)
-}
-
-/// Removes the member that the body names.
-pub(super) async fn remove(http: &Rc<Http>, asked: &Asked, request: &Forwardable) -> Answer {
-    let body: Option<Map<String, Value>> = serde_json::from_slice(&request.body).ok();
-    let id = body
-        .as_ref()
-        .filter(|body| body.len() == 1)
-        .and_then(|body| body.get("id"));
-    let Some(id) = id.and_then(Value::as_str) else {
-        return plain(StatusCode::BAD_REQUEST, "the body is {\"id\":\"...\"}");
-    };
-    // Whom nobody knows is gone already.
-    let Ok(id) = id.parse() else {
-        return plain(StatusCode::OK, "");
-    };
-    let wanted = MemberRequest::Remove { id: NodeId(id) };
-    change(http, asked, request, wanted).await
-}
-
-/// Has the leader hand over, to the node that the body names if it names one.
-pub(super) async fn step_down(http: &Rc<Http>, asked: &Asked, request: &Forwardable) -> Answer {
-    let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
-    let to = body["id"]
-        .as_str()
-        .and_then(|id| id.parse().ok())
-        .map(NodeId);
-    change(http, asked, request, MemberRequest::Transfer { to }).await
-}
-
-async fn change(
-    http: &Rc<Http>,
-    asked: &Asked,
-    request: &Forwardable,
-    wanted: MemberRequest,
-) -> Answer {
-    if let Err(error) = may_operate(http, asked) {
-        return failed(http, &asked.parameters, &error);
-    }
-    // The first shard decides about the members.
-    let database = first_database(http);
-    let attempt = async || {
-        let requests = vec![Request::Members(wanted.clone())];
-        let changed = http
-            .sessions
-            .administer(asked.account, &database, requests)
-            .await;
-        changed.map(|()| plain(StatusCode::OK, ""))
-    };
-    at_leader(http, asked, &database, request, attempt).await
-}
-
-/// The name of a database of the first shard, whether there is one or not.
-fn first_database(http: &Http) -> String {
-    let shards = http.node.shards.all().map_or(1, |all| all.len() as u32);
-    let mut names = (0..).map(|number: u32| number.to_string());
-    let found = names.find(|name| ringlite_replica::shard_of(name, shards) == 0);
-    found.unwrap_or_default()
-}
-
-/// Whether the node serves, in words.
-pub(super) async fn ready(http: &Rc<Http>, parameters: &Parameters) -> Answer {
-    if parameters.has("noleader") {
-        return plain(StatusCode::OK, "[+]node ok");
-    }
-    let status = first_status(http).await;
-    let has_leader = status
-        .as_ref()
-        .is_some_and(|status| status.leader.is_some());
-    let is_starting = http.node.shards.users().is_starting();
-    match (status.is_some(), has_leader && !is_starting) {
-        (true, true) => plain(
-            StatusCode::OK,
-            "[+]node ok\n[+]leader ok\n[+]store ok\n[+]db ok",
-        ),
-        (true, false) => plain(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "[+]node ok\n[+]leader does not exist",
-        ),
-        (false, _) => plain(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "[+]node ok\n[+]store not ready",
-        ),
-    }
+/// The `store` object of the status. There is no `status` before the node has joined a cluster.
+fn store(http: &Http, status: Option<&Status>) -> Value {
+    let leader = status.and_then(|status| status.leader.as_ref()).map_or(
+        json!({"addr": "", "node_id": ""}),
+        |leader| json!({"addr": leader.address, "node_id": leader.id.0.to_string()}),
+    );
+    let members = status
+        .iter()
+        .flat_map(|status| &status.members)
+        .map(|at| &at.member);
+    let own = members
+        .clone()
+        .find(|member| status.is_some_and(|status| status.id == member.id));
+    let nodes = members.map(|member| {
+        let suffrage = if member.role == MemberRole::Voter {
+            "voter"
+        } else {
+            "nonvoter"
+        };
+        json!({"id": member.id.0.to_string(), "addr": member.address, "suffrage": suffrage})
+    });
+    json!({
+        "addr": own.map_or("", |own| &own.address),
+        "fsm_index": status.map_or(0, |status| status.applied.0),
+        "leader": leader,
+        "node_id": status.map(|status| status.id.0.to_string()),
+        "nodes": nodes.collect::<Vec<_>>(),
+        "raft": {
+            "state": status.map(|status| format!("{:?}", status.role)),
+            "term": status.map(|status| status.term),
+            "commit_index": status.map(|status| status.commit.0),
+            "applied_index": status.map(|status| status.applied.0),
+            "last_log_index": status.map(|status| status.last.0),
+            "voter": own.is_some_and(|own| own.role == MemberRole::Voter),
+        },
+        "ready": status.is_some_and(|status| readiness::is_ready(http, status)),
+        "sqlite3": {"version": rusqlite::version(), "fk_constraints": "enabled"},
+    })
 }

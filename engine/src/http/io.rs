@@ -25,38 +25,37 @@ thread_local! {
 /// A connection.
 pub(super) struct Io {
     stream: Carried,
-    /// Whether the first line is not over yet.
-    is_in_line: bool,
 }
 
 impl Io {
     /// Takes a connection of which somebody has read `first` already.
     pub(super) fn new(stream: Stream, first: Vec<u8>) -> Self {
         stream.set_write_timeout(Some(WRITE_TIME_MAX));
-        Self {
-            stream: Carried::new(stream, first),
-            is_in_line: true,
-        }
+        let stream = Carried::new(stream, first);
+        Self { stream }
     }
 
-    /// Hands on what has arrived. In the first line, people write letters as they are that hyper
-    /// wants to be encoded, and would refuse without a word.
-    fn hand_on(&mut self, arrived: &[u8], into: &mut ReadBufCursor<'_>) {
-        let end = arrived.iter().position(|letter| *letter == b'\n');
-        let line = match self.is_in_line {
-            true => end.unwrap_or(arrived.len()),
-            false => 0,
-        };
-        for letter in arrived[..line].chunks(1) {
-            into.put_slice(match letter {
-                b"\"" => b"%22",
-                b"<" => b"%3C",
-                b">" => b"%3E",
-                letter => letter,
-            });
-        }
-        into.put_slice(&arrived[line..]);
-        self.is_in_line &= end.is_none();
+    pub(super) fn stream(&self) -> &Carried {
+        &self.stream
+    }
+
+    pub(super) fn into_stream(self) -> Carried {
+        self.stream
+    }
+
+    /// Reads at most `bytes_max` bytes and passes them to `take`; none at the end of the input.
+    pub(super) fn poll_receive(
+        &mut self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+        take: impl FnOnce(&[u8]),
+    ) -> Poll<Result<()>> {
+        ARRIVED.with_borrow_mut(|arrived| {
+            let arrived = &mut arrived[..bytes_max.min(READ_BYTES)];
+            let read = ready!(Pin::new(&mut self.stream).poll_read(context, arrived))?;
+            take(&arrived[..read]);
+            Poll::Ready(Ok(()))
+        })
     }
 }
 
@@ -66,15 +65,7 @@ impl Read for Io {
         context: &mut Context<'_>,
         mut into: ReadBufCursor<'_>,
     ) -> Poll<Result<()>> {
-        ARRIVED.with_borrow_mut(|arrived| {
-            // An encoded letter has three.
-            let room = into.remaining() / if self.is_in_line { 3 } else { 1 };
-            let room = room.min(arrived.len());
-            let arrived = &mut arrived[..room];
-            let read = ready!(Pin::new(&mut self.stream).poll_read(context, arrived))?;
-            self.hand_on(&arrived[..read], &mut into);
-            Poll::Ready(Ok(()))
-        })
+        self.poll_receive(context, into.remaining(), |bytes| into.put_slice(bytes))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use ringlite_replica::Status;
+use ringlite_replica::request::Account;
 
 use super::Http;
 use super::exposition::{Kind, Metrics};
@@ -11,6 +12,7 @@ use crate::shard::commands::ShardCommand;
 use crate::shard::ticks_to_ms;
 use crate::stages::{Stage, StageTimes};
 use crate::storage;
+use crate::users::Rights;
 
 /// A member that the leader has not heard of for longer takes no part.
 const SILENT_MS_MAX: u64 = 2_000;
@@ -32,7 +34,7 @@ async fn of_all<T>(http: &Http, ask: impl Fn(flume::Sender<T>) -> ShardCommand) 
     all
 }
 
-pub(super) async fn read(http: &Http) -> Metrics {
+pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     let mut metrics = Metrics::default();
     let shards = of_all(http, ShardCommand::Status).await;
     put_shards(&mut metrics, &shards);
@@ -44,15 +46,32 @@ pub(super) async fn read(http: &Http) -> Metrics {
     for (shard, hold) in (0..).zip(of_all(http, ShardCommand::LongestHold).await) {
         held.put(&[("shard", &of(shard))], hold.time().as_secs_f64());
     }
-    let help = "The size of a database.";
-    let sizes = metrics.begin("ringlite_database_bytes", Kind::Gauge, help);
-    for database in of_all(http, ShardCommand::Databases).await.concat() {
-        let bytes = database.page_size * database.page_count;
-        sizes.put(&[("database", &database.name)], bytes as f64);
-    }
+    put_databases(&mut metrics, http, account).await;
     put_process(&mut metrics, http).await;
     put_protection(&mut metrics, http).await;
     metrics
+}
+
+/// Databases in which the account has no permission are added up, without their names.
+async fn put_databases(metrics: &mut Metrics, http: &Http, account: Account) {
+    let help = "The size of a database; (hidden) is the sum of those that the user may not see.";
+    let sizes = metrics.begin("ringlite_database_bytes", Kind::Gauge, help);
+    let mut hidden_bytes = None;
+    for database in of_all(http, ShardCommand::Databases).await.concat() {
+        let bytes = (database.page_size * database.page_count) as f64;
+        match http
+            .node
+            .shards
+            .users()
+            .rights(account, Some(&database.name))
+        {
+            Rights::NONE => *hidden_bytes.get_or_insert(0.0) += bytes,
+            _ => sizes.put(&[("database", &database.name)], bytes),
+        }
+    }
+    if let Some(bytes) = hidden_bytes {
+        sizes.put(&[("database", "(hidden)")], bytes);
+    }
 }
 
 /// The label of a shard.

@@ -3,6 +3,9 @@
 //! | file | owns |
 //! |---|---|
 //! | `connection.rs` | a caller's connection, and what holds for each request: its time, who asks |
+//! | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
+//! | `origins.rs` | accepted host names and origins, CORS |
+//! | `request_body.rs` | reading and decompressing a request's body |
 //! | `routes.rs` | which path does what |
 //! | `queries.rs` | the endpoints that run SQL statements |
 //! | `requests.rs` | what a caller asks, and who answers it: this node or the leader |
@@ -14,8 +17,12 @@
 //! | `sessions.rs` | sessions of the node that run them |
 //! | `queues.rs` | writes that nobody waits for |
 //! | `merging.rs` | several of them in one transaction |
-//! | `copies.rs` | databases as files |
-//! | `dumps.rs` | databases as SQL text |
+//! | `operations.rs` | what backups, loads and membership changes share |
+//! | `backups.rs`, `dumps.rs` | backups; converting them to SQL, vacuuming and compressing them |
+//! | `uploads.rs`, `scripts.rs` | loading files; running SQL scripts |
+//! | `scratch.rs`, `slots.rs` | temporary files for these; bounds on concurrent requests |
+//! | `membership.rs` | removing members and transferring leadership |
+//! | `readiness.rs`, `probes.rs` | `/readyz`; asking other nodes for their status |
 //! | `metrics.rs` | what the node tells of itself in numbers |
 //! | `exposition.rs` | in which forms |
 //! | `io.rs` | a connection and a clock, as hyper needs them |
@@ -25,24 +32,36 @@
 //! It uses the node as any other part of the program does.
 
 mod answers;
+mod backups;
 mod bodies;
+mod client_socket;
 mod cluster;
 mod connection;
-mod copies;
 mod dumps;
 mod exposition;
 mod forwarding;
+mod framing;
 mod io;
+mod membership;
 mod merging;
 mod metrics;
+mod operations;
+mod origins;
 mod parameters;
+mod probes;
 mod queries;
 mod queues;
+mod readiness;
 mod replies;
+mod request_body;
 mod requests;
 mod routes;
+mod scratch;
+mod scripts;
 mod sessions;
+mod slots;
 mod statements;
+mod uploads;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -57,6 +76,12 @@ use bodies::Bodies;
 use forwarding::Leaders;
 use queues::Queues;
 use sessions::Sessions;
+use slots::Slots;
+
+/// Uploads and converted backups that run concurrently. Each has temporary files.
+const TRANSFERS_MAX: usize = 8;
+/// Concurrent requests for another node's status. Each blocks a thread.
+const PROBES_MAX: usize = 64;
 
 /// What all connections share.
 struct Http {
@@ -66,6 +91,8 @@ struct Http {
     logins: Logins,
     queues: Queues,
     bodies: Bodies,
+    transfers: Slots,
+    probes: Slots,
     /// How many answers had each status.
     answered: RefCell<BTreeMap<u16, u64>>,
 }
@@ -80,6 +107,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("ringlite-http".into());
     thread.spawn(move || {
         let _logs = node.cores.settle();
+        scratch::remove_leftovers(&node);
         let cores = node.cores.clone();
         let http = Rc::new(Http {
             sessions: Sessions::new(node.clone()),
@@ -87,6 +115,11 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             logins: Logins::new(Arc::clone(node.shards.users()), node.cores.clone()),
             queues: Queues::default(),
             bodies: Bodies::default(),
+            transfers: Slots::new(TRANSFERS_MAX, "too many loads and backups are running"),
+            probes: Slots::new(
+                PROBES_MAX,
+                "too many status requests to other nodes are running",
+            ),
             answered: RefCell::default(),
             node,
         });
@@ -117,6 +150,7 @@ async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
 #[cfg(fuzzing)]
 pub(crate) fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));
+    drop(framing::pass_all(bytes, 7, 5));
     if let Ok(query) = std::str::from_utf8(bytes) {
         drop(parameters::Parameters::of(query));
     }

@@ -8,10 +8,11 @@ use hyper::{Method, StatusCode};
 use ringlite_replica::request::BatchUse;
 use serde_json::{Value, json};
 
-use super::parameters::Parameters;
 use super::replies::{Answer, answer, plain};
+use super::request_body::RequestBody;
 use super::requests::{Asked, COPIES, Forwardable, told};
-use super::{Http, cluster, copies, metrics, queries};
+use super::uploads::{self, Endpoint};
+use super::{Http, backups, cluster, membership, metrics, operations, queries, readiness};
 
 /// What Prometheus reads.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -21,9 +22,30 @@ pub(super) fn is_open_to_all(path: &str) -> bool {
     ["/livez", "/readyz"].contains(&path)
 }
 
-pub(super) async fn serve(http: &Rc<Http>, asked: Asked, parts: Parts, body: Bytes) -> Answer {
+pub(super) async fn serve(
+    http: &Rc<Http>,
+    asked: Asked,
+    parts: Parts,
+    body: &mut RequestBody,
+) -> Answer {
     let path = parts.uri.path().to_owned();
     let is = |prefix: &str| path.starts_with(prefix);
+    if parts.method == Method::POST && (is("/db/load") || path == "/boot") {
+        let endpoint = if is("/boot") {
+            Endpoint::Boot
+        } else {
+            Endpoint::Load
+        };
+        let loaded = Box::pin(uploads::load(http, &asked, endpoint, parts, body)).await;
+        return operations::respond(http, &asked, loaded);
+    }
+    let body = match is_open_to_all(&path) {
+        true => Bytes::new(),
+        false => match body.read_all(http).await {
+            Ok(body) => body,
+            Err(rejection) => return rejection,
+        },
+    };
     let usage = [
         ("/db/execute", BatchUse::Execute),
         ("/db/query", BatchUse::Query),
@@ -56,22 +78,25 @@ async fn serve_other(http: &Rc<Http>, asked: Asked, path: &str, request: Forward
     let Some(place) = begun.or_else(|| is_whole.into_iter().find(|whole| *whole == path)) else {
         return plain(StatusCode::NOT_FOUND, "");
     };
+    let respond = |result| operations::respond(http, &asked, result);
     let json = match (&request.parts.method, place) {
-        (&Method::GET, COPIES) => return copies::backup(http, &asked, &request).await,
-        (&Method::POST, "/db/load") => return copies::load(http, &asked, &request).await,
-        (&Method::POST, "/boot") => return copies::boot(http, &asked, &request).await,
-        (&Method::DELETE, "/remove") => return cluster::remove(http, &asked, &request).await,
-        (&Method::POST, "/leader") => return cluster::step_down(http, &asked, &request).await,
+        (&Method::GET, COPIES) => return respond(backups::backup(http, &asked, &request).await),
+        (&Method::DELETE, "/remove") => {
+            return respond(membership::remove(http, &asked, &request).await);
+        }
+        (&Method::POST, "/leader") => {
+            return respond(membership::step_down(http, &asked, &request).await);
+        }
         // The log is cut by itself.
         (&Method::POST, "/snapshot") => return plain(StatusCode::NO_CONTENT, ""),
         (&Method::GET | &Method::HEAD, place) => match place {
             "/livez" => return plain(StatusCode::OK, "ok"),
             "/metrics" => {
-                let text = metrics::read(http).await.to_text();
+                let text = metrics::read(http, asked.account).await.to_text();
                 return answer(StatusCode::OK, METRICS, text);
             }
-            "/debug/vars" => Some(variables(http, &asked.parameters).await),
-            "/readyz" => return cluster::ready(http, &asked.parameters).await,
+            "/debug/vars" => Some(variables(http, &asked).await),
+            "/readyz" => return readiness::ready(http, &asked.parameters).await,
             "/leader" => cluster::leader(http).await,
             "/nodes" => Some(cluster::nodes(http, &asked.parameters).await),
             "/status" => Some(cluster::status(http, &asked.parameters).await),
@@ -86,9 +111,9 @@ async fn serve_other(http: &Rc<Http>, asked: Asked, path: &str, request: Forward
 }
 
 /// The metrics by their names, or one of them.
-async fn variables(http: &Http, parameters: &Parameters) -> Value {
-    let all = metrics::read(http).await.to_json();
-    match parameters.get("key") {
+async fn variables(http: &Http, asked: &Asked) -> Value {
+    let all = metrics::read(http, asked.account).await.to_json();
+    match asked.parameters.get("key") {
         Some(key) => json!({key: all.get(key)}),
         None => all,
     }

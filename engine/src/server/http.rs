@@ -4,9 +4,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use futures_lite::{AsyncRead, AsyncReadExt as _};
+
 use super::Gateway;
 use super::admission::Place;
-use crate::executor;
+use crate::executor::{self, in_time};
 use crate::tls::{Detached, Stream};
 
 /// What a caller hears who does not speak TLS where that is needed.
@@ -21,6 +23,10 @@ this node does not serve HTTP, or has too many clients\n";
 const SERVED_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
+/// How long a connection that is not served keeps its place while the client finishes sending.
+const REJECTED_TIME_MAX: Duration = Duration::from_secs(2);
+const DISCARD_PAUSE_MAX: Duration = Duration::from_secs(2);
+
 /// The host names and web origins that HTTP accepts in addition to the node's own.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HttpAccess {
@@ -32,14 +38,20 @@ impl HttpAccess {
     /// # Errors
     /// An entry could never match a request.
     pub(crate) fn check(&self) -> Result<(), String> {
-        if let Some(host) = self.hosts.iter().find(|host| host.contains([':', '/'])) {
+        let is_host = |host: &str| {
+            let name = host.strip_prefix("*.").unwrap_or(host);
+            host.parse::<IpAddr>().is_ok() || !name.is_empty() && !name.contains([':', '/', '*'])
+        };
+        if let Some(host) = self.hosts.iter().find(|host| !is_host(host)) {
             return Err(format!(
-                "--http-allow-host {host:?} is not a host name: omit the scheme, port and path"
+                "--http-allow-host {host:?} is not a host name or *.DOMAIN: omit the scheme, port \
+                 and path"
             ));
         }
         let is_origin = |origin: &str| {
             let parts = origin.split_once("://");
-            origin == "*" || parts.is_some_and(|(_, host)| !host.is_empty() && !host.contains('/'))
+            origin == "*"
+                || parts.is_some_and(|(_, host)| !host.is_empty() && !host.contains(['/', '*']))
         };
         match self.origins.iter().find(|origin| !is_origin(origin)) {
             Some(origin) => Err(format!(
@@ -74,6 +86,25 @@ pub(super) fn begins(word: [u8; 8]) -> bool {
     methods.iter().any(|method| word.starts_with(method))
 }
 
+/// Sends a response to a client whose request is not read, and closes the connection.
+pub(super) async fn reject(stream: Stream, response: &[u8]) -> std::io::Result<()> {
+    stream.write_all(response).await?;
+    stream.end_writing().await?;
+    discard_input(stream, REJECTED_TIME_MAX).await;
+    Ok(())
+}
+
+/// Reads until the client closes or pauses, so that it can finish sending and read its response.
+pub(crate) async fn discard_input(mut stream: impl AsyncRead + Unpin, time_max: Duration) {
+    let mut buffer = vec![0; 16 << 10];
+    let discards = async {
+        while in_time(DISCARD_PAUSE_MAX, stream.read(&mut buffer)).await? > 0 {}
+        Ok(())
+    };
+    // However it ends, the connection is closed.
+    let _ = in_time(time_max, discards).await;
+}
+
 /// Hands a caller to whoever serves HTTP.
 pub(super) async fn hand_over(
     stream: Stream,
@@ -88,8 +119,7 @@ pub(super) async fn hand_over(
         executor::sleep(LOOK_AGAIN_AFTER).await;
     }
     if !gateway.doors.serves_http() || place.becomes_client().is_err() {
-        stream.write_all(NOT_SERVED).await?;
-        return stream.end_writing().await;
+        return reject(stream, NOT_SERVED).await;
     }
     let caller = HttpCaller {
         stream: stream.detach()?,

@@ -168,7 +168,7 @@ async fn greet(
         }
         Greeting::Peer(asks) => greet_peer(stream, gateway, asks, place).await,
         Greeting::Plain { word } if http::begins(word) => {
-            stream.write_all(http::PLAIN_REFUSED).await?;
+            http::reject(stream, http::PLAIN_REFUSED).await?;
             Err(refused("it does not speak TLS"))
         }
         Greeting::Http { word } => http::hand_over(stream, word, &gateway, place).await,

@@ -6,13 +6,17 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use rustix::rand::{GetRandomFlags, getrandom};
-use simple_dns::rdata::RData;
+use simple_dns::header_buffer;
+use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecord, TYPE};
 
 const SETTINGS: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
 /// For each answer. Whoever looks a name up does so again and again.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of response that queries announce with EDNS0. Without it, Consul returns three records
+/// and does not mark the response as truncated.
+const DATAGRAM_BYTES_MAX: u16 = 4_096;
 
 /// The `HOST:PORT` of each record of a name. It blocks.
 ///
@@ -54,24 +58,18 @@ fn whole_names(name: &str, settings: &resolv_conf::Config) -> Vec<String> {
 
 /// The records that a server has of a name.
 fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
-    let mut id = [0; 2];
-    getrandom(&mut id, GetRandomFlags::empty())?;
-    let mut query = Packet::new_query(u16::from_le_bytes(id));
-    query.set_flags(PacketFlag::RECURSION_DESIRED);
-    let name = Name::new_unchecked(name);
-    let question = Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false);
-    query.questions.push(question);
-    let asked = query.build_bytes_vec().map_err(Error::other)?;
-    let mut bytes = by_datagram(server, &asked)?;
-    // An answer that is cut may end in the middle of a record, so only its header is read.
-    let is_cut = simple_dns::header_buffer::has_flags(&bytes, PacketFlag::TRUNCATION);
-    if is_cut.map_err(Error::other)? {
-        bytes = by_stream(server, &asked)?;
+    let edns = OPT {
+        opt_codes: Vec::new(),
+        udp_packet_size: DATAGRAM_BYTES_MAX,
+        version: 0,
+    };
+    let mut bytes = exchange(server, name, Some(edns))?;
+    // This is how a server without EDNS0 responds (RFC 6891, section 7).
+    let code = header_buffer::rcode(&bytes).map_err(Error::other)?;
+    if matches!(code, RCODE::FormatError | RCODE::NotImplemented) {
+        bytes = exchange(server, name, None)?;
     }
     let answer = Packet::parse(&bytes).map_err(Error::other)?;
-    if answer.id() != query.id() || !answer.has_flags(PacketFlag::RESPONSE) {
-        return Err(Error::other("it answers another question"));
-    }
     let address = |record: &ResourceRecord<'_>| match &record.rdata {
         // The root as a target says that there is no such service.
         RData::SRV(at) if !at.target.get_labels().is_empty() => {
@@ -85,6 +83,32 @@ fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
         }
         code => Err(Error::other(format!("it answers {code:?}"))),
     }
+}
+
+/// Sends a query, and returns the complete response.
+fn exchange(server: SocketAddr, name: &str, edns: Option<OPT<'static>>) -> Result<Vec<u8>> {
+    let mut id = [0; 2];
+    getrandom(&mut id, GetRandomFlags::empty())?;
+    let mut query = Packet::new_query(u16::from_le_bytes(id));
+    query.set_flags(PacketFlag::RECURSION_DESIRED);
+    let name = Name::new_unchecked(name);
+    let question = Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false);
+    query.questions.push(question);
+    *query.opt_mut() = edns;
+    let asked = query.build_bytes_vec().map_err(Error::other)?;
+    let has_flag = |bytes: &[u8], flag| header_buffer::has_flags(bytes, flag).map_err(Error::other);
+    let bytes = match by_datagram(server, &asked) {
+        // A truncated response may end in the middle of a record, so only its header is read.
+        Ok(bytes) if !has_flag(&bytes, PacketFlag::TRUNCATION)? => bytes,
+        Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
+        // Also after a timeout: some networks drop the fragments of a large datagram.
+        _ => by_stream(server, &asked)?,
+    };
+    let id = header_buffer::id(&bytes).map_err(Error::other)?;
+    if id != query.id() || !has_flag(&bytes, PacketFlag::RESPONSE)? {
+        return Err(Error::other("it answers another question"));
+    }
+    Ok(bytes)
 }
 
 fn by_datagram(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
@@ -116,6 +140,54 @@ fn by_stream(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Queries a server that has five records, of which it returns three without EDNS0.
+    fn records_found(supports_edns: bool) -> usize {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let address = socket.local_addr().unwrap();
+        let server = std::thread::spawn(move || {
+            loop {
+                let mut bytes = [0; 512];
+                let (length, client) = socket.recv_from(&mut bytes).unwrap();
+                let query = Packet::parse(&bytes[..length]).unwrap();
+                let mut response = Packet::new_reply(query.id());
+                let records = match (query.opt().is_some(), supports_edns) {
+                    (true, true) => 5,
+                    (true, false) => 0,
+                    (false, _) => 3,
+                };
+                for port in 1..=records {
+                    let name = Name::new_unchecked("db");
+                    let data = RData::SRV(simple_dns::rdata::SRV {
+                        priority: 1,
+                        weight: 1,
+                        port,
+                        target: name.clone(),
+                    });
+                    response
+                        .answers
+                        .push(ResourceRecord::new(name, CLASS::IN, 0, data));
+                }
+                if records == 0 {
+                    *response.rcode_mut() = RCODE::FormatError;
+                }
+                socket
+                    .send_to(&response.build_bytes_vec().unwrap(), client)
+                    .unwrap();
+                if records > 0 {
+                    return;
+                }
+            }
+        });
+        let found = ask(address, "db").unwrap();
+        server.join().unwrap();
+        found.len()
+    }
+
+    #[test]
+    fn queries_use_edns0_unless_the_server_rejects_it() {
+        assert_eq!((records_found(true), records_found(false)), (5, 3));
+    }
 
     #[test]
     fn short_names_are_looked_for_in_the_domains_first() {

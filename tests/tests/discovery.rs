@@ -230,3 +230,19 @@ fn who_has_other_shards_is_told_and_may_change_them() {
     scene.assert_one_cluster();
     assert_eq!(scene.nodes.roles(), [3, 0, 0]);
 }
+
+#[test]
+fn nodes_that_listen_on_ipv4_find_each_other_under_a_dual_stack_name() {
+    let Some(mut scene) = Scene::new(3, BY_ADDRESSES) else {
+        return;
+    };
+    let hosts = (0..3).map(|host| scene.names.host(host));
+    let hosts = hosts.chain(["::1".to_owned()]);
+    let records = hosts.map(|host| format!("--host-record=db.{DOMAIN},{host}"));
+    let records: Vec<_> = records.collect();
+    scene.names.serve(&records);
+    for number in 0..3 {
+        scene.nodes.restart(number);
+    }
+    scene.assert_one_cluster();
+}

@@ -2,6 +2,7 @@
 //! [`Seeker`] to decide, whose page says why there is never a second cluster.
 
 use std::cell::RefCell;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,8 @@ use crate::storage::{DataDirectory, Identity, KeptPledge, StorageError};
 use crate::tls::Tls;
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// While the name does not resolve, the pause doubles up to this.
+const ASK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(2);
 /// When a wait is mentioned first, and how often from then on.
 const TOLD_AFTER: Duration = Duration::from_secs(1);
 const TOLD_EVERY: Duration = Duration::from_secs(10);
@@ -86,6 +89,19 @@ struct Round {
 }
 
 impl Round {
+    /// A dual-stack name has an address of each IP version for every node, but the nodes may listen
+    /// on one version only. Addresses of a version on which no node answers are not waited for.
+    fn drop_unused_ip_version(&mut self) {
+        let is_ipv4 = |seed: &Seed| Some(seed.address.parse::<SocketAddr>().ok()?.is_ipv4());
+        let answered = self.heard.iter().filter(|(_, hello)| hello.is_ok());
+        let used: Vec<bool> = answered.filter_map(|(seed, _)| is_ipv4(seed)).collect();
+        if !used.is_empty() {
+            let is_used = |version| used.contains(&version);
+            self.heard
+                .retain(|(seed, _)| is_ipv4(seed).is_none_or(is_used));
+        }
+    }
+
     fn answers(&self) -> Vec<Answer> {
         let hellos = self.heard.iter().map(|(_, hello)| hello.as_ref());
         hellos
@@ -144,6 +160,7 @@ impl Discovery<'_> {
         };
         show(&seeker);
         let mut told_at = Instant::now() + TOLD_AFTER;
+        let mut pause = ASK_AGAIN_AFTER;
         loop {
             let round = self.ask(directory.identity(), seeker.pledge()).await;
             let decision = seeker.decide(&round.answers());
@@ -172,7 +189,11 @@ impl Discovery<'_> {
                 let (source, places) = (self.source, round.places());
                 tracing::info!("{source} leads to {places}; waiting for {waits}");
             }
-            executor::sleep(ASK_AGAIN_AFTER).await;
+            pause = match round.unknown {
+                Some(_) => ASK_AGAIN_AFTER_MAX.min(pause * 2),
+                None => ASK_AGAIN_AFTER,
+            };
+            executor::sleep(pause).await;
         }
     }
 
@@ -199,7 +220,9 @@ impl Discovery<'_> {
         for asked in seeds.into_iter().map(ask).collect::<Vec<_>>() {
             heard.push(asked.await);
         }
-        Round { unknown, heard }
+        let mut round = Round { unknown, heard };
+        round.drop_unused_ip_version();
+        round
     }
 
     /// Completes "waiting for ...".
@@ -272,6 +295,7 @@ mod tests {
         newcomer.gave_way = Some(Claim {
             member: "old:1".into(),
             is_of_this_directory: true,
+            incarnation: 5,
         });
         let founders = [6, 7].map(|incarnation| Newcomer {
             address: format!("new:{incarnation}"),

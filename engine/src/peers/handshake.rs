@@ -50,6 +50,9 @@ pub(crate) enum Purpose {
     Snapshot = 3,
     /// To ask for pages of a database.
     Pages = 4,
+    /// To report that another cluster has [recognised](super::giving_way) the sender. It is welcome
+    /// if the same holds for the receiver.
+    Recognised = 5,
 }
 
 /// What the other node thinks of it.
@@ -215,6 +218,7 @@ impl Hello {
             2 => Purpose::Formation,
             3 => Purpose::Snapshot,
             4 => Purpose::Pages,
+            5 => Purpose::Recognised,
             _ => return Err(HelloError::Unknown("purpose")),
         };
         let verdict = match u16_at(AT_VERDICT) {

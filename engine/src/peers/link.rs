@@ -1,14 +1,17 @@
 //! One link between two nodes. Each node dials every other one and sends on that connection; what
 //! it receives comes on the connections that the others have dialled.
+//!
+//! A proxy may acknowledge bytes and then drop them, which TCP does not notice. So the dialler
+//! sends a keepalive every second, and the peer acknowledges with a byte that data arrives.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use futures_lite::AsyncReadExt as _;
-use ringlite_raft::{FRAME_HEADER_BYTES, Message, NodeId};
+use ringlite_raft::{FRAME_HEADER_BYTES, FormatLevel, Message, NodeId};
 use ringlite_replica::NodeAddress;
 use rustix::net::sockopt;
 
@@ -26,6 +29,16 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// send it again after pauses of up to two minutes, in which a peer that is back hears nothing. A
 /// peer that stands still with a full buffer for as long loses the link, too, which costs a redial.
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(3);
+/// Peers that understand this format level understand keepalives.
+const KEEPALIVE_LEVEL: FormatLevel = FormatLevel(4);
+/// Sent in place of a frame. No frame has this header, as none has version 0.
+const KEEPALIVE: [u8; FRAME_HEADER_BYTES] = [0; FRAME_HEADER_BYTES];
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
+/// So many keepalives in a row without an acknowledgement end the connection. They are counted
+/// instead of the time, so that a stall of this node is not blamed on the link.
+const UNANSWERED_KEEPALIVES_MAX: u32 = 4;
+/// Any data is acknowledged this often, as a keepalive may be queued behind megabytes.
+const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(500);
 /// A peer that lets this much pile up is cut off; consensus sends again what it has missed.
 const OUTGOING_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 64 << 10;
@@ -56,8 +69,8 @@ pub(crate) struct PeerLink {
     outgoing: RefCell<Vec<u8>>,
     written: Signal,
     connected: Cell<bool>,
-    /// Where the peer lives, once it has said so; see [`Hello::home`].
-    home: Cell<u32>,
+    /// Raised when the peer connects to this node.
+    called: Signal,
     closed: Signal,
 }
 
@@ -69,7 +82,7 @@ impl PeerLink {
             outgoing: RefCell::default(),
             written: Signal::default(),
             connected: Cell::new(false),
-            home: Cell::default(),
+            called: Signal::default(),
             closed: Signal::default(),
         })
     }
@@ -79,9 +92,11 @@ impl PeerLink {
         &self.peer
     }
 
-    /// Where the peer lives, as it has said last; 0 if unknown.
-    pub(crate) fn home(&self) -> u32 {
-        self.home.get()
+    /// Ends the pause before the next attempt to connect, because the peer has just called.
+    pub(crate) fn redial_now(&self) {
+        if !self.connected.get() {
+            self.called.raise();
+        }
     }
 
     /// Ends the link for good.
@@ -119,13 +134,13 @@ impl PeerLink {
             match dial(&self.peer, &asks, peers.tls()).await {
                 Ok((stream, answer)) if answer.verdict == Verdict::Welcome => {
                     last_refusal = None;
-                    self.home.set(answer.home);
+                    peers.note_home(&answer);
                     if outage.is_told {
                         tracing::info!("{} is reached again", self.peer);
                     }
                     self.connected.set(true);
-                    let ended =
-                        futures_lite::future::or(self.write_all(&stream), end_of(&stream)).await;
+                    let watched = self.watch(&stream, answer.format_level_max());
+                    let ended = futures_lite::future::or(self.write_all(&stream), watched).await;
                     self.connected.set(false);
                     self.outgoing.borrow_mut().clear();
                     outage = Outage::begin();
@@ -143,7 +158,7 @@ impl PeerLink {
                 }
                 Err(error) => self.tell_of(&mut outage, &error),
             }
-            executor::sleep(REDIAL_AFTER).await;
+            futures_lite::future::or(executor::sleep(REDIAL_AFTER), self.called.wait()).await;
         }
     }
 
@@ -166,13 +181,37 @@ impl PeerLink {
             spare.clear();
         }
     }
-}
 
-/// Waits until the peer, which says nothing on this connection, has ended it. Without this, a node
-/// that has nothing to say to a peer would find out that it was restarted only with the first
-/// messages that get lost, such as those of an election.
-async fn end_of(mut stream: &Stream) -> std::io::Result<()> {
-    stream.read(&mut [0]).await.map(drop)
+    /// Waits until the peer has ended the connection, or it is dead. Without this, a node that has
+    /// nothing to say to a peer would find out only with the first messages that get lost, such as
+    /// those of an election.
+    async fn watch(&self, mut stream: &Stream, understood: FormatLevel) -> std::io::Result<()> {
+        let unanswered = Cell::new(0);
+        let closed = async {
+            while stream.read(&mut [0; 16]).await? > 0 {
+                unanswered.set(0);
+            }
+            Ok(())
+        };
+        if understood < KEEPALIVE_LEVEL {
+            return closed.await;
+        }
+        let dead = async {
+            while unanswered.replace(unanswered.get() + 1) < UNANSWERED_KEEPALIVES_MAX {
+                self.outgoing.borrow_mut().extend_from_slice(&KEEPALIVE);
+                self.flush();
+                executor::sleep(KEEPALIVE_EVERY).await;
+            }
+            if self.shard == 0 {
+                warn!(
+                    "{} does not acknowledge keepalives: reconnecting",
+                    self.peer
+                );
+            }
+            Err(std::io::ErrorKind::TimedOut.into())
+        };
+        futures_lite::future::or(closed, dead).await
+    }
 }
 
 /// Connects to `peer`, says hello and hears the answer.
@@ -220,25 +259,42 @@ pub(crate) async fn receive(
 async fn receive_all(stream: &mut Stream, from: NodeId, mut take: impl FnMut(Message)) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
+    let mut acknowledge_at = None;
     loop {
         match stream.read(&mut chunk).await {
             Ok(0) | Err(_) => break,
             Ok(bytes) => buffer.extend_from_slice(&chunk[..bytes]),
         }
-        if let Err(error) = take_messages(&mut buffer, &mut take) {
-            tracing::warn!("node {from} sent what is no message, so the link is cut: {error}");
-            break;
+        match take_messages(&mut buffer, &mut take) {
+            // An older dialler sends none, and would take an acknowledgement for the end.
+            Ok(true) => acknowledge_at = acknowledge_at.or_else(|| Some(Instant::now())),
+            Ok(false) => {}
+            Err(error) => {
+                warn!("node {from} sent what is no message, so the link is cut: {error}");
+                break;
+            }
+        }
+        if acknowledge_at.is_some_and(|at| at <= Instant::now()) {
+            acknowledge_at = Some(Instant::now() + ACKNOWLEDGE_EVERY);
+            // After a failure, the next reads return what has arrived and then the end.
+            drop(stream.write_all(&[0]).await);
         }
     }
 }
 
-/// Takes every whole message out of `buffer`.
+/// Takes every whole message out of `buffer`. Returns whether there was a keepalive.
 fn take_messages(
     buffer: &mut BytesMut,
     mut each: impl FnMut(Message),
-) -> Result<(), ringlite_raft::DecodeError> {
+) -> Result<bool, ringlite_raft::DecodeError> {
+    let mut has_keepalive = false;
     while let Some(header) = buffer.first_chunk::<FRAME_HEADER_BYTES>() {
         let header = *header;
+        if header == KEEPALIVE {
+            has_keepalive = true;
+            buffer.advance(FRAME_HEADER_BYTES);
+            continue;
+        }
         let body_bytes = ringlite_raft::frame_body_len(&header)?;
         if buffer.len() < FRAME_HEADER_BYTES + body_bytes {
             // Grows once to the frame's size, which `frame_body_len` has bounded.
@@ -250,7 +306,7 @@ fn take_messages(
         let (_, message) = ringlite_raft::decode(&header, body)?;
         each(message);
     }
-    Ok(())
+    Ok(has_keepalive)
 }
 
 #[cfg(test)]

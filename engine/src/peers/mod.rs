@@ -15,7 +15,7 @@ pub(crate) mod link;
 pub(crate) mod seeds;
 mod srv;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
@@ -24,9 +24,10 @@ use std::sync::Arc;
 use ringlite_raft::{FormatLevel, Message, NodeId};
 use ringlite_replica::{NodeAddress, ShardPlace, member::check_address};
 
-use crate::executor::Signal;
+use crate::executor::{self, Signal};
 use crate::storage::{Identity, KnownMember};
 use crate::tls::{Stream, Tls};
+use giving_way::Recognition;
 use handshake::{Hello, Purpose, Verdict, version_at};
 use link::PeerLink;
 use seeds::Seed;
@@ -85,6 +86,10 @@ pub(crate) struct Peers {
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     /// The newest connection that each peer has dialled.
     incoming: RefCell<HashMap<NodeId, Rc<Incoming>>>,
+    /// Where the peers live, by incarnation; see [`Hello::home`].
+    homes: RefCell<BTreeMap<u64, u32>>,
+    homes_changed: Signal,
+    recognition: RefCell<Recognition>,
 }
 
 impl Peers {
@@ -99,6 +104,9 @@ impl Peers {
         let peers = Self {
             peers: RefCell::default(),
             incoming: RefCell::default(),
+            homes: RefCell::default(),
+            homes_changed: Signal::default(),
+            recognition: RefCell::default(),
             identity,
             shard,
             address,
@@ -154,6 +162,45 @@ impl Peers {
             stays
         });
         new
+    }
+
+    /// Starts with the homes that an earlier run has saved.
+    pub(crate) fn with_homes(self, homes: BTreeMap<u64, u32>) -> Self {
+        self.homes.replace(homes);
+        self
+    }
+
+    /// Notes where the sender of a welcome lives, and forgets nodes that have left.
+    fn note_home(&self, welcome: &Hello) {
+        let mut homes = self.homes.borrow_mut();
+        if homes.insert(welcome.incarnation, welcome.home) != Some(welcome.home) {
+            let peers = self.peers.borrow();
+            let is_known = |of: u64| peers.values().any(|peer| peer.incarnation == of);
+            homes.retain(|of, _| *of == welcome.incarnation || is_known(*of));
+            self.homes_changed.raise();
+        }
+    }
+
+    /// Waits for a change of the homes, and returns all of them.
+    pub(crate) async fn changed_homes(&self) -> BTreeMap<u64, u32> {
+        self.homes_changed.wait().await;
+        self.homes.borrow().clone()
+    }
+
+    /// Which members another cluster has recognised.
+    pub(crate) fn recognition(&self) -> RefMut<'_, Recognition> {
+        self.recognition.borrow_mut()
+    }
+
+    /// The other members that are not known to be recognised.
+    pub(crate) fn unrecognised(&self) -> Vec<NodeAddress> {
+        let (peers, recognition) = (self.peers.borrow(), self.recognition.borrow());
+        let members = peers
+            .values()
+            .filter(|peer| peer.is_member && peer.incarnation != 0);
+        let members = members.map(|peer| peer.link.peer());
+        let unrecognised = members.filter(|member| !recognition.others.contains(&member.id));
+        unrecognised.cloned().collect()
     }
 
     /// Refuses nodes from now on that do not understand `level`. Returns whether it has risen. Such
@@ -223,12 +270,13 @@ impl Peers {
     /// What this node says to `target`.
     pub(crate) fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
         let peers = self.peers.borrow();
-        let known = peers.get(&target);
+        let target_incarnation = peers.get(&target).map_or(0, |peer| peer.incarnation);
+        let home = self.homes.borrow().get(&target_incarnation).copied();
         Hello {
             version_min: version_at(self.format_level.get()),
             address: self.address.clone(),
-            target_incarnation: known.map_or(0, |peer| peer.incarnation),
-            home: known.map_or(0, |peer| peer.link.home()),
+            target_incarnation,
+            home: home.unwrap_or(0),
             shard: self.shard as u16,
             ..hello(&self.identity, target, purpose)
         }
@@ -311,6 +359,7 @@ impl Peers {
         // there is.
         let address = check_address(&asks.address).is_ok();
         let address = address.then(|| asks.address.clone());
+        executor::address::forget(&asks.address);
         let incoming = Rc::new(Incoming {
             address: address.clone(),
             cut: Signal::default(),
@@ -324,6 +373,7 @@ impl Peers {
         }
         if let Some(peer) = self.peers.borrow_mut().get_mut(&asks.sender) {
             let new = address.and_then(|address| peer.relink(&address, self.shard));
+            peer.link.redial_now();
             return (incoming, new);
         }
         let caller = KnownMember {

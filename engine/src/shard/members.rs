@@ -1,5 +1,6 @@
 //! A shard and the other members: who they are, the links with them, and what they are told.
 
+mod giving_way;
 mod settings;
 
 use std::rc::Rc;
@@ -16,7 +17,6 @@ use super::{Shard, TICK};
 use crate::client::ClientError;
 use crate::executor;
 use crate::peers::Incoming;
-use crate::peers::giving_way;
 use crate::peers::handshake::Hello;
 use crate::peers::joining::{self, Introduction};
 use crate::peers::link::{self, PeerLink};
@@ -134,29 +134,6 @@ impl Shard {
         while self.with_replica(Replica::is_handing_over) && self.halted.borrow().is_none() {
             executor::sleep(TICK / 10).await;
         }
-    }
-
-    /// Hears who calls: perhaps a cluster to which this node has to give way.
-    pub(crate) fn answer_peer(&self, asks: &Hello) -> Hello {
-        let members = self.with_replica(|replica| replica.members().len());
-        let claim = giving_way::claim(self.peers.identity(), members, asks, storage::now());
-        if let Some(claim) = claim
-            && self.claim.borrow().is_none()
-        {
-            self.halt(format!(
-                "{} takes this node for a member of its cluster, and this node has just begun a \
-                 cluster of its own: was its disk replaced, or is it not mounted? It gives way, so \
-                 that nobody writes into an empty database. Start it again to learn more",
-                claim.member
-            ));
-            self.claim.replace(Some(claim));
-        }
-        self.peers.answer(asks)
-    }
-
-    /// To whom this node has given way.
-    pub(crate) fn claim(&self) -> Option<storage::Claim> {
-        self.claim.take()
     }
 
     /// Takes note that a peer has dialled which is welcome.

@@ -1,7 +1,8 @@
 //! A data directory that a node holds.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
-use std::io::{ErrorKind, Read as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -24,6 +25,7 @@ use super::{StorageError, newer};
 /// from its fork to its exec: also when the node that the program has run is gone.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_POLL: Duration = Duration::from_millis(5);
+const HOMES_FILE: &str = "peer-homes";
 
 /// Whose directory it is meant to be.
 pub(crate) struct Owner<'a> {
@@ -77,7 +79,7 @@ impl DataDirectory {
                 if identity.is_unbound() {
                     identity.shards = 0;
                 }
-                if let Some(claim) = identity.gave_way.as_ref().filter(|_| !identity.joins) {
+                if let Some(claim) = identity.pending_claim() {
                     identity = begin_again(root, &identity, claim, owner)?;
                 } else {
                     check_identity(root, &identity, owner)?;
@@ -170,6 +172,27 @@ impl DataDirectory {
     pub(crate) fn give_way(&mut self, claim: Claim) -> Result<(), StorageError> {
         self.identity.gave_way = Some(claim);
         self.identity.save(&self.root)
+    }
+
+    /// The [homes](identity::home) of the other members, by incarnation. They are only hints, so a
+    /// missing or corrupt file counts as empty.
+    pub(crate) fn load_homes(&self) -> BTreeMap<u64, u32> {
+        let bytes = std::fs::read(self.root.join(HOMES_FILE)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    /// Replaces the homes durably: they are needed most after a power loss.
+    pub(crate) fn save_homes(&self, homes: &BTreeMap<u64, u32>) -> Result<(), StorageError> {
+        let path = self.root.join(HOMES_FILE);
+        let temporary = path.with_extension("new");
+        let write = || -> std::io::Result<()> {
+            let mut file = File::create(&temporary)?;
+            file.write_all(&serde_json::to_vec(homes)?)?;
+            file.sync_all()?;
+            std::fs::rename(&temporary, &path)?;
+            File::open(&self.root)?.sync_all()
+        };
+        write().map_err(|source| StorageError::io("write", &path, source))
     }
 
     /// The node stands by this pledge from now on, or by none. That binds it to its shards.
@@ -465,7 +488,7 @@ fn begin_again(
         }
     }
     let mut kept = gave_way.clone();
-    (kept.begun, kept.gave_way) = (0, None);
+    (kept.begun, kept.created, kept.gave_way) = (0, 0, None);
     kept.save(&aside)?;
     tracing::warn!(
         "what was written while this node took itself for a new cluster is in {}, which is a data \
@@ -502,8 +525,9 @@ fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError
     };
     let mut identity = Identity::new(node, incarnation, members);
     identity.joins = joins;
+    identity.created = identity::now();
     if owner.alone_at.is_some() && owner.cluster.is_empty() {
-        identity.begun = identity::now();
+        identity.begun = identity.created;
     }
     identity.shards = owner.shards.unwrap_or(u32::from(!joins));
     Ok(identity)

@@ -52,6 +52,9 @@ pub(crate) struct Claim {
     pub(crate) member: String,
     /// Whether they have known a node in this very directory of this machine.
     pub(crate) is_of_this_directory: bool,
+    /// The incarnation that has given way; 0 from versions in which only founders did.
+    #[serde(default)]
+    pub(crate) incarnation: u64,
 }
 
 /// A [`Pledge`], as it is kept.
@@ -146,6 +149,10 @@ pub(crate) struct Identity {
     /// 0 if it has not.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) begun: u64,
+    /// When the directory was initialised, in seconds since 1970; 0 if unknown, and once an
+    /// operator has decided to keep its data.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) created: u64,
     /// The node has given way to members of another cluster, which were at its address before, and
     /// must not go on alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -227,6 +234,7 @@ impl Identity {
             joins: false,
             lease_promise_ms: 0,
             begun: 0,
+            created: 0,
             gave_way: None,
             pledge: None,
             is_half_forced: false,
@@ -243,6 +251,13 @@ impl Identity {
         self.joins && self.cluster.is_none() && self.pledge.is_none()
     }
 
+    /// The claim for which this incarnation's data has to be set aside. The next incarnation keeps
+    /// the claim, only to know where to join.
+    pub(super) fn pending_claim(&self) -> Option<&Claim> {
+        let is_pending = |claim: &&Claim| !self.joins || claim.incarnation == self.incarnation;
+        self.gave_way.as_ref().filter(is_pending)
+    }
+
     /// What the files of a shard name as their owner.
     pub(super) fn owner_of_files(&self, shard: u32) -> RecordIdentity {
         RecordIdentity {
@@ -256,7 +271,7 @@ impl Identity {
     /// with any term: neither side may take the other one for its own.
     pub(super) fn secede(&mut self, new_cluster: u128) {
         self.former_cluster = self.former_cluster.or(self.cluster);
-        self.begun = 0;
+        (self.begun, self.created) = (0, 0);
         self.gave_way = None;
         self.cluster = Some(new_cluster);
         let node = self.node;

@@ -164,6 +164,8 @@ fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
 #[cfg(any(fuzzing, test))]
 pub(crate) fn fuzz(bytes: &[u8]) {
     let _ = decode(bytes);
+    // The configuration in a manifest carries these.
+    let _ = ringlite_replica::ClusterSettings::decode(bytes);
     let mut record = bytes.to_vec();
     if record.len() < HEADER_BYTES {
         return;

@@ -1,11 +1,14 @@
 //! The format level: when it rises, and whom it keeps out.
 
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::{
+    Configuration, Entry, EntryId, EntryKind, FormatLevel, LogIndex, MemberRole, Message, NodeId,
+    Role, Term,
+};
 
 use super::Input;
-use super::lone::Lone;
+use super::lone::{Lone, receive};
 use ringlite_replica::request::{MemberRequest, Reply, Request, SessionId};
-use ringlite_replica::{Guidance, ShardPlace};
+use ringlite_replica::{ClusterSettings, Guidance, ShardPlace};
 
 const FIRST: FormatLevel = FormatLevel(0);
 const NEWEST: FormatLevel = FormatLevel::NEWEST;
@@ -122,4 +125,72 @@ fn another_shard_waits_for_the_first_one() {
         format_level: NEWEST,
     };
     assert_eq!(level_after(&mut lone, [Input::Guided(guidance)]), NEWEST);
+}
+
+fn configure(lone: &mut Lone, options: ClusterSettings) -> Result<Reply, String> {
+    let wanted = MemberRequest::Configure { options };
+    let (id, asked) = lone.ask(SessionId(99), Request::Members(wanted));
+    lone.turn([asked]);
+    lone.commit_all();
+    lone.confirm();
+    lone.reply(id).map_err(|error| error.to_string())
+}
+
+#[test]
+fn settings_are_stored_from_level_4_on_and_the_last_options_win() {
+    let (mut lone, _) = Lone::leading(|config| {
+        config.options.standbys = Some(1);
+        config.options.spread = Some(true);
+    });
+    let options = ClusterSettings {
+        standbys: Some(2),
+        ..ClusterSettings::default()
+    };
+    let refusal = configure(&mut lone, options).unwrap_err();
+    assert!(refusal.contains("format level"), "{refusal}");
+    level_after(&mut lone, [connected(2, NEWEST), connected(3, NEWEST)]);
+    assert!(!lone.replica().has_unrecorded_options());
+    assert_eq!(configure(&mut lone, options), Ok(Reply::Done));
+    let settings = lone.replica().settings();
+    assert_eq!((settings.standbys, settings.spread), (Some(2), Some(true)));
+}
+
+#[test]
+fn below_level_4_a_leader_without_options_keeps_the_voters_that_it_finds() {
+    let mut lone = Lone::new(|_| ());
+    let five = Configuration::of_voters((1..=5).map(NodeId)).unwrap();
+    let term = Term(1);
+    let entry = Entry {
+        term,
+        index: LogIndex(1),
+        kind: EntryKind::Configuration,
+        payload: five.encode(),
+    };
+    let append = Message::Append {
+        term,
+        prev: EntryId::default(),
+        commit: entry.index,
+        matched_by_all: LogIndex::ZERO,
+        entries: vec![entry],
+    };
+    lone.turn([receive(2, append)]);
+    while lone.replica().role() == Role::Follower {
+        lone.turn([Input::Tick]);
+    }
+    let (term, granted) = (term.next(), true);
+    let pre_vote = Message::PreVoteReply { term, granted };
+    for vote in [pre_vote, Message::VoteReply { term, granted }] {
+        lone.turn((2..=5).map(|from| receive(from, vote.clone())));
+        let persisted = lone.persisted();
+        lone.turn([persisted]);
+    }
+    for _ in 0..5 {
+        let accepted: Vec<_> = (2..=5)
+            .map(|from| lone.accepted_by(from, lone.last()))
+            .collect();
+        lone.turn(accepted.into_iter().chain([Input::Tick]));
+    }
+    assert!(lone.replica().serves_at().1);
+    let members = lone.replica().members();
+    assert!(members.iter().all(|it| it.role == MemberRole::Voter));
 }

@@ -4,8 +4,8 @@ use ringlite_raft::{FormatLevel, MemberRole, Message, NodeId};
 
 use super::lone::{Lone, sql_request};
 use super::{INSERT, Input, Request};
-use ringlite_replica::Error;
 use ringlite_replica::request::{MemberRequest, Reply, RequestId, SessionId};
+use ringlite_replica::{ClusterNews, Error};
 
 fn is_told_to_stand(lone: &Lone) -> bool {
     let mut sent = lone.sent.iter();
@@ -273,4 +273,36 @@ fn a_voter_leaves_only_if_the_others_that_answer_can_do_without_it() {
     lone.commit_all();
     lone.confirm();
     assert_eq!(lone.reply(removed), Ok(Reply::Done));
+}
+
+/// Once it is removed it may be switched off, and as a spare it would not learn of further changes.
+#[test]
+fn a_member_stays_a_standby_until_no_other_shard_needs_its_vote() {
+    let (id, spare) = (NodeId(3), Some(MemberRole::Spare));
+    for (wanted, at_last) in [
+        (MemberRequest::Remove { id }, None),
+        (MemberRequest::Assign { id, role: spare }, spare),
+    ] {
+        let (mut lone, _) = Lone::leading(|_| ());
+        let asked = {
+            let voters = [1, 2, 3].map(NodeId).into();
+            lone.turn([Input::Cluster(ClusterNews::VotersOfOtherShards(voters))]);
+            ask_members(&mut lone, wanted)
+        };
+        let settled_role = |lone: &mut Lone| {
+            for _ in 0..4 {
+                lone.turn([Input::Tick]);
+                lone.commit_all();
+                lone.confirm();
+            }
+            let members = lone.replica().members();
+            members.iter().find(|it| it.id == id).map(|it| it.role)
+        };
+        assert_eq!(settled_role(&mut lone), Some(MemberRole::Standby));
+        assert!(lone.answer(asked).is_none());
+        let voters = [1, 2].map(NodeId).into();
+        lone.turn([Input::Cluster(ClusterNews::VotersOfOtherShards(voters))]);
+        assert_eq!(settled_role(&mut lone), at_last);
+        assert_eq!(lone.reply(asked), Ok(Reply::Done));
+    }
 }

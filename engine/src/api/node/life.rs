@@ -425,6 +425,7 @@ async fn start_shard(
     let (writer, log) = storage::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.tls.clone());
+    let peers = peers.with_homes(directory.load_homes());
     let (manifest, _) = ManifestFile::open(directory)?;
     let cores = shard::Cores {
         workers: setup.worker_cores(),
@@ -464,6 +465,9 @@ async fn start_shard(
     shard.start();
     gateway.shard.replace(Some(Rc::clone(&shard)));
     meet_members(&shard, setup);
+    if place.is_first() {
+        executor::spawn(save_homes(Rc::clone(&shard), directory.clone())).detach();
+    }
     Ok(shard)
 }
 
@@ -481,6 +485,16 @@ fn meet_members(shard: &Rc<Shard>, setup: &ShardSetup) {
             ..setup.introduction.clone()
         };
         executor::spawn(Rc::clone(shard).record_options(with_options)).detach();
+    }
+}
+
+/// Keeps the homes of the other members on disk, to recognise them after a restart.
+async fn save_homes(shard: Rc<Shard>, directory: DataDirectory) {
+    loop {
+        let (homes, directory) = (shard.peers().changed_homes().await, directory.clone());
+        if let Err(error) = executor::unblock_write(move || directory.save_homes(&homes)).await {
+            warn!("{error}");
+        }
     }
 }
 

@@ -228,3 +228,23 @@ fn a_database_whose_drop_is_lost_with_the_log_does_not_come_back() {
         assert_eq!(decreed.next(), Some(EntryKind::Noop));
     }
 }
+
+#[test]
+fn the_last_database_does_not_come_back_when_its_drop_is_lost() {
+    let database = DatabaseId(LogIndex(1));
+    let restore = RestoreId(LogIndex(1));
+    let mut acts = vec![create("dropped"), DatabaseAct::Drop { database }];
+    acts.extend((3..=8).map(|_| DatabaseAct::AbortRestore { restore }));
+    let data = directory_of(acts, (1, 1));
+    let shard = data.path().join("shard-0");
+    let (stamp, mut saved) = crate::storage::manifest::load(&shard).unwrap();
+    (saved.databases, saved.owed) = (Vec::new(), LogIndex(8));
+    crate::storage::manifest::replace(&shard, &stamp, &saved).unwrap();
+    // The record of the drop.
+    let path = shard.join("log/0000000000000001.seg");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[4096 + 150] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    Forced::carry_out_all(Forced::plan(data.path()).unwrap(), |_, _| ()).unwrap();
+    assert_eq!(databases_of(data.path()), BTreeSet::new());
+}

@@ -1,0 +1,79 @@
+//! Stops a new cluster that has taken the place of an older one; see [`giving_way`].
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringlite_replica::is_young;
+
+use crate::executor;
+use crate::peers::giving_way;
+use crate::peers::handshake::{Hello, Purpose, Verdict};
+use crate::shard::Shard;
+use crate::storage::{self, Claim};
+
+const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+impl Shard {
+    /// Hears who calls: perhaps a cluster to which this node has to give way.
+    pub(crate) fn answer_peer(self: &Rc<Self>, asks: &Hello) -> Hello {
+        let (identity, now) = (self.peers.identity(), storage::now());
+        let members = self.with_replica(|replica| replica.members().len());
+        if let Some(claim) = giving_way::claim(identity, members, asks, now) {
+            self.give_way(claim);
+        } else if self.place().is_first()
+            && let Some(claim) = giving_way::recognition(identity, asks, now)
+            && self.peers.recognition().own.replace(claim).is_none()
+        {
+            executor::spawn(Rc::clone(self).report_recognition()).detach();
+        }
+        let mut answer = self.peers.answer(asks);
+        if asks.purpose == Purpose::Recognised && answer.verdict == Verdict::Welcome {
+            self.peers.recognition().others.insert(asks.sender);
+            if self.peers.recognition().own.is_none() {
+                answer.verdict = Verdict::NotFormed;
+            }
+            self.give_way_if_all_are_recognised();
+        }
+        answer
+    }
+
+    /// To whom this node has given way.
+    pub(crate) fn claim(&self) -> Option<Claim> {
+        self.claim.take()
+    }
+
+    /// Tells the other members that this node is recognised, until all are or it is too late.
+    async fn report_recognition(self: Rc<Self>) {
+        while is_young(self.peers.identity().created, storage::now()) && !self.has_halted() {
+            for member in self.peers.unrecognised() {
+                if self.peers.dial(&member, Purpose::Recognised).await.is_ok() {
+                    self.peers.recognition().others.insert(member.id);
+                }
+            }
+            self.give_way_if_all_are_recognised();
+            executor::sleep(REPORT_AGAIN_AFTER).await;
+        }
+        self.peers.recognition().own = None;
+    }
+
+    fn give_way_if_all_are_recognised(&self) {
+        let own = self.peers.recognition().own.clone();
+        if let Some(claim) = own.filter(|_| self.peers.unrecognised().is_empty()) {
+            self.give_way(claim);
+        }
+    }
+
+    fn give_way(&self, claim: Claim) {
+        if self.claim.borrow().is_some() {
+            return;
+        }
+        self.halt(format!(
+            "{} takes this node for a member of its cluster, but this node has just started with \
+             an empty data directory in a new cluster: was its disk replaced, or is it not \
+             mounted? It gives way, so that no client writes into an empty database. Mount the \
+             disk, or start the node again to rejoin",
+            claim.member
+        ));
+        self.claim.replace(Some(claim));
+    }
+}

@@ -12,6 +12,7 @@ use super::write_turns::{Turn, judge};
 use crate::client::leadership::LEADER_TIMEOUT;
 use crate::sql::direct::Direct;
 use crate::sql::lent::Lent;
+use crate::sql::settings::Settings;
 use crate::wire::read_level::ReadLevel;
 
 impl Database {
@@ -30,11 +31,12 @@ impl Database {
     /// # Errors
     /// Those of `work` and of [`Database::execute`].
     pub fn write<T>(&self, mut work: impl FnMut(&Tx<'_>) -> Result<T>) -> Result<T> {
-        let patience = Patience::new();
+        let mut patience = Patience::new();
+        let settings = self.session.settings.for_transaction();
         loop {
             let written = match self.readers.leadership().is_serving() {
-                true => self.write_here(&mut work),
-                false => self.write_there(&mut work),
+                true => patience.after_local(self.write_here(&settings, &mut work)),
+                false => self.write_there(settings, &mut work),
             };
             if let Some(written) = patience.ends_with(written) {
                 return written;
@@ -42,16 +44,24 @@ impl Database {
         }
     }
 
-    fn write_here<T>(&self, work: &mut impl FnMut(&Tx<'_>) -> Result<T>) -> Result<T> {
+    fn write_here<T>(
+        &self,
+        settings: &Settings,
+        work: &mut impl FnMut(&Tx<'_>) -> Result<T>,
+    ) -> Result<T> {
         let turn = block_on(self.writes.take())?;
-        let (worked, answer) = run_in_turn(turn, work);
+        let (worked, answer) = run_in_turn(turn, settings, work);
         // What it has seen may not be committed yet, and never be.
         judge(answer.recv())?;
         worked.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    fn write_there<T>(&self, work: &mut impl FnMut(&Tx<'_>) -> Result<T>) -> Result<T> {
-        let transaction = self.transaction()?;
+    fn write_there<T>(
+        &self,
+        settings: Settings,
+        work: &mut impl FnMut(&Tx<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let transaction = self.begin_with(settings, &[])?;
         let value = work(&Tx::there(&transaction))?;
         transaction.commit().map(|()| value)
     }
@@ -65,14 +75,18 @@ impl Database {
         &self,
         mut work: impl FnMut(&Tx<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let patience = Patience::new();
+        let mut patience = Patience::new();
+        let settings = self.session.settings.for_transaction();
         loop {
             let written;
             (written, work) = match self.readers.leadership().is_serving() {
-                true => self.write_here_async(work).await?,
+                true => {
+                    let (written, work) = self.write_here_async(settings, work).await?;
+                    (patience.after_local(written), work)
+                }
                 false => {
                     let database = self.clone();
-                    let write = move || (database.write_there(&mut work), work);
+                    let write = move || (database.write_there(settings, &mut work), work);
                     self.readers.run_beside(write).await?
                 }
             };
@@ -82,7 +96,11 @@ impl Database {
         }
     }
 
-    async fn write_here_async<T: Send + 'static, W>(&self, mut work: W) -> Result<(Result<T>, W)>
+    async fn write_here_async<T: Send + 'static, W>(
+        &self,
+        settings: Settings,
+        mut work: W,
+    ) -> Result<(Result<T>, W)>
     where
         W: FnMut(&Tx<'_>) -> Result<T> + Send + 'static,
     {
@@ -90,7 +108,7 @@ impl Database {
             Ok(turn) => turn,
             Err(error) => return Ok((Err(error), work)),
         };
-        let run = move || (run_in_turn(turn, &mut work), work);
+        let run = move || (run_in_turn(turn, &settings, &mut work), work);
         let ((worked, answer), work) = self.readers.run_beside(run).await?;
         let written = match judge(answer.recv_async().await) {
             Ok(()) => worked.unwrap_or_else(|panic| resume_unwind(panic)),
@@ -151,13 +169,17 @@ impl Database {
             self.session.confirm_lead()?;
         }
         let database = self.read_database()?;
-        let work = |direct: &Direct| work(&Tx::here(direct));
+        let settings = self.session.settings.get();
+        let work = |direct: &Direct| {
+            direct.adopt_for_reads(&settings)?;
+            work(&Tx::here(direct))
+        };
         self.readers
             .transact(self.session.id, level, &database, work)
     }
 
     fn read_there<T>(&self, work: &mut impl FnMut(&Tx<'_>) -> Result<T>) -> Result<T> {
-        let transaction = self.new_transaction();
+        let transaction = self.new_transaction(self.session.settings.get().for_reads());
         transaction.begin_to_read()?;
         work(&Tx::reading_there(&transaction))
     }
@@ -170,11 +192,12 @@ type Worked<T> = std::thread::Result<Result<T>>;
 /// answer comes that all of it is committed.
 fn run_in_turn<T>(
     turn: Turn,
+    settings: &Settings,
     work: &mut impl FnMut(&Tx<'_>) -> Result<T>,
 ) -> (Worked<T>, flume::Receiver<Result<Reply>>) {
     let answer = turn.answer();
     let run = |lent: &Lent| {
-        lent.begin()?;
+        lent.begin_with(settings)?;
         let worked = catch_unwind(AssertUnwindSafe(|| work(&Tx::here(lent.direct()))));
         let ended = lent.end(matches!(worked, Ok(Ok(_))));
         Ok(match worked {
@@ -189,17 +212,32 @@ fn run_in_turn<T>(
 }
 
 /// Until when a transaction is tried again of which nothing was done for want of a leader.
-struct Patience(Instant);
+struct Patience {
+    deadline: Instant,
+    is_extended: bool,
+}
 
 impl Patience {
     fn new() -> Self {
-        Self(Instant::now() + LEADER_TIMEOUT)
+        Self {
+            deadline: Instant::now() + LEADER_TIMEOUT,
+            is_extended: false,
+        }
+    }
+
+    /// The first attempt on this node may have waited long for the write lock. The search for the
+    /// next leader starts only when it has failed.
+    fn after_local<T>(&mut self, ended: Result<T>) -> Result<T> {
+        if ended.is_err() && !std::mem::replace(&mut self.is_extended, true) {
+            self.deadline = Instant::now() + LEADER_TIMEOUT;
+        }
+        ended
     }
 
     /// What to tell, unless it is to be tried again.
     fn ends_with<T>(&self, ended: Result<T>) -> Option<Result<T>> {
         match ended {
-            Err(Error::NotLeader { .. }) if Instant::now() < self.0 => None,
+            Err(Error::NotLeader { .. }) if Instant::now() < self.deadline => None,
             ended => Some(ended),
         }
     }

@@ -19,9 +19,12 @@ use super::rows::Rows;
 use super::session::{CallerSession, InterruptHandle, NextStep};
 use super::transaction::Transaction;
 use super::write_turns::WriteTurns;
+use crate::client::leader_session::Probe;
 use crate::client::leadership::LEADER_TIMEOUT;
 use crate::shard::commands::{BackupPiece, Commands, ShardCommand};
 use crate::shard::readers::{ReadDatabase, Readers};
+use crate::sql::direct::Direct;
+use crate::sql::settings::Settings;
 use crate::whole_file::WholeFile;
 use crate::wire::backup_head::BackupHead;
 use crate::wire::read_level::ReadLevel;
@@ -45,7 +48,10 @@ const PIECES_IN_FLIGHT: usize = 2;
 /// s while there is none. A handle has one session there, as here: when leadership moves, its next
 /// call opens another one, and a transaction that it had begun with `BEGIN` is rolled back, which
 /// one call is told by [`Error::NotLeader`] or [`Error::OutcomeUnknown`]. What fails there is the
-/// same [`Error`] as here. A text with a NUL cannot be sent.
+/// same [`Error`] as here.
+///
+/// PRAGMAs that are run on a handle, such as `foreign_keys`, hold for all its later calls and
+/// transactions, also after a change of leaders.
 #[derive(Clone)]
 pub struct Database {
     pub(super) session: Arc<CallerSession>,
@@ -62,6 +68,17 @@ impl Database {
         name: &str,
         readers: Arc<Readers>,
     ) -> Self {
+        Self::with_settings(commands, sessions, id, name, readers, Settings::NONE)
+    }
+
+    fn with_settings(
+        commands: Commands,
+        sessions: Arc<AtomicU64>,
+        id: SessionId,
+        name: &str,
+        readers: Arc<Readers>,
+        settings: Settings,
+    ) -> Self {
         let writes = WriteTurns::new(commands.clone(), name, Arc::clone(&sessions));
         Self {
             writes: Arc::new(writes),
@@ -71,6 +88,7 @@ impl Database {
                 SessionOptions::HANDLE,
                 name,
                 Arc::clone(&readers),
+                settings,
             )),
             sessions,
             readers,
@@ -86,6 +104,20 @@ impl Database {
             NextStep::Ask if self.read_database().is_err() => self.session.open(true),
             _ => Ok(()),
         }
+    }
+
+    /// Another handle of the same database, with a session of its own that starts with the PRAGMAs
+    /// of this one.
+    #[must_use]
+    pub fn new_session(&self) -> Self {
+        Self::with_settings(
+            self.session.commands.clone(),
+            Arc::clone(&self.sessions),
+            SessionId(self.sessions.fetch_add(1, Ordering::Relaxed)),
+            self.name(),
+            Arc::clone(&self.readers),
+            self.session.settings.get(),
+        )
     }
 
     /// The database's name.
@@ -119,7 +151,7 @@ impl Database {
     /// committed; and [`Error::OutcomeUnknown`], if leadership or the connection to the leader was
     /// lost, after which the statement may or may not be committed.
     pub fn execute(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        self.call(&execute_request(sql, parameters))
+        self.call(sql, &execute_request(sql, parameters))
             .and_then(executed)
     }
 
@@ -131,7 +163,7 @@ impl Database {
     /// The same.
     pub async fn execute_async(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
         let request = execute_request(sql, parameters);
-        self.call_async(&request).await.and_then(executed)
+        self.call_async(sql, &request).await.and_then(executed)
     }
 
     /// Runs one statement and gives its rows, at most 64 MiB of them. A parameter without a value
@@ -144,14 +176,14 @@ impl Database {
         if let Some(read) = self.query_here(sql, &parameters) {
             return read;
         }
-        self.call(&query_values(sql, parameters, WHOLE))
+        self.call(sql, &query_values(sql, parameters, WHOLE))
             .and_then(rows)
     }
 
     /// Runs a read on this thread, if it needs nothing that only the handle's session has, and this
     /// node leads.
     fn query_here(&self, sql: &str, parameters: &[Value]) -> Option<Result<Rows>> {
-        if !begins_read(sql) || !self.session.is_plain() {
+        if !begins_read(sql) || !self.session.is_plain() || self.read_settings(sql).is_some() {
             return None;
         }
         // Before the read: what is committed here from then on is all that was acknowledged before
@@ -172,7 +204,7 @@ impl Database {
     /// The same.
     pub async fn query_async(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
         let request = query_request(sql, parameters, WHOLE);
-        self.call_async(&request).await.and_then(rows)
+        self.call_async(sql, &request).await.and_then(rows)
     }
 
     /// Runs one statement and gives its rows as fresh as `level` asks, at most 64 MiB of them.
@@ -196,6 +228,9 @@ impl Database {
             return self.query(sql, parameters);
         }
         let database = self.read_database()?;
+        if let Some(settings) = self.read_settings(sql) {
+            return self.query_with_settings(level, &database, &settings, sql, &parameters);
+        }
         self.readers
             .query(
                 self.session.id,
@@ -206,6 +241,33 @@ impl Database {
                 RESULT_BYTES_MAX,
             )
             .map(|batch| Rows::new(batch.columns, batch.rows))
+    }
+
+    /// The settings of the handle, if they can change the result of this read.
+    fn read_settings(&self, sql: &str) -> Option<Settings> {
+        let settings = self.session.settings.get();
+        let is_relevant = settings != Settings::NONE
+            && (settings.for_reads().differs_from_defaults() || !begins_read(sql));
+        is_relevant.then_some(settings)
+    }
+
+    /// Reads in a transaction, which has the shared connection to itself and can configure it.
+    fn query_with_settings(
+        &self,
+        level: ReadLevel,
+        database: &ReadDatabase,
+        settings: &Settings,
+        sql: &str,
+        parameters: &[Value],
+    ) -> Result<Rows> {
+        let read = |direct: &Direct| {
+            direct.adopt_for_reads(settings)?;
+            direct.query_all(sql, parameters, RESULT_BYTES_MAX)
+        };
+        let batch = self
+            .readers
+            .transact(self.session.id, level, database, read)?;
+        Ok(Rows::new(batch.columns, batch.rows))
     }
 
     /// Whether a read at this level is for the leader's core, wherever that is.
@@ -231,10 +293,16 @@ impl Database {
         let parameters = parameters.into_values();
         if self.is_leaders(level) {
             let request = query_values(sql, parameters, WHOLE);
-            return self.call_async(&request).await.and_then(rows);
+            return self.call_async(sql, &request).await.and_then(rows);
         }
         let database = self.read_database_async().await?;
         let sql = sql.to_owned();
+        if let Some(settings) = self.read_settings(&sql) {
+            let handle = self.clone();
+            let read =
+                move || handle.query_with_settings(level, &database, &settings, &sql, &parameters);
+            return self.readers.run_beside(read).await?;
+        }
         self.readers
             .query_async(
                 (self.session.id, None),
@@ -291,9 +359,13 @@ impl Database {
     /// # Errors
     /// Those of [`Database::execute`], and if one of the others does not exist.
     pub fn transaction_over(&self, others: &[&str]) -> Result<Transaction> {
+        self.begin_with(self.session.settings.for_transaction(), others)
+    }
+
+    pub(super) fn begin_with(&self, settings: Settings, others: &[&str]) -> Result<Transaction> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let transaction = self.new_transaction();
+            let transaction = self.new_transaction(settings);
             match transaction.begin(others) {
                 Ok(()) => return Ok(transaction),
                 // It has done nothing yet.
@@ -317,8 +389,9 @@ impl Database {
     /// The same.
     pub async fn transaction_over_async(&self, others: &[&str]) -> Result<Transaction> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
+        let settings = self.session.settings.for_transaction();
         loop {
-            let transaction = self.new_transaction();
+            let transaction = self.new_transaction(settings);
             match transaction.begin_async(others).await {
                 Ok(()) => return Ok(transaction),
                 // It has done nothing yet.
@@ -328,13 +401,14 @@ impl Database {
         }
     }
 
-    pub(super) fn new_transaction(&self) -> Transaction {
+    pub(super) fn new_transaction(&self, settings: Settings) -> Transaction {
         Transaction::new(CallerSession::new(
             self.session.commands.clone(),
             SessionId(self.sessions.fetch_add(1, Ordering::Relaxed)),
             SessionOptions::TRANSACTION,
             &self.session.database,
             Arc::clone(&self.readers),
+            settings,
         ))
     }
 
@@ -395,9 +469,42 @@ impl Database {
         Ok(head)
     }
 
+    /// Runs the statements `sql` in the session, and records the settings that they change.
+    fn call(&self, sql: &str, request: &Request) -> Result<Reply> {
+        let reply = self.call_leader(request);
+        if let Some(probe) = self.note_settings(sql, &reply)
+            && let Ok(Reply::Rows(batch)) = self.call_leader(&query_request(&probe.sql, (), WHOLE))
+        {
+            self.session.settings.note_probed(&probe, &batch.rows);
+        }
+        reply
+    }
+
+    async fn call_async(&self, sql: &str, request: &Request) -> Result<Reply> {
+        let reply = self.call_leader_async(request).await;
+        if let Some(probe) = self.note_settings(sql, &reply) {
+            let query = query_request(&probe.sql, (), WHOLE);
+            if let Ok(Reply::Rows(batch)) = self.call_leader_async(&query).await {
+                self.session.settings.note_probed(&probe, &batch.rows);
+            }
+        }
+        reply
+    }
+
+    fn note_settings(&self, sql: &str, reply: &Result<Reply>) -> Option<Probe> {
+        match reply {
+            Ok(_) => self.session.settings.note_success(sql),
+            // The next connection gets the settings from before the call.
+            Err(Error::NotLeader { .. } | Error::OutcomeUnknown | Error::Stopped) => {}
+            Err(Error::DatabaseGone { .. }) => {}
+            Err(_) => return self.session.settings.note_failure(sql),
+        }
+        None
+    }
+
     /// Calls where the leader is, and opens the database again if the session is another one than
     /// before. It is not created again should it have been dropped.
-    fn call(&self, request: &Request) -> Result<Reply> {
+    fn call_leader(&self, request: &Request) -> Result<Reply> {
         let session = &self.session;
         loop {
             let answer = session.call_once(request.clone())?;
@@ -409,7 +516,7 @@ impl Database {
         }
     }
 
-    async fn call_async(&self, request: &Request) -> Result<Reply> {
+    async fn call_leader_async(&self, request: &Request) -> Result<Reply> {
         let session = &self.session;
         loop {
             let answer = session.call_once_async(request.clone()).await?;

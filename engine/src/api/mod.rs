@@ -20,8 +20,8 @@ mod tx;
 mod write_turns;
 
 pub use database::Database;
-pub(crate) use node::Remote;
 pub use node::{Node, NodeBuilder, NodeError};
+pub(crate) use node::{Remote, StopStep};
 pub use open_transaction::OpenTransaction;
 pub use parameters::{Parameters, ToValue};
 #[cfg(fuzzing)]

@@ -3,22 +3,24 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use ringlite_replica::{
     Error, Result,
-    request::{Admin, Reply, Request, RequestId, SessionId, SessionOptions, Work},
+    request::{Admin, Reply, Request, RequestId, RowLimit, SessionId, SessionOptions, Work},
 };
 
 use super::lent_session::LentSession;
+use super::requests::query_values;
 use super::write_turns::WriteTurns;
 use crate::client::forwarder::{Forwarded, Forwarder};
 use crate::client::interrupter::Interrupter;
+use crate::client::leader_session::RecordedSettings;
 use crate::client::leadership::LEADER_TIMEOUT;
 use crate::shard::commands::{Commands, ShardCommand};
 use crate::shard::readers::Readers;
 use crate::shard::waiting::{Asker, SessionNotes};
+use crate::sql::settings::Settings;
 
 /// Stops what a [`Database`](super::Database) or a [`Transaction`](super::Transaction) runs, from
 /// any thread.
@@ -69,11 +71,18 @@ pub(super) struct CallerSession {
     /// What belongs to an open transaction must not be run elsewhere, where it would be committed
     /// by itself.
     notes: Arc<SessionNotes>,
+    /// Its PRAGMAs, which are restored wherever it is opened.
+    pub(super) settings: Arc<RecordedSettings>,
+    /// Keeps the requests of other threads from coming between an open and those PRAGMAs.
+    opening: RwLock<()>,
 }
+
+type LocalAnswer = flume::Receiver<Result<Reply>>;
 
 /// Where the answer to a request comes from.
 enum PendingAnswer {
-    Here(flume::Receiver<Result<Reply>>),
+    /// For the request, and for the PRAGMAs that follow an open.
+    Here(LocalAnswer, Vec<LocalAnswer>),
     Leader(flume::Receiver<Forwarded>),
 }
 
@@ -90,6 +99,7 @@ impl CallerSession {
         options: SessionOptions,
         database: &str,
         readers: Arc<Readers>,
+        settings: Settings,
     ) -> Self {
         Self {
             commands,
@@ -102,6 +112,8 @@ impl CallerSession {
             forwarder: OnceLock::new(),
             interrupter: Arc::default(),
             notes: Arc::default(),
+            settings: Arc::new(RecordedSettings::new(settings)),
+            opening: RwLock::default(),
         }
     }
 
@@ -114,10 +126,36 @@ impl CallerSession {
 
     fn ask(&self, id: RequestId, request: Request) -> Result<PendingAnswer> {
         if self.is_forwarded.load(Ordering::Relaxed) {
-            let deadline = Instant::now() + LEADER_TIMEOUT;
-            let answer = self.forwarder()?.ask(id, request, deadline);
+            let answer = self.forwarder()?.ask(id, request, LEADER_TIMEOUT);
             return Ok(PendingAnswer::Leader(answer));
         }
+        if !matches!(request, Request::Open { .. }) {
+            let _shared = self.opening.read().unwrap_or_else(PoisonError::into_inner);
+            return Ok(PendingAnswer::Here(self.ask_here(id, request)?, Vec::new()));
+        }
+        let _alone = self.opening.write().unwrap_or_else(PoisonError::into_inner);
+        let opened = self.ask_here(id, request)?;
+        let mut restored = Vec::new();
+        for setting in self.settings.get().iter() {
+            let bytes_max = usize::MAX;
+            let limit = RowLimit::Whole { bytes_max };
+            let pragma = query_values(&setting.statement(), Vec::new(), limit);
+            restored.push(self.ask_here(self.new_request(), pragma)?);
+        }
+        Ok(PendingAnswer::Here(opened, restored))
+    }
+
+    /// Adds the outcome of a restored PRAGMA to that of the open. A session must not continue
+    /// without its settings.
+    fn restored(&self, opened: Result<Reply>, pragma: Result<Reply>) -> Result<Reply> {
+        if opened.is_ok() && pragma.is_err() {
+            drop(self.commands.send(ShardCommand::CloseSession(self.id)));
+            return pragma;
+        }
+        opened
+    }
+
+    fn ask_here(&self, id: RequestId, request: Request) -> Result<LocalAnswer> {
         let (reply, receiver) = flume::bounded(1);
         self.commands
             .send(ShardCommand::Ask {
@@ -130,7 +168,7 @@ impl CallerSession {
                 },
             })
             .map_err(|_| Error::Stopped)?;
-        Ok(PendingAnswer::Here(receiver))
+        Ok(receiver)
     }
 
     fn forwarder(&self) -> Result<&Forwarder> {
@@ -139,7 +177,8 @@ impl CallerSession {
         }
         let interrupter = Arc::clone(&self.interrupter);
         let leadership = Arc::clone(self.readers.leadership());
-        let started = Forwarder::start(leadership, &self.database, self.options, interrupter)?;
+        let (name, settings) = (&self.database, Arc::clone(&self.settings));
+        let started = Forwarder::start(leadership, name, self.options, interrupter, settings)?;
         // Another thread may have been faster. Then its forwarder has the session.
         Ok(self.forwarder.get_or_init(|| started))
     }
@@ -275,11 +314,17 @@ impl CallerSession {
     }
 
     pub(super) fn call_once(&self, request: Request) -> Result<Answer> {
-        match self.ask(self.new_request(), request)? {
-            PendingAnswer::Here(reply) => reply.recv().map(Answer::Here),
-            PendingAnswer::Leader(reply) => reply.recv().map(Answer::Leader),
-        }
-        .map_err(|_| Error::Stopped)
+        let stopped = |_| Error::Stopped;
+        Ok(match self.ask(self.new_request(), request)? {
+            PendingAnswer::Here(reply, pragmas) => {
+                let mut reply = reply.recv().map_err(stopped)?;
+                for pragma in pragmas {
+                    reply = self.restored(reply, pragma.recv().map_err(stopped)?);
+                }
+                Answer::Here(reply)
+            }
+            PendingAnswer::Leader(reply) => Answer::Leader(reply.recv().map_err(stopped)?),
+        })
     }
 
     pub(super) async fn call_once_async(&self, request: Request) -> Result<Answer> {
@@ -289,12 +334,21 @@ impl CallerSession {
             request: Some(id),
         };
         // Dropped before that: an answer that comes later finds nobody, which tells who gives it.
+        let stopped = |_| Error::Stopped;
         let answer = match self.ask(id, request)? {
-            PendingAnswer::Here(reply) => reply.recv_async().await.map(Answer::Here),
-            PendingAnswer::Leader(reply) => reply.recv_async().await.map(Answer::Leader),
+            PendingAnswer::Here(reply, pragmas) => {
+                let mut reply = reply.recv_async().await.map_err(stopped)?;
+                for pragma in pragmas {
+                    reply = self.restored(reply, pragma.recv_async().await.map_err(stopped)?);
+                }
+                Answer::Here(reply)
+            }
+            PendingAnswer::Leader(reply) => {
+                Answer::Leader(reply.recv_async().await.map_err(stopped)?)
+            }
         };
         unheard.request = None;
-        answer.map_err(|_| Error::Stopped)
+        Ok(answer)
     }
 }
 
@@ -366,7 +420,14 @@ mod tests {
     fn a_session_that_is_lost_says_so_once_if_a_transaction_was_open() {
         let (commands, _incoming) = crate::executor::channel();
         let options = SessionOptions::HANDLE;
-        let session = CallerSession::new(commands, SessionId(1), options, "a", readers());
+        let session = CallerSession::new(
+            commands,
+            SessionId(1),
+            options,
+            "a",
+            readers(),
+            Settings::NONE,
+        );
         for lost in [Error::NotLeader { leader: None }, Error::NoDatabaseOpened] {
             session.notes.in_transaction.store(true, Ordering::Relaxed);
             let told = session.judge(Answer::Here(Err(lost.clone())));

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringlite_replica::{
     Error, Result,
@@ -18,7 +18,7 @@ use ringlite_replica::{
 };
 
 use super::interrupter::Interrupter;
-use super::leader_session::{LeaderSession, Unanswered};
+use super::leader_session::{LeaderSession, RecordedSettings, Unanswered};
 use super::leadership::{Leadership, told_by};
 use super::statement_text::may_return_written;
 use super::{Client, ClientError, QueryEnd};
@@ -41,8 +41,9 @@ enum Errand {
 struct Question {
     id: RequestId,
     request: Request,
-    /// Until when there has to be a leader for it.
-    deadline: Instant,
+    asked_at: Instant,
+    /// How long it may wait for a leader.
+    timeout: Duration,
     answer: flume::Sender<Forwarded>,
 }
 
@@ -62,6 +63,7 @@ impl Forwarder {
         database: &str,
         options: SessionOptions,
         interrupter: Arc<Interrupter>,
+        settings: Arc<RecordedSettings>,
     ) -> Result<Self> {
         let (errands, waiting) = flume::unbounded::<Errand>();
         let in_transaction = Arc::<AtomicBool>::default();
@@ -73,6 +75,8 @@ impl Forwarder {
             begun_by: None,
             in_transaction: Arc::clone(&in_transaction),
             interrupter,
+            settings,
+            had_leader_at: Instant::now(),
         };
         let spawned = std::thread::Builder::new()
             .name("ringlite-forward".into())
@@ -101,14 +105,15 @@ impl Forwarder {
         &self,
         id: RequestId,
         request: Request,
-        deadline: Instant,
+        timeout: Duration,
     ) -> flume::Receiver<Forwarded> {
         let (answer, receiver) = flume::bounded(1);
         // The thread lives as long as this does.
         drop(self.errands.send(Errand::Ask(Question {
             id,
             request,
-            deadline,
+            asked_at: Instant::now(),
+            timeout,
             answer,
         })));
         receiver
@@ -136,9 +141,18 @@ struct Worker {
     /// Whether one is open there. It is noted before an answer is given.
     in_transaction: Arc<AtomicBool>,
     interrupter: Arc<Interrupter>,
+    settings: Arc<RecordedSettings>,
+    /// When the last request to a leader ended.
+    had_leader_at: Instant,
 }
 
 impl Worker {
+    /// When the search for a leader ends. Time spent at a leader, by this request or by those
+    /// before it, does not count.
+    fn deadline(&self, question: &Question) -> Instant {
+        question.asked_at.max(self.had_leader_at) + question.timeout
+    }
+
     /// Does what is asked, unless nobody awaits the answer any more.
     fn answer(&mut self, question: &Question) {
         while !question.answer.is_disconnected() {
@@ -175,6 +189,13 @@ impl Worker {
         if self.leadership.is_stopped() {
             return failed(Error::Stopped);
         }
+        // A former leader may be closing this connection, which would leave the outcome unknown.
+        if let (Some(session), Some(leader)) = (&self.leader, self.leadership.leader())
+            && !session.in_transaction()
+            && session.client.address() != leader.address
+        {
+            self.disconnect();
+        }
         if self.leader.is_none() {
             let opens = matches!(question.request, Request::Open { .. });
             if self.options.is_transaction && !opens {
@@ -196,7 +217,7 @@ impl Worker {
                 if matches!(error, ClientError::NotConnected { .. }) {
                     return None;
                 }
-                let waited = self.leadership.look_again(question.deadline);
+                let waited = self.leadership.look_again(self.deadline(question));
                 waited.err().and_then(failed)
             }
             Unanswered::RolledBack(error) if error.ends_session() => {
@@ -223,7 +244,9 @@ impl Worker {
         };
         let (sql, _) = text_of(work);
         let interrupter = &self.interrupter;
-        let ended = leader.run(sql, |client| run(client, work, interrupter))?;
+        let ended = leader.run(sql, |client| run(client, work, interrupter));
+        self.had_leader_at = Instant::now();
+        let ended = ended?;
         if leader.has_just_begun() {
             self.begun_by = Some(question.id);
         }
@@ -245,7 +268,7 @@ impl Worker {
 
     /// Opens the database on a new connection to the leader.
     fn connect(&self, question: &Question) -> std::result::Result<LeaderSession, Unanswered> {
-        let mut client = self.leadership.connect(question.deadline)?;
+        let mut client = self.leadership.connect(self.deadline(question))?;
         let create = matches!(question.request, Request::Open { create: true, .. });
         let opened = client.open_for(self.options, &self.database, create);
         // To open the database again does no harm.
@@ -253,7 +276,12 @@ impl Worker {
         let interrupter = Arc::clone(&self.interrupter);
         client.on_sent(move || interrupter.begin());
         self.interrupter.connected(client.second_handle());
-        Ok(LeaderSession::new(client, self.options.is_transaction))
+        let (is_transaction, settings) = (self.options.is_transaction, self.settings.get());
+        Ok(LeaderSession::with_settings(
+            client,
+            is_transaction,
+            settings,
+        ))
     }
 }
 

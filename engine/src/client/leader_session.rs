@@ -8,10 +8,14 @@
 //!
 //! Where nothing was done, the next leader may be asked again.
 
+mod recorded_settings;
+
 use ringlite_replica::request::TransactionState;
 
 use super::statement_text::{may_change_transaction, may_commit};
 use super::{Client, ClientError};
+use crate::sql::settings::Settings;
+pub(crate) use recorded_settings::{Probe, RecordedSettings};
 
 /// Begins a transaction that asks for no lock.
 const BEGIN: &str = "BEGIN DEFERRED";
@@ -50,14 +54,61 @@ pub(crate) struct LeaderSession {
     /// The session is for one transaction, and counts as in it from its start to its end.
     is_transaction: bool,
     transaction: TransactionState,
+    settings: RecordedSettings,
+    /// Whether the settings are in effect on the current connection.
+    has_settings: bool,
 }
 
 impl LeaderSession {
     pub(crate) fn new(client: Client, is_transaction: bool) -> Self {
+        Self::with_settings(client, is_transaction, Settings::NONE)
+    }
+
+    /// A session that continues one with these settings.
+    pub(super) fn with_settings(client: Client, is_transaction: bool, settings: Settings) -> Self {
         Self {
             client,
             is_transaction,
             transaction: TransactionState::None,
+            settings: RecordedSettings::new(settings),
+            has_settings: false,
+        }
+    }
+
+    /// Connects to the current leader. The session keeps its settings.
+    pub(crate) fn reconnect(&mut self) -> Result<(), ClientError> {
+        self.has_settings = false;
+        self.client.reconnect()
+    }
+
+    /// Checks that there is a connection, and restores the settings if it is a new one.
+    fn make_ready(&mut self) -> Result<(), ClientError> {
+        let not_connected = |client: &Client| ClientError::NotConnected {
+            address: client.address().to_owned(),
+        };
+        if !self.client.is_connected() {
+            return Err(not_connected(&self.client));
+        }
+        if !self.has_settings {
+            for setting in self.settings.get().iter() {
+                let sql = setting.statement();
+                match self.client.uninterrupted(|client| client.query(&sql, &[])) {
+                    // The request itself was not sent.
+                    Err(error) if error.ends_session() => return Err(not_connected(&self.client)),
+                    restored => drop(restored?),
+                }
+            }
+            self.has_settings = true;
+        }
+        Ok(())
+    }
+
+    /// Records the settings that a failed script has changed before it failed.
+    fn probe_settings(&mut self, sql: &str) {
+        if let Some(probe) = self.settings.note_failure(sql)
+            && let Ok(batch) = self.client.uninterrupted(|at| at.query(&probe.sql, &[]))
+        {
+            self.settings.note_probed(&probe, &batch.rows);
         }
     }
 
@@ -77,15 +128,11 @@ impl LeaderSession {
         ask: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, Unanswered> {
         let was_open = self.in_transaction();
-        let answer = match self.client.is_connected() {
-            true => ask(&mut self.client),
-            false => Err(ClientError::NotConnected {
-                address: self.client.address().to_owned(),
-            }),
-        };
+        let answer = self.make_ready().and_then(|()| ask(&mut self.client));
         let error = match answer {
             Ok(answer) => {
                 self.learn(sql, false);
+                self.settings.note_success(sql);
                 return Ok(answer);
             }
             Err(error) => error,
@@ -94,8 +141,10 @@ impl LeaderSession {
             // Whoever is asked next may be this server again, and has to begin anew.
             self.client.connection = None;
             self.transaction = TransactionState::None;
+            self.has_settings = false;
         } else {
             self.learn(sql, true);
+            self.probe_settings(sql);
         }
         Err(match Unanswered::alone(error, may_commit(sql, was_open)) {
             Unanswered::Elsewhere(error) if was_open => Unanswered::RolledBack(error),
@@ -132,20 +181,24 @@ impl Client {
     /// Whether a transaction is open, asked of a server that does not tell: it refuses to begin
     /// another one.
     fn has_transaction(&mut self) -> bool {
-        // This is nothing that anybody interrupts.
-        let connection = self.connection.as_mut();
-        let sent = connection.and_then(|connection| connection.on_sent(None));
-        let is_open = match self.execute(BEGIN, &[]) {
+        self.uninterrupted(|client| match client.execute(BEGIN, &[]) {
             Ok(_) => {
                 // If this fails, the connection is lost, and the transaction with it.
-                let _ = self.execute("ROLLBACK", &[]);
+                let _ = client.execute("ROLLBACK", &[]);
                 false
             }
             Err(error) => !error.ends_session(),
-        };
+        })
+    }
+
+    /// Makes requests of the session's own, which the caller's interrupts are not meant for.
+    fn uninterrupted<T>(&mut self, ask: impl FnOnce(&mut Self) -> T) -> T {
+        let connection = self.connection.as_mut();
+        let sent = connection.and_then(|connection| connection.on_sent(None));
+        let answer = ask(self);
         if let Some(connection) = &mut self.connection {
             connection.on_sent(sent);
         }
-        is_open
+        answer
     }
 }

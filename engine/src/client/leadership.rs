@@ -269,7 +269,6 @@ mod tests {
             sqlite(ffi::SQLITE_CANTOPEN, "unable to open database file"),
             sqlite(ffi::SQLITE_ABORT_ROLLBACK, "abort due to ROLLBACK"),
             Error::Busy { what: "too many" },
-            Error::result_too_large(),
             gone("dropped"),
             gone("replaced by a restored file"),
             Error::misuse(ffi::SQLITE_ABORT_ROLLBACK, "it was rolled back"),

@@ -2,7 +2,8 @@
 //!
 //! SQLite asks its authorizer what a statement does when it compiles it, and not when it runs it.
 //! So each compiled statement keeps what it needs ([`Needs`]), and every run compares that with the
-//! rights of this moment ([`Allowed`]). What SQLite compiles while it runs is compared at once.
+//! rights of this moment ([`Allowed`]). What SQLite compiles while it runs is compared at once. The
+//! authorizer misses some reads, so the program is inspected too (`statement/inspection.rs`).
 //!
 //! Some virtual tables compile statements that write when they are met, also for a SELECT. What a
 //! statement that only reads is asked about beside reading is not its own.
@@ -48,6 +49,7 @@ impl Access {
         });
         Allowed {
             databases: rights.collect(),
+            is_open: self.users.is_open(),
             access: self.clone(),
             version,
         }
@@ -160,10 +162,19 @@ impl Needs {
     pub(super) fn add_all(&mut self, others: &Self) {
         self.main |= others.main;
         self.everywhere |= others.everywhere;
-        self.unplaced.extend_from_slice(&others.unplaced);
+        for table in &others.unplaced {
+            if !self.unplaced.contains(table) {
+                self.unplaced.push(table.clone());
+            }
+        }
         for (schema, rights) in &others.attached {
             self.add(Some(schema), *rights);
         }
+    }
+
+    /// Whether they include `read` in a database.
+    pub(super) fn reads(&self, schema: &str) -> bool {
+        self.in_schema(schema).has(Rights::READ)
     }
 
     fn in_schema(&self, schema: &str) -> Rights {
@@ -193,6 +204,8 @@ struct DatabaseRights {
 #[derive(Debug)]
 pub(super) struct Allowed {
     databases: Vec<DatabaseRights>,
+    /// The cluster has no users.
+    is_open: bool,
     access: Access,
     version: u64,
 }
@@ -200,8 +213,13 @@ pub(super) struct Allowed {
 impl Allowed {
     /// Whether the schema may be changed everywhere.
     pub(super) fn may_optimize(&self) -> bool {
-        let needed = Rights::WRITE | Rights::SCHEMA;
+        let needed = Rights::READ | Rights::WRITE | Rights::SCHEMA;
         self.databases.iter().all(|at| at.rights.has(needed))
+    }
+
+    /// Whether the program of a statement could need more than `needs`, and be denied for it.
+    pub(super) fn must_inspect(&self, needs: &Needs) -> bool {
+        !self.is_open && !self.databases.iter().all(|at| needs.reads(&at.schema))
     }
 
     pub(super) fn is_current(&self) -> bool {
@@ -256,7 +274,17 @@ fn needed<'a>(context: &AuthContext<'a>) -> (Option<&'a str>, Rights) {
         AuthAction::Pragma {
             pragma_name,
             pragma_value,
-        } => pragmas::needed(pragma_name, pragma_value),
+        } if pragmas::returns_size(pragma_name, pragma_value) => {
+            return (schema.or(Some("main")), Rights::READ);
+        }
+        AuthAction::Pragma {
+            pragma_name,
+            pragma_value,
+        } => match pragmas::needed(pragma_name, pragma_value) {
+            // These act on the main database, whichever schema the statement names.
+            Rights::OPERATE => return (Some("main"), Rights::OPERATE),
+            rights => rights,
+        },
         AuthAction::AlterTable { database_name, .. } => {
             return (Some(database_name), Rights::SCHEMA);
         }

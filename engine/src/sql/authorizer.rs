@@ -7,6 +7,7 @@
 
 use std::ffi::{CStr, c_int, c_void};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicPtr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite_replica::{Error, ShardPlace};
@@ -16,9 +17,12 @@ use rusqlite::{Connection, ffi};
 
 use super::access::{Allowed, Needs};
 use super::pragmas::{self, PragmaVerdict};
+use super::settings::Settings;
 use super::statement::{Control, Special};
+use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::Watch;
+use crate::users::Rights;
 
 /// How many actions of a statement lie between two looks at the clock. Most statements have fewer.
 const LOOK_ACTIONS: u32 = 16;
@@ -36,6 +40,8 @@ pub(super) enum Refusal {
     /// It is not what it was taken for, as the schema has changed, or as a virtual table reads a
     /// view.
     Changed,
+    /// SQLite was about to recompile a statement whose program must be inspected before it runs.
+    Recompilation,
     /// The run has to stop.
     Interrupted,
 }
@@ -54,7 +60,7 @@ pub(super) struct Kind {
 pub(super) enum Call {
     /// Compiling a text.
     Prepare,
-    /// Compiling a statement of the node's own, to which everything is allowed.
+    /// Compiling or running a statement of the node's own, to which everything is allowed.
     Own,
     /// Running a statement of this kind, which compiles statements of its own for VACUUM, and is
     /// compiled anew itself if the schema has changed.
@@ -101,6 +107,11 @@ pub(super) struct Observed {
     pub(super) asks_session: bool,
     /// The rights that it needs.
     pub(super) needs: Needs,
+    /// It contains a SELECT.
+    pub(super) selects: bool,
+    /// `read` for each database in which it updates or deletes rows.
+    pub(super) modified: Needs,
+    pub(super) subject: Option<Subject>,
 }
 
 impl Observed {
@@ -118,6 +129,12 @@ impl Observed {
 
     fn note(&mut self, context: &AuthContext<'_>) {
         self.verb = self.verb.after(context);
+        if self.subject.is_none() {
+            self.subject = Subject::of(context);
+        }
+        if let AuthAction::Update { .. } | AuthAction::Delete { .. } = context.action {
+            self.modified.add(context.database_name, Rights::READ);
+        }
         // Tables of its own, and what is about them.
         self.touches_connection |= context.database_name == Some("temp");
         match context.action {
@@ -134,8 +151,11 @@ impl Observed {
                 pragma_value,
             } => {
                 let tells = pragma_name.eq_ignore_ascii_case("data_version");
+                // Lasting settings are recorded one by one instead.
+                let is_recorded =
+                    matches!(self.subject, Some(Subject::Setting(at)) if !at.is_transient());
                 self.touches_connection |=
-                    tells || pragmas::changes_session(pragma_name, pragma_value);
+                    tells || !is_recorded && pragmas::changes_session(pragma_name, pragma_value);
                 if pragmas::switches_auto_vacuum_on(pragma_name, pragma_value) {
                     self.switches_auto_vacuum_on =
                         Some(context.database_name.unwrap_or("main").into());
@@ -154,7 +174,7 @@ impl Observed {
                 self.touches_connection |= is_within;
                 self.counts_within |= is_within && self.writes_within;
             }
-            AuthAction::Select | AuthAction::Recursive => {}
+            AuthAction::Select | AuthAction::Recursive => self.selects = true,
             AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { .. } => {
                 self.does_more = true;
                 self.touches_connection = true;
@@ -223,9 +243,61 @@ struct Conversation {
     has_state: bool,
     /// What may be done for whom it runs; `None`: everything.
     allowed: Option<Arc<Allowed>>,
+    /// The lasting settings that PRAGMAs have applied to the connection.
+    settings: Settings,
+    /// The statement that SQLite may not recompile during this call, or null.
+    inspected: AtomicPtr<ffi::sqlite3_stmt>,
+    watch: Arc<Watch>,
 }
 
 impl Conversation {
+    /// Whether SQLite is recompiling the inspected statement. A statement that runs compiles only
+    /// others, for virtual tables or VACUUM.
+    fn is_recompiling_inspected(&mut self) -> bool {
+        let statement = *self.inspected.get_mut();
+        // SAFETY: the pointer is set only for one step of that statement, during which it is live.
+        // The call reads a field and does not allocate.
+        !statement.is_null() && unsafe { ffi::sqlite3_stmt_busy(statement) } == 0
+    }
+
+    /// Records an action and decides on it.
+    fn authorize(&mut self, permissions: &Permissions, context: &AuthContext<'_>) -> Authorization {
+        if self.is_recompiling_inspected() {
+            return self.deny(Refusal::Recompilation);
+        }
+        self.observed.note(context);
+        self.observed.classify(&context.action);
+        if let Call::Step(kind) = self.call {
+            let observed = &self.observed;
+            // Most of what virtual tables compile for themselves is in no trigger and no view.
+            let is_shared_no_more =
+                kind.is_lone_write && observed.touches_connection && context.accessor.is_some();
+            if kind.is_readonly && observed.optimizes || is_shared_no_more {
+                return self.deny(Refusal::Changed);
+            }
+        }
+        if self.call != Call::Own
+            && let Err(refused) = self.note_needs(context)
+        {
+            return refused;
+        }
+        match permissions.decide(self.call, context) {
+            Ok(authorization) => {
+                if let Some(Subject::Setting(setting)) = self.observed.subject {
+                    self.settings.set(setting);
+                    self.settings.forget_transient();
+                }
+                authorization
+            }
+            Err(refusal) => self.deny(refusal),
+        }
+    }
+
+    fn deny(&mut self, refusal: Refusal) -> Authorization {
+        self.observed.refusal = Some(refusal);
+        Authorization::Deny
+    }
+
     /// Notes what an action needs. What is compiled while a statement runs has to be allowed at
     /// once; of others [`Statement`](super::statement::Statement) looks whether it may run.
     fn note_needs(&mut self, context: &AuthContext<'_>) -> Result<(), Authorization> {
@@ -239,17 +311,15 @@ impl Conversation {
         }
         self.observed.needs.note(context);
         let checked = match self.call {
-            Call::Prepare | Call::Own => Ok(()),
+            // The permission `backup` covers the statements that make the copy.
+            Call::Prepare | Call::Own | Call::VacuumInto => Ok(()),
             Call::Step(kind) if kind.is_readonly => {
                 self.observed.needs.keep_reading();
                 allowed.check(&self.observed.needs)
             }
-            Call::Step(_) | Call::Attach | Call::VacuumInto => allowed.check(&self.observed.needs),
+            Call::Step(_) | Call::Attach => allowed.check(&self.observed.needs),
         };
-        checked.map_err(|error| {
-            self.observed.refusal = Some(Refusal::Lacking(error));
-            Authorization::Deny
-        })
+        checked.map_err(|error| self.deny(Refusal::Lacking(error)))
     }
 }
 
@@ -296,6 +366,7 @@ pub(super) fn observe<T>(
         return (result, Observed::default());
     };
     let mut conversation = lock(conversation);
+    conversation.inspected = AtomicPtr::default();
     let observed = std::mem::take(&mut conversation.observed);
     // Also of a text that is wrong: a PRAGMA may have taken effect before SQLite has seen that.
     let is_compiled = call == Call::Prepare || observed.refusal == Some(Refusal::Changed);
@@ -303,9 +374,56 @@ pub(super) fn observe<T>(
     (result, observed)
 }
 
-/// Whether the connection may have something that no other one has, such as a temporary table.
+/// Whether the connection may differ from a new one, by its settings or otherwise.
 pub(super) fn has_state(connection: &Connection) -> bool {
+    has_private_state(connection) || settings(connection) != Settings::NONE
+}
+
+/// Whether the connection may have state that cannot move to another one, such as a temporary
+/// table.
+pub(super) fn has_private_state(connection: &Connection) -> bool {
     conversation_of(connection).is_some_and(|conversation| lock(conversation).has_state)
+}
+
+/// The lasting settings of a connection.
+pub(super) fn settings(connection: &Connection) -> Settings {
+    conversation_of(connection).map_or(Settings::NONE, |at| lock(at).settings)
+}
+
+/// The choice about foreign keys among those settings.
+pub(super) fn foreign_keys(connection: &Connection) -> Option<bool> {
+    lock(conversation_of(connection)?).settings.foreign_keys()
+}
+
+/// Replaces the record of the settings.
+pub(super) fn set_settings(connection: &Connection, mut settings: Settings) {
+    settings.forget_transient();
+    if let Some(conversation) = conversation_of(connection) {
+        lock(conversation).settings = settings;
+    }
+}
+
+/// Whether the program of a statement with these needs must be inspected before it runs.
+pub(super) fn must_inspect(connection: &Connection, needs: &Needs) -> bool {
+    conversation_of(connection).is_some_and(|conversation| {
+        let conversation = lock(conversation);
+        let allowed = conversation.allowed.as_ref();
+        allowed.is_some_and(|allowed| allowed.must_inspect(needs))
+    })
+}
+
+/// Makes the next call, which steps `statement`, fail with [`Refusal::Recompilation`] rather than
+/// recompile it.
+pub(super) fn reject_recompilation(connection: &Connection, statement: *mut ffi::sqlite3_stmt) {
+    if let Some(conversation) = conversation_of(connection) {
+        lock(conversation).inspected = AtomicPtr::new(statement);
+    }
+}
+
+/// Whether the run has to stop. It may pause here.
+pub(super) fn must_stop(connection: &Connection) -> bool {
+    let watch = conversation_of(connection).map(|at| Arc::clone(&lock(at).watch));
+    watch.is_some_and(|watch| watch.must_stop())
 }
 
 /// Whether what a connection has compiled may run.
@@ -347,6 +465,9 @@ pub(super) fn install(
         observed: Observed::default(),
         has_state: false,
         allowed: None,
+        settings: Settings::NONE,
+        inspected: AtomicPtr::default(),
+        watch: Arc::clone(&watch),
     }));
     let share = SharedConversation::into_raw(SharedConversation::clone(&conversation));
     // SAFETY: the connection is open; the share is given back by the destructor, which SQLite also
@@ -369,34 +490,9 @@ pub(super) fn install(
         // The run may pause where it looks, and go on on another thread.
         drop(asked);
         if looks && watch.must_stop() {
-            lock(&conversation).observed.refusal = Some(Refusal::Interrupted);
-            return Authorization::Deny;
+            return lock(&conversation).deny(Refusal::Interrupted);
         }
-        let mut conversation = lock(&conversation);
-        conversation.observed.note(&context);
-        conversation.observed.classify(&context.action);
-        if let Call::Step(kind) = conversation.call {
-            let observed = &conversation.observed;
-            // Most of what virtual tables compile for themselves is in no trigger and no view.
-            let is_shared_no_more =
-                kind.is_lone_write && observed.touches_connection && context.accessor.is_some();
-            if kind.is_readonly && observed.optimizes || is_shared_no_more {
-                conversation.observed.refusal = Some(Refusal::Changed);
-                return Authorization::Deny;
-            }
-        }
-        if conversation.call != Call::Own
-            && let Err(refused) = conversation.note_needs(&context)
-        {
-            return refused;
-        }
-        match permissions.decide(conversation.call, &context) {
-            Ok(authorization) => authorization,
-            Err(refusal) => {
-                conversation.observed.refusal = Some(refusal);
-                Authorization::Deny
-            }
-        }
+        lock(&conversation).authorize(&permissions, &context)
     }))
 }
 

@@ -10,12 +10,13 @@ use std::time::Duration;
 use ringlite_replica::{
     Error,
     request::{Executed, Outcome, Work},
-    rows::{Column, Value},
+    rows::{Column, RowBatch, Value},
 };
 use rusqlite::ffi;
 
 use super::RunLimits;
-use super::session::{Running, SqlSession, Stop, Wanted, rolled_back};
+use super::session::{Running, SqlSession, Stop, Wanted, rolled_back, too_many_parameters};
+use super::settings::Settings;
 
 /// A session that moves between threads as a whole.
 struct Movable(Box<SqlSession>);
@@ -56,12 +57,18 @@ impl Direct {
     }
 
     /// Begins a transaction that may write.
-    pub(super) fn begin(&self) -> Result<(), Error> {
+    pub(super) fn begin(&self, settings: &Settings) -> Result<(), Error> {
         let mut at_hand = self.lock();
         let session = at_hand.session()?;
         session.begin_direct(&self.limits, true);
         session.stopper().watch.begin_transaction();
+        session.adopt(settings)?;
         session.control_here(&self.limits, "BEGIN IMMEDIATE")
+    }
+
+    /// Applies a session's settings to a transaction that only reads, until its end.
+    pub(crate) fn adopt_for_reads(&self, settings: &Settings) -> Result<(), Error> {
+        self.lock().session()?.adopt(&settings.for_reads())
     }
 
     /// Ends it.
@@ -81,6 +88,8 @@ impl Direct {
         let mut session = self.take()?;
         // If it cannot end, the connection is of no use, which whoever has it next finds.
         drop(session.hold_snapshot(false));
+        // If this fails, the connection is not as new, and is not used again.
+        drop(session.adopt(&Settings::NONE));
         Some(session)
     }
 
@@ -149,6 +158,32 @@ impl Direct {
             columns: Arc::clone(&running.columns),
             running: Some(running),
             direct: self,
+        })
+    }
+
+    /// Runs one statement and collects at most `bytes_max` of rows. Missing parameters are NULL.
+    pub(crate) fn query_all(
+        &self,
+        sql: &str,
+        parameters: &[Value],
+        bytes_max: usize,
+    ) -> Result<RowBatch, Error> {
+        let mut running = self.query(sql, |wanted| match wanted.parameters() {
+            takes if takes < parameters.len() => Err(too_many_parameters(takes, parameters.len())),
+            _ => Ok(parameters.to_vec()),
+        })?;
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while let Some((row, row_bytes)) = running.next_sized_row()? {
+            if bytes > bytes_max {
+                return Err(Error::result_too_large());
+            }
+            bytes += row_bytes;
+            rows.push(row);
+        }
+        Ok(RowBatch {
+            columns: Arc::clone(&running.columns),
+            rows,
+            complete: true,
         })
     }
 
@@ -231,11 +266,14 @@ pub struct DirectRows<'a> {
 impl DirectRows<'_> {
     /// The next row; `None` behind the last one.
     pub fn next_row(&mut self) -> Result<Option<Vec<Value>>, Error> {
+        Ok(self.next_sized_row()?.map(|(row, _)| row))
+    }
+
+    fn next_sized_row(&mut self) -> Result<Option<(Vec<Value>, usize)>, Error> {
         let Some(running) = &mut self.running else {
             return Ok(None);
         };
-        let next = self.direct.lock().session()?.next_row(running)?;
-        Ok(next.map(|(row, _)| row))
+        self.direct.lock().session()?.next_row(running)
     }
 
     /// Ends the statement, with what it has written.

@@ -16,6 +16,7 @@ use ringlite_vfs::Capture;
 use super::direct::Direct;
 use super::run::{Finished, Returned};
 use super::session::SqlSession;
+use super::settings::Settings;
 use super::workers::Back;
 use super::{Away, Sql, capture};
 
@@ -29,9 +30,14 @@ pub struct Lent {
 }
 
 impl Lent {
-    /// Begins the transaction.
+    /// Begins the transaction, with default settings.
     pub fn begin(&self) -> Result<(), Error> {
-        self.direct.begin()
+        self.begin_with(&Settings::NONE)
+    }
+
+    /// Begins the transaction, with the settings of the session that it belongs to.
+    pub(crate) fn begin_with(&self, settings: &Settings) -> Result<(), Error> {
+        self.direct.begin(settings)
     }
 
     /// The connection, for the statements of the transaction.

@@ -19,12 +19,14 @@ mod limits;
 mod long_work;
 mod mark;
 mod pragmas;
+mod program;
 pub(crate) mod reader;
 mod restore;
 mod run;
 mod session;
 pub(crate) mod settings;
 mod statement;
+mod subject;
 mod text_functions;
 mod verb;
 mod watch;
@@ -59,7 +61,7 @@ pub use run::{Paused, Resumed, Returned};
 use session::SqlSession;
 pub use session::Wanted;
 pub(crate) use session::{ends_with_its_call, looks_like_lone_write};
-use settings::ForeignKeysDefault;
+use settings::{ForeignKeysDefault, Settings};
 pub(crate) use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
@@ -269,6 +271,7 @@ impl Sql {
                 Ok(mut session) => {
                     session.user = Some(self.writers.join(session.databases()[0].id));
                     session.run_for(Access::of(&self.users, options.account));
+                    session.follow(self.foreign_keys.clone());
                     self.sessions
                         .insert(request.session, Some(Box::new(session)));
                     Outcome::Reply(Reply::Opened)
@@ -307,6 +310,7 @@ impl Sql {
                 SqlSession::connect(database, handle, options, look_steps, None, place).ok()?;
             let mut writer = Box::new(writer);
             writer.becomes_writer();
+            writer.follow(self.foreign_keys.clone());
             Some(writer)
         };
         self.writers.take(database, connect)
@@ -329,6 +333,8 @@ impl Sql {
         writer.stopper().watch.begin(&self.limits, false, false);
         writer.load_schema();
         writer.run_for(session.access.clone());
+        // A transaction of the application may have left its settings.
+        let is_ready = writer.adopt(&Settings::NONE).is_ok();
         // It may have to be compiled. What takes long is left to its own session, whose run can
         // leave the core.
         let limits = RunLimits {
@@ -336,7 +342,7 @@ impl Sql {
             ..self.limits
         };
         writer.stopper().watch.begin(&limits, false, false);
-        if !writer.takes(&sql, compiled_bytes) {
+        if !is_ready || !writer.takes(&sql, compiled_bytes) {
             self.writers.put_back(database, writer);
             return (session, work);
         }
@@ -463,7 +469,7 @@ impl Sql {
             ahead.extend(now.iter().filter(is_ahead).map(|at| at.id));
         }
         let place = self.sessions.get_mut(&request.session);
-        let is_left_behind = std::mem::take(&mut session.was_lent) && !session.is_as_new();
+        let is_left_behind = std::mem::take(&mut session.was_lent) && !session.is_shareable();
         if session.is_writer {
             if let Some(Some(asked)) = place {
                 asked.take_counts(&session);

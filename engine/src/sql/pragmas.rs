@@ -114,22 +114,23 @@ fn rule_of(name: &str) -> Option<&'static Rule> {
     found.map(|(_, rule)| rule)
 }
 
-/// Whether `PRAGMA name = value` sets something, of the connection or of the database.
-pub(super) fn sets(name: &str, value: Option<&str>) -> bool {
-    let is_telling = || TELLING.iter().any(|known| known.eq_ignore_ascii_case(name));
-    value.is_some() && !matches!(rule_of(name), Some(Rule::Hint)) && !is_telling()
+/// Whether the value of a PRAGMA is an argument of a query rather than an assignment.
+pub(super) fn takes_argument(name: &str) -> bool {
+    TELLING.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// Whether after `PRAGMA name = value` SQL may mean something else on the session's connection than
-/// on a new one. What drivers and frameworks send when they connect does not, for the most part.
+/// Whether `PRAGMA name = value` sets something, of the connection or of the database.
+pub(super) fn sets(name: &str, value: Option<&str>) -> bool {
+    value.is_some() && !matches!(rule_of(name), Some(Rule::Hint)) && !takes_argument(name)
+}
+
+/// Whether `PRAGMA name = value` leaves state on the connection that can affect later statements.
+/// The PRAGMAs that drivers and frameworks send when they connect mostly do not.
 pub(super) fn changes_session(name: &str, value: Option<&str>) -> bool {
     let is = |known: &str| name.eq_ignore_ascii_case(known);
-    // Of the database, or what holds anyway.
-    let is_plain = is("user_version")
-        || is("application_id")
-        || is("foreign_keys") && value.is_some_and(is_true);
-    // What has a rule is without effect, of memory only, or refused.
-    sets(name, value) && rule_of(name).is_none() && !is_plain
+    let is_of_database = is("user_version") || is("application_id");
+    // A PRAGMA with a rule has no effect, affects memory only, or is rejected.
+    sets(name, value) && rule_of(name).is_none() && !is_of_database
 }
 
 /// Whether `PRAGMA name = value` asks that free pages can be given back without a VACUUM.
@@ -139,11 +140,10 @@ pub(super) fn switches_auto_vacuum_on(name: &str, value: Option<&str>) -> bool {
         && ["full", "incremental", "1", "2"].iter().any(is_value)
 }
 
-/// Whether SQLite takes a word for true.
-fn is_true(word: &str) -> bool {
-    ["on", "yes", "true", "1"]
-        .iter()
-        .any(|known| known.eq_ignore_ascii_case(word))
+/// Whether a PRAGMA returns the size of a database, which depends on its data.
+pub(super) fn returns_size(name: &str, value: Option<&str>) -> bool {
+    let is = |known: &str| name.eq_ignore_ascii_case(known);
+    is("page_count") || is("freelist_count") || is("max_page_count") && value.is_some()
 }
 
 /// The rights that `PRAGMA name` or `PRAGMA name = value` needs.

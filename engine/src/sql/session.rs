@@ -4,11 +4,14 @@ mod adoption;
 mod attached;
 mod auto_vacuum;
 mod batch;
+mod configuration;
 mod connecting;
 mod deletion;
 mod here;
 mod kept;
+mod own;
 mod prepared;
+mod rebuild;
 mod repeat;
 mod rights;
 mod shared;
@@ -30,11 +33,12 @@ use ringlite_vfs::Database;
 use rusqlite::{Connection, ffi};
 
 use super::access::{Access, Allowed, Needs};
-use super::authorizer::{Call, Permissions};
+use super::authorizer::Permissions;
 use super::joint_commit::{JointCommits, SessionDatabase};
 use super::statement::{Statement, Step};
 use super::watch::{RunLimits, Stopper, Watch};
 use super::writers::{Counts, User};
+use configuration::Configuration;
 use connecting::{cannot_open, configure, connection_to, damaged};
 use deletion::Deletion;
 pub use here::Wanted;
@@ -42,6 +46,7 @@ pub(crate) use here::ends_with_its_call;
 pub(super) use here::{Running, rolled_back, too_many_parameters};
 use kept::{Home, Ready, TEXT_CACHE_STATEMENTS, Texts};
 use prepared::PreparedStatements;
+use rebuild::Rebuilds;
 use repeat::{Read, Reads};
 pub(crate) use shared::looks_like_lone_write;
 use slow::Asked;
@@ -86,6 +91,10 @@ pub(super) struct SqlSession {
     /// Whether the transaction has moved on to the newest state in this run.
     is_renewed: Cell<bool>,
     deletion: Cell<Deletion>,
+    configuration: RefCell<Configuration>,
+    rebuilds: RefCell<Rebuilds>,
+    /// Numbers the temporary tables of rebuilds.
+    keys_saved: Cell<u64>,
     prepared: PreparedStatements,
     texts: Texts,
     /// What begins and ends a transaction that only reads.
@@ -180,6 +189,9 @@ impl SqlSession {
             reads: RefCell::default(),
             is_renewed: Cell::default(),
             deletion: Cell::default(),
+            configuration: RefCell::default(),
+            rebuilds: RefCell::default(),
+            keys_saved: Cell::default(),
             prepared: PreparedStatements::default(),
             texts: Texts::new(TEXT_CACHE_STATEMENTS),
             holds: [None, None],
@@ -443,32 +455,6 @@ impl SqlSession {
         result
     }
 
-    /// How many views there are in all that this session has.
-    fn count_views(&self) -> Result<i64, Error> {
-        let databases = self.databases();
-        let schemas = databases
-            .iter()
-            .map(|at| at.schema.to_string_lossy().replace('"', "\"\""));
-        let mut views = 0;
-        for schema in schemas.chain(["temp".to_owned()]) {
-            let count =
-                format!("SELECT count(*) FROM \"{schema}\".sqlite_schema WHERE type = 'view'");
-            views += self.own_number(&count)?;
-        }
-        Ok(views)
-    }
-
-    /// The number that a statement of the node's own gives.
-    fn own_number(&self, sql: &str) -> Result<i64, Error> {
-        let (statement, _) = Statement::prepare_as(Call::Own, &self.connection, sql)?;
-        let mut statement = statement.ok_or_else(empty_statement)?;
-        statement.step()?;
-        Ok(match statement.row()?.0[..] {
-            [Value::Integer(number)] => number,
-            _ => 0,
-        })
-    }
-
     /// SQLite gives a row without columns for each page that `PRAGMA incremental_vacuum` frees.
     fn skip_empty_rows(&self, statement: &mut Statement, mut step: Step) -> Result<Step, Stop> {
         while step == Step::Row && !statement.has_columns() {
@@ -477,8 +463,8 @@ impl SqlSession {
         Ok(step)
     }
 
-    /// Binds and steps once. What may not write stops before it has done anything.
-    fn start(&self, statement: &mut Statement, parameters: &[Value]) -> Result<Step, Stop> {
+    /// Checks that a statement may run now.
+    fn admit(&self, statement: &mut Statement) -> Result<(), Stop> {
         statement.renew()?;
         self.check_rights(statement)?;
         self.check_deletion(statement)?;
@@ -494,11 +480,21 @@ impl SqlSession {
         if statement.creates_view() && self.count_views()? >= VIEWS_MAX {
             return Err(Stop::Failed(too_many_views()));
         }
-        statement.bind(parameters)?;
+        Ok(())
+    }
+
+    /// Binds and steps once. What may not write stops before it has done anything.
+    fn start(&self, statement: &mut Statement, parameters: &[Value]) -> Result<Step, Stop> {
+        let defers_drops = self.apply_foreign_keys()?;
+        self.admit(statement)?;
         if statement.special().is_some() {
+            statement.bind(parameters)?;
             return Ok(self.step_special(statement)?);
         }
         let takes_snapshots = self.take_snapshots()?;
+        let was_open = self.in_transaction();
+        let parent = self.before_rebuild_step(statement, defers_drops)?;
+        statement.bind(parameters)?;
         if statement.counts_within() && statement.is_write_of_rows() {
             // What it asks for is what the connection counts meanwhile.
             self.counts.note_write();
@@ -507,6 +503,7 @@ impl SqlSession {
         let (watch, is_costly) = (&self.stopper.watch, statement.is_costly());
         let step = || self.step(statement);
         let stepped = watch.first_step(&self.connection, is_costly, takes_snapshots, step);
+        self.after_rebuild_step(statement, parent, was_open, stepped.is_ok());
         let is_renewed = statement.times_renewed() > times_renewed;
         if takes_snapshots && is_renewed && statement.is_readonly() && self.stopper.watch.is_away()
         {
@@ -543,6 +540,10 @@ impl SqlSession {
         if has_run && statement.is_write_of_rows() && !matches!(stepped, Err(Stop::NeedsWriteLock))
         {
             self.counts.note_write();
+        }
+        if stepped.is_ok() {
+            self.note_used(statement);
+            self.note_settings(statement)?;
         }
         if matches!(stepped, Ok(Step::Done)) {
             self.take_auto_vacuum(statement)?;

@@ -129,6 +129,16 @@ impl Setting {
         }
     }
 
+    /// Whether `word` is a proper spelling of the value. SQLite reads any unknown word as off.
+    pub(crate) fn is_spelled_by(self, word: &str) -> bool {
+        let is_flag = matches!(
+            PRAGMAS[self.index].domain,
+            Domain::Flag | Domain::SecureDelete
+        );
+        let mut off = ["0", "off", "no", "false"].iter();
+        !is_flag || self.value != 0 || off.any(|known| known.eq_ignore_ascii_case(word))
+    }
+
     /// Whether a new connection has this value, given the default for foreign keys.
     pub(crate) fn is_initial(self, foreign_keys: bool) -> bool {
         match self.index {
@@ -190,6 +200,11 @@ impl Settings {
             value.take_if(|_| !pragma.affects_reads);
         }
         self
+    }
+
+    /// Whether any setting but `foreign_keys` differs from its default.
+    pub(crate) fn differs_from_defaults(&self) -> bool {
+        Self::NONE.changes_to(self).next().is_some()
     }
 
     /// The PRAGMAs that turn a connection with these settings into one with `wanted`. Foreign keys

@@ -4,12 +4,12 @@
 //! that a session could keep neither statements nor half-read results. This is the thin layer
 //! over `sqlite3_stmt` that a session needs, and no more.
 
+mod inspection;
 mod rows;
+mod vacuum;
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int};
-use std::fs::File;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use rusqlite::{Connection, ffi};
 
 use super::access::{Needs, not_authorized};
 use super::authorizer::{self, Call, Kind, Observed, Refusal};
-use super::joint_commit::schemas;
 use super::last_error::last_error;
+use super::subject::Subject;
 use super::verb::Verb;
 use crate::users::Rights;
 
@@ -56,6 +56,9 @@ pub(super) enum Control {
     Savepoint,
 }
 
+/// An error of SQLite, and the reason if the authorizer has caused it.
+type Failure = (Error, Option<Refusal>);
+
 /// A compiled statement.
 pub(super) struct Statement {
     raw: *mut ffi::sqlite3_stmt,
@@ -79,6 +82,14 @@ pub(super) struct Statement {
     /// Its columns, and how often it was compiled anew by then.
     columns: Cell<Option<(c_int, Arc<[Column]>)>>,
     needs: Needs,
+    /// Whether `needs` covers the current program.
+    is_inspected: bool,
+    /// As in [`Observed`], over all of its compilations.
+    selects: bool,
+    modified: Needs,
+    subject: Option<Subject>,
+    /// It is the node's own, and needs no permissions.
+    is_own: bool,
 }
 
 impl Statement {
@@ -110,8 +121,8 @@ impl Statement {
             )
         };
         let is_write_of_rows = !readonly && observed.is_write_of_rows();
-        if !readonly && observed.is_silent() {
-            observed.needs.add(None, Rights::READ | Rights::SCHEMA);
+        let is_vacuum = !readonly && observed.is_silent();
+        if is_vacuum {
             observed.verb = Verb::Vacuum;
         }
         if !readonly && observed.control == Some(Control::Begin) {
@@ -147,9 +158,18 @@ impl Statement {
             columns: Cell::default(),
             special: observed.special,
             needs: observed.needs,
+            is_inspected: false,
+            selects: observed.selects,
+            modified: observed.modified,
+            subject: observed.subject,
+            is_own: call == Call::Own,
         };
         if call == Call::Prepare {
+            if is_vacuum {
+                statement.add_vacuum_needs()?;
+            }
             authorizer::check(connection, &mut statement.needs)?;
+            statement.inspect(call).map_err(explained)?;
         }
         Ok((Some(statement), consumed))
     }
@@ -205,13 +225,25 @@ impl Statement {
 
     /// Compiles it anew if nothing else would do that when the schema has changed.
     pub(super) fn renew(&mut self) -> Result<(), Error> {
-        if self.trusts_schema()
-            && let Some(text) = self.text()
+        match self.trusts_schema() {
+            true => self.recompile(),
+            false => Ok(()),
+        }
+    }
+
+    /// Compiles it anew, without its bindings.
+    pub(super) fn recompile(&mut self) -> Result<(), Error> {
+        if let Some(text) = self.text()
             && let (Some(renewed), _) = Self::prepare(&self.connection, &text)?
         {
             *self = renewed;
         }
         Ok(())
+    }
+
+    /// What it acted on when it was compiled.
+    pub(super) fn subject(&self) -> Option<&Subject> {
+        self.subject.as_ref()
     }
 
     /// Whether it may call something that writes by statements of its own, while it runs.
@@ -414,11 +446,12 @@ impl Statement {
     /// Runs to the next row or to the end.
     pub(super) fn step(&mut self) -> Result<Step, Error> {
         let call = match self.special {
+            _ if self.is_own => Call::Own,
             Some(_) => Call::Attach,
             None => Call::Step(self.kind),
         };
-        let mut stepped = self.step_as(call);
-        if let (Err(error), None) = &stepped
+        let mut stepped = self.step_checked(call);
+        if let Err((error, None)) = &stepped
             && error.code() == ffi::SQLITE_ERROR
             && self.is_expired()
         {
@@ -427,21 +460,18 @@ impl Statement {
             renew_schema(&self.connection);
             // SAFETY: the statement is live. It keeps its bindings.
             unsafe { ffi::sqlite3_reset(self.raw) };
-            stepped = self.step_as(call);
+            stepped = self.step_checked(call);
         }
         match stepped {
-            (Err(_), Some(Refusal::VacuumInto(path))) => {
+            Err((_, Some(Refusal::VacuumInto(path)))) => {
                 drop(self.reset());
                 self.vacuum_into(&path)
             }
-            (Err(_), Some(Refusal::Because(reason))) => Err(not_authorized(&reason)),
-            (Err(_), Some(Refusal::Lacking(error))) => Err(error),
-            (Err(_), Some(Refusal::Interrupted)) => Err(Error::interrupted()),
-            (Err(error), Some(Refusal::Changed)) => {
+            Err((error, Some(Refusal::Changed))) => {
                 self.is_outdated = true;
                 Err(error)
             }
-            (stepped, _) => stepped,
+            stepped => stepped.map_err(explained),
         }
     }
 
@@ -459,63 +489,32 @@ impl Statement {
         }
     }
 
-    fn step_as(&mut self, call: Call) -> (Result<Step, Error>, Option<Refusal>) {
+    fn step_as(&mut self, call: Call) -> Result<Step, Failure> {
         // SAFETY: the statement is live.
         let (code, observed) = authorizer::observe(&self.connection, call, || unsafe {
             ffi::sqlite3_step(self.raw)
         });
-        // It may have been compiled anew.
-        self.optimizes |= observed.optimizes;
-        self.is_costly |= observed.is_costly;
-        self.needs.add_all(&observed.needs);
-        let stepped = match code {
+        self.note_recompiled(&observed);
+        match code {
             ffi::SQLITE_ROW => Ok(Step::Row),
             ffi::SQLITE_DONE => Ok(Step::Done),
-            code => Err(last_error(&self.connection, code)),
-        };
-        (stepped, observed.refusal)
-    }
-
-    /// Runs `VACUUM INTO` for the operator's directory. SQLite does not sync that file, because
-    /// `synchronous` is off for the database.
-    fn vacuum_into(&self, path: &Path) -> Result<Step, Error> {
-        let sql = authorizer::vacuum_into(&self.vacuumed_schema()?, path);
-        let (statement, _) = Self::prepare(&self.connection, &sql)?;
-        let Some(mut statement) = statement else {
-            unreachable!("the text is a statement");
-        };
-        let step = statement.step_as(Call::VacuumInto).0?;
-        let synced = File::open(path)
-            .and_then(|file| file.sync_all())
-            .and_then(|()| File::open(path.parent().unwrap_or(path)))
-            .and_then(|directory| directory.sync_all());
-        synced.map_err(|error| Error::Sqlite {
-            code: ffi::SQLITE_IOERR_FSYNC,
-            message: format!("cannot sync {}: {error}", path.display()),
-        })?;
-        Ok(step)
-    }
-
-    /// Which schema a VACUUM is of: its program says so in the first parameter of its instruction.
-    fn vacuumed_schema(&self) -> Result<String, Error> {
-        // SAFETY: the statement is live, and its text with it, which is copied here.
-        let sql = unsafe { text_at(ffi::sqlite3_sql(self.raw)) }.unwrap_or_default();
-        let explain = format!("EXPLAIN {sql}");
-        let (program, _) = Self::prepare(&self.connection, &explain)?;
-        let mut program = program.ok_or_else(Error::interrupted)?;
-        while program.step()? == Step::Row {
-            let (instruction, _) = program.row()?;
-            if let [_, Value::Text(name), Value::Integer(schema), ..] = &instruction[..]
-                && name == "Vacuum"
-            {
-                let place = usize::try_from(*schema).unwrap_or(0);
-                let name = schemas(&self.connection).into_iter().nth(place);
-                return Ok(name
-                    .and_then(|name| name.into_string().ok())
-                    .unwrap_or_default());
-            }
+            code => Err((last_error(&self.connection, code), observed.refusal)),
         }
-        unreachable!("the statement is a VACUUM")
+    }
+
+    /// Adds what the authorizer has seen in a call that may have recompiled it.
+    fn note_recompiled(&mut self, observed: &Observed) {
+        self.optimizes |= observed.optimizes;
+        self.is_costly |= observed.is_costly;
+        self.selects |= observed.selects;
+        self.modified.add_all(&observed.modified);
+        if !self.is_readonly() || self.optimizes {
+            return self.needs.add_all(&observed.needs);
+        }
+        // Virtual tables compile statements that write when they are first used.
+        let mut needs = observed.needs.clone();
+        needs.keep_reading();
+        self.needs.add_all(&needs);
     }
 
     /// Makes it ready to run again and ends the reading of its snapshot. A statement that has not
@@ -581,17 +580,22 @@ fn compile(
         (code, observed) = attempt();
     }
     if code != ffi::SQLITE_OK {
-        return Err(match observed.refusal {
-            Some(Refusal::Because(reason)) => not_authorized(&reason),
-            Some(Refusal::Lacking(error)) => error,
-            Some(Refusal::Interrupted) => Error::interrupted(),
-            _ => last_error(connection, code),
-        });
+        return Err(explained((last_error(connection, code), observed.refusal)));
     }
     let consumed = (tail as usize)
         .checked_sub(sql.as_ptr() as usize)
         .map_or(sql.len(), |offset| offset.min(sql.len()));
     Ok((raw, consumed, observed))
+}
+
+/// The error for the client. SQLite itself reports only "not authorized".
+fn explained((error, refusal): Failure) -> Error {
+    match refusal {
+        Some(Refusal::Because(reason)) => not_authorized(&reason),
+        Some(Refusal::Lacking(lacking)) => lacking,
+        Some(Refusal::Interrupted) => Error::interrupted(),
+        _ => error,
+    }
 }
 
 /// Has SQLite forget what it knows of the schema if that has changed. It looks only where a name is

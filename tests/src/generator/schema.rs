@@ -42,6 +42,8 @@ pub struct Schema {
     pub indexes: Vec<String>,
     /// The names of triggers.
     pub triggers: Vec<String>,
+    /// The definitions of the tables that have foreign keys.
+    pub children: Vec<String>,
     /// Whether a transaction is open.
     pub in_transaction: bool,
 }
@@ -62,6 +64,9 @@ impl Schema {
                 "trigger" => schema.triggers.push(name.clone()),
                 _ => {
                     let columns = ask(&format!("PRAGMA table_xinfo(\"{name}\")"));
+                    if sql.contains("REFERENCES") {
+                        schema.children.push(sql.clone());
+                    }
                     let table = table(name, kind, sql, &columns);
                     // A view of something that is gone has no columns.
                     schema.tables.extend(table);

@@ -283,7 +283,12 @@ impl Generator {
                     TableKind::View => "VIEW",
                     _ => "TABLE",
                 };
-                format!("DROP {kind} {}", table.name)
+                // Within a transaction, Ringlite defers the foreign key actions of a DROP.
+                let refers = |child: &String| child.contains(&table.name);
+                match schema.in_transaction && schema.children.iter().any(refers) {
+                    true => format!("DELETE FROM {}", table.name),
+                    false => format!("DROP {kind} {}", table.name),
+                }
             }
         }
     }
@@ -315,6 +320,8 @@ impl Generator {
                 "PRAGMA cache_size = {}",
                 self.random.of(&[1, 2, 5, 10, -2000])
             ),
+            // Within a transaction, SQLite ignores a change and Ringlite applies it.
+            2 if schema.in_transaction => "PRAGMA foreign_keys".to_owned(),
             2 => format!("PRAGMA foreign_keys = {}", self.word(&["ON", "ON", "OFF"])),
             3 => format!("PRAGMA recursive_triggers = {}", self.word(&["ON", "OFF"])),
             4 => format!("PRAGMA user_version = {}", self.random.below(100)),

@@ -4,7 +4,6 @@
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
-use std::time::Duration;
 
 use ringlite_raft::NodeId;
 use ringlite_replica::{
@@ -114,6 +113,7 @@ impl ForwardedSession {
             DATABASE,
             SessionOptions::HANDLE,
             Arc::clone(&interrupter),
+            Arc::default(),
         );
         Self {
             leadership,
@@ -127,8 +127,7 @@ impl ForwardedSession {
     }
 
     fn asks_within(&self, time: Duration, request: Request) -> flume::Receiver<Forwarded> {
-        let deadline = Instant::now() + time;
-        self.forwarder.ask(ASKED, request, deadline)
+        self.forwarder.ask(ASKED, request, time)
     }
 
     /// With a session of the leader's on the database.
@@ -211,6 +210,29 @@ fn the_leader_is_told_in_one_request_whether_it_may_make_the_database() {
     leader.opens(true);
     leader.answer(&[Response::Database { id: 0 }]);
     assert_eq!(answer(&opened), Ok(Reply::Opened));
+}
+
+/// The second request has spent its whole timeout behind the first when the leader changes.
+#[test]
+fn a_request_that_waited_behind_another_still_looks_for_the_next_leader() {
+    let listener = listen();
+    let (session, mut leader) = ForwardedSession::opened(&listener);
+    let timeout = Duration::from_secs(2);
+    let first = session.asks(execute(Vec::new()));
+    let second = session.asks_within(timeout, execute(Vec::new()));
+    leader.next();
+    assert!(second.recv_timeout(timeout).is_err());
+    leader.answer(&[DONE]);
+    assert!(is_done(&answer(&first)));
+    leader.next();
+    let (code, message) = (wire::FailureCode::NotLeader, "not leader");
+    leader.answer(&[Response::failure(code, message)]);
+    let mut next = Leader::accept(&listener);
+    next.opens(false);
+    next.answer(&[Response::Database { id: 0 }]);
+    next.next();
+    next.answer(&[DONE]);
+    assert!(is_done(&answer(&second)));
 }
 
 /// The leader reads nothing yet, so that half of a request is on its way when it is to be

@@ -1,9 +1,19 @@
 //! What clients of dqlite are used to, where each has its own way.
 
-use ringlite_replica::request::{Source, Work};
+use ringlite_replica::Input;
+use ringlite_replica::request::{RowLimit, Source, Work};
 
-use super::Ask;
-use crate::wire::FailureCode;
+use super::{Ask, ClientConnection, response_to};
+use crate::sql::settings::{Setting, Settings};
+use crate::wire::{FailureCode, Response};
+
+/// The parameters of go-sqlite3 that abbreviate the name of a PRAGMA.
+const ABBREVIATIONS: [(&str, &str); 4] = [
+    ("cslike", "case_sensitive_like"),
+    ("defer_fk", "defer_foreign_keys"),
+    ("fk", "foreign_keys"),
+    ("rt", "recursive_triggers"),
+];
 
 /// The name of a database as its client means it: many add settings of a driver for plain SQLite,
 /// `app.db?_busy_timeout=5000`, or write it as a URI.
@@ -16,6 +26,81 @@ pub(super) fn plain_name(name: String) -> String {
         // It is refused by this name, which no database has.
         true => name,
         false => plain.to_owned(),
+    }
+}
+
+/// The session settings among the parameters of a name: `_foreign_keys=on` as in go-sqlite3,
+/// `_pragma=foreign_keys(1)` as in modernc.org/sqlite, and `mode=ro`. Other parameters are hints.
+///
+/// # Errors
+/// The parameter whose value is invalid.
+fn settings_in(name: &str) -> Result<Settings, String> {
+    let (_, parameters) = name.split_once('?').unwrap_or_default();
+    let mut settings = Settings::NONE;
+    for (key, value) in form_urlencoded::parse(parameters.as_bytes()) {
+        let (pragma, value) = match (&*key, key.strip_prefix('_')) {
+            ("mode", _) if value == "ro" => ("query_only", "on"),
+            ("_pragma", _) => value.split_once(['(', '=']).unwrap_or_default(),
+            (_, Some(short)) => {
+                let known = ABBREVIATIONS.iter().find(|(known, _)| *known == short);
+                (known.map_or(short, |(_, pragma)| pragma), &*value)
+            }
+            _ => continue,
+        };
+        let (pragma, value) = (pragma.trim(), value.trim_matches([')', ' ', '\'', '"']));
+        match Setting::parse(None, pragma, value) {
+            // SQLite would take a mistyped "on" for "off".
+            Some(setting) if setting.is_spelled_by(value) => settings.set(setting),
+            Some(_) => return Err(format!("{key}={value}")),
+            None => {}
+        }
+    }
+    Ok(settings)
+}
+
+impl ClientConnection {
+    /// Opens a database, applies the settings in its full `name`, and responds.
+    pub(super) async fn open_with_settings(
+        &mut self,
+        name: &str,
+        open: Ask,
+    ) -> std::io::Result<()> {
+        let settings = match settings_in(name) {
+            Ok(Settings::NONE) => return self.answer(open).await,
+            Ok(settings) => settings,
+            Err(parameter) => {
+                let message = format!("invalid parameter {parameter:?}: use on or off");
+                return self
+                    .write(Response::failure(FailureCode::Parse, message))
+                    .await;
+            }
+        };
+        let mut answer = self.ask(open).await?;
+        for setting in settings.iter() {
+            if answer.reply.is_err() {
+                break;
+            }
+            let query = Work::Query {
+                source: Source::text(setting.statement(), Vec::new()),
+                limit: RowLimit::Whole {
+                    bytes_max: usize::MAX,
+                },
+            };
+            let applied = self.ask(Ask::Sql(query)).await?;
+            answer.is_interrupted |= applied.is_interrupted;
+            if applied.reply.is_err() {
+                // The session must not continue without the setting.
+                let session = self.session;
+                self.shard.push(Input::SessionClosed { session });
+                self.is_open = false;
+                answer.reply = applied.reply;
+            }
+        }
+        self.write(response_to(answer.reply)).await?;
+        match answer.is_interrupted {
+            true => self.write(Response::Empty).await,
+            false => Ok(()),
+        }
     }
 }
 

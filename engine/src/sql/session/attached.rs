@@ -4,10 +4,9 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, Error};
 use rusqlite::ffi;
 
-use super::super::authorizer::Call;
 use super::super::joint_commit::{SessionDatabase, schemas};
 use super::super::statement::{Special, Statement, Step};
-use super::{SqlSession, empty_statement};
+use super::SqlSession;
 
 impl SqlSession {
     /// Attaches or detaches a database, or asks for the end of the session's own one.
@@ -101,13 +100,6 @@ impl SqlSession {
         }
         self.joint.set_databases(databases.into());
         self.allow_now();
-    }
-
-    /// Runs a statement of the node's own.
-    pub(super) fn run_own(&self, sql: &str) -> Result<(), Error> {
-        let (statement, _) = Statement::prepare_as(Call::Own, &self.connection, sql)?;
-        statement.ok_or_else(empty_statement)?.step()?;
-        Ok(())
     }
 
     /// Where there is no snapshot yet, sees to it that those of all databases are of one moment: no

@@ -112,6 +112,7 @@ pub(super) struct Ready {
 
 impl SqlSession {
     pub(super) fn prepare(&mut self, sql: &str, allow_tail: bool) -> Result<Reply, Error> {
+        reject_nul(sql)?;
         let (statement, tail) = Statement::prepare(&self.connection, sql)?;
         let statement = statement.ok_or_else(empty_statement)?;
         if !allow_tail {
@@ -146,6 +147,9 @@ impl SqlSession {
 
     /// The first statement at or after `from`, from the cache if its text was seen lately.
     pub(super) fn take_text(&mut self, sql: &str, from: usize) -> Result<Option<Ready>, Error> {
+        if from == 0 {
+            reject_nul(sql)?;
+        }
         let text = &sql[from..];
         // Behind the last statement: SQLite would find nothing there, or fail for want of memory
         // though the statements before are done.
@@ -202,6 +206,17 @@ impl SqlSession {
             Ok((None, _)) => Ok(()),
             _ => Err(Error::misuse(ffi::SQLITE_ERROR, "nonempty statement tail")),
         }
+    }
+}
+
+/// SQLite would silently ignore the text after a NUL, such as a WHERE clause.
+fn reject_nul(sql: &str) -> Result<(), Error> {
+    match memchr::memchr(0, sql.trim_end_matches('\0').as_bytes()) {
+        Some(_) => Err(Error::misuse(
+            ffi::SQLITE_MISUSE,
+            "the SQL text contains a NUL character: pass such a value as a parameter",
+        )),
+        None => Ok(()),
     }
 }
 

@@ -13,6 +13,7 @@ use ringlite_replica::{Error, ShardPlace, request::SessionOptions, rows::Value};
 use rusqlite::{Connection, ffi};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::super::authorizer;
 use super::super::statement::{Control, Statement, Step};
 use super::super::watch::RunLimits;
 use super::SqlSession;
@@ -183,6 +184,10 @@ impl SqlSession {
             ..RunLimits::default()
         };
         newest.stopper.watch.begin(&limits, false, false);
+        let settings = authorizer::settings(&self.connection).for_reads();
+        if newest.adopt(&settings).is_err() {
+            return Ok(false);
+        }
         let reads = self.reads.borrow();
         // What fails there has not failed here.
         let mut are_same = reads.done.iter();

@@ -53,8 +53,15 @@ impl SqlSession {
         }
         self.check_used()?;
         allowed.check(statement.needs())?;
-        self.used.borrow_mut().add_all(statement.needs());
+        self.note_used(statement);
         Ok(())
+    }
+
+    /// Records the permissions of a statement. They can grow when its first step recompiles it.
+    pub(super) fn note_used(&self, statement: &Statement) {
+        if self.access.is_some() {
+            self.used.borrow_mut().add_all(statement.needs());
+        }
     }
 
     /// Whether its open transaction has used a right that is revoked.

@@ -44,7 +44,12 @@ fn lone_write(batch: &Batch) -> Option<&Arc<str>> {
 impl SqlSession {
     /// Whether whoever has the connection next finds nothing of those before.
     pub(in super::super) fn is_as_new(&self) -> bool {
-        !self.in_transaction() && !authorizer::has_state(&self.connection)
+        self.is_shareable() && self.has_initial_settings()
+    }
+
+    /// Whether another session can use the connection after adopting its own settings.
+    pub(in super::super) fn is_shareable(&self) -> bool {
+        !self.in_transaction() && !authorizer::has_private_state(&self.connection)
     }
 
     /// From now on it writes for all sessions of its database.
@@ -67,8 +72,7 @@ impl SqlSession {
     /// nothing of the session is on its own connection; and the memory that it takes here, if this
     /// one has compiled it. Whether it is a lone write is looked at by [`SqlSession::takes`].
     pub(in super::super) fn leaves(&self, work: &Work) -> Option<(Arc<str>, Option<usize>)> {
-        if self.cursor.is_some() || self.in_transaction() || authorizer::has_state(&self.connection)
-        {
+        if self.cursor.is_some() || !self.is_as_new() {
             return None;
         }
         let (text, compiled_bytes) = match work {

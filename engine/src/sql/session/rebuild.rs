@@ -1,0 +1,397 @@
+//! Table rebuilds that keep the rows of child tables.
+//!
+//! Migration tools change a table by creating a new one, copying the rows, dropping the old one and
+//! renaming the new one. They rely on SQLite's default, in which foreign keys are off. With foreign
+//! keys on, the DROP deletes the child rows by cascade.
+//!
+//! So while foreign keys are on by default only, the foreign key actions of a DROP within a
+//! transaction are deferred. The table is dropped with foreign keys off, and its keys are saved in
+//! a temporary table, which rollbacks and savepoints remove together with the DROP. If no table has
+//! taken its name by the commit, a stand-in with those keys is created and dropped with foreign
+//! keys on, so that SQLite performs the actions and checks.
+
+use ringlite_replica::Error;
+use rusqlite::config::DbConfig;
+use rusqlite::ffi;
+use rusqlite::hooks::TransactionOperation;
+
+use super::super::statement::{Control, Statement};
+use super::super::subject::{Subject, TableName};
+use super::super::verb::Verb;
+use super::{SqlSession, empty_statement};
+
+const FOREIGN_KEYS: DbConfig = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+const LEGACY_ALTER_TABLE: DbConfig = DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE;
+
+/// What the open transaction has done to parent tables.
+#[derive(Default)]
+pub(super) struct Rebuilds {
+    dropped: Vec<DroppedParent>,
+    /// Tables as they were named before an ALTER TABLE, with their rowid in `sqlite_schema`.
+    altered: Vec<(TableName, i64)>,
+    /// The open savepoints, if the transaction began with one.
+    savepoints: Vec<String>,
+}
+
+/// A table whose foreign key actions are deferred.
+#[derive(Clone)]
+pub(super) struct DroppedParent {
+    table: TableName,
+    /// Its names earlier in the transaction.
+    former_names: Vec<String>,
+    /// The temporary table with its keys.
+    keys: TableName,
+    /// The columns and constraints of its stand-in.
+    definition: String,
+}
+
+impl SqlSession {
+    /// Prepares for a statement that may commit, drop a table or rename one. `defers`: foreign keys
+    /// are on by default only. The result is for [`SqlSession::after_rebuild_step`].
+    pub(super) fn before_rebuild_step(
+        &self,
+        statement: &mut Statement,
+        defers: bool,
+    ) -> Result<Option<DroppedParent>, Error> {
+        if !self.in_transaction() {
+            self.rebuilds.take();
+            return Ok(None);
+        }
+        if self.commits_dropped_parents(statement) {
+            self.finish_rebuilds()?;
+        }
+        // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
+        let may_affect = statement.verb() == Verb::Vacuum
+            || matches!(
+                statement.subject(),
+                Some(Subject::DropTable(_) | Subject::AlterTable(_))
+            );
+        if !defers || !may_affect || statement.explains() {
+            return Ok(None);
+        }
+        // The name may refer to another table than when the statement was compiled.
+        for at in self.databases().iter() {
+            let schema = quoted(&at.schema.to_string_lossy());
+            self.run_own(&format!("SELECT 1 FROM {schema}.sqlite_schema LIMIT 0"))?;
+        }
+        statement.recompile()?;
+        self.check_rights(statement)?;
+        match statement.subject() {
+            Some(Subject::AlterTable(table)) => {
+                let altered = (table.clone(), self.schema_rowid(table)?);
+                self.rebuilds.borrow_mut().altered.push(altered);
+                Ok(None)
+            }
+            Some(Subject::DropTable(table)) if self.has_children(table)? => {
+                let parent = self.save_keys(table)?;
+                self.switch(FOREIGN_KEYS, parent.is_none())?;
+                Ok(parent)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Records the outcome of a statement. `was_open`: a transaction was open before it.
+    pub(super) fn after_rebuild_step(
+        &self,
+        statement: &Statement,
+        parent: Option<DroppedParent>,
+        was_open: bool,
+        succeeded: bool,
+    ) {
+        let rebuilds = &mut *self.rebuilds.borrow_mut();
+        match (parent, statement.subject()) {
+            (Some(parent), _) if succeeded => rebuilds.dropped.push(parent),
+            // If this fails too, the session keeps a temporary table that nothing uses.
+            (Some(parent), _) => drop(self.drop_own(&parent.keys)),
+            (None, Some(Subject::Savepoint(operation, name)))
+                if succeeded && !statement.explains() =>
+            {
+                let open = &mut rebuilds.savepoints;
+                match (operation, innermost(open, name)) {
+                    (TransactionOperation::Begin, _) if !was_open || !open.is_empty() => {
+                        open.push(name.clone());
+                    }
+                    (TransactionOperation::Release, Some(place)) => open.truncate(place),
+                    (TransactionOperation::Rollback, Some(place)) => open.truncate(place + 1),
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn commits_dropped_parents(&self, statement: &Statement) -> bool {
+        let rebuilds = self.rebuilds.borrow();
+        if rebuilds.dropped.is_empty() || statement.explains() {
+            return false;
+        }
+        match statement.subject() {
+            Some(Subject::Savepoint(TransactionOperation::Release, name)) => {
+                innermost(&rebuilds.savepoints, name) == Some(0)
+            }
+            _ => statement.control() == Some(Control::Commit),
+        }
+    }
+
+    /// Performs the deferred actions. If a constraint fails, the transaction stays open and
+    /// unchanged, as it does for SQLite's own deferred constraints.
+    fn finish_rebuilds(&self) -> Result<(), Error> {
+        let handle = &self.connection;
+        // SAFETY: the connection is open, and the counts are its own.
+        let counts = unsafe { self.counts.get(handle.handle()) };
+        let rowid = handle.last_insert_rowid();
+        let is_legacy = handle.db_config(LEGACY_ALTER_TABLE).unwrap_or(false);
+        self.run_own("SAVEPOINT ringlite_rebuild")?;
+        let finished = self.settle_dropped_parents();
+        self.switch(LEGACY_ALTER_TABLE, is_legacy)?;
+        self.apply_foreign_keys()?;
+        // SAFETY: as above.
+        unsafe {
+            ffi::sqlite3_set_last_insert_rowid(handle.handle(), rowid);
+            self.counts.set(handle.handle(), counts);
+        }
+        if !self.in_transaction() {
+            return finished;
+        }
+        if finished.is_err() && self.run_own("ROLLBACK TO ringlite_rebuild").is_err() {
+            // A later COMMIT must not commit half of the actions.
+            self.run_own("ROLLBACK")?;
+            return finished;
+        }
+        self.run_own("RELEASE ringlite_rebuild").and(finished)
+    }
+
+    fn settle_dropped_parents(&self) -> Result<(), Error> {
+        let mut dropped = self.rebuilds.borrow().dropped.clone();
+        let mut gone = Vec::new();
+        for parent in std::mem::take(&mut dropped) {
+            if self.schema_rowid(&parent.keys)? == 0 {
+                // The DROP was rolled back.
+                continue;
+            }
+            if self.schema_rowid(&parent.table)? == 0 && self.has_children(&parent.table)? {
+                match self.successor(&parent)? {
+                    Some(successor) => self.redirect_children(&parent, &successor)?,
+                    None => gone.push(parent.clone()),
+                }
+            }
+            dropped.push(parent);
+        }
+        for (place, parent) in gone.iter().enumerate() {
+            // A cascade needs the other parents of the child that were dropped later.
+            for later in &gone[place..] {
+                if self.schema_rowid(&later.table)? == 0 {
+                    self.create_stand_in(later)?;
+                }
+            }
+            self.switch(FOREIGN_KEYS, true)?;
+            // Triggers of the children run with the permissions of the session.
+            let sql = format!("DROP TABLE {}", qualified(&parent.table));
+            let (statement, _) = Statement::prepare(&self.connection, &sql)?;
+            statement.ok_or_else(empty_statement)?.step()?;
+        }
+        dropped.iter().try_for_each(|at| self.drop_own(&at.keys))
+    }
+
+    /// The table that has taken a former name of a parent that was renamed before it was dropped.
+    fn successor(&self, parent: &DroppedParent) -> Result<Option<TableName>, Error> {
+        let mut tables = parent.former_names.iter().map(|name| TableName {
+            schema: parent.table.schema.clone(),
+            name: name.clone(),
+        });
+        Ok(tables.find(|table| self.is_table(table)))
+    }
+
+    /// Points the foreign keys that have followed a renamed parent to its successor.
+    ///
+    /// In legacy mode, a rename changes references only in foreign keys, and only if they are on.
+    fn redirect_children(
+        &self,
+        parent: &DroppedParent,
+        successor: &TableName,
+    ) -> Result<(), Error> {
+        let rename = |table: &TableName, to: &str, redirects: bool| {
+            self.switch(FOREIGN_KEYS, redirects)?;
+            let (table, to) = (qualified(table), quoted(to));
+            self.run_own(&format!("ALTER TABLE {table} RENAME TO {to}"))
+        };
+        let aside = TableName {
+            schema: successor.schema.clone(),
+            name: format!("{}_successor", parent.keys.name),
+        };
+        self.switch(LEGACY_ALTER_TABLE, true)?;
+        rename(successor, &aside.name, false)?;
+        self.create_empty_stand_in(parent)?;
+        rename(&parent.table, &successor.name, true)?;
+        self.switch(FOREIGN_KEYS, false)?;
+        self.drop_own(successor)?;
+        rename(&aside, &successor.name, false)
+    }
+
+    fn create_empty_stand_in(&self, parent: &DroppedParent) -> Result<(), Error> {
+        let table = qualified(&parent.table);
+        self.run_own(&format!("CREATE TABLE {table} ({})", parent.definition))
+    }
+
+    fn create_stand_in(&self, parent: &DroppedParent) -> Result<(), Error> {
+        self.switch(FOREIGN_KEYS, false)?;
+        self.create_empty_stand_in(parent)?;
+        let (table, keys) = (qualified(&parent.table), qualified(&parent.keys));
+        self.run_own(&format!("INSERT INTO {table} SELECT * FROM {keys}"))
+    }
+
+    /// Copies the keys of a table. `None` if it has none, so that no foreign key can act on it.
+    fn save_keys(&self, table: &TableName) -> Result<Option<DroppedParent>, Error> {
+        let (columns, constraints) = self.keys_of(table)?;
+        if columns.is_empty() {
+            return Ok(None);
+        }
+        let number = self.keys_saved.replace(self.keys_saved.get() + 1);
+        let keys = TableName {
+            schema: "temp".to_owned(),
+            name: format!("ringlite_dropped_{number}"),
+        };
+        let names: Vec<_> = columns.iter().map(|column| quoted(column)).collect();
+        let (from, into, list) = (qualified(table), qualified(&keys), names.join(", "));
+        self.run_own(&format!("CREATE TABLE {into} AS SELECT {list} FROM {from}"))?;
+        let mut parts = Vec::new();
+        // The types of the copy stand for the affinities of the original.
+        for (column, copy) in columns.iter().zip(self.describe("table_info", &keys)?) {
+            let collation = quoted(&self.collation(table, column)?);
+            let (name, affinity) = (quoted(column), &copy[2]);
+            parts.push(format!("{name} {affinity} COLLATE {collation}"));
+        }
+        parts.extend(constraints);
+        let rowid = self.schema_rowid(table)?;
+        let rebuilds = self.rebuilds.borrow();
+        let altered = rebuilds.altered.iter();
+        let former = altered.filter(|(at, row)| at.schema == table.schema && *row == rowid);
+        Ok(Some(DroppedParent {
+            table: table.clone(),
+            former_names: former.map(|(at, _)| at.name.clone()).collect(),
+            keys,
+            definition: parts.join(", "),
+        }))
+    }
+
+    /// The columns of the keys that a foreign key can refer to, and these keys as constraints.
+    fn keys_of(&self, table: &TableName) -> Result<(Vec<String>, Vec<String>), Error> {
+        let (mut columns, mut constraints) = (Vec::new(), Vec::new());
+        let indexes = self.describe("index_list", table)?;
+        for index in &indexes {
+            let [_, name, is_unique, origin, is_partial] = &index[..] else {
+                continue;
+            };
+            let name = TableName {
+                schema: table.schema.clone(),
+                name: name.clone(),
+            };
+            // Rank, column number, name, order, collation, and whether it is part of the key.
+            let mut parts = self.describe("index_xinfo", &name)?;
+            parts.retain(|part| part[5] == "1");
+            let has_expression = parts.iter().any(|part| part[1].starts_with('-'));
+            if is_unique != "1" || is_partial == "1" || has_expression {
+                continue;
+            }
+            let term =
+                |part: &Vec<String>| format!("{} COLLATE {}", quoted(&part[2]), quoted(&part[4]));
+            let terms: Vec<_> = parts.iter().map(term).collect();
+            let kind = if origin == "pk" {
+                "PRIMARY KEY"
+            } else {
+                "UNIQUE"
+            };
+            constraints.push(format!("{kind} ({})", terms.join(", ")));
+            columns.extend(parts.into_iter().map(|mut part| part.swap_remove(2)));
+        }
+        if indexes.iter().all(|index| index[3] != "pk") {
+            // An INTEGER PRIMARY KEY has no index.
+            let mut all = self.describe("table_info", table)?.into_iter();
+            if let Some(mut column) = all.find(|column| column[5] == "1") {
+                constraints.push(format!("PRIMARY KEY ({})", quoted(&column[1])));
+                columns.push(column.swap_remove(1));
+            }
+        }
+        columns.sort();
+        columns.dedup();
+        Ok((columns, constraints))
+    }
+
+    /// Whether a foreign key refers to this name.
+    fn has_children(&self, table: &TableName) -> Result<bool, Error> {
+        // A cheap filter first. Quotes within the name may be doubled in the schema.
+        let plain = table
+            .name
+            .split(['"', '\'', '`'])
+            .next()
+            .unwrap_or_default();
+        let (schema, plain) = (quoted(&table.schema), literal(plain));
+        let candidates = self.own_texts(&format!(
+            "SELECT name FROM {schema}.sqlite_schema WHERE type = 'table' \
+             AND instr(lower(sql), 'references') AND instr(lower(sql), lower({plain}))"
+        ))?;
+        for name in candidates.concat() {
+            let schema = table.schema.clone();
+            let keys = self.describe("foreign_key_list", &TableName { schema, name })?;
+            if keys
+                .iter()
+                .any(|at| at[2].eq_ignore_ascii_case(&table.name))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The rowid in `sqlite_schema` of the table, view or index of this name; 0 if there is none.
+    fn schema_rowid(&self, table: &TableName) -> Result<i64, Error> {
+        let (schema, name) = (quoted(&table.schema), literal(&table.name));
+        self.own_number(&format!(
+            "SELECT max(rowid) FROM {schema}.sqlite_schema \
+             WHERE type <> 'trigger' AND name = {name} COLLATE NOCASE"
+        ))
+    }
+
+    fn is_table(&self, table: &TableName) -> bool {
+        let (schema, name) = (table.schema.as_str(), table.name.as_str());
+        let exists = self.connection.table_exists(Some(schema), name);
+        exists.unwrap_or(false)
+    }
+
+    fn collation(&self, table: &TableName, column: &str) -> Result<String, Error> {
+        let (schema, name) = (table.schema.as_str(), table.name.as_str());
+        match self.connection.column_metadata(Some(schema), name, column) {
+            Ok((_, collation, ..)) => Ok(collation.unwrap_or(c"BINARY").to_string_lossy().into()),
+            Err(error) => Err(Error::misuse(ffi::SQLITE_ERROR, error.to_string())),
+        }
+    }
+
+    /// The rows of a PRAGMA that describes a table or an index.
+    fn describe(&self, pragma: &str, object: &TableName) -> Result<Vec<Vec<String>>, Error> {
+        let (schema, name) = (quoted(&object.schema), quoted(&object.name));
+        self.own_texts(&format!("PRAGMA {schema}.{pragma}({name})"))
+    }
+
+    fn drop_own(&self, table: &TableName) -> Result<(), Error> {
+        self.run_own(&format!("DROP TABLE IF EXISTS {}", qualified(table)))
+    }
+}
+
+/// The savepoint that a name refers to.
+fn innermost(savepoints: &[String], name: &str) -> Option<usize> {
+    let mut savepoints = savepoints.iter();
+    savepoints.rposition(|known| known.eq_ignore_ascii_case(name))
+}
+
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+fn qualified(table: &TableName) -> String {
+    format!("{}.{}", quoted(&table.schema), quoted(&table.name))
+}

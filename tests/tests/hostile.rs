@@ -515,7 +515,7 @@ fn large_answers_that_nobody_takes_leave_memory_to_others() {
         .collect();
     // Those for whose answers there is no room have heard so.
     let deadline = Instant::now() + Duration::from_secs(25);
-    while client.status().unwrap()["sessions"] != 9 {
+    while client.status().unwrap()["sessions"] != 6 {
         assert!(Instant::now() < deadline, "{:#}", client.status().unwrap());
         std::thread::sleep(Duration::from_millis(20));
     }

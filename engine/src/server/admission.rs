@@ -2,7 +2,7 @@
 //! own databases, its other files and its links to other nodes.
 
 use std::cell::Cell;
-use std::io::{ErrorKind, Result};
+use std::io::Result;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,6 +11,7 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 
+use crate::machine::memory::Reservation;
 use crate::machine::requirements;
 
 /// Clients leave at least so many descriptors to the node, or three eighths of all.
@@ -19,11 +20,6 @@ const OWN_DESCRIPTORS_MIN: usize = 96;
 const DATABASES_SHARE: usize = 4;
 /// A database has a file, and one of checksums.
 const DESCRIPTORS_PER_DATABASE: usize = 2;
-/// So much may all clients' large requests, until they are answered, and answers, until they are
-/// sent, take together. Half of what SQLite may take, which has another copy of large answers.
-const MESSAGE_BYTES_MAX: usize = 512 << 20;
-/// Messages up to this size are not counted, so that these go on when others take all there is.
-const SMALL_MESSAGE_BYTES: usize = 1 << 20;
 /// A connection that has not said by then who it is, is closed.
 pub(super) const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
 /// A connection of which nothing was heard for so long is asked for signs of life, and closed if it
@@ -59,8 +55,6 @@ pub(crate) struct Admission {
     connections_max: usize,
     clients: AtomicUsize,
     connections: AtomicUsize,
-    /// How many bytes the clients' large messages take.
-    message_bytes: AtomicUsize,
     /// Filled when a connection ends.
     ended: flume::Sender<()>,
     has_ended: flume::Receiver<()>,
@@ -88,7 +82,6 @@ impl Admission {
             connections_max: descriptors.saturating_sub(own / 6 * 5).max(2),
             clients: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
-            message_bytes: AtomicUsize::new(0),
             ended,
             has_ended,
         }
@@ -113,7 +106,7 @@ impl Admission {
         Place {
             admission: Arc::clone(self),
             is_client: AtomicBool::new(false),
-            message_bytes: Cell::new(0),
+            request: Cell::default(),
         }
     }
 }
@@ -122,8 +115,8 @@ impl Admission {
 pub(crate) struct Place {
     admission: Arc<Admission>,
     is_client: AtomicBool,
-    /// How many bytes its message takes, if that is large.
-    message_bytes: Cell<usize>,
+    /// The memory of the request that is being served, if that is large.
+    request: Cell<Reservation>,
 }
 
 impl Place {
@@ -146,47 +139,19 @@ impl Place {
         Ok(())
     }
 
-    /// The connection has a message of so many bytes in memory, in place of the one before.
-    ///
-    /// # Errors
-    /// [`ErrorKind::QuotaExceeded`], with what to tell the client, if all have too much together.
-    pub(super) fn hold(&self, bytes: usize) -> Result<()> {
-        self.let_go();
-        if bytes <= SMALL_MESSAGE_BYTES {
-            return Ok(());
-        }
-        let all = &self.admission.message_bytes;
-        let others = all.fetch_add(bytes, Ordering::SeqCst);
-        self.message_bytes.set(bytes);
-        if others + bytes <= MESSAGE_BYTES_MAX {
-            return Ok(());
-        }
-        self.let_go();
-        Err(std::io::Error::new(
-            ErrorKind::QuotaExceeded,
-            format!(
-                "this node has {} MiB of requests and answers under way, and no room for one of {} \
-                 MiB more: ask later, or for less at once; an open transaction is rolled back, and \
-                 what was committed stays",
-                others >> 20,
-                bytes >> 20
-            ),
-        ))
+    /// Keeps the reservation of a request until it is answered.
+    pub(super) fn hold(&self, reservation: Reservation) {
+        self.request.set(reservation);
     }
 
-    /// Takes note that the message is gone.
+    /// The request has been answered.
     pub(super) fn let_go(&self) {
-        let bytes = self.message_bytes.take();
-        if bytes > 0 {
-            let all = &self.admission.message_bytes;
-            all.fetch_sub(bytes, Ordering::SeqCst);
-        }
+        self.request.take();
     }
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.let_go();
         let admission = &self.admission;
         admission.connections.fetch_sub(1, Ordering::SeqCst);
         if self.is_client.load(Ordering::SeqCst) {
@@ -218,24 +183,6 @@ mod tests {
         });
         drop(clients);
         assert!(others[0].becomes_client().is_ok());
-    }
-
-    #[test]
-    fn large_messages_share_one_bound_and_small_ones_go_on() {
-        let admission = Arc::new(Admission::of(200));
-        let places: Vec<_> = (0..5).map(|_| admission.accepted()).collect();
-        let large = MESSAGE_BYTES_MAX / 4;
-        assert!(places[..4].iter().all(|place| place.hold(large).is_ok()));
-        // One that grows counts once.
-        assert!(places[0].hold(large).is_ok());
-        let refusal = places[4].hold(large).unwrap_err();
-        assert_eq!(refusal.kind(), ErrorKind::QuotaExceeded);
-        assert!(refusal.to_string().contains("512 MiB"), "{refusal}");
-        assert!(places[4].hold(SMALL_MESSAGE_BYTES).is_ok());
-        places[1].let_go();
-        assert!(places[4].hold(large).is_ok());
-        drop(places);
-        assert_eq!(admission.message_bytes.load(Ordering::SeqCst), 0);
     }
 
     #[test]

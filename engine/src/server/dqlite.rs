@@ -4,12 +4,12 @@ mod callers;
 mod databases;
 mod habits;
 mod inbox;
+mod large_messages;
 mod members;
 mod moving;
 mod passing;
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::{AsyncReadExt as _, future};
@@ -31,17 +31,16 @@ use crate::tls::Stream;
 use crate::users::Rights;
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    self, Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
+    Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
     OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response,
 };
 use callers::Caller;
 use habits::{code_behind_rows, is_commit, plain_name};
 use inbox::Inbox;
+use large_messages::{Rejection, shared_sql};
 use moving::{Ended, HomeSession};
 pub(super) use moving::{MovedClient, go_on};
 
-/// What the buffers of a connection keep after a large message.
-const BUFFER_BYTES_KEPT: usize = 1 << 20;
 /// Rows that take about so much memory travel in one message.
 const ROW_BATCH_BYTES: usize = 128 << 10;
 /// How long a client may take for a MiB of a request, or for the rest of it.
@@ -170,7 +169,7 @@ impl ClientConnection {
             let request = match next.await? {
                 None => return Ok(Ended::Left),
                 Some(Ok(request)) => request,
-                Some(Err(error)) if error.closes_connection() => {
+                Some(Err(Rejection::Malformed(error))) if error.closes_connection() => {
                     let (code, words) = (FailureCode::Protocol, error.failure_message());
                     let time = REQUEST_PIECE_TIME_MAX;
                     // The client's transaction ends at once, and does not wait for the rest of the
@@ -180,10 +179,10 @@ impl ClientConnection {
                     refuse_within(&mut self.stream, code, words, time).await?;
                     return Ok(Ended::Left);
                 }
-                Some(Err(error)) => {
-                    self.write(Response::Failure {
-                        code: error.failure_code(),
-                        message: error.failure_message(),
+                Some(Err(rejection)) => {
+                    self.write(match rejection {
+                        Rejection::Malformed(error) => Response::from(&error),
+                        Rejection::Skipped(error) => response_to(Err(error)),
                     })
                     .await?;
                     continue;
@@ -226,27 +225,12 @@ impl ClientConnection {
 
     /// Sends a response, which is in memory only once meanwhile.
     async fn write(&mut self, response: Response) -> std::io::Result<()> {
-        self.outgoing.clear();
-        if let Err(error) = response.encode_in(self.dialect, &mut self.outgoing) {
-            self.outgoing.clear();
-            let failure = Response::Failure {
-                code: error.failure_code(),
-                message: error.failure_message(),
-            };
-            if failure.encode(&mut self.outgoing).is_err() {
-                return Err(std::io::ErrorKind::InvalidData.into());
-            }
-        }
-        drop(response);
-        if let Some(state) = self.told {
-            wire::tell_transaction(&mut self.outgoing, state);
-        }
-        let has_room = self.place.hold(self.outgoing.len());
-        has_room.inspect_err(|_| self.outgoing = Vec::new())?;
-        self.outgoing = self.stream.send(std::mem::take(&mut self.outgoing)).await?;
-        self.outgoing.clear();
-        self.outgoing.shrink_to(BUFFER_BYTES_KEPT);
         self.place.let_go();
+        let buffer = std::mem::take(&mut self.outgoing);
+        let encoded = large_messages::encode(response, (self.dialect, self.told), buffer).await?;
+        let buffer = self.stream.send(encoded.bytes).await?;
+        self.outgoing = large_messages::recycle(buffer).await;
+        drop(encoded.reservation);
         Ok(())
     }
 
@@ -280,7 +264,7 @@ impl ClientConnection {
             } => Work::Execute(prepared(statement, parameters)),
             Request::ExecuteSql {
                 sql, parameters, ..
-            } => Work::Execute(Source::text(sql, parameters)),
+            } => Work::Execute(Source::text(shared_sql(sql).await, parameters)),
             Request::Query {
                 statement,
                 parameters,
@@ -288,7 +272,10 @@ impl ClientConnection {
             } => return self.query(prepared(statement, parameters)).await,
             Request::QuerySql {
                 sql, parameters, ..
-            } => return self.query(Source::text(sql, parameters)).await,
+            } => {
+                let source = Source::text(shared_sql(sql).await, parameters);
+                return self.query(source).await;
+            }
             Request::Finalize { statement, .. } => Work::Finalize(StatementId(statement)),
             // Nothing is running: a statement is answered before the next request is read.
             Request::Interrupt { .. } => return self.write(Response::Empty).await,
@@ -433,7 +420,7 @@ impl ClientConnection {
     async fn prepare(&mut self, sql: String, with_tail: bool) -> std::io::Result<()> {
         let answer = self
             .ask(Ask::Sql(Work::Prepare {
-                sql: Arc::from(sql),
+                sql: shared_sql(sql).await,
                 allow_tail: with_tail,
             }))
             .await?;

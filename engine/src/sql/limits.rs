@@ -1,5 +1,7 @@
 //! Bounds on what one statement, or all of them together, may take. `docs/SQL.md` lists them.
 
+mod memory_limit;
+
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
@@ -9,13 +11,16 @@ use super::watch::allocations;
 /// either.
 pub(super) const LENGTH_MAX: i32 = 64 << 20;
 
+/// The SQL of one request, in bytes.
+pub(crate) const SQL_BYTES_MAX: usize = 16 << 20;
+
 /// The text with the characters that `trim` takes away, in bytes. Each may take 512 of memory.
 pub(super) const TRIMMED_BYTES_MAX: usize = 64 << 10;
 
 /// The limits of each session that are not SQLite's own, or that must not change with SQLite's.
 const LIMITS: [(Limit, i32); 13] = [
     (Limit::SQLITE_LIMIT_LENGTH, LENGTH_MAX),
-    (Limit::SQLITE_LIMIT_SQL_LENGTH, 16 << 20),
+    (Limit::SQLITE_LIMIT_SQL_LENGTH, SQL_BYTES_MAX as i32),
     (Limit::SQLITE_LIMIT_COLUMN, 2_000),
     // Compiling recurses on the thread's stack.
     (Limit::SQLITE_LIMIT_EXPR_DEPTH, 1_000),
@@ -33,10 +38,13 @@ const LIMITS: [(Limit, i32); 13] = [
     (Limit::SQLITE_LIMIT_WORKER_THREADS, 0),
 ];
 
-/// SQLite's memory in this process above which page caches give back pages instead of growing.
-const HEAP_BYTES_SOFT: i64 = 256 << 20;
+/// Above the heap limit divided by this, page caches give back pages instead of growing.
+const HEAP_SOFT_DIVISOR: i64 = 4;
 /// SQLite's memory in this process above which statements fail with `SQLITE_NOMEM`.
 const HEAP_BYTES_MAX: i64 = 1 << 30;
+/// If the process has a memory limit, SQLite gets at most this share of it. Requests, results and
+/// the WALs need the rest.
+const HEAP_PERCENT_MAX: i64 = 40;
 
 /// Sets the limits of a session's connection.
 pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
@@ -50,16 +58,19 @@ pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
 pub(super) fn bound_heap() {
     // The calls below initialise SQLite, after which its allocator cannot be changed.
     allocations::install();
+    let limit = memory_limit::of_process().and_then(|bytes| i64::try_from(bytes).ok());
+    let share = limit.map(|bytes| bytes / 100 * HEAP_PERCENT_MAX);
+    let heap_bytes = share.map_or(HEAP_BYTES_MAX, |share| share.min(HEAP_BYTES_MAX));
     // SAFETY: both calls may be made at any time and from any thread; a negative number asks for
     // the limit that is set, and 0 means none.
     unsafe {
         if ffi::sqlite3_hard_heap_limit64(-1) == 0 {
-            ffi::sqlite3_hard_heap_limit64(HEAP_BYTES_MAX);
+            ffi::sqlite3_hard_heap_limit64(heap_bytes);
         }
         // A hard limit implies a soft one at the same place.
         let soft = ffi::sqlite3_soft_heap_limit64(-1);
-        if soft == 0 || soft == HEAP_BYTES_MAX {
-            ffi::sqlite3_soft_heap_limit64(HEAP_BYTES_SOFT);
+        if soft == 0 || soft == heap_bytes {
+            ffi::sqlite3_soft_heap_limit64(heap_bytes / HEAP_SOFT_DIVISOR);
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use ringlite_replica::request::StopReason;
 
 use super::AWAY_MAX;
+pub(crate) use super::limits::SQL_BYTES_MAX;
 use super::run::{Paused, Resumed, Returned};
 use super::watch::allocations;
 use crate::machine::cores::WorkerCores;

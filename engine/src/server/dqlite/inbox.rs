@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncReadExt as _, future};
 
-use super::BUFFER_BYTES_KEPT;
+use super::large_messages::{Body, Rejection};
 use crate::executor::in_time;
 use crate::server::admission::Place;
 use crate::tls::Stream;
 use crate::wire::{BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, WireError};
 
 const READ_BYTES: usize = 16 << 10;
+/// A body of this size is not kept in the inbox, and is read in chunks of this size.
+const LARGE_BYTES: usize = 64 << 10;
 /// A client has a time limit for each piece of this length.
 const PIECE_BYTES: usize = 1 << 20;
 /// How much is read of what a client sends while its statement runs.
@@ -55,28 +57,67 @@ impl Inbox {
         stream: &Stream,
         place: &Place,
         time: Duration,
-    ) -> Result<Option<std::result::Result<Request, WireError>>> {
-        let mut piece: Option<(Instant, usize)> = None;
+    ) -> Result<Option<std::result::Result<Request, Rejection>>> {
+        let mut begun: Option<Instant> = None;
         loop {
             if let Some(request) = self.take_request() {
-                return Ok(Some(request));
+                return Ok(Some(request.map_err(Rejection::Malformed)));
             }
-            let arrived = self.rest().len();
-            let read = if arrived == 0 {
+            if let Some((header, Ok(bytes @ LARGE_BYTES..))) = self.first_header() {
+                self.handled += FRAME_HEADER_BYTES;
+                // Boxed, so that the task of each connection stays small.
+                let large = Box::pin(self.large_request(stream, header, bytes, place, time));
+                return large.await;
+            }
+            let read = if self.rest().is_empty() {
                 self.read_some(stream).await?
             } else {
-                let (begun, _) = match piece {
-                    Some(piece) if arrived < piece.1 => piece,
-                    _ => *piece.insert((Instant::now(), arrived + PIECE_BYTES)),
-                };
-                let left = time.saturating_sub(begun.elapsed());
+                let left = time.saturating_sub(begun.get_or_insert_with(Instant::now).elapsed());
                 in_time(left, self.read_some(stream)).await?
             };
             if read == 0 {
                 return Ok(None);
             }
-            place.hold(self.bytes.len())?;
         }
+    }
+
+    /// Reads the body behind a header that has been handled. The body of a request that is rejected
+    /// on the way is read to its end and discarded.
+    async fn large_request(
+        &mut self,
+        mut stream: &Stream,
+        header: FrameHeader,
+        bytes: usize,
+        place: &Place,
+        time: Duration,
+    ) -> Result<Option<std::result::Result<Request, Rejection>>> {
+        let mut arrived = self.rest().len();
+        let mut body = Body::new(header, bytes).and_then(|body| body.push(self.rest()));
+        self.bytes.clear();
+        self.handled = 0;
+        let mut chunk = vec![0; LARGE_BYTES];
+        let mut piece = (Instant::now(), arrived + PIECE_BYTES);
+        while arrived < bytes {
+            if arrived >= piece.1 {
+                piece = (Instant::now(), arrived + PIECE_BYTES);
+            }
+            let chunk = &mut chunk[..LARGE_BYTES.min(bytes - arrived)];
+            let left = time.saturating_sub(piece.0.elapsed());
+            match in_time(left, stream.read_exact(chunk)).await {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
+                read => read?,
+            }
+            arrived += chunk.len();
+            body = body.and_then(|body| body.push(chunk));
+        }
+        Ok(Some(match body {
+            Ok(body) => {
+                let (request, reservation) = body.decode().await;
+                place.hold(reservation);
+                request.map_err(Rejection::Malformed)
+            }
+            Err(error) => Err(Rejection::Skipped(error)),
+        }))
     }
 
     /// Waits for more while a request is served, unless there is much already. May be dropped while
@@ -110,22 +151,26 @@ impl Inbox {
         if self.handled == self.bytes.len() {
             self.handled = 0;
             self.bytes.clear();
-            self.bytes.shrink_to(BUFFER_BYTES_KEPT);
         }
         Some(request)
+    }
+
+    /// The header of the first request, and the length of its body.
+    fn first_header(&self) -> Option<(FrameHeader, std::result::Result<usize, WireError>)> {
+        let header = FrameHeader::parse(*self.rest().first_chunk::<FRAME_HEADER_BYTES>()?);
+        Some((header, header.body_bytes(self.body_bytes_max)))
     }
 
     /// The first request that has arrived as a whole, and its length. Of one that is too long,
     /// after which nothing can be read, the length is 0.
     fn first_request(&self) -> Option<(std::result::Result<Request, WireError>, usize)> {
-        let bytes = self.rest();
-        let header = FrameHeader::parse(*bytes.first_chunk::<FRAME_HEADER_BYTES>()?);
-        let body_bytes = match header.body_bytes(self.body_bytes_max) {
+        let (header, body_bytes) = self.first_header()?;
+        let body_bytes = match body_bytes {
             Ok(body_bytes) => body_bytes,
             Err(error) => return Some((Err(error), 0)),
         };
         let frame_bytes = FRAME_HEADER_BYTES + body_bytes;
-        let body = bytes.get(FRAME_HEADER_BYTES..frame_bytes)?;
+        let body = self.rest().get(FRAME_HEADER_BYTES..frame_bytes)?;
         Some((
             Request::decode(header.kind, header.schema, body),
             frame_bytes,

@@ -1,0 +1,237 @@
+//! Large requests and responses. They count against the node's memory budget, and are copied and
+//! freed on another thread, so that their size does not matter to the shard's core.
+
+use std::io::{Error as IoError, ErrorKind, Result as IoResult};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use ringlite_replica::rows::Value;
+use ringlite_replica::{Error, request::TransactionState};
+
+use crate::executor;
+use crate::machine::memory::Reservation;
+use crate::sql::workers::SQL_BYTES_MAX;
+use crate::wire::{self, Dialect, FrameHeader, Request, Response, WireError};
+
+/// Up to this size a message is decoded or encoded on the core, which takes about a millisecond.
+const ON_CORE_BYTES_MAX: usize = 2 << 20;
+/// While a message is converted it is in memory twice, and only one copy is counted. Messages above
+/// this size are therefore converted one at a time.
+const CONCURRENT_BYTES_MAX: usize = 4 << 20;
+
+fn with_second_copy<T>(bytes: usize, convert: impl FnOnce() -> T) -> T {
+    static TURN: Mutex<()> = Mutex::new(());
+    let lock = || TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = (bytes > CONCURRENT_BYTES_MAX).then(lock);
+    convert()
+}
+
+/// Why a request is not served.
+#[derive(Debug, PartialEq)]
+pub(super) enum Rejection {
+    Malformed(WireError),
+    /// It was too large, and has been skipped. The connection remains usable.
+    Skipped(Error),
+}
+
+/// The body of a request while it arrives.
+pub(super) struct Body {
+    header: FrameHeader,
+    chunks: Vec<Vec<u8>>,
+    bytes: usize,
+    /// Where its SQL begins, until the end of that has arrived.
+    open_sql: Option<usize>,
+    reservation: Reservation,
+}
+
+impl Body {
+    /// An empty body that will have `bytes`.
+    pub(super) fn new(header: FrameHeader, bytes: usize) -> Result<Self, Error> {
+        // Other requests have only numbers and names beside their SQL.
+        if !header.has_parameters() && bytes > SQL_BYTES_MAX + (64 << 10) {
+            return Err(too_long());
+        }
+        Ok(Self {
+            header,
+            chunks: Vec::new(),
+            bytes: 0,
+            open_sql: header.sql_offset(),
+            reservation: Reservation::default(),
+        })
+    }
+
+    /// Appends a chunk, unless the request can no longer be served.
+    pub(super) fn push(mut self, chunk: &[u8]) -> Result<Self, Error> {
+        if let Some(start) = self.open_sql {
+            let sql = chunk.get(start.saturating_sub(self.bytes)..);
+            if sql.is_some_and(|sql| memchr::memchr(0, sql).is_some()) {
+                self.open_sql = None;
+            } else if self.bytes + chunk.len() > start + SQL_BYTES_MAX {
+                return Err(too_long());
+            }
+        }
+        self.reservation.grow(chunk.len())?;
+        self.bytes += chunk.len();
+        self.chunks.push(chunk.to_vec());
+        Ok(self)
+    }
+
+    /// The request, and the reservation that covers it.
+    pub(super) async fn decode(mut self) -> (Result<Request, WireError>, Reservation) {
+        let (header, bytes) = (self.header, self.bytes);
+        let chunks = std::mem::take(&mut self.chunks);
+        let decode = move || {
+            with_second_copy(bytes, || {
+                let mut body = Vec::with_capacity(bytes);
+                for chunk in chunks {
+                    body.extend_from_slice(&chunk);
+                }
+                Request::decode(header.kind, header.schema, &body)
+            })
+        };
+        (convert(bytes, decode).await, self.reservation)
+    }
+}
+
+/// SQLite's own error, which it would return only after several copies of the SQL.
+fn too_long() -> Error {
+    Error::Sqlite {
+        code: rusqlite::ffi::SQLITE_TOOBIG,
+        message: format!(
+            "statement too long: the SQL of one request may have {} MiB; pass large values as \
+             parameters, or split the script",
+            SQL_BYTES_MAX >> 20
+        ),
+    }
+}
+
+async fn convert<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+    match bytes <= ON_CORE_BYTES_MAX {
+        true => work(),
+        false => executor::unblock(work).await,
+    }
+}
+
+/// Converts SQL to the form in which the replica takes it, which copies it.
+pub(super) async fn shared_sql(sql: String) -> Arc<str> {
+    convert(sql.len(), move || Arc::from(sql)).await
+}
+
+/// An encoded response, and the reservation that covers it.
+pub(super) struct Encoded {
+    pub(super) bytes: Vec<u8>,
+    pub(super) reservation: Reservation,
+}
+
+/// Encodes a response into `buffer`, which is empty.
+///
+/// # Errors
+/// [`ErrorKind::QuotaExceeded`], with the message for the client, if the budget is exhausted.
+pub(super) async fn encode(
+    response: Response,
+    (dialect, told): (Dialect, Option<TransactionState>),
+    mut buffer: Vec<u8>,
+) -> IoResult<Encoded> {
+    let at_least = estimate(&response, ON_CORE_BYTES_MAX);
+    let encode = move || {
+        let bytes = match at_least > ON_CORE_BYTES_MAX {
+            true => estimate(&response, usize::MAX),
+            false => at_least,
+        };
+        let reservation = Reservation::new(bytes).map_err(|_| no_room(bytes))?;
+        with_second_copy(bytes, || {
+            buffer.reserve_exact(bytes);
+            let encoded = response.encode_in(dialect, &mut buffer);
+            drop(response);
+            encoded.or_else(|error| Response::from(&error).encode_in(dialect, &mut buffer))
+        })
+        .map_err(|_| ErrorKind::InvalidData)?;
+        if let Some(state) = told {
+            wire::tell_transaction(&mut buffer, state);
+        }
+        Ok(Encoded {
+            bytes: buffer,
+            reservation,
+        })
+    };
+    convert(at_least, encode).await
+}
+
+/// Roughly the encoded size of a response. Counting stops once it exceeds `enough`.
+fn estimate(response: &Response, enough: usize) -> usize {
+    // Lengths, terminators, padding and type codes.
+    const OVERHEAD: usize = 24;
+    let value_bytes = |value: &Value| match value {
+        Value::Text(text) => OVERHEAD + text.len(),
+        Value::Blob(blob) => OVERHEAD + blob.len(),
+        _ => OVERHEAD,
+    };
+    let mut bytes = 4 * OVERHEAD;
+    match response {
+        Response::Rows(batch) => {
+            let names = batch.columns.iter().map(|at| OVERHEAD + at.name.len());
+            bytes += names.sum::<usize>();
+            for row in &batch.rows {
+                if bytes > enough {
+                    break;
+                }
+                bytes += row.iter().map(value_bytes).sum::<usize>();
+            }
+        }
+        Response::Failure { message, .. } => bytes += message.len(),
+        Response::BackupChunk { bytes: chunk } => bytes += chunk.len(),
+        _ => {}
+    }
+    bytes
+}
+
+fn no_room(bytes: usize) -> IoError {
+    IoError::new(
+        ErrorKind::QuotaExceeded,
+        format!(
+            "other requests are using this node's memory, and there is no room for a response of \
+             {} KiB: retry later, or request less at once; an open transaction is rolled back, and \
+             what was committed stays",
+            bytes >> 10
+        ),
+    )
+}
+
+/// Returns the buffer of a response that has been sent, emptied, if it is small enough to keep.
+pub(super) async fn recycle(mut buffer: Vec<u8>) -> Vec<u8> {
+    /// Enough for a batch of rows.
+    const KEPT_BYTES_MAX: usize = 256 << 10;
+    if buffer.capacity() <= KEPT_BYTES_MAX {
+        buffer.clear();
+        return buffer;
+    }
+    convert(buffer.capacity(), move || drop(buffer)).await;
+    Vec::new()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn body_of(request: &Request) -> Result<Body, Error> {
+        let mut frame = Vec::new();
+        request.encode(&mut frame).unwrap();
+        let (header, bytes) = frame.split_first_chunk().unwrap();
+        let body = Body::new(FrameHeader::parse(*header), bytes.len())?;
+        // The first chunk ends before the SQL begins.
+        let (first, rest) = bytes.split_at(3);
+        rest.chunks(50_000).try_fold(body.push(first)?, Body::push)
+    }
+
+    #[test]
+    fn the_limit_on_sql_does_not_apply_to_parameters() {
+        let request = |sql_bytes, blob_bytes| Request::ExecuteSql {
+            database: 0,
+            sql: " ".repeat(sql_bytes),
+            parameters: vec![Value::Blob(vec![1; blob_bytes])],
+        };
+        assert!(body_of(&request(SQL_BYTES_MAX, 100_000)).is_ok());
+        assert!(body_of(&request(10, SQL_BYTES_MAX + 100_000)).is_ok());
+        let rejected = body_of(&request(SQL_BYTES_MAX + 100_000, 0));
+        assert_eq!(rejected.err(), Some(too_long()));
+    }
+}

@@ -85,11 +85,16 @@ pub fn first_page(page_size: PageSize) -> Vec<u8> {
 /// to that); a different one is [`VfsError::FileDiffers`]. `page_one` has to be a first page in WAL
 /// mode, such as [`first_page`] makes. To be called for one name by one thread at a time.
 pub fn create_database_file(directory: &Path, name: &str, page_one: &[u8]) -> Result<(), VfsError> {
-    create_marked_database_file(directory, name, page_one, |_| Ok(()))
+    create_marked_database_file(directory, name, page_one, |_| Ok(()))?;
+    for suffix in page_sums::DATABASE_FILE_SUFFIXES {
+        sync_file(&directory.join(format!("{name}{suffix}")))?;
+    }
+    sync_file(directory)
 }
 
 /// As [`create_database_file`], but the new file is given to `mark` before it has its name, to
-/// leave something on it that is there whenever the file is.
+/// leave something on it that is there whenever the file is. Nothing is synced: the database is
+/// durable after [`Database::sync_file`](crate::Database::sync_file) and a sync of the directory.
 pub fn create_marked_database_file(
     directory: &Path,
     name: &str,
@@ -106,51 +111,40 @@ pub fn create_marked_database_file(
         }
         Err(reason) => return Err(VfsError::NotADatabase { path, reason }),
     };
-    // Their name and that of the file, which comes later, become durable together.
     let write_sums = || {
         let mut sums = PageSumsBuilder::new(page_size);
         sums.update(page_one);
-        sums.write(directory, name)
+        sums.install_unsynced(directory, name)
     };
     match fs::read(&path) {
-        Ok(existing) if existing == page_one => {
-            write_sums()?;
-            sync_file(&path)?;
-        }
-        Ok(_) => return Err(VfsError::FileDiffers { path }),
+        Ok(existing) if existing == page_one => write_sums(),
+        Ok(_) => Err(VfsError::FileDiffers { path }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             write_sums()?;
-            write_whole(&path, page_one, mark)?;
+            write_whole(&path, page_one, mark)
         }
-        Err(source) => return Err(VfsError::io("read", &path, source)),
+        Err(source) => Err(VfsError::io("read", &path, source)),
     }
-    sync_file(directory)
 }
 
-/// Makes `bytes` the content of a file, whatever it was; durable but for the name.
+/// Makes `bytes` the content of a file, whatever it was. `finish` gets the file before it has its
+/// name.
 pub(crate) fn write_whole(
     path: &Path,
     bytes: &[u8],
-    mark: impl FnOnce(&File) -> io::Result<()>,
+    finish: impl FnOnce(&File) -> io::Result<()>,
 ) -> Result<(), VfsError> {
     // One name for all attempts, so that what a crash left is overwritten and not gathered.
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.new"));
-    write_file(&temporary, bytes, mark)?;
-    fs::rename(&temporary, path).map_err(|source| VfsError::io("rename", &temporary, source))
-}
-
-fn write_file(
-    path: &Path,
-    bytes: &[u8],
-    mark: impl FnOnce(&File) -> io::Result<()>,
-) -> Result<(), VfsError> {
-    let mut file = File::create(path).map_err(|source| VfsError::io("create", path, source))?;
-    file.write_all(bytes)
-        .map_err(|source| VfsError::io("write", path, source))?;
-    mark(&file).map_err(|source| VfsError::io("mark", path, source))?;
-    file.sync_all()
-        .map_err(|source| VfsError::io("sync", path, source))
+    let failed = |operation| {
+        let path = &temporary;
+        move |source| VfsError::io(operation, path, source)
+    };
+    let mut file = File::create(&temporary).map_err(failed("create"))?;
+    file.write_all(bytes).map_err(failed("write"))?;
+    finish(&file).map_err(failed("finish"))?;
+    fs::rename(&temporary, path).map_err(failed("rename"))
 }
 
 /// Makes a file, or the names in a directory, durable.

@@ -193,17 +193,26 @@ impl PageSumsBuilder {
     ///
     /// Fails with what the file system says.
     pub fn install(self, directory: &Path, name: &str) -> Result<(), VfsError> {
-        self.write(directory, name)?;
+        self.write(directory, name, File::sync_all)?;
         crate::creation::sync_file(directory)
     }
 
-    /// As [`PageSumsBuilder::install`], but their own name is not durable on return.
-    pub(crate) fn write(mut self, directory: &Path, name: &str) -> Result<(), VfsError> {
+    /// As [`PageSumsBuilder::install`], but nothing is synced.
+    pub fn install_unsynced(self, directory: &Path, name: &str) -> Result<(), VfsError> {
+        self.write(directory, name, |_| Ok(()))
+    }
+
+    fn write(
+        mut self,
+        directory: &Path,
+        name: &str,
+        finish: fn(&File) -> io::Result<()>,
+    ) -> Result<(), VfsError> {
         if self.page_bytes > 0 {
             // A part of a page is that page with zeros behind it, as it is read.
             self.update(&vec![0; self.page_size.as_usize() - self.page_bytes]);
         }
-        crate::creation::write_whole(&path_of(directory, name), &self.sums, |_| Ok(()))
+        crate::creation::write_whole(&path_of(directory, name), &self.sums, finish)
     }
 }
 

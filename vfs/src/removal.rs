@@ -1,6 +1,6 @@
 //! Removal: a database goes, and its name is free at once.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::registration::Vfs;
 use crate::sync::atomic::Ordering;
 
 impl Vfs {
-    /// Removes a database, its file and its checksums, durably. On return a new one can have the
-    /// name.
+    /// Removes a database, its file and its checksums. On return a new one can have the name. The
+    /// removal is durable once the directory is synced.
     ///
     /// Connections that are open on it get `SQLITE_IOERR` from whatever they read, write or lock
     /// from now on, as after a roll-back, and can only be closed; its handles answer
@@ -35,10 +35,7 @@ impl Vfs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(source) => return Err(VfsError::io("remove", &path, source)),
         }
-        page_sums::remove(directory, name)?;
-        File::open(directory)
-            .and_then(|directory| directory.sync_all())
-            .map_err(|source| VfsError::io("sync", directory, source))
+        page_sums::remove(directory, name)
     }
 }
 

@@ -19,7 +19,7 @@
 //! | stage | takes |
 //! |---|---|
 //! | round | nothing; see below |
-//! | applying | nothing: what the last turn has left is applied |
+//! | applying | nothing: a slice of what earlier turns have left is applied |
 //! | news | what clock, disk and other nodes tell |
 //! | returns | what has become of SQL that has left the core |
 //! | requests | what clients ask. Before each of them those go on that need wait no longer |
@@ -174,6 +174,13 @@ impl Driver {
     /// [`Step::TakeReturn`].
     pub fn push_return(&mut self) {
         self.returns += 1;
+    }
+
+    /// Other threads are writing pieces of a large transaction or a restore, or have caught up. A
+    /// follower applies nothing in between, so that it never has to wait for them within a step.
+    /// Another turn has to follow when they have caught up.
+    pub fn set_writers_busy(&mut self, are_busy: bool) {
+        self.replica.set_writers_busy(are_busy);
     }
 
     /// Whether something waits for a turn.

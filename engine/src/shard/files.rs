@@ -45,13 +45,20 @@ impl Shard {
     pub(super) fn tell_done(&self, done: std::result::Result<Option<Input>, VfsError>) {
         match done {
             Ok(None) => {}
-            Ok(Some(input)) => self.answer(input),
+            Ok(Some(input)) => {
+                // One that is opened at a start may be from a process that was killed.
+                if let Input::Opened { database, .. } = input {
+                    self.unsynced.borrow_mut().push(database);
+                }
+                self.answer(input);
+            }
             Err(error) => self.halt(unusable(&error)),
         }
     }
 
     pub(super) fn remove_database(&self, database: DatabaseId) {
         self.readers.forget(database);
+        self.unsynced.borrow_mut().push(database);
         let removed = self.sql.borrow_mut().remove_database(database);
         self.tell_done(removed.map(|removed| {
             free_blocks(removed);
@@ -179,8 +186,15 @@ impl Shard {
         let Some(mut file) = self.manifest.borrow_mut().take() else {
             unreachable!("the replica has one manifest saved at a time");
         };
+        let unsynced = self.unsynced.take();
+        let sync = (!unsynced.is_empty()).then(|| self.sql.borrow().file_syncer(&unsynced));
         let shard = Rc::clone(self);
         executor::spawn(async move {
+            if let Some(sync) = sync
+                && let Err(error) = executor::unblock_write(sync).await
+            {
+                return shard.halt(unusable(&error));
+            }
             match file.save(&manifest).await {
                 Ok(()) => {
                     shard.manifest.replace(Some(file));

@@ -2,12 +2,16 @@
 
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringlite_replica::{Offer, Replica};
 
 use super::Shard;
 use crate::executor;
 use crate::sql::Verb;
+
+/// How often the shard checks whether its background writers have caught up.
+const WRITERS_POLL: Duration = Duration::from_millis(1);
 
 /// What keeps a database busy for long.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -30,6 +34,24 @@ impl Shard {
         let read = self.sql.borrow().read_frames(offer, frames);
         let shard = Rc::clone(self);
         executor::spawn(async move { shard.push(executor::unblock(read).await) }).detach();
+    }
+
+    /// Holds back applying while other threads write the pieces that this turn has applied.
+    pub(super) fn watch_writers(self: &Rc<Self>) {
+        if !self.sql.borrow().are_writers_busy() || self.watches_writers.replace(true) {
+            return;
+        }
+        self.driver.borrow_mut().set_writers_busy(true);
+        let shard = Rc::clone(self);
+        executor::spawn(async move {
+            while shard.sql.borrow().are_writers_busy() {
+                executor::sleep(WRITERS_POLL).await;
+            }
+            shard.watches_writers.set(false);
+            shard.driver.borrow_mut().set_writers_busy(false);
+            shard.work.raise();
+        })
+        .detach();
     }
 
     /// Lets the runs go on that have waited before a large commit.

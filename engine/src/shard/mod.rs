@@ -94,6 +94,9 @@ pub(crate) struct Shard {
     log: Rc<Log>,
     /// `None` while it is being saved.
     manifest: RefCell<Option<ManifestFile>>,
+    /// The databases that were opened or removed since the last manifest, whose files and directory
+    /// entries are synced before the next one.
+    unsynced: RefCell<Vec<DatabaseId>>,
     /// Where the log begins by the manifest that was saved last.
     log_start: Cell<LogStart>,
     peers: Rc<Peers>,
@@ -110,6 +113,8 @@ pub(crate) struct Shard {
     requests_asked: Cell<u64>,
     /// Digests that were begun and are not answered.
     digests_running: Cell<usize>,
+    /// Whether a task waits for the threads that write pieces into temporary files.
+    watches_writers: Cell<bool>,
     clock: Clock,
     users_database: UsersDatabase,
     /// Whether reads are answered under leases. Each turn then begins with the ticks that have
@@ -179,6 +184,7 @@ impl Shard {
             writer: disk.writer,
             log_start: Cell::new(disk.log.start()),
             log: disk.log,
+            unsynced: RefCell::default(),
             manifest: RefCell::new(Some(disk.manifest)),
             peers: Rc::new(peers),
             members_told: RefCell::default(),
@@ -189,6 +195,7 @@ impl Shard {
             sessions_opened: Cell::new(0),
             requests_asked: Cell::new(0),
             digests_running: Cell::new(0),
+            watches_writers: Cell::new(false),
             clock,
             users_database,
             has_leases: promise_ticks.is_some(),

@@ -51,6 +51,7 @@ impl Shard {
                     }
                     self.publish();
                     self.resume_judged();
+                    self.watch_writers();
                     executor::expect_answers(self.with_replica(|at| at.awaits_round()));
                     return goes_on;
                 }

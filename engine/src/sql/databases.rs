@@ -88,6 +88,22 @@ impl Sql {
         Ok(self.opened(id, database))
     }
 
+    /// A function for another thread that makes the creation, restore or removal of these
+    /// databases durable. It has to succeed before a manifest that follows them is saved; until
+    /// then a restart repeats them from the log.
+    pub fn file_syncer(
+        &self,
+        ids: &[DatabaseId],
+    ) -> impl FnOnce() -> Result<(), VfsError> + Send + use<> {
+        let existing = ids.iter().filter_map(|id| self.databases.get(id));
+        let existing: Vec<Database> = existing.cloned().collect();
+        let directory = self.directory.clone();
+        move || {
+            existing.iter().try_for_each(Database::sync_file)?;
+            super::sync_directory(&directory)
+        }
+    }
+
     /// Opens a database of an earlier life. Its file may lack what the log still has, up to being
     /// no database; `None` if there is none, because an entry of the log has removed it, or if it
     /// is already that of a later database of the same name.
@@ -174,9 +190,9 @@ impl Sql {
         Ok((end, restarted.then(|| database.commit_point())))
     }
 
-    /// Removes a database, on which there are no sessions any more, and its file. Durable on
-    /// return. Nothing happens if it does not exist. When the handle that is returned is dropped,
-    /// the file system frees the blocks of the file, which takes long for a large one.
+    /// Removes a database, on which there are no sessions any more, and its file. Nothing happens
+    /// if it does not exist. When the handle that is returned is dropped, the file system frees the
+    /// blocks of the file, which takes long for a large one.
     pub fn remove_database(&mut self, id: DatabaseId) -> Result<Option<Database>, VfsError> {
         self.writers.forget(id);
         self.discard_staged(id);
@@ -234,8 +250,8 @@ impl Sql {
         failed.map(|(restore, _)| *restore)
     }
 
-    /// Makes the file of a restore the file of a new database, durably, and opens it; `None` if
-    /// there is no such restore.
+    /// Makes the file of a restore the file of a new database, and opens it; `None` if there
+    /// is no such restore.
     pub fn finish_restore(
         &mut self,
         restore: RestoreId,

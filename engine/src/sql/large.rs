@@ -98,6 +98,11 @@ impl Sql {
             .insert(change.database, staged.add(change.pages));
     }
 
+    /// Whether other threads are writing pieces of a large transaction or a restore.
+    pub(crate) fn are_writers_busy(&self) -> bool {
+        self.large.staged.values().any(Gathering::has_queued) || self.has_queued_pieces()
+    }
+
     /// All that is staged for a database, which is to be applied.
     pub(super) fn take_staged(&mut self, database: DatabaseId) -> Result<Option<Staged>, VfsError> {
         let staged = self.large.staged.remove(&database);

@@ -91,7 +91,7 @@ impl RestoreFile {
     }
 
     /// Makes the file, which is whole, the database file `name` in `directory`, which must be free,
-    /// and gives it its checksums. Durable on return.
+    /// and gives it its checksums. Nothing is synced here: see `Sql::file_syncer`.
     pub(super) fn finish(
         mut self,
         directory: &Path,
@@ -104,17 +104,11 @@ impl RestoreFile {
                 .join()
                 .unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")));
             let sums = written.map_err(io_error("write", &self.path))?;
-            let mark = || {
-                let file = File::open(&self.path)?;
-                mark::set(&file, id)?;
-                file.sync_all()
-            };
-            mark().map_err(io_error("mark", &self.path))?;
-            sums.install(directory, name)?;
+            let marked = File::open(&self.path).and_then(|file| mark::set(&file, id));
+            marked.map_err(io_error("mark", &self.path))?;
+            sums.install_unsynced(directory, name)?;
         }
-        std::fs::rename(&self.path, directory.join(name))
-            .map_err(io_error("rename", &self.path))?;
-        super::sync_directory(directory)
+        std::fs::rename(&self.path, directory.join(name)).map_err(io_error("rename", &self.path))
     }
 }
 
@@ -149,7 +143,6 @@ fn write_all(
         }
         queued.fetch_sub(1, Ordering::Relaxed);
     }
-    file.sync_all()?;
     sums.ok_or_else(|| io::Error::other("nothing has arrived"))
 }
 

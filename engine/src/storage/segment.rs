@@ -49,20 +49,22 @@ pub(super) fn staged_path_in(directory: &Path, number: u64) -> PathBuf {
 
 /// Takes a segment out of the log, durably, until [`settle`] puts it back.
 pub(super) async fn stage(directory: &Path, number: u64) -> Result<(), StorageError> {
-    rename(
-        &path_in(directory, number),
-        &staged_path_in(directory, number),
-    )?;
+    rename_aside(
+        path_in(directory, number),
+        staged_path_in(directory, number),
+    )
+    .await?;
     sync_names(directory).await
 }
 
 /// The manifest that says that the log begins with this segment is durable: it is a part of the
 /// log.
 pub(super) async fn unstage(directory: &Path, number: u64) -> Result<(), StorageError> {
-    rename(
-        &staged_path_in(directory, number),
-        &path_in(directory, number),
-    )?;
+    rename_aside(
+        staged_path_in(directory, number),
+        path_in(directory, number),
+    )
+    .await?;
     sync_names(directory).await
 }
 
@@ -287,7 +289,7 @@ impl Reserve {
         loop {
             let old = self.old.borrow_mut().pop_front();
             if let Some(old) = old {
-                rename(&path_in(&self.directory, old), &path)?;
+                rename_aside(path_in(&self.directory, old), path.clone()).await?;
                 break;
             }
             if self.due.get() > 0 {
@@ -304,7 +306,8 @@ impl Reserve {
     /// Makes a segment of zeros, under another name until it is whole.
     async fn zero(&self, path: &Path) -> Result<(), StorageError> {
         let unfinished = path.with_extension(&UNFINISHED_SUFFIX[1..]);
-        let file = DirectFile::make(&unfinished)?;
+        let made = unfinished.clone();
+        let file = executor::unblock_write(move || DirectFile::make(&made)).await?;
         while self.zeroed.get() < self.segment_bytes {
             let at = self.zeroed.get();
             if self.due.get() <= at {
@@ -318,12 +321,15 @@ impl Reserve {
             self.zeroed.set(at + slice);
         }
         file.sync().await?;
-        rename(&unfinished, path)
+        rename_aside(unfinished, path.to_owned()).await
     }
 }
 
-/// On this thread: one on a helper's could come after the end of the executor, when another life
-/// has a file by that name.
+/// Renames on another thread: a change of a directory can wait for the file system's journal.
+async fn rename_aside(from: PathBuf, to: PathBuf) -> Result<(), StorageError> {
+    executor::unblock_write(move || rename(&from, &to)).await
+}
+
 fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
     std::fs::rename(from, to).map_err(|source| StorageError::io("rename", from, source))
 }

@@ -8,6 +8,13 @@ use crate::payload::{self, DatabaseChange, Section};
 use crate::speculation::LargeStep;
 use crate::{DatabaseEffect, Effect, Replica};
 
+/// A follower with this many bytes of unapplied entries, which stay in memory, waits for its
+/// background writers on the core instead. That also slows down what it receives.
+const BACKLOG_BYTES_MAX: u64 = 64 << 20;
+
+/// With such a backlog a slice is this many times larger, to outpace the log.
+const BACKLOG_SLICE_FACTOR: usize = 4;
+
 impl Replica {
     /// The commit index has reached `up_to`.
     pub(crate) fn commit(&mut self, up_to: LogIndex) {
@@ -17,7 +24,9 @@ impl Replica {
             let waits = self.is_any_parked()
                 || self.is_flushing()
                 || self.databases.snapshots.is_switching();
-            while self.applied < up_to && !waits && self.apply_next() {}
+            if !waits {
+                self.apply_slice(up_to);
+            }
             if self.leading && self.raft.status().serving && self.applied >= up_to {
                 self.start_serving();
             }
@@ -51,22 +60,56 @@ impl Replica {
         self.release_committed(up_to);
     }
 
-    fn apply_next(&mut self) -> bool {
+    /// Applies entries up to `up_to`, and leaves those beyond one slice to the next turn. Much may
+    /// have accumulated, and the leader must not wait for its acknowledgements meanwhile.
+    fn apply_slice(&mut self, up_to: LogIndex) {
+        let has_backlog = self.log_window.bytes_behind(self.applied) > BACKLOG_BYTES_MAX;
+        let mut bytes_left = match (has_backlog, self.databases.are_writers_busy) {
+            (true, _) => BACKLOG_SLICE_FACTOR * self.config.part_bytes,
+            (false, true) => return,
+            (false, false) => self.config.part_bytes,
+        };
+        while self.applied < up_to {
+            if bytes_left == 0 {
+                self.applies_later = true;
+                return;
+            }
+            let Some(bytes) = self.apply_next() else {
+                return;
+            };
+            bytes_left = bytes_left.saturating_sub(bytes);
+        }
+    }
+
+    /// Whether threads are still writing what was applied earlier into temporary files.
+    pub(crate) fn set_writers_busy(&mut self, are_busy: bool) {
+        self.databases.are_writers_busy = are_busy;
+        self.applies_later |= !are_busy && !self.serving;
+    }
+
+    /// Returns the size of the entry and its pages.
+    fn apply_next(&mut self) -> Option<usize> {
         let index = self.applied.next();
         let Some(entry) = self.raft.entry(index) else {
             self.effects.push_back(Effect::Halt {
                 reason: format!("entry {index} is committed but not at hand: this is a bug"),
             });
-            return false;
+            return None;
         };
         let (kind, payload) = (entry.kind, entry.payload.clone());
-        self.apply_entry(index, kind, &payload);
+        let page_bytes = self.apply_entry(index, kind, &payload);
         self.applied = index;
-        true
+        Some(payload.len().max(page_bytes))
     }
 
-    /// Applies a committed entry of another leader, or of an earlier life of this node.
-    pub(crate) fn apply_entry(&mut self, index: LogIndex, kind: EntryKind, payload: &[u8]) {
+    /// Applies a committed entry of another leader, or of an earlier life of this node. Returns the
+    /// size of its pages, which may be much larger than their encoding.
+    pub(crate) fn apply_entry(
+        &mut self,
+        index: LogIndex,
+        kind: EntryKind,
+        payload: &[u8],
+    ) -> usize {
         if kind == EntryKind::Noop {
             // A new leader: a run that its predecessor left unfinished will never be finished.
             if !mutation!(UnfinishedRunSurvives) {
@@ -77,11 +120,11 @@ impl Replica {
                 self.discard_all_ahead();
             }
             self.discard_restores();
-            return;
+            return 0;
         }
         if kind == EntryKind::Configuration {
             // It counts since it was appended, and the core has read it.
-            return;
+            return 0;
         }
         let sections = match payload::decode(payload) {
             Ok(sections) => sections,
@@ -89,10 +132,18 @@ impl Replica {
                 self.effects.push_back(Effect::Halt {
                     reason: format!("entry {index} cannot be applied: {error}"),
                 });
-                return;
+                return 0;
             }
         };
+        let mut page_bytes = 0;
         for section in sections {
+            if let Section::Pages(change) | Section::PagesAhead(change) = &section {
+                page_bytes += change
+                    .pages
+                    .iter()
+                    .map(|(_, page)| page.len())
+                    .sum::<usize>();
+            }
             match section {
                 Section::Act(act) => self.perform_act(index, act),
                 Section::Pages(change) => self.add_part(change),
@@ -114,6 +165,7 @@ impl Replica {
         } else {
             self.databases.parts_first.get_or_insert(index);
         }
+        page_bytes
     }
 
     /// Whether a database needs the pages of an entry. Its file may have them from an earlier life.

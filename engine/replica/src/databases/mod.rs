@@ -45,6 +45,8 @@ pub(crate) struct Databases {
     parts_first: Option<LogIndex>,
     ahead: Ahead,
     pub(crate) large: Large,
+    /// Applying waits while the runtime writes earlier pieces of a transaction or a restore.
+    are_writers_busy: bool,
     backfills: Backfills,
     restores: Restores,
     snapshots: Snapshots,
@@ -62,6 +64,7 @@ impl Databases {
             parts_first: None,
             ahead: Ahead::default(),
             large: Large::default(),
+            are_writers_busy: false,
             backfills: Backfills::new(base),
             restores: Restores::default(),
             snapshots: Snapshots::default(),

@@ -247,6 +247,41 @@ fn follower() -> Lone {
     lone
 }
 
+/// Applying everything in one turn would delay the acknowledgements that the leader waits for.
+#[test]
+fn a_follower_applies_a_backlog_in_slices() {
+    let mut lone = lone_with(|config| config.part_bytes = 10_000);
+    let create = DatabaseAct::Create {
+        name: "app".into(),
+        page_size: PageSize::DEFAULT,
+    };
+    let first = receive(
+        3,
+        Message::Append {
+            term: Term(1),
+            prev: EntryId::default(),
+            commit: LogIndex(1),
+            matched_by_all: LogIndex(0),
+            entries: vec![Entry {
+                term: Term(1),
+                index: LogIndex(1),
+                kind: EntryKind::Data,
+                payload: encode_act(&create),
+            }],
+        },
+    );
+    lone.turn([first]);
+    let backlog = (2..=30).map(|index| page_of_leader(index, DatabaseId(LogIndex(1))));
+    let mut goes_on = lone.one_turn(backlog);
+    let mut applied = lone.replica().status().applied.0;
+    while goes_on {
+        goes_on = lone.one_turn([]);
+        let before = std::mem::replace(&mut applied, lone.replica().status().applied.0);
+        assert!(applied - before <= 3, "from {before} to {applied}");
+    }
+    assert_eq!(applied, 30);
+}
+
 #[test]
 fn a_database_is_shown_when_its_target_is_applied() {
     let mut lone = follower();

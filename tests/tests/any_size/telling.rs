@@ -101,7 +101,7 @@ fn a_transaction_of_the_program_ends_with_an_operator_s_stop_and_with_its_node()
     let node = node.start().unwrap();
     let mut operator = wait_until("level 3", || {
         let mut client = Client::connect_to(&node.listens_at().unwrap().to_string()).unwrap();
-        let is_raised = client.status().unwrap()["format_level"] == 3;
+        let is_raised = client.status().unwrap()["format_level"].as_u64() >= Some(3);
         is_raised.then_some(client).ok_or(String::new())
     });
     let database = node.database("app").unwrap();
@@ -141,7 +141,7 @@ fn beside_an_older_version_a_transaction_is_served_as_far_as_that_can_and_else_r
             .status()
             .map(|status| status["format_level"].clone());
         level
-            .is_ok_and(|level| level == 3)
+            .is_ok_and(|level| level.as_u64() >= Some(3))
             .then_some(())
             .ok_or(String::new())
     });

@@ -10,7 +10,7 @@ use super::PROGRAM;
 
 const ROW_BYTES: usize = 1_000;
 
-const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, data)";
+const TABLE: &str = "CREATE TABLE IF NOT EXISTS t (id INTEGER PRIMARY KEY, data)";
 
 /// Leaves something in every page, so that all of them are written.
 const DELETE: &str = "DELETE FROM t WHERE id % 10 <> 0";
@@ -60,7 +60,8 @@ impl Work {
             database: name.to_owned(),
             rows: rows / 10 * 10,
         };
-        // A disk may have been full a moment ago.
+        // A disk may have been full a moment ago. Each statement is idempotent, because after an
+        // election a failed one may have been committed.
         let execute = |sql, values: &[Value]| {
             wait_until(sql, || {
                 let executed = work.open(addresses)?.execute(sql, values);
@@ -71,7 +72,7 @@ impl Work {
         if kind != Kind::Dump {
             let fill =
                 "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
-                        INSERT INTO t SELECT i, randomblob(?2) FROM n";
+                        INSERT OR IGNORE INTO t SELECT i, randomblob(?2) FROM n";
             let values = [work.rows, ROW_BYTES - 20].map(|number| Value::Integer(number as i64));
             execute(fill, &values);
         }

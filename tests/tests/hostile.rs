@@ -506,7 +506,8 @@ fn large_answers_that_nobody_takes_leave_memory_to_others() {
     let mut node = LoneNode::spawn(&[PROGRAM, "serve"], &directory.path().join("data"), 0);
     let mut client = node.wait_until_it_serves().unwrap();
     client.open(DATABASE).unwrap();
-    let deaf: Vec<_> = (0..20)
+    // The budget has room for five of the responses.
+    let deaf: Vec<_> = (0..12)
         .map(|_| {
             let mut connection = RawConnection::with_database(client.address(), DATABASE);
             connection.send(&query("SELECT randomblob(60000000)"));
@@ -524,8 +525,11 @@ fn large_answers_that_nobody_takes_leave_memory_to_others() {
         client.query(large, &[]).unwrap().rows,
         [[Value::Integer(60_000_000)]]
     );
-    let mut last = deaf.into_iter().next_back().unwrap();
-    let (code, message) = last.hear().failure();
+    // The statements run concurrently, so any of them may have been too late.
+    let mut answers = deaf.into_iter().map(|mut connection| connection.hear());
+    let rejected =
+        answers.find(|answer| matches!(answer, Answer::Response(Response::Failure { .. })));
+    let (code, message) = rejected.unwrap().failure();
     assert_eq!(code, 18, "{message}");
     assert!(message.contains("no room"), "{message}");
 }

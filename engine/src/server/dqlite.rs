@@ -196,17 +196,24 @@ impl ClientConnection {
 
     /// Serves a request; tells if nothing else is to be served here.
     async fn serve_request(&mut self, mut request: Request) -> std::io::Result<Option<Ended>> {
+        let mut full_name = String::new();
         if let Request::Open { name, .. } = &mut request {
-            *name = plain_name(std::mem::take(name));
+            full_name = std::mem::take(name);
+            *name = plain_name(full_name.clone());
             self.note_ended();
         }
         if matches!(request, Request::BeginRestore { .. }) {
             self.note_restore();
         }
-        let Some(request) = self.admit(request).await? else {
+        let Some(mut request) = self.admit(request).await? else {
             return Ok(None);
         };
-        if let Some(shard) = self.elsewhere(&request) {
+        let elsewhere = self.elsewhere(&request);
+        if let Request::Open { name, .. } = &mut request {
+            // The shard or node that opens the database applies the settings in its name.
+            *name = full_name;
+        }
+        if let Some(shard) = elsewhere {
             return Ok(Some(Ended::Elsewhere { shard, request }));
         }
         if let Some(leader) = self.passes_to(&request) {
@@ -234,7 +241,8 @@ impl ClientConnection {
         Ok(())
     }
 
-    async fn open(&mut self, database: String, flags: u64, vfs: &str) -> std::io::Result<()> {
+    async fn open(&mut self, name: &str, flags: u64, vfs: &str) -> std::io::Result<()> {
+        let database = plain_name(name.to_owned());
         // The clients in Python name none.
         self.knows_doubt = vfs.is_empty() && flags == 0;
         self.options = SessionOptions {
@@ -248,12 +256,13 @@ impl ClientConnection {
         let users = self.gateway.shards.users();
         let rights = users.rights(self.caller.account, Some(&database));
         let create = flags & OPEN_EXISTING == 0 && rights.has(Rights::CREATE);
-        self.answer(Ask::Open { database, create }).await
+        self.open_with_settings(name, Ask::Open { database, create })
+            .await
     }
 
     async fn handle(&mut self, request: Request) -> std::io::Result<()> {
         let work = match request {
-            Request::Open { name, flags, vfs } => return self.open(name, flags, &vfs).await,
+            Request::Open { name, flags, vfs } => return self.open(&name, flags, &vfs).await,
             Request::Prepare { sql, with_tail, .. } => {
                 return self.prepare(sql, with_tail).await;
             }

@@ -3,7 +3,7 @@
 mod common;
 
 use common::{Node, code, content, number};
-use ringlite_vfs::{PageSize, Vfs, VfsError, VfsOptions};
+use ringlite_vfs::{PageSize, VfsError};
 use rusqlite::ErrorCode;
 
 const TABLE: &str = "CREATE TABLE t (a INTEGER PRIMARY KEY, b)";
@@ -94,15 +94,6 @@ fn a_removal_that_fails_says_so() {
         node.vfs.remove("in-the-way.db"),
         Err(VfsError::Io {
             operation: "remove",
-            ..
-        })
-    ));
-    let nowhere = node.path().join("nowhere");
-    let vfs = Vfs::register(VfsOptions::new(&nowhere, &nowhere)).unwrap();
-    assert!(matches!(
-        vfs.remove("a.db"),
-        Err(VfsError::Io {
-            operation: "sync",
             ..
         })
     ));

@@ -46,3 +46,23 @@ fn each_line_says_from_which_node_it_is() {
         assert!(line.contains("node{id="), "{line}");
     }
 }
+
+/// Only the engine's own macros escape and shorten a message.
+#[test]
+fn the_engine_does_not_use_the_event_macros_of_tracing() {
+    let mut folders = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                folders.push(path);
+                continue;
+            }
+            let code = std::fs::read_to_string(&path).unwrap_or_default();
+            for level in ["error", "warn", "info", "debug", "trace"] {
+                let is_used = code.contains(&format!("tracing::{level}!"));
+                assert!(!is_used, "{}: use {level}! of log.rs", path.display());
+            }
+        }
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringlite::{Client, ClientError, ClientOptions, TlsFiles};
 use ringlite_tests::certificates;
-use ringlite_tests::nodes::Nodes;
+use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
 use tempfile::TempDir;
 
@@ -139,4 +139,20 @@ fn names_from_clients_are_escaped_and_shortened_in_the_log() {
         assert!(line.len() < 1_000 && !line.contains('\u{1b}'), "{line}");
         assert!(!line.starts_with("forged"), "{line}");
     }
+}
+
+#[test]
+fn an_error_that_quotes_a_client_stays_one_line_in_the_log() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--header", "Content-Type: application/json"]);
+    curl.args(["--data", r#"["INSERT INTO \"x\nforged\" VALUES (1)"]"#]);
+    let url = format!("http://{}/db/execute?queue&wait", nodes.nodes[0].address);
+    process::run(curl.arg(url), b"", PATIENT.request_timeout).succeeded();
+    let log = wait_until("the error in the log", || match nodes.words(0) {
+        log if log.contains("forged") => Ok(log),
+        log => Err(log),
+    });
+    assert!(log.contains(r"x\nforged"), "{log}");
 }

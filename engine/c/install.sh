@@ -51,6 +51,8 @@ Libs: -L\${libdir} -lringlite
 Libs.private: ${needs[*]}
 PC
 
+engine/packages/notices.sh ringlite-c >"$work/notices"
+
 put engine/c/include/ringlite.h include/ringlite.h
 put "$work/libringlite.a" "$lib/libringlite.a"
 put "$work/libringlite.so" "$lib/libringlite.so.$version" 755
@@ -58,4 +60,5 @@ ln --symbolic --force "libringlite.so.$version" "$to/$lib/$soname"
 ln --symbolic --force "$soname" "$to/$lib/libringlite.so"
 put "$work/ringlite.pc" "$lib/pkgconfig/ringlite.pc"
 put LICENSE-APACHE share/doc/libringlite/LICENSE-APACHE
+put "$work/notices" share/doc/libringlite/THIRD-PARTY-NOTICES
 put LICENSE-MIT share/doc/libringlite/copyright

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import tempfile
 from pathlib import Path
@@ -30,12 +31,19 @@ def platform_of(module: Path) -> str:
 
 class NativeModule(BuildHookInterface):  # type: ignore[type-arg]
     def initialize(self, _version: str, build_data: dict[str, Any]) -> None:
+        repository = Path(self.root).parents[1]
+        if not shutil.which("cargo"):
+            raise RuntimeError("building ringlite needs Rust (https://rustup.rs) and a C compiler")
         given = os.environ.get("RINGLITE_MODULE")
-        module = Path(given) if given else build(Path(self.root).parents[1])
+        module = Path(given) if given else build(repository)
         # It lasts as long as this hook, and so until the wheel is written.
         self.work = tempfile.TemporaryDirectory()
         stripped = Path(self.work.name, "module.so")
         output_of(os.environ.get("STRIP", "strip"), "--strip-unneeded", "-o", stripped, module)
         build_data["force_include"][str(stripped)] = "ringlite/_native.abi3.so"
+        notices = Path(self.work.name, "notices")
+        script = repository / "engine/packages/notices.sh"
+        notices.write_bytes(subprocess.check_output([script, "ringlite-python"]))
+        build_data["extra_metadata"][str(notices)] = "THIRD-PARTY-NOTICES"
         build_data["tag"] = f"cp310-abi3-{platform_of(module)}"
         build_data["pure_python"] = False

@@ -3,6 +3,7 @@
 #include "check.h"
 #include <execinfo.h>
 #include <glob.h>
+#include <math.h>
 #include <pthread.h>
 #include <stdatomic.h>
 
@@ -26,6 +27,25 @@ static void values_come_back_as_they_were(ringlite_connection *db) {
         CHECK(got.type != RINGLITE_TEXT || got.bytes[got.size] == 0);
     }
     ringlite_rows_free(rows);
+}
+
+static void edge_values_keep_their_bits(ringlite_connection *db) {
+    ringlite_value with_nul = ringlite_blob("a\0b\r\n\0", 6);
+    with_nul.type = RINGLITE_TEXT;
+    ringlite_value given[] = {with_nul, ringlite_integer(INT64_MAX), ringlite_real(-0.0),
+                              ringlite_real(5e-324), ringlite_real(-INFINITY)};
+    OK(run(db, "CREATE TABLE edges (value)"));
+    for (size_t at = 0; at < sizeof given / sizeof *given; at++) {
+        ringlite_rows *rows;
+        ringlite_value got, sent = given[at];
+        OK(ringlite_execute(db, "REPLACE INTO edges (rowid, value) VALUES (1, ?)", &sent, 1, NULL));
+        OK(ringlite_query(db, "SELECT value FROM edges", NULL, 0, &rows));
+        OK(ringlite_rows_get(rows, 0, 0, &got));
+        CHECK(got.type == sent.type && got.integer == sent.integer);
+        CHECK(!memcmp(&got.real, &sent.real, sizeof got.real));
+        CHECK(got.size == sent.size && (!got.size || !memcmp(got.bytes, sent.bytes, got.size)));
+        ringlite_rows_free(rows);
+    }
 }
 
 static void a_statement_runs_again_with_other_values(ringlite_connection *db) {
@@ -117,6 +137,7 @@ static void use(ringlite_node *node, const char *database) {
     OK(ringlite_open(node, database, &other));
     OK(ringlite_execute_script(db, "SELECT 1; CREATE TABLE t (id INTEGER PRIMARY KEY, name);"));
     values_come_back_as_they_were(db);
+    edge_values_keep_their_bits(db);
     a_statement_runs_again_with_other_values(db);
     a_transaction_is_whole_or_nothing(db, other);
     another_thread_stops_a_statement(db);

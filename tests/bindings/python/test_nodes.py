@@ -4,6 +4,7 @@ import datetime
 import http.client
 import json
 import logging
+import sqlite3
 import time
 from pathlib import Path
 
@@ -42,6 +43,12 @@ def test_what_means_something_only_to_sqlite3_is_refused(tmp_path: Path) -> None
         ringlite.connect(tmp_path, factory=None)
     with pytest.raises(AttributeError):
         ringlite.connect(tmp_path).isolation_level = None  # type: ignore[attr-defined]
+
+
+def test_a_sqlite_file_is_rejected_with_the_way_to_restore_it(tmp_path: Path) -> None:
+    sqlite3.connect(tmp_path / "app.db").execute("CREATE TABLE t (a)").connection.close()
+    with pytest.raises(ringlite.Error, match="ringlite restore"):
+        ringlite.connect(tmp_path / "app.db")
 
 
 def test_settings_take_effect(tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 use rusqlite::{Connection, types::ValueRef};
 
-use super::{Desk, assert_told};
+use super::{Desk, assert_told, process};
 
 const DATABASE: &str = r#"
     CREATE TABLE "odd ""one" (id INTEGER PRIMARY KEY AUTOINCREMENT, v, twice AS (id * 2) STORED);
@@ -139,7 +139,13 @@ fn what_the_shell_cannot_load_names_the_way_that_can() {
         "long.sql",
         format!("BEGIN; CREATE TABLE t AS SELECT '{long}'; COMMIT;"),
     );
-    for name in ["bare", "part", "latin", "long"] {
+    for name in ["bare", "part"] {
+        desk.run(&format!("$R shell $A --db {name} < {name}.sql"))
+            .succeeded();
+        desk.run(&format!("$R restore $A {name}-restored {name}.sql"))
+            .succeeded();
+    }
+    for name in ["latin", "long"] {
         assert_told(
             &desk.run(&format!("$R shell $A < {name}.sql")),
             &["ringlite restore"],
@@ -149,10 +155,11 @@ fn what_the_shell_cannot_load_names_the_way_that_can() {
     }
     assert_eq!(desk.script(".tables").succeeded(), "");
     let again = "for name in bare part; do
+          $R shell $A --db $name --format list \"SELECT rowid FROM t('dog')\"
           $R shell $A --db $name .dump | sqlite3 $name-back.db
           sqlite3 $name-back.db \"SELECT rowid FROM t('dog')\"
         done";
-    assert_eq!(desk.run(again).succeeded(), "4\n1\n");
+    assert_eq!(desk.run(again).succeeded(), "4\n4\n1\n1\n");
     desk.write(
         "attaches.sql",
         "CREATE TABLE t (a); ATTACH 'other.db' AS other;",
@@ -183,4 +190,111 @@ fn a_dump_that_fails_or_is_cut_off_leaves_nothing() {
     assert_eq!(desk.script(".tables").succeeded(), "");
     let whole = format!("{start}SELECT count(*), last_insert_rowid(), changes() FROM t; COMMIT;");
     assert_eq!(desk.script(&whole).succeeded(), "500|500|1\n");
+}
+
+#[test]
+fn tables_of_extensions_load_again_with_their_rowids() {
+    let desk = Desk::new();
+    desk.write(
+        "make.sql",
+        "CREATE TABLE v_chunks (rowid PRIMARY KEY, data);
+         INSERT INTO v_chunks (_rowid_, rowid, data) VALUES (7, 7, x'01');
+         CREATE TABLE v_info (key PRIMARY KEY, value) WITHOUT ROWID;
+         INSERT INTO v_info VALUES ('version', 1);
+         PRAGMA writable_schema = ON;
+         INSERT INTO sqlite_schema VALUES
+             ('table', 'v', 'v', 0, 'CREATE VIRTUAL TABLE v USING vectors(e)');",
+    );
+    let dumps = desk.run(
+        "sqlite3 -bail first.db < make.sql
+         $R restore $A first first.db >&2
+         $R shell $A --db first '.dump v' | tee first.sql
+         $R shell $A --db piped < first.sql
+         $R restore $A restored first.sql >&2
+         for name in piped restored; do $R shell $A --db $name .dump | cmp - first.sql; done",
+    );
+    let dump = dumps.succeeded();
+    assert!(
+        dump.contains("VALUES(7,7,X'01')") && dump.contains("USING vectors"),
+        "{dump}"
+    );
+}
+
+#[test]
+fn adoption_cannot_break_the_schema() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    let adopt =
+        |name: &str, sql: &str| format!("PRAGMA adopt_virtual_table = '[{name:?},{sql:?}]';");
+    let valid = adopt("v", "CREATE VIRTUAL TABLE v USING m");
+    assert_told(&desk.script(&valid), &["write transaction"]);
+    for (name, sql) in [
+        ("T", "CREATE VIRTUAL TABLE T USING m"),
+        ("v", "CREATE VIRTUAL TABLE other USING m"),
+        ("v", "CREATE VIRTUAL TABLE v USING"),
+        ("v", "CREATE TABLE v (a)"),
+        (
+            "sqlite_sequence",
+            "CREATE VIRTUAL TABLE sqlite_sequence USING m",
+        ),
+    ] {
+        let script = format!("BEGIN IMMEDIATE; {} COMMIT", adopt(name, sql));
+        assert_told(&desk.script(&script), &["adopt_virtual_table failed"]);
+    }
+    let write = format!("BEGIN IMMEDIATE; {valid} DELETE FROM sqlite_schema; COMMIT");
+    assert_told(&desk.script(&write), &["may not be modified"]);
+    let undone =
+        format!("BEGIN IMMEDIATE; {valid}\n.tables\nROLLBACK; CREATE TABLE v (a);\n.tables");
+    assert_eq!(desk.script(&undone).succeeded(), "t\nv\nt\nv\n");
+}
+
+#[test]
+fn a_dump_leaves_the_counters_of_other_tables() {
+    let desk = Desk::new();
+    let counting = |table: &str, id: u32| {
+        format!(
+            "CREATE TABLE {table} (id INTEGER PRIMARY KEY AUTOINCREMENT);
+             INSERT INTO {table} VALUES (1), ({id}); DELETE FROM {table} WHERE id > 1;"
+        )
+    };
+    desk.script(&counting("old", 50)).succeeded();
+    desk.run(&format!(
+        "sqlite3 new.db '{}' .dump | $R shell $A",
+        counting("new", 9)
+    ))
+    .succeeded();
+    let counters = desk.script("SELECT * FROM sqlite_sequence ORDER BY name");
+    assert_eq!(counters.succeeded(), "new|9\nold|50\n");
+}
+
+/// `DUMP_ROW_MIB=63` loads the largest row too.
+#[test]
+fn large_rows_are_dumped_and_loaded() {
+    let desk = Desk::new();
+    let dumped = desk.run(
+        "$R shell $A --db zeros 'CREATE TABLE t AS SELECT zeroblob(33 << 20) AS b' .dump | wc -c",
+    );
+    assert!(dumped.succeeded().trim().parse::<usize>().unwrap() > 66 << 20);
+    let bytes = process::size("DUMP_ROW_MIB", 9) << 20;
+    desk.run(&format!(
+        "$R shell $A \"CREATE TABLE t AS SELECT randomblob({bytes}) b, printf('%.2000c', '''') q\"
+         $R shell $A .dump > first.sql
+         $R shell $A --db again < first.sql
+         $R shell $A --db again .dump | cmp - first.sql"
+    ))
+    .succeeded();
+}
+
+#[test]
+fn the_widest_tables_are_dumped() {
+    let desk = Desk::new();
+    for width in [1999, 2000] {
+        let columns: Vec<_> = (0..width).map(|number| format!("c{number}")).collect();
+        let values = format!("{}'a',X'62'", "1,".repeat(width - 2));
+        let script = format!(
+            "CREATE TABLE t{width} ({}); INSERT INTO t{width} VALUES ({values});\n.dump t{width}",
+            columns.join(",")
+        );
+        assert!(desk.script(&script).succeeded().contains(&values));
+    }
 }

@@ -126,3 +126,22 @@ fn ctrl_c_leaves_nothing_half_done() {
             .ok_or(format!("{counted:?}"))
     });
 }
+
+#[test]
+fn the_count_and_the_blamed_line_follow_the_conflict_clause() {
+    let desk = Desk::new();
+    desk.write("t.csv", "id\n1\n2\n3\n2\n");
+    let tables = "CREATE TABLE ignores (id UNIQUE ON CONFLICT IGNORE);
+        CREATE TABLE fails (id UNIQUE ON CONFLICT FAIL);
+        CREATE TABLE plain (id);
+        CREATE VIEW view AS SELECT id FROM plain;
+        CREATE TRIGGER r INSTEAD OF INSERT ON view BEGIN INSERT INTO plain VALUES (new.id); END";
+    desk.script(tables).succeeded();
+    let ignored = desk.run("$R import $A t.csv ignores");
+    assert!(ignored.stderr.contains("1 row skipped"), "{ignored:?}");
+    assert_eq!(ignored.succeeded(), "3 rows imported into ignores\n");
+    assert_told(&desk.run("$R import $A t.csv fails"), &["line 5: UNIQUE"]);
+    assert_eq!(desk.script("SELECT count(*) FROM fails").succeeded(), "0\n");
+    let through_view = desk.run("$R import $A t.csv view 2>&1");
+    assert_eq!(through_view.succeeded(), "4 rows imported into view\n");
+}

@@ -1,9 +1,11 @@
 //! Data go in and come out unchanged: dumps, CSV, and the shell as the docs show it.
 
 mod dumps;
+mod first_steps;
 mod imports;
 mod pages;
 mod terminal;
+mod values;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,7 +26,9 @@ struct Desk {
 impl Desk {
     fn new() -> Self {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let mut node = LoneNode::spawn(&[PROGRAM, "serve"], &directory.path().join("node"), 0);
+        // A dump on a busy machine may hold its snapshot for long.
+        let serve = [PROGRAM, "serve", "--read-time", "120s"];
+        let mut node = LoneNode::spawn(&serve, &directory.path().join("node"), 0);
         node.wait_until_it_serves().unwrap();
         Self { node, directory }
     }

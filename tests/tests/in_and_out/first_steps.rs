@@ -1,0 +1,87 @@
+//! Commands that new users try first.
+
+use super::terminal::Terminal;
+use super::{Desk, assert_told};
+
+#[test]
+fn a_new_database_is_reported_once() {
+    let desk = Desk::new();
+    desk.write("t.csv", "a\nb\n");
+    for (line, note) in [
+        ("$R shell $A .tables", ""),
+        (
+            "$R shell $A --db ap .tables",
+            "created the new database ap\n",
+        ),
+        ("$R shell $A --db ap .tables", ""),
+        (
+            "$R import $A t.csv --db apq",
+            "created the new database apq\n",
+        ),
+    ] {
+        let finished = desk.run(line);
+        assert_eq!((finished.code, finished.stderr.as_str()), (Some(0), note));
+    }
+}
+
+#[test]
+fn check_takes_a_directory_that_serve_would_create() {
+    let desk = Desk::new();
+    assert!(
+        desk.run("$R check new/data")
+            .succeeded()
+            .contains("durable write")
+    );
+    assert!(!desk.path("new").exists());
+    assert_told(&desk.run("touch file; $R check file/data"), &["file/data"]);
+}
+
+#[test]
+fn a_backup_goes_to_standard_output_unless_that_is_a_terminal() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    desk.run("$R backup $A main.db copy.db; $R backup $A main.db - | cmp - copy.db")
+        .succeeded();
+    assert!(!desk.path("-").exists());
+    assert_told(
+        &desk.run("$R backup $A main.db - >/dev/full"),
+        &["standard output"],
+    );
+    assert_told(&desk.run("$R backup $A missing -"), &["missing"]);
+    let mut terminal = Terminal::start(desk.command("PS1='$ ' exec sh -i"));
+    let shown = terminal.enter("$R backup $A main.db -");
+    assert!(shown.contains("it is a terminal"), "{shown}");
+}
+
+#[test]
+fn stored_escape_sequences_do_not_reach_a_terminal() {
+    let desk = Desk::new();
+    let name = "a\u{1b}[1m\u{9b}";
+    desk.script(&format!(
+        "CREATE TABLE \"{name}\" (x UNIQUE); CREATE TABLE t (x); INSERT INTO t VALUES ('{name}');
+         CREATE TRIGGER r BEFORE INSERT ON t BEGIN SELECT RAISE(ABORT, '{name}'); END"
+    ))
+    .succeeded();
+    let mut terminal = Terminal::start(desk.command("exec $R shell $A"));
+    let mut assert_escaped = |setting: &str, line: &str| {
+        terminal.enter(setting);
+        let shown = terminal.enter(line);
+        assert!(shown.contains("\\u{9b}"), "{setting}: {shown}");
+    };
+    for line in [
+        ".tables",
+        ".indexes",
+        ".schema",
+        ".dump",
+        "INSERT INTO t VALUES (1);",
+    ] {
+        assert_escaped(".timer off", line);
+    }
+    for mode in ["csv", "list", "json", "insert", "html", "line"] {
+        assert_escaped(&format!(".mode {mode}"), "SELECT x FROM t;");
+    }
+    assert_eq!(
+        desk.script("SELECT x FROM t").succeeded(),
+        format!("{name}\n")
+    );
+}

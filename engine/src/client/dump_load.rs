@@ -4,7 +4,7 @@
 //!
 //! - A virtual table is inserted into `sqlite_schema` by hand, which a node rejects. It is deferred
 //!   until the commit, when its shadow tables have been loaded as ordinary tables.
-//! - `DELETE FROM sqlite_sequence` would also reset the counters of tables that are not in the dump.
+//! - `DELETE FROM sqlite_sequence` would also reset the counters of tables outside the dump.
 //! - The INSERT of a large row is longer than a node accepts. Its literals become parameters.
 
 use std::borrow::Cow;
@@ -158,7 +158,7 @@ fn inserted_virtual_table(sql: &str) -> Option<VirtualTable> {
 }
 
 /// An INSERT with its long literals as parameters, unless it has parameters already.
-fn with_parameters(sql: &str) -> Step<'_> {
+pub(super) fn with_parameters(sql: &str) -> Step<'_> {
     let (mut shortened, mut parameters) = (String::new(), Vec::new());
     let (mut is_in_values, mut previous) = (false, "");
     for token in all_tokens(sql) {
@@ -228,10 +228,13 @@ mod tests {
     proptest! {
         #[test]
         fn parameters_have_the_values_of_their_literals(
-            text in "[xX'a;?ä]{0,8}", bytes: Vec<u8>, repeats in prop::sample::select(&[1, 2000][..])
+            text in "[xX'a;?ä]{0,8}",
+            bytes: Vec<u8>,
+            repeats in prop::sample::select(&[1, 2000][..])
         ) {
             let (text, bytes) = (text.repeat(repeats), bytes.repeat(repeats));
-            let (literal, hex) = (text_literal(text.as_bytes()), HEXUPPER_PERMISSIVE.encode(&bytes));
+            let literal = text_literal(text.as_bytes());
+            let hex = HEXUPPER_PERMISSIVE.encode(&bytes);
             let sql = format!("VALUES({literal}, -- '\n x'{hex}')");
             let Step::Run(sql, parameters) = with_parameters(&sql) else { unreachable!() };
             prop_assert!(sql.len() < 3 * PARAMETER_BYTES_MIN);

@@ -65,6 +65,7 @@ impl<R: BufRead> ScriptFile<R> {
         }
     }
 
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))] // The command line alone needs it.
     pub(crate) fn input(&self) -> &R {
         &self.input
     }
@@ -149,6 +150,7 @@ impl<R: BufRead> ScriptFile<R> {
 
 impl Statement {
     /// Its bytes, as the script has them.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code))] // The command line alone needs it.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         unmarked(&self.marked)
     }
@@ -253,9 +255,13 @@ pub(crate) fn assert_pieces_do_not_matter(bytes: &[u8]) -> Vec<Piece> {
     };
     assert_eq!(read(1).as_ref(), Some(&whole));
     assert_eq!(unmarked(&marked(bytes)), bytes);
+    let mut loader = super::dump_load::DumpLoader::default();
     for piece in &whole {
-        if let Piece::Statement(statement) = piece {
-            assert!(statement.sql().is_none_or(|sql| !sql.contains(['\0'])));
+        if let Piece::Statement(statement) = piece
+            && let Some(sql) = statement.sql()
+        {
+            assert!(!sql.contains('\0'));
+            drop((loader.next(&sql), super::dump_load::with_parameters(&sql)));
         }
     }
     whole

@@ -1,8 +1,9 @@
 //! Dumps of sqlite3 into the shell, and ours into sqlite3.
 
+use ringlite_tests::nodes::Nodes;
 use rusqlite::{Connection, types::ValueRef};
 
-use super::{Desk, assert_told, process};
+use super::{Desk, PROGRAM, assert_told, process};
 
 const DATABASE: &str = r#"
     CREATE TABLE "odd ""one" (id INTEGER PRIMARY KEY AUTOINCREMENT, v, twice AS (id * 2) STORED);
@@ -271,18 +272,19 @@ fn a_dump_leaves_the_counters_of_other_tables() {
 #[test]
 fn large_rows_are_dumped_and_loaded() {
     let desk = Desk::new();
-    let dumped = desk.run(
-        "$R shell $A --db zeros 'CREATE TABLE t AS SELECT zeroblob(33 << 20) AS b' .dump | wc -c",
-    );
-    assert!(dumped.succeeded().trim().parse::<usize>().unwrap() > 66 << 20);
+    // The tiny WAL of the desk's node ends slow reads.
+    let nodes = Nodes::start(PROGRAM, desk.directory.path(), &[]);
     let bytes = process::size("DUMP_ROW_MIB", 9) << 20;
-    desk.run(&format!(
-        "$R shell $A \"CREATE TABLE t AS SELECT randomblob({bytes}) b, printf('%.2000c', '''') q\"
+    let dumped = desk.run(&format!(
+        "A={}
+         $R shell $A \"CREATE TABLE t AS SELECT randomblob({bytes}) b, hex(zeroblob(999)) q\"
          $R shell $A .dump > first.sql
          $R shell $A --db again < first.sql
-         $R shell $A --db again .dump | cmp - first.sql"
-    ))
-    .succeeded();
+         $R shell $A --db again .dump | cmp - first.sql
+         $R shell $A --db zeros 'CREATE TABLE t AS SELECT zeroblob(33 << 20) AS b' .dump | wc -c",
+        nodes.addresses()[0]
+    ));
+    assert!(dumped.succeeded().trim().parse::<usize>().unwrap() > 66 << 20);
 }
 
 #[test]

@@ -26,9 +26,7 @@ struct Desk {
 impl Desk {
     fn new() -> Self {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        // A dump on a busy machine may hold its snapshot for long.
-        let serve = [PROGRAM, "serve", "--read-time", "120s"];
-        let mut node = LoneNode::spawn(&serve, &directory.path().join("node"), 0);
+        let mut node = LoneNode::spawn(&[PROGRAM, "serve"], &directory.path().join("node"), 0);
         node.wait_until_it_serves().unwrap();
         Self { node, directory }
     }

@@ -134,7 +134,9 @@ impl Scene {
                 .listen(address)
                 .cluster(members.clone())
                 .timeouts(Duration::from_millis(50), Duration::from_secs(3));
-            (builder.start().unwrap(), address.clone())
+            let node = builder.start().unwrap();
+            ringlite::http::serve(&node).unwrap();
+            (node, address.clone())
         };
         let mut nodes: Vec<_> = members.iter().map(start).collect();
         let leader = Client::connect(&[members[0].1.clone()], ClientOptions::default()).unwrap();
@@ -333,7 +335,8 @@ fn through_imports(scene: &Scene) {
     for format in ["csv", "tsv", "ndjson"] {
         scene.create(format);
         scene.run(&format!(
-            "$R shell $F --format {format} 'SELECT i, r, t, b FROM source' | $R import $F - {format}"
+            "$R shell $F --format {format} 'SELECT i, r, t, b FROM source' |
+             $R import $F - {format}"
         ));
         let found = scene.select(0, &format!("SELECT i, r, t, b FROM {format}"));
         assert_same(format, &found, &expected);

@@ -215,7 +215,7 @@ fn each_object(
     Ok(())
 }
 
-/// Reads a line that ends with LF, CR LF or CR, or stops after [`ROW_BYTES_MAX`]. Returns its length.
+/// Reads up to LF, CR LF or CR, or until [`ROW_BYTES_MAX`] is reached. Returns the length.
 fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<usize> {
     while line.len() < ROW_BYTES_MAX {
         let available = input.fill_buf()?;

@@ -1,5 +1,5 @@
 //! `PRAGMA adopt_virtual_table = '["NAME", "CREATE VIRTUAL TABLE ..."]'`, which adds a virtual
-//! table to the schema without calling its module, so that existing tables become its shadow tables.
+//! table to the schema without calling its module. Existing tables become its shadow tables.
 //!
 //! A dump needs this for a virtual table that cannot be rebuilt from its rows. sqlite3 uses
 //! `writable_schema` for it, which would allow any change of the schema. The module has to trust

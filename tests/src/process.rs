@@ -41,7 +41,12 @@ impl Finished {
         for word in ["panicked", "RUST_BACKTRACE", "stack backtrace"] {
             assert!(!self.stderr.contains(word), "{word:?} in {self:?}");
         }
-        let lines: Vec<&str> = self.stderr.lines().filter(|line| !is_log(line)).collect();
+        let is_note = |line: &str| line.starts_with("created the new database ");
+        let lines: Vec<&str> = self
+            .stderr
+            .lines()
+            .filter(|line| !is_log(line) && !is_note(line))
+            .collect();
         let [line] = lines.as_slice() else {
             panic!("not one line, but {lines:#?}");
         };

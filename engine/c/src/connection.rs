@@ -259,7 +259,7 @@ pub unsafe extern "C" fn ringlite_backup(
     call(|| {
         // SAFETY: the header asks for a valid path.
         let path = unsafe { border::path(path, "path") }?;
-        let database = session(connection)?.with(|session, _| session.database())?;
+        let database = session(connection)?.with(|session, _| Ok(session.database()))?;
         Ok(database.backup(path).map(drop)?)
     })
 }

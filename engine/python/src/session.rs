@@ -164,7 +164,7 @@ impl Session {
     }
 
     fn backup(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        let database = detached(py, || self.with(Connection::database))?;
+        let database = detached(py, || self.with(|connection| Ok(connection.database())))?;
         aside(py, move || Ok(database.backup(path).map(drop)?))
     }
 

@@ -227,7 +227,5 @@ int main(void) {
     OK(ringlite_set_log(RINGLITE_LOG_INFO, NULL, NULL));
     CHECK(lines > 0);
     AWAIT(threads_of_nodes() == 0);
-    // glommio never closes one eventfd of each shard.
-    AWAIT(descriptors() <= descriptors_before + 3);
-    printf("three nodes have left %zu descriptors\n", descriptors() - descriptors_before);
+    AWAIT(descriptors() <= descriptors_before);
 }

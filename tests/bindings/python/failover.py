@@ -88,8 +88,7 @@ def live_and_leave_nothing(*arguments: Any) -> None:
     descriptors = os.listdir("/proc/self/fd")
     live(*arguments)
     gc.collect()
-    # glommio never closes one eventfd of each shard.
-    wait_until(lambda: len(os.listdir("/proc/self/fd")) <= len(descriptors) + 1)
+    wait_until(lambda: len(os.listdir("/proc/self/fd")) <= len(descriptors))
     assert ctypes.CDLL(None)["__lsan_do_recoverable_leak_check"]() == 0
     kinds = ringlite.Node, ringlite.Connection, ringlite.Cursor
     assert not [left for left in gc.get_objects() if isinstance(left, kinds)]

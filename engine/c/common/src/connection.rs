@@ -16,10 +16,9 @@ use crate::{Error, ErrorKind, Node, Result, Waiting};
 /// a commit, which fails.
 #[derive(Debug)]
 pub struct Connection {
-    node: Node,
-    name: String,
-    /// `None` from a statement that was given up, which ends the session, to the next one.
-    database: Option<Database>,
+    /// Keeps the node running.
+    _node: Node,
+    database: Database,
     interrupter: Interrupter,
     is_transaction_lost: bool,
     read_level: ReadLevel,
@@ -54,29 +53,27 @@ impl Connection {
     /// # Errors
     /// If the name is not allowed, or a leader is needed and not found within 10 s.
     pub fn open(node: &Node, name: &str) -> Result<Self> {
-        let mut connection = Self {
-            node: node.clone(),
-            name: name.to_owned(),
-            database: None,
-            interrupter: Interrupter::default(),
+        let database = node.database(name)?;
+        let interrupter = Interrupter::default();
+        *interrupter.statement() = Some(database.interrupt_handle());
+        Ok(Self {
+            _node: node.clone(),
+            database,
+            interrupter,
             is_transaction_lost: false,
             read_level: ReadLevel::Linearizable,
-        };
-        connection.database()?;
-        Ok(connection)
+        })
     }
 
     /// The handle of its session.
-    ///
-    /// # Errors
-    /// Those of [`Connection::open`].
-    pub fn database(&mut self) -> Result<Database> {
-        if let Some(database) = &self.database {
-            return Ok(database.clone());
-        }
-        let database = self.node.database(&self.name)?;
-        *self.interrupter.statement() = Some(database.interrupt_handle());
-        Ok(self.database.insert(database).clone())
+    pub fn database(&self) -> Database {
+        self.database.clone()
+    }
+
+    /// Ends the session and its transaction, and continues in a new one with the same PRAGMAs.
+    fn replace_session(&mut self) {
+        self.database = self.database.new_session();
+        *self.interrupter.statement() = Some(self.database.interrupt_handle());
     }
 
     /// What stops its statements.
@@ -91,7 +88,7 @@ impl Connection {
 
     /// Whether a transaction has begun that its caller has not ended yet.
     pub fn in_transaction(&self) -> bool {
-        self.is_transaction_lost || self.database.as_ref().is_some_and(Database::in_transaction)
+        self.is_transaction_lost || self.database.in_transaction()
     }
 
     /// Runs a statement that gives no rows.
@@ -203,8 +200,11 @@ impl Connection {
 
     /// Rolls back the transaction, if there is one. Where that fails, it ends with its session.
     pub fn rollback(&mut self, waiting: &mut Waiting<'_>) {
-        if self.in_transaction() && self.control("ROLLBACK", waiting).is_err() {
-            self.database.take_if(|database| database.in_transaction());
+        if self.in_transaction()
+            && self.control("ROLLBACK", waiting).is_err()
+            && self.database.in_transaction()
+        {
+            self.replace_session();
         }
     }
 
@@ -229,10 +229,10 @@ impl Connection {
             };
         }
         let was_open = self.in_transaction();
-        let answer = ask(&self.database()?);
+        let answer = ask(&self.database);
         if answer.is_none() {
             // Nobody knows what becomes of the session. With it ends all that is open there.
-            self.database = None;
+            self.replace_session();
         }
         let has_failed = !matches!(answer, Some(Ok(_)));
         self.is_transaction_lost = has_failed && was_open && !ends && !self.in_transaction();

@@ -237,7 +237,7 @@ impl Session {
     }
 
     pub(super) fn reconnect(&mut self) -> Result<(), StatementError> {
-        let reconnected = self.leader.client.reconnect();
+        let reconnected = self.leader.reconnect();
         reconnected.map_err(StatementError::Failed)
     }
 

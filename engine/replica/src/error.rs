@@ -40,15 +40,15 @@ pub enum Error {
     )]
     OutcomeUnknown,
     /// A named bound was reached; the request did nothing and may be repeated.
-    #[error("busy: {what}; retry later")]
+    #[error("busy: {what}{}", retry_advice(what))]
     Busy {
         /// Which bound, in words.
         what: &'static str,
     },
-    /// A read at level `local` with a bound on its staleness: this node has not heard of a leader
-    /// for longer.
-    #[error("this node has not heard of a leader {}, and at most {limit_ms} ms was asked for: read \
-             elsewhere", stale(*age_ms))]
+    /// A read at level `local` with a bound on its staleness: this node has not been up to date with
+    /// a leader for longer. A spare never is.
+    #[error("this node has not been up to date with a leader {}, and at most {limit_ms} ms was \
+             asked for: read at another node", stale(*age_ms))]
     TooStale {
         /// For how long, in ms; `u64::MAX` for never.
         age_ms: u64,
@@ -93,8 +93,8 @@ pub const CODE_OUTCOME_UNKNOWN: i32 = 4 | (41 << 8);
 
 /// The part of an extended result code that is SQLite's plain one.
 const PRIMARY_CODE: i32 = 0xff;
-const RESULT_TOO_LARGE: &str = "the result is larger than may be given at once: read it in a \
-                                transaction, or less of it";
+const RESULT_TOO_LARGE: &str = "the result is larger than may be given at once: select fewer rows \
+                                or columns in each query";
 
 impl Error {
     /// The code that the client protocols carry for it.
@@ -233,6 +233,14 @@ impl Error {
 
 fn named(leader: Option<&NodeAddress>) -> String {
     leader.map_or_else(String::new, |at| format!(" (the leader is {at})"))
+}
+
+/// A result that is too large stays too large.
+fn retry_advice(what: &str) -> &'static str {
+    match what {
+        RESULT_TOO_LARGE => "",
+        _ => "; retry later",
+    }
 }
 
 fn stale(age_ms: u64) -> String {

@@ -10,7 +10,7 @@ use ringlite_vfs::{Capture, PageSize};
 use crate::Error;
 use crate::databases::DatabaseId;
 use crate::positions::Positions;
-use crate::rows::{RowBatch, Value};
+use crate::rows::{PackedRows, RowBatch, Value};
 
 /// One client's connection state on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -312,6 +312,8 @@ pub enum BatchUse {
     Query,
     /// Anything, and all rows are told.
     Both,
+    /// Nothing: it is compiled, and its permissions are checked.
+    Check,
 }
 
 /// One of the statements of a [`Batch`], or several in one text, of which the last one is told.
@@ -331,12 +333,7 @@ pub enum BatchAnswer {
     /// It gave no rows.
     Executed(Executed),
     /// It gave these.
-    Rows {
-        /// The rows.
-        rows: RowBatch,
-        /// The declared types of the columns; empty for an expression.
-        declared: Vec<String>,
-    },
+    Rows(Box<PackedRows>),
     /// It failed.
     Failed(Error),
 }
@@ -357,6 +354,8 @@ pub struct Batch {
     pub time_max: Option<Nanoseconds>,
     /// Whether a transaction may stay open for the session's next batch, as in a long script.
     pub keeps_transaction: bool,
+    /// Counts the memory of their rows and error messages.
+    pub meter: Option<Arc<dyn MemoryMeter>>,
     /// How far they have come.
     pub progress: BatchProgress,
 }
@@ -371,8 +370,24 @@ impl Batch {
             names_tables: false,
             time_max: None,
             keeps_transaction: false,
+            meter: None,
             progress: BatchProgress::default(),
         }
+    }
+}
+
+/// Charges the results of a [`Batch`] to a memory budget, for as long as the meter lives.
+pub trait MemoryMeter: fmt::Debug + Send + Sync {
+    /// The results are about to take this many bytes in total.
+    ///
+    /// # Errors
+    /// The budget does not have them.
+    fn set(&self, bytes: usize) -> Result<(), Error>;
+}
+
+impl PartialEq for dyn MemoryMeter {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::addr_eq(self, other)
     }
 }
 
@@ -390,8 +405,10 @@ pub struct BatchProgress {
     pub from: usize,
     /// How many of its parameters that has used.
     pub parameters_used: usize,
-    /// What the rows of all answers take, in bytes.
-    pub row_bytes: usize,
+    /// The counts of the last write in that part of the text.
+    pub executed: Executed,
+    /// The memory of the rows and error messages in `answers`.
+    pub answer_bytes: usize,
 }
 
 /// The transaction of a session, as an answer leaves it.

@@ -1,192 +1,229 @@
-//! What became of statements, as rqlite writes it in JSON.
+//! The results of statements in rqlite's JSON forms.
 
-use std::fmt::Write as _;
+mod writer;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ringlite_replica::{
-    request::{BatchAnswer, Nanoseconds},
-    rows::{RowBatch, Value},
+    request::{BatchAnswer, BatchUse, Executed, Nanoseconds},
+    rows::{PackedRows, ValueRef},
 };
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::parameters::Parameters;
 use crate::wire::is_time;
+pub(super) use writer::{JsonWriter, pretty, respond};
 
 /// Larger numbers of a time are milliseconds.
-const SECONDS_MAX: i64 = 1_000_000_000_000;
+const SECONDS_MAX: u64 = 1_000_000_000_000;
+/// No time is longer.
+const TIME_BYTES_MAX: usize = 64;
+/// From here on the shortest digits of a REAL, read as an integer, are a different number.
+const EXACT_INTEGER_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
-/// How the caller wants to have answers.
-#[derive(Clone, Copy, Debug, Default)]
+/// How the client wants its results.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Form {
     is_associative: bool,
     has_blob_arrays: bool,
     has_times: bool,
+    is_query: bool,
 }
 
 impl Form {
-    pub(super) fn of(parameters: &Parameters) -> Self {
+    pub(super) fn of(parameters: &Parameters, usage: BatchUse) -> Self {
         Self {
             is_associative: parameters.has("associative"),
             has_blob_arrays: parameters.has("blob_array"),
             has_times: parameters.has("timings"),
+            is_query: usage == BatchUse::Query,
         }
     }
 }
 
-/// The array of all results.
-pub(super) fn results(answers: &[(BatchAnswer, Nanoseconds)], form: Form) -> String {
-    let mut out = String::from("[");
-    for (number, (answer, time)) in answers.iter().enumerate() {
-        if number > 0 {
-            out.push(',');
-        }
-        match answer {
-            BatchAnswer::Executed(executed) => {
-                let mut fields = Vec::new();
-                if executed.last_insert_rowid != 0 {
-                    fields.push(format!("\"last_insert_id\":{}", executed.last_insert_rowid));
-                }
-                if executed.changes != 0 {
-                    fields.push(format!("\"rows_affected\":{}", executed.changes));
-                }
-                if form.is_associative {
-                    fields.push("\"rows\":null".into());
-                }
-                let _ = write!(out, "{{{}}}", fields.join(","));
-            }
+/// Writes the array of all results.
+pub(super) async fn write_results(
+    out: &mut JsonWriter,
+    results: Vec<(BatchAnswer, Nanoseconds)>,
+    form: Form,
+) {
+    out.raw("[");
+    for (number, (result, time)) in results.into_iter().enumerate() {
+        out.raw(if number == 0 { "{" } else { ",{" });
+        let has_fields = match result {
+            BatchAnswer::Executed(executed) => write_counts(out, executed, form),
             BatchAnswer::Failed(error) => {
-                let _ = write!(out, "{{\"error\":{}}}", text(&error.to_string()));
+                if form.is_associative && form.is_query {
+                    out.raw("\"rows\":[],");
+                }
+                out.raw("\"error\":");
+                out.string(error.to_string().as_bytes()).await;
+                true
             }
-            BatchAnswer::Rows { rows, declared } => put_rows(&mut out, rows, declared, form),
-        }
-        if form.has_times {
-            out.pop();
-            let comma = if out.ends_with('{') { "" } else { "," };
-            let _ = write!(
-                out,
-                "{comma}\"time\":{}}}",
-                real(Duration::from_nanos(*time).as_secs_f64())
-            );
-        }
-    }
-    out.push(']');
-    out
-}
-
-/// Whether it takes a while to write them.
-pub(super) fn are_large(answers: &[(BatchAnswer, Nanoseconds)]) -> bool {
-    const BYTES: usize = 256 << 10;
-    let batches = answers.iter().filter_map(|(answer, _)| match answer {
-        BatchAnswer::Rows { rows, .. } => Some(&rows.rows),
-        _ => None,
-    });
-    let lengths = batches.flatten().flatten().map(|value| match value {
-        Value::Text(text) => text.len(),
-        Value::Blob(blob) => blob.len(),
-        _ => size_of::<i64>(),
-    });
-    lengths.sum::<usize>() > BYTES
-}
-
-/// A text in quotes.
-pub(super) fn text(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
-}
-
-fn put_rows(out: &mut String, batch: &RowBatch, declared: &[String], form: Form) {
-    let declared: Vec<_> = declared.iter().map(|kind| kind.to_lowercase()).collect();
-    let first = batch.rows.first();
-    let types = declared.iter().enumerate().map(|(column, declared)| {
-        let value = first.and_then(|row| row.get(column));
-        match declared.is_empty() {
-            true => text(value.map_or("", type_of)),
-            false => text(declared),
-        }
-    });
-    let types: Vec<_> = types.collect();
-    let names: Vec<_> = batch
-        .columns
-        .iter()
-        .map(|column| text(&column.name))
-        .collect();
-    let value = |row: &[Value], column: usize| match (row.get(column), declared.get(column)) {
-        (Some(value), Some(declared)) => json(value, declared, form),
-        _ => "null".into(),
-    };
-    if form.is_associative {
-        // As rqlite has them, by their names. The last one of a name counts.
-        let object = |values: &dyn Fn(usize) -> String| {
-            let mut fields: std::collections::BTreeMap<&str, String> = Default::default();
-            for (column, name) in names.iter().enumerate() {
-                fields.insert(name, values(column));
+            BatchAnswer::Rows(rows) => {
+                // Boxed, so that the responses to writes stay small.
+                Box::pin(write_rows(out, &rows, form)).await;
+                true
             }
-            let fields = fields.iter().map(|(name, value)| format!("{name}:{value}"));
-            format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
         };
-        let types = object(&|column| types[column].clone());
-        let rows = batch
-            .rows
-            .iter()
-            .map(|row| object(&|column| value(row, column)));
-        let rows = rows.collect::<Vec<_>>().join(",");
-        let _ = write!(out, "{{\"types\":{types},\"rows\":[{rows}]}}");
-        return;
-    }
-    let (names_list, types) = (names.join(","), types.join(","));
-    let _ = write!(out, "{{\"columns\":[{names_list}],\"types\":[{types}]");
-    for (number, row) in batch.rows.iter().enumerate() {
-        out.push_str(if number == 0 { ",\"values\":[[" } else { ",[" });
-        for column in 0..names.len() {
-            if column > 0 {
-                out.push(',');
-            }
-            out.push_str(&value(row, column));
+        if form.has_times {
+            out.raw(if has_fields {
+                ",\"time\":"
+            } else {
+                "\"time\":"
+            });
+            write_real(out, Duration::from_nanos(time).as_secs_f64());
         }
-        out.push(']');
+        out.raw("}");
+        out.flush_if_full().await;
     }
-    out.push_str(if batch.rows.is_empty() { "}" } else { "]}" });
+    out.raw("]");
 }
 
-fn type_of(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "",
-        Value::Integer(_) => "integer",
-        Value::Real(_) => "real",
-        Value::Text(_) => "text",
-        // Where nothing says that they are bytes.
-        Value::Blob(bytes) if std::str::from_utf8(bytes).is_ok() => "text",
-        Value::Blob(_) => "blob",
+/// Returns whether it wrote a field.
+fn write_counts(out: &mut JsonWriter, executed: Executed, form: Form) -> bool {
+    let (rowid, changes) = (executed.last_insert_rowid, executed.changes);
+    let mut comma = "";
+    if rowid != 0 {
+        out.display(format_args!("\"last_insert_id\":{rowid}"));
+        comma = ",";
+    }
+    if changes != 0 {
+        out.display(format_args!("{comma}\"rows_affected\":{changes}"));
+        comma = ",";
+    }
+    if form.is_associative {
+        out.display(format_args!("{comma}\"rows\":null"));
+        comma = ",";
+    }
+    !comma.is_empty()
+}
+
+/// A column of a result, and how its values are written.
+struct Field<'a> {
+    column: usize,
+    name: &'a str,
+    /// The entry in `types`.
+    kind: String,
+    is_boolean: bool,
+    is_time: bool,
+    has_text_blobs: bool,
+}
+
+impl<'a> Field<'a> {
+    /// As in rqlite, a column without a declared type has that of its first value, and its BLOBs
+    /// are text. Unlike rqlite, they stay BLOBs if one of them is not UTF-8.
+    fn new(rows: &'a PackedRows, column: usize, first: Option<ValueRef<'_>>) -> Self {
+        let declared = rows.declared[column].to_lowercase();
+        let is_binary = declared.is_empty() && rows.is_binary(column);
+        let kind = match first.filter(|_| declared.is_empty()) {
+            None | Some(ValueRef::Null) => declared,
+            Some(ValueRef::Integer(_)) => "integer".into(),
+            Some(ValueRef::Real(_)) => "real".into(),
+            Some(ValueRef::Blob(_)) if is_binary => "blob".into(),
+            Some(ValueRef::Text(_) | ValueRef::Blob(_)) => "text".into(),
+        };
+        Self {
+            column,
+            name: &rows.columns[column].name,
+            is_boolean: kind == "boolean",
+            is_time: ["timestamp", "datetime", "date"].contains(&kind.as_str()),
+            has_text_blobs: is_text(&kind) && !is_binary,
+            kind,
+        }
     }
 }
 
-fn json(value: &Value, declared: &str, form: Form) -> String {
-    let is_time_column = ["timestamp", "datetime", "date"].contains(&declared);
-    match value {
-        Value::Null => "null".into(),
-        Value::Integer(value) if declared == "boolean" => (*value > 0).to_string(),
-        Value::Integer(value) if is_time_column => match time_of(*value) {
-            Some(time) => text(&time),
-            None => value.to_string(),
-        },
-        Value::Integer(value) => value.to_string(),
-        Value::Real(value) => real(*value),
-        Value::Text(value) if is_time_column => text(&rfc3339(value)),
-        Value::Text(value) => text(value),
-        Value::Blob(value)
-            if is_text(declared)
-                && let Ok(value) = std::str::from_utf8(value) =>
-        {
-            text(value)
+fn fields_of(rows: &PackedRows, form: Form) -> Vec<Field<'_>> {
+    let mut first = rows.values();
+    let fields = (0..rows.columns.len()).map(|column| Field::new(rows, column, first.next()));
+    if !form.is_associative {
+        return fields.collect();
+    }
+    // Sorted by name, and the last column of a name wins.
+    let mut by_name = BTreeMap::new();
+    for field in fields {
+        by_name.insert(field.name, field);
+    }
+    by_name.into_values().collect()
+}
+
+async fn write_rows(out: &mut JsonWriter, rows: &PackedRows, form: Form) {
+    let fields = fields_of(rows, form);
+    let (open, close) = match form.is_associative {
+        true => ("{", "}"),
+        false => ("[", "]"),
+    };
+    if !form.is_associative {
+        out.raw("\"columns\":[");
+        for (number, field) in fields.iter().enumerate() {
+            begin_item(out, number, field, form).await;
+            out.string(field.name.as_bytes()).await;
         }
-        Value::Blob(value) if form.has_blob_arrays => {
-            let mut numbers = String::with_capacity(value.len() * 4 + 2);
-            for byte in value {
-                let _ = write!(numbers, ",{byte}");
-            }
-            format!("[{}]", numbers.strip_prefix(',').unwrap_or_default())
+        out.raw("],");
+    }
+    out.raw("\"types\":");
+    out.raw(open);
+    for (number, field) in fields.iter().enumerate() {
+        begin_item(out, number, field, form).await;
+        out.string(field.kind.as_bytes()).await;
+    }
+    out.raw(close);
+    let mut values = rows.values();
+    match form.is_associative {
+        true => out.raw(",\"rows\":["),
+        false if values.clone().next().is_none() => return,
+        false => out.raw(",\"values\":["),
+    }
+    let mut row = Vec::with_capacity(rows.columns.len());
+    for comma in std::iter::once("").chain(std::iter::repeat(",")) {
+        row.clear();
+        row.extend(values.by_ref().take(rows.columns.len()));
+        if row.is_empty() {
+            break;
         }
-        Value::Blob(value) => format!("\"{}\"", data_encoding::BASE64.encode(value)),
+        out.raw(comma);
+        out.raw(open);
+        for (number, field) in fields.iter().enumerate() {
+            begin_item(out, number, field, form).await;
+            write_value(out, row[field.column], field, form).await;
+        }
+        out.raw(close);
+    }
+    out.raw("]");
+}
+
+/// Writes the comma and, in an object, the key.
+async fn begin_item(out: &mut JsonWriter, number: usize, field: &Field<'_>, form: Form) {
+    out.flush_if_full().await;
+    if number > 0 {
+        out.raw(",");
+    }
+    if form.is_associative {
+        out.string(field.name.as_bytes()).await;
+        out.raw(":");
+    }
+}
+
+async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>, field: &Field<'_>, form: Form) {
+    let time = match value {
+        ValueRef::Integer(value) if field.is_time => time_of(value),
+        ValueRef::Text(value) if field.is_time => rfc3339(value),
+        _ => None,
+    };
+    match time.as_deref().map_or(value, ValueRef::from) {
+        ValueRef::Null => out.raw("null"),
+        ValueRef::Integer(value) if field.is_boolean => out.display(value > 0),
+        ValueRef::Integer(value) => out.display(value),
+        ValueRef::Real(value) => write_real(out, value),
+        ValueRef::Text(text) => out.string(text).await,
+        ValueRef::Blob(blob) if field.has_text_blobs && std::str::from_utf8(blob).is_ok() => {
+            out.string(blob).await;
+        }
+        ValueRef::Blob(blob) if form.has_blob_arrays => out.byte_array(blob).await,
+        ValueRef::Blob(blob) => out.base64(blob).await,
     }
 }
 
@@ -203,26 +240,30 @@ fn is_text(declared: &str) -> bool {
     ["", "text", "json"].contains(&declared) || kinds.iter().any(|kind| declared.starts_with(kind))
 }
 
-/// A number as Go writes it.
-fn real(value: f64) -> String {
-    if value.is_infinite() {
-        // There is no word for it; this is more than any number.
-        return if value > 0.0 { "9e999" } else { "-9e999" }.into();
-    }
+/// Writes a REAL as Go does, unless a client would then read a different number.
+fn write_real(out: &mut JsonWriter, value: f64) {
     let size = value.abs();
-    if size != 0.0 && !(1e-6..1e21).contains(&size) {
-        let text = format!("{value:e}");
-        return match text.split_once('e') {
-            Some((digits, power)) if !power.starts_with('-') => format!("{digits}e+{power}"),
-            _ => text,
-        };
+    if value.is_infinite() {
+        // JSON has no infinity. This overflows to it.
+        out.raw(if value > 0.0 { "9e999" } else { "-9e999" });
+    } else if value == 0.0 {
+        out.raw(if value.is_sign_negative() {
+            "-0.0"
+        } else {
+            "0"
+        });
+    } else if size >= EXACT_INTEGER_MAX {
+        out.raw(&format!("{value:e}").replace('e', "e+"));
+    } else if size < 1e-6 {
+        out.display(format_args!("{value:e}"));
+    } else {
+        out.display(value);
     }
-    value.to_string()
 }
 
 /// The time of a number of seconds, or of milliseconds, since 1970.
 fn time_of(value: i64) -> Option<String> {
-    let nanoseconds = match value.abs() > SECONDS_MAX {
+    let nanoseconds = match value.unsigned_abs() > SECONDS_MAX {
         true => i128::from(value) * 1_000_000,
         false => i128::from(value) * 1_000_000_000,
     };
@@ -230,11 +271,10 @@ fn time_of(value: i64) -> Option<String> {
     time.format(&Rfc3339).ok()
 }
 
-/// A text in a column for times; one that is no time stays as it is.
-fn rfc3339(value: &str) -> String {
-    if !is_time(value) {
-        return value.to_owned();
-    }
+/// A text in a column for times, if it is a time.
+fn rfc3339(value: &[u8]) -> Option<String> {
+    let value = Some(value).filter(|value| value.len() <= TIME_BYTES_MAX)?;
+    let value = std::str::from_utf8(value).ok().filter(|at| is_time(at))?;
     let (date, time) = value.split_at(10);
     let time = time.trim_start_matches([' ', 'T']);
     let zone = time.find(['Z', '+', '-']).unwrap_or(time.len());
@@ -245,63 +285,25 @@ fn rfc3339(value: &str) -> String {
         _ if time.contains('.') => time.trim_end_matches('0').trim_end_matches('.').to_owned(),
         _ => time.to_owned(),
     };
-    let zone = if zone.is_empty() { "Z" } else { zone };
-    format!("{date}T{time}{zone}")
-}
-
-/// JSON with line breaks, and four spaces for each level.
-pub(super) fn pretty(json: &str) -> String {
-    let mut out = String::with_capacity(json.len() * 2);
-    let mut letters = json.chars().peekable();
-    let mut level = 0;
-    let mut is_text = false;
-    let line = |out: &mut String, level: usize| {
-        out.push('\n');
-        out.extend(std::iter::repeat_n("    ", level));
+    let zone = match zone {
+        "" | "+00:00" | "-00:00" => "Z",
+        zone => zone,
     };
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\\' if is_text => {
-                out.push(letter);
-                out.extend(letters.next());
-                continue;
-            }
-            '"' => is_text = !is_text,
-            _ if is_text => {}
-            '{' | '[' => {
-                out.push(letter);
-                match letters.next_if(|next| matches!(next, '}' | ']')) {
-                    Some(end) => out.push(end),
-                    None => {
-                        level += 1;
-                        line(&mut out, level);
-                    }
-                }
-                continue;
-            }
-            '}' | ']' => {
-                level -= 1;
-                line(&mut out, level);
-            }
-            ',' => {
-                out.push(letter);
-                line(&mut out, level);
-                continue;
-            }
-            ':' => {
-                out.push_str(": ");
-                continue;
-            }
-            _ => {}
-        }
-        out.push(letter);
-    }
-    out
+    Some(format!("{date}T{time}{zone}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    fn real(value: f64) -> String {
+        writer::written(false, move |mut out| async move {
+            write_real(&mut out, value);
+            out
+        })
+    }
 
     #[test]
     fn numbers_and_times_are_written_as_rqlite_does() {
@@ -309,10 +311,11 @@ mod tests {
             (1.0, "1"),
             (1.5, "1.5"),
             (-0.1, "-0.1"),
-            (1e20, "100000000000000000000"),
+            (1e15, "1000000000000000"),
             (1e21, "1e+21"),
             (1.5e-7, "1.5e-7"),
             (0.0, "0"),
+            (-0.0, "-0.0"),
             (f64::NEG_INFINITY, "-9e999"),
         ] {
             assert_eq!(real(value), expected);
@@ -323,24 +326,28 @@ mod tests {
             ("2020-01-01T12:30", "2020-01-01T12:30:00Z"),
             ("2020-01-01 12:30:59.120", "2020-01-01T12:30:59.12Z"),
             ("2020-01-01 12:30:59+02:00", "2020-01-01T12:30:59+02:00"),
-            ("yesterday", "yesterday"),
+            ("2020-01-01 12:30:59+00:00", "2020-01-01T12:30:59Z"),
         ] {
-            assert_eq!(rfc3339(value), expected);
+            assert_eq!(rfc3339(value.as_bytes()).unwrap(), expected);
         }
+        assert_eq!(rfc3339(b"yesterday"), None);
         let seconds = time_of(1_577_836_800).unwrap();
         assert_eq!(seconds, "2020-01-01T00:00:00Z");
         assert_eq!(time_of(1_577_836_800_000).unwrap(), seconds);
-        assert_eq!(time_of(i64::MAX), None);
+        assert_eq!((time_of(i64::MAX), time_of(i64::MIN)), (None, None));
     }
 
-    #[test]
-    fn json_is_laid_out_and_texts_stay() {
-        let compact = r#"{"a":[1,{"b":"x{,\"y"}],"c":[],"d":{}}"#;
-        let value: serde_json::Value = serde_json::from_str(&pretty(compact)).unwrap();
-        assert_eq!(
-            value,
-            serde_json::from_str::<serde_json::Value>(compact).unwrap()
-        );
-        assert!(pretty(compact).starts_with("{\n    \"a\": [\n        1,\n        {\n"));
+    proptest! {
+        #[test]
+        fn a_real_keeps_its_bits(value in any::<f64>(), whole in any::<i64>()) {
+            for value in [value, whole as f64, (whole >> 10) as f64] {
+                let text = real(value);
+                prop_assert_eq!(text.parse::<f64>().unwrap().to_bits(), value.to_bits());
+                // Many clients read digits without a point as an integer.
+                if let Ok(integer) = text.parse::<i128>() {
+                    prop_assert_eq!(integer, value as i128);
+                }
+            }
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! A caller's connection, and what holds for each of its requests.
 
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -59,7 +60,9 @@ pub(super) async fn serve(
         is_protected: stream.is_protected(),
     };
     let socket = ClientSocket::new(Io::new(stream, first));
+    let is_peer = Cell::new(false);
     let service = service_fn(|request: Request<Incoming>| {
+        is_peer.set(is_peer.get() || request.headers().contains_key(FORWARDED));
         socket.begin_body(request.body().size_hint().exact());
         let gone = async {
             socket.client_gone().await;
@@ -73,7 +76,8 @@ pub(super) async fn serve(
         .max_buf_size(HEAD_BYTES_MAX)
         .half_close(true)
         .serve_connection(&socket, service);
-    let served = served.await;
+    let close = http1::Connection::graceful_shutdown;
+    let served = http.shutdown.supervise(served, &is_peer, close).await;
     socket.close().await;
     Ok(served?)
 }

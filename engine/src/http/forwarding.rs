@@ -2,33 +2,57 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
+use futures_lite::{FutureExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::HeaderValue;
-use hyper::{Request, Response};
+use hyper::header::{self, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
 use rustix::io::Errno;
-use rustix::net::RecvFlags;
+use rustix::net::{RecvFlags, Shutdown};
 
 use super::Http;
-use super::bodies::{Leaving, NoRoom};
+use super::bodies::Leaving;
 use super::io::Io;
-use super::replies::{Answer, Body, without_room};
-use super::requests::{COPIES, Forwardable};
+use super::replies::{Answer, Body};
+use super::requests::Forwardable;
 use crate::executor;
+use crate::machine::memory::Reservation;
 use crate::tls::{self, Tls};
 use crate::wire::Principal;
 
+/// A 503 response that starts with this means that the request was not executed, and belongs at
+/// another node. All versions send it.
+pub(super) const NO_LEADER: &str = "leader not found";
 /// The header by which a node says for whom it asks. Nobody else is believed it.
 pub(super) const FORWARDED: &str = "x-ringlite-for";
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Connections with one leader that are kept.
 const IDLE_MAX: usize = 64;
+/// Much less than the leader's own limit, so that it never closes one as a request is being sent.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
+/// A stopping node waits for its idle connections to be closed.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Responses up to this size are read whole, and larger ones are streamed.
+const BUFFERED_BYTES_MAX: u64 = 32 << 10;
+/// The limit for each of hyper's buffers.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// The approximate memory of a streamed response.
+const STREAM_BYTES: usize = 3 * BUFFER_BYTES_MAX;
+/// The longest pause within a streamed response.
+const STALL_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// In the extensions of a write that is sent only to a leader that has just answered a probe. It
+/// costs a round trip, and a leader that is already frozen cannot make the outcome unknown.
+#[derive(Clone)]
+pub(super) struct ProbeFirst;
 
 /// In the extensions of a request whose body is in a file: reads it anew for each attempt.
 #[derive(Clone)]
@@ -47,20 +71,82 @@ impl Connection {
         let heard = rustix::net::recv(&self.socket, &mut [0], flags);
         heard.is_err_and(|error| error == Errno::AGAIN)
     }
+
+    /// Whether the node's HTTP thread answers. From then on a clean stop waits for this connection.
+    async fn probe(&mut self, address: &str) -> bool {
+        let answered = async {
+            let body = Leaving(Bytes::new()).boxed_unsync();
+            let mut probe = in_name_of(&Principal::Stranger, address, body).ok()?;
+            *probe.method_mut() = Method::OPTIONS;
+            self.requests.ready().await.ok()?;
+            let response = self.requests.send_request(probe).await.ok()?;
+            let is_ok = response.status().is_success();
+            response.into_body().collect().await.ok().filter(|_| is_ok)
+        };
+        let late = async {
+            executor::sleep(CONNECT_TIME_MAX).await;
+            None
+        };
+        answered.or(late).await.is_some()
+    }
+}
+
+/// The rest of an abandoned request must never be sent.
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let _ = rustix::net::shutdown(&self.socket, Shutdown::Both);
+    }
 }
 
 /// Connections with other nodes.
 pub(super) struct Leaders {
     tls: Option<Arc<Tls>>,
-    idle: RefCell<HashMap<String, Vec<Connection>>>,
+    /// By address, each with the time of its last use.
+    idle: RefCell<HashMap<String, Vec<(Connection, Instant)>>>,
+    /// Whether [`close_unneeded`] is running.
+    is_watched: Cell<bool>,
 }
 
 /// Why there is no answer.
 pub(super) enum Unanswered {
-    /// Nobody has got the request.
-    NotSent,
-    /// It may have been served.
+    /// The request can be sent again.
+    NotExecuted,
+    /// It may have been executed.
     Unknown,
+}
+
+/// How much of a request has left this node. A leader runs none before it has the whole body.
+#[derive(Default)]
+pub(super) struct Progress {
+    is_started: Cell<bool>,
+    unsent_bytes: Arc<AtomicUsize>,
+}
+
+impl Progress {
+    pub(super) fn is_sent(&self) -> bool {
+        self.is_started.get() && self.unsent_bytes.load(Ordering::Relaxed) == 0
+    }
+
+    /// What a missing response means at this point.
+    pub(super) fn unanswered(&self) -> Unanswered {
+        match self.is_sent() {
+            true => Unanswered::Unknown,
+            false => Unanswered::NotExecuted,
+        }
+    }
+
+    /// The body of a request. One from a file counts as sent from the start.
+    fn track(&self, request: &Forwardable) -> Body {
+        if let Some(stored) = request.parts.extensions.get::<StoredBody>() {
+            return stored.0();
+        }
+        let unsent = Arc::clone(&self.unsent_bytes);
+        unsent.store(request.body.len(), Ordering::Relaxed);
+        let body = Leaving(request.body.clone()).inspect_frame(move |frame| {
+            unsent.fetch_sub(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
+        });
+        body.boxed_unsync()
+    }
 }
 
 impl Leaders {
@@ -68,127 +154,148 @@ impl Leaders {
         Self {
             tls,
             idle: RefCell::default(),
+            is_watched: Cell::new(false),
         }
+    }
+
+    fn take_idle(&self, address: &str) -> Option<Connection> {
+        let mut idle = self.idle.borrow_mut();
+        let idle = idle.get_mut(address)?;
+        let connections = std::iter::from_fn(|| idle.pop());
+        connections.map(|(at, _)| at).find(Connection::is_idle)
     }
 }
 
-/// Asks the node at `address` in the name of somebody. `is_sent` tells from when on it may have
-/// been served.
+fn keep_idle(http: &Rc<Http>, address: &str, connection: Connection) {
+    let mut idle = http.leaders.idle.borrow_mut();
+    let idle = idle.entry(address.to_owned()).or_default();
+    if idle.len() < IDLE_MAX {
+        idle.push((connection, Instant::now()));
+    }
+    if !http.leaders.is_watched.replace(true) {
+        executor::spawn(close_unneeded(Rc::clone(http))).detach();
+    }
+}
+
+/// Closes idle connections that are old or go to a node that no longer leads, until none is left.
+async fn close_unneeded(http: Rc<Http>) {
+    let leads = |address: &str| {
+        let mut shards = http.node.shards.all().unwrap_or_default().iter();
+        shards.any(|shard| {
+            let leadership = shard.readers.leadership();
+            !leadership.is_stopped() && leadership.leader().is_some_and(|at| at.address == address)
+        })
+    };
+    while !http.leaders.idle.borrow().is_empty() {
+        executor::sleep(IDLE_CHECK_INTERVAL).await;
+        http.leaders.idle.borrow_mut().retain(|address, idle| {
+            idle.retain(|(_, used_at)| used_at.elapsed() < IDLE_TIME_MAX);
+            !idle.is_empty() && leads(address)
+        });
+    }
+    http.leaders.is_watched.set(false);
+}
+
+/// Sends a request to the node at `address` on behalf of a client.
 pub(super) async fn forward(
     http: &Rc<Http>,
     address: &str,
     principal: &Principal,
     request: &Forwardable,
-    is_sent: &Cell<bool>,
+    progress: &Progress,
 ) -> Result<Answer, Unanswered> {
-    loop {
-        let known = http
-            .leaders
-            .idle
-            .borrow_mut()
-            .get_mut(address)
-            .and_then(Vec::pop);
-        let is_known = known.is_some();
-        let mut connection = match known {
-            Some(connection) => connection,
-            None => connect(http, address)
-                .await
-                .map_err(|_| Unanswered::NotSent)?,
-        };
-        if is_known && !connection.is_idle() {
-            continue;
-        }
-        if connection.requests.ready().await.is_err() {
-            // It was closed meanwhile.
-            match is_known {
-                true => continue,
-                false => return Err(Unanswered::NotSent),
-            }
-        }
-        let asks = in_name_of(principal, address, request)?;
-        is_sent.set(true);
-        let answered = connection.requests.try_send_request(asks).await;
-        let answered = match answered {
-            Ok(answered) => answered,
-            Err(mut error) => match error.take_message() {
-                // It was not sent.
-                Some(_) if is_known => {
-                    is_sent.set(false);
-                    continue;
-                }
-                Some(_) => return Err(Unanswered::NotSent),
-                None => return Err(Unanswered::Unknown),
-            },
-        };
-        let is_copy = request.parts.uri.path().starts_with(COPIES);
-        return take(http, address, connection, answered, is_copy).await;
+    let connection = ready_connection(http, address, request).await;
+    let mut connection = connection.ok_or(Unanswered::NotExecuted)?;
+    let mut forwarded = in_name_of(principal, address, progress.track(request))?;
+    *forwarded.method_mut() = request.parts.method.clone();
+    *forwarded.uri_mut() = request.parts.uri.clone();
+    if let Some(kind) = request.parts.headers.get(header::CONTENT_TYPE) {
+        let headers = forwarded.headers_mut();
+        headers.insert(header::CONTENT_TYPE, kind.clone());
     }
+    progress.is_started.set(true);
+    let response = match connection.requests.try_send_request(forwarded).await {
+        Ok(response) => response,
+        Err(mut error) => {
+            return Err(match error.take_message() {
+                Some(_) => Unanswered::NotExecuted,
+                None => progress.unanswered(),
+            });
+        }
+    };
+    let (mut head, body) = response.into_parts();
+    // These describe the connection with the leader, not the one with the client.
+    head.headers.remove(header::CONNECTION);
+    head.headers.remove(header::TRANSFER_ENCODING);
+    let bytes = body.size_hint().exact();
+    if bytes.is_none_or(|bytes| bytes > BUFFERED_BYTES_MAX) {
+        return Ok(Response::from_parts(head, streamed(connection, body)));
+    }
+    let body = body.collect().await.map_err(|_| progress.unanswered())?;
+    let body = body.to_bytes();
+    if progress.is_sent() {
+        keep_idle(http, address, connection);
+    }
+    if head.status == StatusCode::SERVICE_UNAVAILABLE && body.starts_with(NO_LEADER.as_bytes()) {
+        return Err(Unanswered::NotExecuted);
+    }
+    Ok(Response::from_parts(head, Leaving(body).boxed_unsync()))
 }
 
-/// The request as it goes to another node.
+/// An idle connection, or a new one.
+async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> Option<Connection> {
+    let (mut connection, needs_probe) = match http.leaders.take_idle(address) {
+        Some(idle) => (idle, request.parts.extensions.get::<ProbeFirst>().is_some()),
+        // A stopping node resets the connections that it has not accepted yet.
+        None => (connect(http, address).await.ok()?, !request.only_reads()),
+    };
+    if needs_probe && !connection.probe(address).await {
+        return None;
+    }
+    connection.requests.ready().await.ok()?;
+    Some(connection)
+}
+
+/// A request with the headers that every forwarded one has.
 fn in_name_of(
     principal: &Principal,
     address: &str,
-    Forwardable { parts, body }: &Forwardable,
+    body: Body,
 ) -> Result<Request<Body>, Unanswered> {
-    let mut request = Request::new(match parts.extensions.get::<StoredBody>() {
-        Some(stored) => stored.0(),
-        None => Leaving(body.clone()).boxed_unsync(),
+    let request = Request::builder()
+        // The leader need not accept the name by which the client knows this node.
+        .header(header::HOST, address)
+        .header(FORWARDED, words(principal));
+    request.body(body).map_err(|_| Unanswered::NotExecuted)
+}
+
+/// Relays a response body at the pace of the client. The connection ends with it.
+fn streamed(connection: Connection, body: Incoming) -> Body {
+    let held = (connection, Reservation::unchecked(STREAM_BYTES));
+    let frames = stream::unfold((body, held), |(mut body, held)| async move {
+        let next = async { Some(body.frame().await?.map_err(io::Error::other)) };
+        let stalls = async {
+            executor::sleep(STALL_TIME_MAX).await;
+            Some(Err(io::ErrorKind::TimedOut.into()))
+        };
+        let frame = next.or(stalls).await?;
+        Some((frame, (body, held)))
     });
-    *request.method_mut() = parts.method.clone();
-    *request.uri_mut() = parts.uri.clone();
-    if let Some(value) = parts.headers.get("content-type") {
-        request.headers_mut().insert("content-type", value.clone());
-    }
-    // The leader need not accept the name by which the client knows this node.
-    let host = HeaderValue::from_str(address).map_err(|_| Unanswered::NotSent)?;
-    request.headers_mut().insert("host", host);
-    let vouched = HeaderValue::from_str(&words(principal)).map_err(|_| Unanswered::NotSent)?;
-    request.headers_mut().insert(FORWARDED, vouched);
-    Ok(request)
+    StreamBody::new(frames).boxed_unsync()
 }
 
-/// Takes an answer, and keeps the connection.
-async fn take(
-    http: &Http,
-    address: &str,
-    connection: Connection,
-    answered: Response<Incoming>,
-    is_copy: bool,
-) -> Result<Answer, Unanswered> {
-    let (head, mut body) = answered.into_parts();
-    if is_copy {
-        // It goes on as it comes, and the connection ends with it.
-        let body = body.map_err(std::io::Error::other).boxed_unsync();
-        return Ok(Answer::from_parts(head, body));
-    }
-    let mut whole = http.bodies.begin();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| Unanswered::Unknown)?;
-        if let Some(piece) = frame.data_ref()
-            && let Err(NoRoom) = whole.push(piece)
-        {
-            return Ok(without_room());
-        }
-    }
-    let mut idle = http.leaders.idle.borrow_mut();
-    let idle = idle.entry(address.to_owned()).or_default();
-    if idle.len() < IDLE_MAX {
-        idle.push(connection);
-    }
-    let body = Leaving(whole.into_bytes()).boxed_unsync();
-    Ok(Answer::from_parts(head, body))
-}
-
-async fn connect(http: &Rc<Http>, address: &str) -> Result<Connection, Box<dyn std::error::Error>> {
+async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::error::Error>> {
     let tls = http.leaders.tls.as_ref();
     let stream = tls::connect(address, CONNECT_TIME_MAX, tls).await?;
     let socket = stream.as_fd().try_clone_to_owned()?;
     let io = Io::new(stream, Vec::new());
-    let (requests, runs) = http1::handshake(io).await?;
+    let (requests, runs) = http1::Builder::new()
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .handshake(io)
+        .await?;
     let runs = async {
         if let Err(error) = runs.await {
-            tracing::debug!("a connection with the leader ended: {error}");
+            debug!("a connection with the leader ended: {error}");
         }
     };
     executor::spawn(runs).detach();

@@ -10,12 +10,12 @@
 //! | `queries.rs` | the endpoints that run SQL statements |
 //! | `requests.rs` | what a caller asks, and who answers it: this node or the leader |
 //! | `replies.rs` | answers |
-//! | `bodies.rs` | the memory that bodies take |
+//! | `bodies.rs` | bodies in memory |
 //! | `parameters.rs` | what stands behind the `?` |
 //! | `statements.rs` | the statements of a body |
-//! | `answers.rs` | what became of them, as JSON |
+//! | `answers.rs` | their results as JSON, streamed |
 //! | `sessions.rs` | sessions of the node that run them |
-//! | `queues.rs` | writes that nobody waits for |
+//! | `queues.rs` | queued writes, their delivery and their losses |
 //! | `merging.rs` | several of them in one transaction |
 //! | `operations.rs` | what backups, loads and membership changes share |
 //! | `backups.rs`, `dumps.rs` | backups; converting them to SQL, vacuuming and compressing them |
@@ -27,6 +27,7 @@
 //! | `exposition.rs` | in which forms |
 //! | `io.rs` | a connection and a clock, as hyper needs them |
 //! | `forwarding.rs` | requests that another node has to answer |
+//! | `shutdown.rs` | draining queues and connections at a clean stop |
 //! | `cluster.rs` | the cluster, as rqlite's clients want to know it |
 //!
 //! It uses the node as any other part of the program does.
@@ -59,6 +60,7 @@ mod routes;
 mod scratch;
 mod scripts;
 mod sessions;
+mod shutdown;
 mod slots;
 mod statements;
 mod uploads;
@@ -72,10 +74,10 @@ use crate::api::{Node, Remote};
 use crate::executor::{self, Spin};
 use crate::server::http::HttpCaller;
 use crate::server::logins::Logins;
-use bodies::Bodies;
 use forwarding::Leaders;
 use queues::Queues;
 use sessions::Sessions;
+use shutdown::Shutdown;
 use slots::Slots;
 
 /// Uploads and converted backups that run concurrently. Each has temporary files.
@@ -90,7 +92,7 @@ struct Http {
     leaders: Leaders,
     logins: Logins,
     queues: Queues,
-    bodies: Bodies,
+    shutdown: Shutdown,
     transfers: Slots,
     probes: Slots,
     /// How many answers had each status.
@@ -103,7 +105,7 @@ struct Http {
 /// # Errors
 /// If there is no thread for it.
 pub fn serve(node: &Node) -> std::io::Result<()> {
-    let (node, callers) = (node.remote(), node.open_http());
+    let (node, callers, steps) = (node.remote(), node.open_http(), node.stop_steps());
     let thread = std::thread::Builder::new().name("ringlite-http".into());
     thread.spawn(move || {
         let _logs = node.cores.settle();
@@ -114,7 +116,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             leaders: Leaders::new(node.tls.clone()),
             logins: Logins::new(Arc::clone(node.shards.users()), node.cores.clone()),
             queues: Queues::default(),
-            bodies: Bodies::default(),
+            shutdown: Shutdown::default(),
             transfers: Slots::new(TRANSFERS_MAX, "too many loads and backups are running"),
             probes: Slots::new(
                 PROBES_MAX,
@@ -125,7 +127,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
         });
         let serves = async move {
             executor::spawn(sessions::expire(Rc::clone(&http))).detach();
-            accept(&http, callers).await;
+            futures_lite::future::or(accept(&http, callers), shutdown::run(&http, steps)).await;
         };
         if let Err(error) = executor::run(cores, Spin::default(), serves) {
             tracing::error!("HTTP is not served: {error}");

@@ -13,8 +13,8 @@ pub(super) struct Parameters(Vec<(String, String)>);
 pub(super) enum Level {
     /// Whatever this node has applied, if it has heard of a leader within the time.
     Local { freshness: Option<Duration> },
-    /// The same on a node that is no voter, else the other one.
-    OfRole,
+    /// The same on a standby that keeps up, and `Leader` on other nodes.
+    OfRole { freshness: Option<Duration> },
     /// Everything that was acknowledged before.
     Leader,
 }
@@ -27,7 +27,7 @@ impl Parameters {
         let parameters = Self(pairs.collect());
         for name in ["timeout", "freshness", "db_timeout", "linearizable_timeout"] {
             if let Some(value) = parameters.get(name)
-                && duration(value).is_none()
+                && duration(value.strip_prefix('-').unwrap_or(value)).is_none()
             {
                 return Err(format!("{name} is not a valid duration"));
             }
@@ -63,7 +63,7 @@ impl Parameters {
         u64::try_from(time.as_nanos()).ok().filter(|time| *time > 0)
     }
 
-    /// How long the caller wants to wait.
+    /// How long the caller wants to wait. JDBC sends a negative time for "not set".
     pub(super) fn timeout(&self) -> Duration {
         const DEFAULT: Duration = Duration::from_secs(30);
         const MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -71,18 +71,29 @@ impl Parameters {
         time.unwrap_or(DEFAULT).min(MAX)
     }
 
-    /// How fresh reads have to be. Writes, and a request that may write, are the leader's.
+    /// How fresh the reads of a request have to be. Writes always go to the leader.
     pub(super) fn level(&self, usage: BatchUse) -> Level {
         let level = self.get("level").unwrap_or_default();
+        // As in rqlite, zero means no limit, and no data is fresh enough for a negative one.
+        let freshness = self.get("freshness").and_then(|text| match duration(text) {
+            Some(time) => Some(time).filter(|time| !time.is_zero()),
+            None => Some(Duration::ZERO),
+        });
         match usage {
-            // Whoever wants to be sure asks the leader.
-            BatchUse::Query if self.has("freshness_strict") => Level::Leader,
-            BatchUse::Query if level.eq_ignore_ascii_case("none") => Level::Local {
-                freshness: self.get("freshness").and_then(duration),
-            },
-            BatchUse::Query if level.eq_ignore_ascii_case("auto") => Level::OfRole,
+            BatchUse::Execute => Level::Leader,
+            // The leader's data is as fresh as possible.
+            _ if self.has("freshness_strict") => Level::Leader,
+            _ if level.eq_ignore_ascii_case("none") => Level::Local { freshness },
+            _ if level.eq_ignore_ascii_case("auto") => Level::OfRole { freshness },
             _ => Level::Leader,
         }
+    }
+
+    /// The query string without the named parameters.
+    pub(super) fn without(&self, names: &[&str]) -> String {
+        let kept = self.0.iter().filter(|(name, _)| !names.contains(&&**name));
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs(kept).finish()
     }
 }
 
@@ -151,10 +162,24 @@ mod tests {
         assert_eq!(parameters.get("q"), Some("a b c"));
         let level = parameters.level(BatchUse::Query);
         assert_eq!(level, Level::Local { freshness: None });
-        assert_eq!(parameters.level(BatchUse::Both), Level::Leader);
+        assert_eq!(parameters.level(BatchUse::Both), level);
+        assert_eq!(parameters.level(BatchUse::Execute), Level::Leader);
         for wrong in ["timeout=5", "retries=x", "q=", "freshness_strict"] {
             Parameters::of(wrong).unwrap_err();
         }
+    }
+
+    #[test]
+    fn negative_and_zero_durations_mean_what_they_do_in_rqlite() {
+        let negative = Parameters::of("timeout=-1s&db_timeout=-1s&level=none&freshness=-1s");
+        let negative = negative.unwrap();
+        assert_eq!(negative.timeout(), Parameters::default().timeout());
+        assert_eq!(negative.time_max(), None);
+        let freshness = Some(Duration::ZERO);
+        assert_eq!(negative.level(BatchUse::Query), Level::Local { freshness });
+        let zero = Parameters::of("level=auto&freshness=0s").unwrap();
+        let freshness = None;
+        assert_eq!(zero.level(BatchUse::Query), Level::OfRole { freshness });
     }
 
     proptest! {

@@ -1,253 +1,351 @@
-//! Writes that their callers do not wait for: a queue for each database, in the order of arrival.
+//! Queued writes: one queue for each database, in the order of arrival.
+//!
+//! A write stays in the queue of the node that accepted it until the leader has answered for it. It
+//! is sent again only if it certainly did not run. If that cannot be known, it counts as lost, and
+//! `wait` reports that.
+
+mod delivery;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_lite::FutureExt as _;
 use hyper::StatusCode;
+use hyper::body::Bytes;
 use ringlite_replica::{
     Error,
-    request::{Batch, BatchAnswer, Nanoseconds},
+    request::{Account, Batch, BatchAnswer, BatchUse},
 };
+use rusqlite::ffi;
 
-use super::Http;
-use super::merging;
 use super::replies::{Answer, plain};
-use super::requests::{
-    Asked, Forwardable, LOOK_AGAIN_AFTER, ask_leader, database_of, failed, told,
-};
+use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER, database_of, failed, told};
+use super::statements::{NO_STATEMENTS, Parsed};
+use super::{Http, merging, queries};
 use crate::executor;
+use crate::machine::memory::Reservation;
+use crate::users::Rights;
+use crate::wire::Principal;
+use delivery::Loss;
 
-/// Writes in one queue, and what the bodies of all queues may take. Further ones wait until there
-/// is room.
+/// Writes in one queue, and the memory of all queues. Further writes wait for space.
 const WRITES_MAX: usize = 1_024;
-const BODIES_BYTES_MAX: usize = 32 << 20;
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// The memory of a queued write apart from its body and options.
+const WRITE_BYTES: usize = 512;
+/// Losses that are remembered for the next `wait`. Older ones are only in the log.
+const UNREPORTED_MAX: usize = 4_096;
+/// A stopping node gives up when no queued write has completed for this long.
+const DRAIN_STALL_MAX: Duration = Duration::from_secs(20);
+const STOPPING: &str = "the node is stopping, and the write was not executed: use another node";
+/// Parameters that affect only the response to the client.
+const RESPONSE_PARAMETERS: [&str; 10] = [
+    "queue",
+    "wait",
+    "timeout",
+    "redirect",
+    "level",
+    "pretty",
+    "timings",
+    "associative",
+    "blob_array",
+    "raft_index",
+];
 
 #[derive(Default)]
 pub(super) struct Queues {
-    /// Those that have writes, by the names of the databases. A task runs what is in one.
-    writes: RefCell<HashMap<String, VecDeque<Queued>>>,
-    /// What the bodies of all writes take, until they have run.
-    body_bytes: Cell<usize>,
-    /// The number of the newest write.
+    /// The queues that have writes, by database. A task runs each.
+    writes: RefCell<HashMap<Rc<str>, VecDeque<Queued>>>,
+    /// The number and the memory of the writes that are queued or running.
+    unfinished: Cell<usize>,
+    memory: RefCell<Reservation>,
+    unreported: RefCell<VecDeque<Unreported>>,
+    is_draining: Cell<bool>,
+    /// The sequence number of the newest write.
     newest: Cell<u64>,
 }
 
-impl Queues {
-    pub(super) async fn drain(&self) {}
+/// The closest thing to a client's identity: HTTP clients need not keep a connection.
+type Client = (Account, IpAddr);
 
-    pub(super) fn log_unfinished(&self) {}
+/// A loss that fails the next `wait` of a client, or of any client.
+struct Unreported {
+    database: Rc<str>,
+    client: Option<Client>,
+    loss: Loss,
 }
 
-pub(super) struct Queued {
-    pub(super) asked: Asked,
-    pub(super) batch: Batch,
-    pub(super) request: Forwardable,
-    /// As it was queued.
-    pub(super) body_bytes: usize,
-    /// Each hears what became of it.
-    pub(super) ran: Vec<flume::Sender<Answer>>,
+struct Queued {
+    principal: Principal,
+    client: Client,
+    /// The query string of the request that runs it.
+    options: String,
+    /// Empty if the client only waits for earlier writes.
+    body: Bytes,
+    is_text: bool,
+    can_merge: bool,
+    /// Gets the response to a failed `wait`.
+    waiter: Option<flume::Sender<Result<(), Answer>>>,
+    /// A loss that happened while this write was queued.
+    earlier_loss: Option<Loss>,
 }
 
-/// What became of a write.
-enum End {
-    Done,
-    Refused(StatusCode),
-    Failed(Error),
-}
-
-/// Queues a write. If the caller wants to wait, he is answered when it has run.
-pub(super) async fn queue(
-    http: &Rc<Http>,
-    mut asked: Asked,
-    batch: Batch,
-    request: Forwardable,
-) -> Answer {
-    // Whoever has sent it on may hear now that it is queued. So it is for this node to find the
-    // next leader, should that be another one by then.
-    asked.is_forwarded = false;
-    let (waits, time) = (asked.parameters.has("wait"), asked.parameters.timeout());
-    let late = async {
-        executor::sleep(time).await;
-        plain(StatusCode::REQUEST_TIMEOUT, "queue wait timeout")
-    };
-    let queued = async {
-        while is_full(http, database_of(&asked.parameters)) {
-            executor::sleep(LOOK_AGAIN_AFTER).await;
-        }
-        let at_once = numbered(http, &asked);
-        let (ran, answer) = flume::bounded(1);
-        add(
-            http,
-            Queued {
-                asked,
-                batch,
-                body_bytes: request.body.len(),
-                request,
-                ran: vec![ran],
-            },
-        );
-        if !waits {
-            return at_once;
-        }
-        let stopped = |_| plain(StatusCode::SERVICE_UNAVAILABLE, "the node stops");
-        answer.recv_async().await.unwrap_or_else(stopped)
-    };
-    queued.or(late).await
-}
-
-/// What the caller of a write hears.
-fn numbered(http: &Http, asked: &Asked) -> Answer {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
-    let newest = &http.queues.newest;
-    newest.set(now.max(newest.get() + 1));
-    let json = format!("{{\"results\":[],\"sequence_number\":{}}}", newest.get());
-    told(http, &asked.parameters, json)
-}
-
-fn is_full(http: &Http, database: &str) -> bool {
-    let writes = http.queues.writes.borrow();
-    let is_long = |queue: &VecDeque<_>| queue.len() >= WRITES_MAX;
-    http.queues.body_bytes.get() > BODIES_BYTES_MAX || writes.get(database).is_some_and(is_long)
-}
-
-fn add(http: &Rc<Http>, queued: Queued) {
-    let database = database_of(&queued.asked.parameters).to_owned();
-    let body_bytes = &http.queues.body_bytes;
-    body_bytes.set(body_bytes.get() + queued.body_bytes);
-    let mut writes = http.queues.writes.borrow_mut();
-    if let Some(queue) = writes.get_mut(&database) {
-        return queue.push_back(queued);
+impl Queued {
+    fn bytes(&self) -> usize {
+        WRITE_BYTES + self.options.len() + self.body.len()
     }
-    writes.insert(database.clone(), [queued].into());
-    let shared = Rc::clone(http);
+
+    /// Returns whether a client is still waiting.
+    fn notify(&self, result: Result<(), Answer>) -> bool {
+        let waiter = self.waiter.as_ref();
+        waiter.is_some_and(|waiter| waiter.send(result).is_ok())
+    }
+}
+
+/// Queues a write. With `wait`, the response comes when it has run.
+pub(super) async fn queue(http: &Rc<Http>, asked: Asked, request: Forwardable) -> Answer {
+    let (begun, parameters) = (Instant::now(), &asked.parameters);
+    let mut write = match admit(http, &asked, request).await {
+        Ok(write) => write,
+        Err(rejection) => return rejection,
+    };
+    let (waiter, finished) = flume::bounded(1);
+    write.waiter = parameters.has("wait").then_some(waiter);
+    let queued = async {
+        add(http, database_of(parameters), write).await?;
+        if parameters.has("wait") {
+            let unknown = |_| Err(Loss::Unknown.of_own_write());
+            finished.recv_async().await.unwrap_or_else(unknown)?;
+        }
+        Ok(())
+    };
+    let late = async {
+        executor::sleep(parameters.timeout()).await;
+        Err(plain(StatusCode::REQUEST_TIMEOUT, "queue wait timeout"))
+    };
+    if let Err(failure) = queued.or(late).await {
+        return failure;
+    }
+    let time = match parameters.has("timings") {
+        true => format!("\"time\":{},", begun.elapsed().as_secs_f64()),
+        false => String::new(),
+    };
+    let number = http.queues.next_number();
+    let json = format!("{{\"results\":[],{time}\"sequence_number\":{number}}}");
+    told(http, parameters, json)
+}
+
+/// Checks the body and the permissions of a write.
+async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queued, Answer> {
+    let parameters = &asked.parameters;
+    let parsed = match request.body.trim_ascii() {
+        b"" | b"null" if parameters.has("wait") => Err(NO_STATEMENTS),
+        _ => queries::parse(asked, BatchUse::Execute, &request).await,
+    };
+    let parsed = match parsed {
+        Err(NO_STATEMENTS) if parameters.has("wait") => Ok(Parsed::default()),
+        parsed => parsed,
+    };
+    let parsed = parsed.map_err(queries::rejected)?;
+    if let Err(error) = check_permissions(http, asked, &parsed).await {
+        asked.report_denial(http, &error);
+        return Err(failed(&error));
+    }
+    let is_text = queries::is_text(&request);
+    Ok(Queued {
+        principal: asked.principal.clone(),
+        client: (asked.account, asked.address),
+        options: parameters.without(&RESPONSE_PARAMETERS),
+        body: match parsed.statements.is_empty() {
+            true => Bytes::new(),
+            false => request.body,
+        },
+        is_text,
+        can_merge: !is_text
+            && parameters.time_max().is_none()
+            && merging::are_plain(&parsed.statements),
+        waiter: None,
+        earlier_loss: None,
+    })
+}
+
+/// Denies what this node can tell that the leader would deny. The leader checks again.
+async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Result<(), Error> {
+    let (users, database) = (http.node.shards.users(), database_of(&asked.parameters));
+    let rights = users.rights(asked.account, Some(database));
+    if users.is_starting() || rights.has(Rights::READ | Rights::WRITE | Rights::SCHEMA) {
+        return Ok(());
+    }
+    if !rights.has(Rights::WRITE) && !rights.has(Rights::SCHEMA) {
+        return Ok(users.check(asked.account, Rights::WRITE, Some(database))?);
+    }
+    let denials = async |account| {
+        let batch = Batch::new(parsed.statements.clone(), BatchUse::Check);
+        let results = http.sessions.read(account, database, batch).await;
+        let results = results.ok().flatten().unwrap_or_default().into_iter();
+        results.map(|(result, _)| match result {
+            BatchAnswer::Failed(error) if error.code() == ffi::SQLITE_AUTH => Some(error),
+            _ => None,
+        })
+    };
+    let own: Vec<_> = denials(asked.account).await.collect();
+    if own.iter().all(Option::is_none) {
+        return Ok(());
+    }
+    // A reader denies some statements, such as ATTACH, to every user.
+    let mut both = own.into_iter().zip(denials(Account::NODE).await);
+    let denial = both.find_map(|(own, general)| own.filter(|_| general.is_none()));
+    denial.map_or(Ok(()), Err)
+}
+
+/// Appends a write as soon as there is space, and starts the queue's task if it has none.
+async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Answer> {
+    let queues = &http.queues;
+    loop {
+        if queues.is_draining.get() && !write.body.is_empty() {
+            return Err(plain(StatusCode::SERVICE_UNAVAILABLE, STOPPING));
+        }
+        if queues.reserve(database, write.bytes()) {
+            break;
+        }
+        executor::sleep(LOOK_AGAIN_AFTER).await;
+    }
+    let mut writes = queues.writes.borrow_mut();
+    if let Some(queue) = writes.get_mut(database) {
+        queue.push_back(write);
+        return Ok(());
+    }
+    let (http, database) = (Rc::clone(http), Rc::<str>::from(database));
+    writes.insert(Rc::clone(&database), [write].into());
     let runs = async move {
-        while let Some(write) = next(&shared, &database) {
-            let end = run(&shared, &database, &write).await;
-            let body_bytes = &shared.queues.body_bytes;
-            body_bytes.set(body_bytes.get() - write.body_bytes);
-            for ran in &write.ran {
-                let answer = match &end {
-                    End::Done => numbered(&shared, &write.asked),
-                    End::Refused(status) => plain(*status, ""),
-                    End::Failed(error) => failed(&shared, &write.asked.parameters, error),
-                };
-                // Most callers have left.
-                drop(ran.send(answer));
-            }
+        while let Some(group) = http.queues.next_group(&database) {
+            let outcomes = delivery::deliver(&http, &database, &group).await;
+            http.queues.finish(&database, group, outcomes);
         }
     };
     executor::spawn(runs).detach();
+    Ok(())
 }
 
-/// Takes the next write, together with those that can share its commit. A queue without any is
-/// over.
-fn next(http: &Http, database: &str) -> Option<Queued> {
-    let mut all = http.queues.writes.borrow_mut();
-    let queue = all.get_mut(database)?;
-    let Some(mut next) = queue.pop_front() else {
-        all.remove(database);
-        return None;
-    };
-    let others = next.takes_along(queue.iter());
-    if others > 0 {
-        next.merge(queue.drain(..others));
+impl Queues {
+    /// Rejects further writes, and waits until the queued ones have run.
+    pub(super) async fn drain(&self) {
+        self.is_draining.set(true);
+        let (mut unfinished, mut progress_at) = (self.unfinished.get(), Instant::now());
+        if unfinished > 0 {
+            info!("running {unfinished} queued writes before the node stops");
+        }
+        while unfinished > 0 && progress_at.elapsed() < DRAIN_STALL_MAX {
+            executor::sleep(LOOK_AGAIN_AFTER).await;
+            if self.unfinished.get() < unfinished {
+                progress_at = Instant::now();
+            }
+            unfinished = self.unfinished.get();
+        }
     }
-    Some(next)
-}
 
-/// Runs statements in one transaction, if they can share one and none fails. Else each waits for
-/// its turn to write by itself, so that none is given up for another one.
-async fn run_together(
-    http: &Http,
-    write: &Queued,
-    database: &str,
-) -> Result<Vec<(BatchAnswer, Nanoseconds)>, Error> {
-    let (account, batch) = (write.asked.account, write.batch.clone());
-    if batch.statements.len() < 2 || !merging::are_plain(&batch) {
-        return http.sessions.run(account, database, batch).await;
+    /// Reports the writes that can no longer run, because the node has stopped.
+    pub(super) fn abandon(&self) {
+        self.is_draining.set(true);
+        let unfinished = self.unfinished.get();
+        if unfinished > 0 {
+            error!("{unfinished} queued writes are lost: the node stopped before they completed");
+        }
+        for queue in self.writes.borrow_mut().values_mut() {
+            for write in queue.drain(..) {
+                write.notify(Err(plain(StatusCode::SERVICE_UNAVAILABLE, STOPPING)));
+            }
+        }
     }
-    let together = Batch {
-        is_transaction: true,
-        ..batch.clone()
-    };
-    match http.sessions.run(account, database, together).await {
-        Ok(answers) if failure(&answers).is_none() => return Ok(answers),
-        // It was rolled back.
-        Ok(_) | Err(Error::Sqlite { .. }) => {}
-        Err(error) => return Err(error),
+
+    fn next_number(&self) -> u64 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
+        self.newest.set(now.max(self.newest.get() + 1));
+        self.newest.get()
     }
-    let mut answers = Vec::new();
-    for statement in &*batch.statements {
-        let alone = Batch {
-            statements: [statement.clone()].into(),
-            ..batch.clone()
+
+    /// Takes the space for a write, if there is any. One write may exceed the queues' limit.
+    fn reserve(&self, database: &str, bytes: usize) -> bool {
+        let queued = self.writes.borrow().get(database).map_or(0, VecDeque::len);
+        let mut memory = self.memory.borrow_mut();
+        let is_reserved =
+            queued < WRITES_MAX && memory.bytes() <= QUEUED_BYTES_MAX && memory.grow(bytes).is_ok();
+        self.unfinished.update(|at| at + usize::from(is_reserved));
+        is_reserved
+    }
+
+    /// Takes the next write and those that can share its commit. An empty queue is removed.
+    fn next_group(&self, database: &str) -> Option<Vec<Queued>> {
+        let mut writes = self.writes.borrow_mut();
+        let queue = writes.get_mut(database)?;
+        let Some(first) = queue.front() else {
+            writes.remove(database);
+            return None;
         };
-        loop {
-            match http.sessions.run(account, database, alone.clone()).await {
-                Ok(answer) => answers.extend(answer),
-                Err(error @ Error::Sqlite { .. }) => answers.push((BatchAnswer::Failed(error), 0)),
-                Err(Error::Busy { .. }) => {
-                    executor::sleep(LOOK_AGAIN_AFTER).await;
-                    continue;
-                }
-                // Those before are done, and must not run again.
-                Err(_) if !answers.is_empty() => return Err(Error::OutcomeUnknown),
-                Err(error) => return Err(error),
-            }
-            break;
-        }
+        let mergeable = queue.iter().take_while(|write| {
+            write.can_merge && (write.client.0, &write.options) == (first.client.0, &first.options)
+        });
+        let count = merging::group_size(mergeable.map(|write| write.body.len()));
+        Some(queue.drain(..count).collect())
     }
-    Ok(answers)
-}
 
-/// Runs a write, or has the leader queue it again, for as long as it takes: nobody else would
-/// repeat it.
-async fn run(http: &Rc<Http>, database: &str, write: &Queued) -> End {
-    let attempt = async || {
-        loop {
-            match run_together(http, write, database).await {
-                // Others write, and it has not begun.
-                Err(Error::Busy { .. }) => executor::sleep(LOOK_AGAIN_AFTER).await,
-                Err(error) => return Err(error),
-                Ok(answers) => {
-                    // The callers of most writes never hear what became of them.
-                    if let Some(error) = failure(&answers) {
-                        tracing::warn!("a queued write to {database:?} has failed: {error}");
-                    }
-                    return Ok(numbered(http, &write.asked));
+    /// Releases the writes of a group, and answers their waiting clients in order.
+    fn finish(&self, database: &Rc<str>, group: Vec<Queued>, outcomes: Vec<Option<Loss>>) {
+        let mut unknown = None;
+        for (write, loss) in group.into_iter().zip(outcomes) {
+            self.unfinished.update(|unfinished| unfinished - 1);
+            let mut memory = self.memory.borrow_mut();
+            let bytes = memory.bytes() - write.bytes();
+            // Shrinking never fails.
+            let _ = memory.resize(bytes);
+            let applies = |at: &Unreported| {
+                at.database == *database && at.client.is_none_or(|at| at == write.client)
+            };
+            if let Some(loss) = &loss {
+                self.remember(database, Some(write.client), loss);
+                if *loss == Loss::Unknown {
+                    self.remember(database, None, loss);
+                    unknown = Some(Loss::Unknown);
                 }
+            }
+            if write.waiter.is_none() {
+                continue;
+            }
+            let mut unreported = self.unreported.borrow_mut();
+            let earlier = unreported.iter().find(|at| applies(at)).map(|at| &at.loss);
+            let earlier = earlier.or(write.earlier_loss.as_ref()).or(unknown.as_ref());
+            let result = match (&loss, earlier) {
+                (Some(own), _) => Err(own.of_own_write()),
+                (None, Some(earlier)) => Err(earlier.of_earlier_write()),
+                (None, None) => Ok(()),
+            };
+            if write.notify(result) {
+                unreported.retain(|at| !applies(at));
             }
         }
-    };
-    loop {
-        match ask_leader(http, &write.asked, database, &write.request, attempt).await {
-            Ok(answer) if answer.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                executor::sleep(LOOK_AGAIN_AFTER).await;
-            }
-            Ok(answer) => {
-                let status = answer.status();
-                if status == StatusCode::OK {
-                    return End::Done;
-                }
-                tracing::warn!("a queued write to {database:?} is refused: {status}");
-                return End::Refused(status);
-            }
-            Err(error) => {
-                tracing::warn!("a queued write to {database:?} has failed: {error}");
-                return End::Failed(error);
+        if unknown.is_some()
+            && let Some(queue) = self.writes.borrow_mut().get_mut(database)
+        {
+            for write in queue {
+                write.earlier_loss = Some(Loss::Unknown);
             }
         }
     }
-}
 
-/// The first error of a statement.
-fn failure(answers: &[(BatchAnswer, Nanoseconds)]) -> Option<&Error> {
-    answers.iter().find_map(|(answer, _)| match answer {
-        BatchAnswer::Failed(error) => Some(error),
-        _ => None,
-    })
+    fn remember(&self, database: &Rc<str>, client: Option<Client>, loss: &Loss) {
+        let mut unreported = self.unreported.borrow_mut();
+        unreported.retain(|at| (&at.database, at.client) != (database, client));
+        if unreported.len() >= UNREPORTED_MAX {
+            unreported.pop_front();
+        }
+        unreported.push_back(Unreported {
+            database: Rc::clone(database),
+            client,
+            loss: loss.clone(),
+        });
+    }
 }

@@ -12,8 +12,9 @@ use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{self, HeaderMap};
 
 use super::Http;
-use super::bodies::NoRoom;
+use super::bodies::Arriving;
 use super::replies::{Answer, plain};
+use super::requests::failed;
 use crate::executor;
 
 /// How long a client may pause within a body.
@@ -112,7 +113,7 @@ impl RequestBody {
     }
 
     /// Reads all of it into memory.
-    pub(super) async fn read_all(&mut self, http: &Http) -> Result<Bytes, Answer> {
+    pub(super) async fn read_all(&mut self, _: &Http) -> Result<Bytes, Answer> {
         let too_large = || {
             let text = format!("a body may have {BODY_BYTES_MAX} bytes, after decompression");
             plain(StatusCode::PAYLOAD_TOO_LARGE, text)
@@ -120,15 +121,12 @@ impl RequestBody {
         if self.incoming.size_hint().lower() > BODY_BYTES_MAX as u64 {
             return Err(too_large());
         }
-        let mut body = http.bodies.begin();
+        let mut body = Arriving::default();
         while let Some(chunk) = self.next().await? {
             if body.len() + chunk.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
-            if let Err(NoRoom) = body.push(&chunk) {
-                let text = "the node holds too many large bodies at this moment: try again";
-                return Err(plain(StatusCode::SERVICE_UNAVAILABLE, text));
-            }
+            body.push(&chunk).map_err(|error| failed(&error.into()))?;
         }
         Ok(body.into_bytes())
     }

@@ -1,6 +1,5 @@
 //! What a caller asks, and who answers it: this node or the leader.
 
-use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -15,19 +14,21 @@ use rusqlite::ffi;
 
 use super::Http;
 use super::answers;
-use super::bodies::NoRoom;
-use super::forwarding::{self, Unanswered};
+use super::forwarding::{self, NO_LEADER, Progress, Unanswered};
 use super::parameters::Parameters;
-use super::replies::{Answer, JSON, answer, plain, without_room};
+use super::replies::{Answer, JSON, answer, plain};
 use crate::executor;
+use crate::machine::memory::Reservation;
 use crate::wire::Principal;
 
 /// The database of callers who name none.
 const DATABASE: &str = "main.db";
 /// The header that names the node which has answered.
-const SERVED_BY: &str = "x-rqlite-served-by";
+pub(super) const SERVED_BY: &str = "x-rqlite-served-by";
 /// The time between two looks whether the leader that was asked is still the leader.
 const LOOK_FOR_LOSS_AFTER: Duration = Duration::from_millis(100);
+/// How long a former leader gets to answer a write. After a leadership transfer it always does.
+const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 /// The time between two looks for a leader.
 pub(super) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
@@ -63,7 +64,7 @@ pub(super) struct Forwardable {
 }
 
 impl Forwardable {
-    fn only_reads(&self) -> bool {
+    pub(super) fn only_reads(&self) -> bool {
         self.parts.method == Method::GET || self.parts.uri.path().starts_with("/db/query")
     }
 }
@@ -88,79 +89,71 @@ pub(super) async fn ask_leader(
                 }
                 return Ok(answer);
             }
-            Err(Error::NotLeader { .. }) if asked.is_forwarded => {
-                // Whoever has sent it looks for the next leader.
-                return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, "leader not found"));
+            Err(Error::NotLeader { .. } | Error::Stopped | Error::Removed)
+                if asked.is_forwarded =>
+            {
+                // The node that forwarded it looks for the next leader.
+                return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, NO_LEADER));
             }
             Err(Error::NotLeader { .. }) => {}
             Err(error) => return Err(error),
         }
         if let Some(leader) = http.node.leader_of(database) {
-            // Whoever has queued a write does not come again.
-            if asked.parameters.has("redirect") && !asked.parameters.has("queue") {
+            if asked.parameters.has("redirect") {
                 return Ok(redirected(http, &leader, request));
             }
             // In a box, so that requests that are answered here have no room for it.
             let forwarded = Box::pin(async {
-                let is_sent = Cell::new(false);
+                let progress = Progress::default();
                 let as_whom = &asked.principal;
-                let forwarded = forwarding::forward(http, &leader, as_whom, request, &is_sent);
-                forwarded.or(lost(http, database, &leader, &is_sent)).await
+                let forwarded = forwarding::forward(http, &leader, as_whom, request, &progress);
+                let lost = lost(http, database, &leader, request, &progress);
+                forwarded.or(lost).await
             });
             match forwarded.await {
-                Ok(answer) if answer.status() != StatusCode::SERVICE_UNAVAILABLE => {
-                    return Ok(answer);
-                }
-                Ok(_) | Err(Unanswered::NotSent) => {}
+                Ok(answer) => return Ok(answer),
+                Err(Unanswered::NotExecuted) => {}
                 Err(Unanswered::Unknown) if request.only_reads() => {}
                 Err(Unanswered::Unknown) => return Err(Error::OutcomeUnknown),
             }
         }
         if Instant::now() >= deadline {
-            return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, "leader not found"));
+            return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, NO_LEADER));
         }
         executor::sleep(LOOK_AGAIN_AFTER).await;
     }
 }
 
-/// As [`ask_leader`], and tells the caller what went wrong.
-pub(super) async fn at_leader(
-    http: &Rc<Http>,
-    asked: &Asked,
-    database: &str,
-    request: &Forwardable,
-    attempt: impl AsyncFn() -> Result<Answer, Error>,
-) -> Answer {
-    let answered = ask_leader(http, asked, database, request, attempt).await;
-    answered.unwrap_or_else(|error| failed(http, &asked.parameters, &error))
-}
-
 /// An answer in JSON.
-pub(super) fn told(http: &Http, parameters: &Parameters, json: String) -> Answer {
+pub(super) fn told(_: &Http, parameters: &Parameters, json: String) -> Answer {
     let json = match parameters.has("pretty") {
-        true => answers::pretty(&json),
-        false => json,
+        true => answers::pretty(json.as_bytes()),
+        false => json.into_bytes(),
     };
-    match http.bodies.hold(json.into_bytes()) {
-        Ok(json) => answer(StatusCode::OK, JSON, json),
-        Err(NoRoom) => without_room(),
-    }
+    let json = Reservation::unchecked(json.len()).attach(json);
+    answer(StatusCode::OK, JSON, json)
 }
 
-/// Returns when the leader is another one: the one before may never answer.
+/// Returns when `leader` no longer leads and may never answer.
 async fn lost<T>(
     http: &Http,
     database: &str,
     leader: &str,
-    is_sent: &Cell<bool>,
+    request: &Forwardable,
+    progress: &Progress,
 ) -> Result<T, Unanswered> {
-    while http.node.leader_of(database).as_deref() == Some(leader) {
+    let mut led_at = Instant::now();
+    loop {
         executor::sleep(LOOK_FOR_LOSS_AFTER).await;
+        if http.node.leader_of(database).as_deref() == Some(leader) {
+            led_at = Instant::now();
+        } else if !progress.is_sent()
+            || request.only_reads()
+            || led_at.elapsed() >= FORMER_LEADER_TIME_MAX
+        {
+            return Err(progress.unanswered());
+        }
     }
-    Err(match is_sent.get() {
-        true => Unanswered::Unknown,
-        false => Unanswered::NotSent,
-    })
 }
 
 /// Sends a caller who wants that to the leader.
@@ -184,22 +177,21 @@ pub(super) fn database_of(parameters: &Parameters) -> &str {
     parameters.get("database").unwrap_or(DATABASE)
 }
 
-/// What a caller hears whose request has failed as a whole.
-pub(super) fn failed(http: &Http, parameters: &Parameters, error: &Error) -> Answer {
-    let words = match error {
-        Error::Sqlite {
-            code: ffi::SQLITE_AUTH,
-            ..
-        } => return plain(StatusCode::UNAUTHORIZED, error.to_string()),
-        Error::TooStale { .. } => "stale read".to_owned(),
-        error => error.to_string(),
+/// The response to a request that failed for another reason than an SQL statement. Clients retry
+/// 5xx statuses, so an unknown outcome has none of them.
+pub(super) fn failed(error: &Error) -> Answer {
+    let status = match (error, error.code() & 0xff) {
+        (Error::OutcomeUnknown, _) => StatusCode::CONFLICT,
+        (Error::Sqlite { .. } | Error::Misuse { .. }, code) => match code {
+            ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,
+            ffi::SQLITE_NOTFOUND => StatusCode::NOT_FOUND,
+            ffi::SQLITE_TOOBIG => StatusCode::PAYLOAD_TOO_LARGE,
+            ffi::SQLITE_FULL => StatusCode::INSUFFICIENT_STORAGE,
+            _ if matches!(error, Error::Misuse { .. }) => StatusCode::BAD_REQUEST,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        },
+        // Nothing was done.
+        _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let error = answers::text(&words);
-    // Most clients look only at the results, and would take a write for done. But they look for a
-    // read that is too old.
-    let json = match error.contains("stale read") {
-        true => format!("{{\"results\":[],\"error\":{error}}}"),
-        false => format!("{{\"results\":[{{\"error\":{error}}}]}}"),
-    };
-    told(http, parameters, json)
+    plain(status, error.to_string())
 }

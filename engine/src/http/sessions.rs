@@ -14,6 +14,7 @@ use ringlite_replica::{
         SessionOptions, Work,
     },
 };
+use rusqlite::ffi;
 
 use super::Http;
 use crate::api::Remote;
@@ -22,7 +23,6 @@ use crate::shard::commands::ShardCommand;
 use crate::shard::waiting::Asker;
 use crate::sql::Access;
 use crate::users::Rights;
-use crate::wire::read_level::ReadLevel;
 
 /// Sessions of one account on one database that are opened at once: each takes some 150 KB.
 const OPEN_AT_ONCE: usize = 32;
@@ -31,6 +31,9 @@ const PATIENCE: Duration = Duration::from_millis(5);
 /// How many of them are kept, and for how long.
 const IDLE_MAX: usize = 64;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The result of each statement of a request, and its duration.
+pub(super) type Results = Vec<(BatchAnswer, Nanoseconds)>;
 
 /// Whose they are, and on which database.
 type Key = (Account, String);
@@ -163,7 +166,7 @@ impl Sessions {
         account: Account,
         database: &str,
         batch: Batch,
-    ) -> Result<Vec<(BatchAnswer, Nanoseconds)>> {
+    ) -> Result<Results> {
         let key = (account, database.to_owned());
         let pool = Rc::clone(self.pools.borrow_mut().entry(key).or_default());
         loop {
@@ -195,7 +198,7 @@ impl Sessions {
                     return Ok(answers);
                 }
                 Ok(other) => unreachable!("statements are answered one by one, not by {other:?}"),
-                Err(error) => return Err(error),
+                Err(error) => return as_result(error),
             }
         }
     }
@@ -218,20 +221,6 @@ impl Sessions {
             }
             pool.open.get() > 0
         });
-    }
-
-    /// Has the node do something that is not SQL, if it leads the shard of the database.
-    pub(super) async fn administer(
-        &self,
-        account: Account,
-        database: &str,
-        requests: Vec<Request>,
-    ) -> Result<()> {
-        let session = self.dedicated(account, database);
-        for request in requests {
-            session.ask(request).await?;
-        }
-        Ok(())
     }
 
     /// A new session at the shard of the database, outside the pools.
@@ -277,30 +266,38 @@ impl Sessions {
         answer.recv_async().await.map_err(|_| Error::Stopped)?
     }
 
-    /// Runs statements that read on what this node has applied.
+    /// Runs statements on this node's data. `None`: the database is not here, or a statement would
+    /// write.
     pub(super) async fn read(
         &self,
         account: Account,
         database: &str,
         batch: Batch,
-        freshness: Option<Duration>,
-    ) -> Result<Vec<(BatchAnswer, Nanoseconds)>> {
+    ) -> Result<Option<Results>> {
         let shard = self.node.shards.of(database);
         let shard = shard.ok_or(Error::NotLeader { leader: None })?;
         let name = database.to_owned();
         let (reply, opened) = flume::bounded(1);
         let asked = shard.commands.send(ShardCommand::Read { name, reply });
         asked.map_err(|_| Error::Stopped)?;
-        let database = opened.recv_async().await.map_err(|_| Error::Stopped)??;
-        let level = ReadLevel::Local {
-            index_min: 0,
-            staleness_max: freshness,
+        let database = match opened.recv_async().await.map_err(|_| Error::Stopped)? {
+            Err(error) if error.code() == ffi::SQLITE_NOTFOUND => return Ok(None),
+            opened => opened?,
         };
         let access = Access::of(self.node.shards.users(), account);
-        shard
-            .readers
-            .batch_async(access, level, database, batch)
-            .await
+        let read = shard.readers.batch_async(access, database, batch).await;
+        read.or_else(|error| as_result(error).map(Some))
+    }
+}
+
+/// An SQL error that ends a whole batch, such as a failed COMMIT or a timeout, becomes its only
+/// result. Other errors are failures of the request.
+fn as_result(error: Error) -> Result<Results> {
+    match error {
+        Error::Sqlite { code, .. } | Error::Misuse { code, .. } if code != ffi::SQLITE_AUTH => {
+            Ok(vec![(BatchAnswer::Failed(error), 0)])
+        }
+        error => Err(error),
     }
 }
 

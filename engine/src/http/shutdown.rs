@@ -5,7 +5,7 @@
 //! they do as soon as it no longer leads. Until then it answers 503, which means "not executed".
 
 use std::cell::{Cell, RefCell};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt as _;
@@ -43,11 +43,11 @@ impl Shutdown {
     /// current response. `is_peer` says whether it has carried a request of another node.
     pub(super) async fn supervise<C: Future>(
         &self,
-        mut connection: Pin<&mut C>,
+        connection: C,
         is_peer: &Cell<bool>,
         close: impl FnOnce(Pin<&mut C>),
     ) -> C::Output {
-        let closing = self.closing.clone();
+        let (mut connection, closing) = (pin!(connection), self.closing.clone());
         let stops = async {
             // Nothing is sent: the channel closes.
             let _ = closing.recv_async().await;
@@ -82,8 +82,8 @@ pub(super) async fn run(http: &Http, steps: flume::Receiver<StopStep>) {
                 drop(stop_shards);
             }
             StopStep::Close(completed) => {
+                http.queues.abandon();
                 http.shutdown.close().await;
-                http.queues.log_unfinished();
                 return drop(completed);
             }
         }

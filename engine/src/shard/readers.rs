@@ -3,7 +3,7 @@
 //! wait for the shard's core.
 //!
 //! The shard publishes at the end of its turns what a reader has to know: what is applied, whether
-//! it leads, and when it last heard of a leader. How far each database is committed its connections
+//! it leads, and how current its data is. How far each database is committed its connections
 //! know by themselves (`ringlite_vfs::Database::show_committed`).
 
 mod freshness;
@@ -25,8 +25,10 @@ use super::clock;
 use crate::client::leadership::Leadership;
 use crate::deadline;
 use crate::machine::cores::WorkerCores;
+use crate::machine::memory::Reservation;
 use crate::sql::direct::Direct;
 use crate::sql::reader::{ReadFailure, ReadStopper, Reader};
+use crate::sql::settings::ForeignKeysDefault;
 use crate::sql::{Access, RunLimits};
 use crate::tls::Tls;
 use crate::wire::read_level::ReadLevel;
@@ -43,6 +45,7 @@ const ATTEMPTS: usize = 3;
 pub(crate) struct ReadDatabase {
     id: DatabaseId,
     handle: ringlite_vfs::Database,
+    foreign_keys: ForeignKeysDefault,
     idle: Mutex<Vec<SharedReader>>,
     /// What each connection is at.
     places: Mutex<Vec<Weak<Place>>>,
@@ -84,10 +87,15 @@ impl Drop for AwaitedRead {
 }
 
 impl ReadDatabase {
-    pub(crate) fn new(id: DatabaseId, handle: ringlite_vfs::Database) -> Self {
+    pub(crate) fn new(
+        id: DatabaseId,
+        handle: ringlite_vfs::Database,
+        foreign_keys: ForeignKeysDefault,
+    ) -> Self {
         Self {
             id,
             handle,
+            foreign_keys,
             idle: Mutex::default(),
             places: Mutex::default(),
         }
@@ -111,7 +119,8 @@ impl ReadDatabase {
                 return Ok(idle);
             }
         }
-        let reader = Reader::connect(self.id, &self.handle)?;
+        let mut reader = Reader::connect(self.id, &self.handle)?;
+        reader.follow(self.foreign_keys.clone());
         let place = Arc::new(Place {
             stopper: reader.stopper(),
             read: Mutex::default(),
@@ -202,11 +211,6 @@ impl Readers {
         }
     }
 
-    /// A leader was heard of at this time, or a moment later.
-    pub(crate) fn heard_leader(&self, at: Instant) {
-        self.leader_reported(at, 1);
-    }
-
     /// A message of the leader arrived at this time, or a moment later. It reported this commit
     /// index, which is 0 if the leader sends this node no log.
     pub(crate) fn leader_reported(&self, at: Instant, commit: u64) {
@@ -214,7 +218,7 @@ impl Readers {
         self.freshness.heard(at, commit, applied);
     }
 
-    /// Whether this node hears a leader but does not get its data in time, as on a spare.
+    /// Whether this node does not keep up with the leader, as a spare never does.
     pub(crate) fn lags(&self) -> bool {
         !self.leadership.is_serving() && self.freshness.lags()
     }
@@ -480,19 +484,41 @@ impl Readers {
         .await
     }
 
-    /// Runs statements that read, for anybody, on another thread.
-    pub(crate) async fn batch_async(
+    /// Runs a network client's statement on another thread. Its rows count in the memory budget.
+    pub(crate) async fn query_counted(
         self: &Arc<Self>,
         access: Option<Access>,
         level: ReadLevel,
         database: Arc<ReadDatabase>,
-        batch: Batch,
-    ) -> Result<Vec<(BatchAnswer, Nanoseconds)>> {
+        sql: String,
+        bytes_max: usize,
+    ) -> Result<(RowBatch, Reservation)> {
         let reader = (SessionId(0), access);
         self.read_async(reader, level, database, move |reader, limits| {
-            reader.batch(batch.clone(), limits)
+            reader.query_counted(&sql, bytes_max, limits)
         })
         .await
+    }
+
+    /// Runs a batch on this node's data, on another thread. `None`: a statement would write.
+    pub(crate) async fn batch_async(
+        self: &Arc<Self>,
+        access: Option<Access>,
+        database: Arc<ReadDatabase>,
+        batch: Batch,
+    ) -> Result<Option<Vec<(BatchAnswer, Nanoseconds)>>> {
+        let level = ReadLevel::Local {
+            index_min: 0,
+            staleness_max: None,
+        };
+        let ask = move |reader: &mut Reader, limits: &RunLimits| match reader
+            .batch(batch.clone(), limits)
+        {
+            Err(ReadFailure::Writes) => Ok(Ok(None)),
+            answers => Ok(answers?.map(Some)),
+        };
+        self.read_async((SessionId(0), access), level, database, ask)
+            .await
     }
 
     /// Runs something of the program on a thread of the node's, as it may block.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ringlite_replica::{
     Error, Replica, Result,
-    request::{Account, Reply, SessionId},
+    request::{Account, Reply},
 };
 
 use super::Shard;
@@ -88,12 +88,10 @@ impl Shard {
         sql: String,
     ) -> Result<Reply> {
         let database = self.read_database(database)?;
-        let parameters = Vec::new();
-        let reader = (SessionId(0), Access::of(self.shards.users(), account));
-        self.readers
-            .query_async(reader, level, database, sql, parameters, READ_BYTES_MAX)
-            .await
-            .map(Reply::Rows)
+        let access = Access::of(self.shards.users(), account);
+        let readers = &self.readers;
+        let read = readers.query_counted(access, level, database, sql, READ_BYTES_MAX);
+        read.await.map(|(rows, _memory)| Reply::Rows(rows))
     }
 
     /// Opens a database for readers on other threads.
@@ -117,7 +115,11 @@ impl Shard {
                 format!("there is no database named {name:?} on this node"),
             ));
         };
-        let database = Arc::new(ReadDatabase::new(id, handle.clone()));
+        let database = Arc::new(ReadDatabase::new(
+            id,
+            handle.clone(),
+            sql.foreign_keys_default(),
+        ));
         self.readers.insert(name, Arc::clone(&database));
         Ok(database)
     }

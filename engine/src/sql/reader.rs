@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use ringlite_replica::{
     DatabaseId, Error,
-    request::{Batch, BatchAnswer, Nanoseconds, Outcome, Reply, StopReason, Work},
+    request::{Batch, BatchAnswer, Nanoseconds, Outcome, Reply, StopReason},
     rows::{RowBatch, Value},
 };
 use ringlite_vfs::Database;
@@ -15,7 +15,9 @@ use super::RunLimits;
 use super::access::Access;
 use super::direct::Direct;
 use super::session::{SqlSession, Stop, Wanted, too_many_parameters};
+use super::settings::ForeignKeysDefault;
 use super::watch::Stopper;
+use crate::machine::memory::Reservation;
 
 /// A read-only connection, which sees what is committed.
 pub struct Reader {
@@ -52,6 +54,11 @@ impl ReadStopper {
 impl Reader {
     pub(crate) fn stopper(&self) -> ReadStopper {
         ReadStopper(Arc::clone(self.session.stopper()))
+    }
+
+    /// Makes `PRAGMA foreign_keys` report the cluster's default.
+    pub(crate) fn follow(&mut self, default: ForeignKeysDefault) {
+        self.session.follow(default);
     }
 
     pub fn connect(id: DatabaseId, database: &Database) -> Result<Self, Error> {
@@ -96,7 +103,7 @@ impl Reader {
         limits: &RunLimits,
     ) -> Result<Result<Vec<(BatchAnswer, Nanoseconds)>, Error>, ReadFailure> {
         self.session.stopper().watch.begin(limits, false, false);
-        match self.session.run(Work::Batch(batch)) {
+        match self.session.batch_here(batch) {
             Outcome::NeedsWriteLock(_) => answered(Stop::NeedsWriteLock),
             Outcome::Failed(error) => answered(Stop::Failed(error)),
             Outcome::Reply(Reply::Batch { answers, .. }) => Ok(Ok(answers)),
@@ -114,6 +121,42 @@ impl Reader {
         limits: &RunLimits,
         is_own: bool,
     ) -> Result<Result<RowBatch, Error>, ReadFailure> {
+        let rows = self.gather(sql, parameters, limits, is_own, |bytes| {
+            match bytes > bytes_max {
+                true => Err(Error::result_too_large()),
+                false => Ok(()),
+            }
+        })?;
+        Ok(rows.map(|(rows, _)| rows))
+    }
+
+    /// The same for a network client, whose rows count in the memory budget.
+    pub(crate) fn query_counted(
+        &mut self,
+        sql: &str,
+        bytes_max: usize,
+        limits: &RunLimits,
+    ) -> Result<Result<(RowBatch, Reservation), Error>, ReadFailure> {
+        let mut memory = Reservation::default();
+        let rows = self.gather(sql, &[], limits, true, |bytes| match bytes > bytes_max {
+            true => Err(Error::result_too_large()),
+            false => Ok(memory.resize(bytes)?),
+        })?;
+        Ok(rows.and_then(|(rows, bytes)| {
+            memory.resize(bytes)?;
+            Ok((rows, memory))
+        }))
+    }
+
+    /// Returns the rows and their memory. Before each row, `admit` gets the memory so far.
+    fn gather(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        limits: &RunLimits,
+        is_own: bool,
+        mut admit: impl FnMut(usize) -> Result<(), Error>,
+    ) -> Result<Result<(RowBatch, usize), Error>, ReadFailure> {
         let session = &mut self.session;
         let arrange = |wanted: Wanted<'_>| match parameters.len() > wanted.parameters() {
             true => Err(too_many_parameters(wanted.parameters(), parameters.len()).into()),
@@ -139,8 +182,10 @@ impl Reader {
         let mut bytes = 0;
         let read = loop {
             match session.next_row(&mut running) {
-                Ok(Some(_)) if bytes > bytes_max => break Err(Error::result_too_large()),
                 Ok(Some((row, row_bytes))) => {
+                    if let Err(error) = admit(bytes) {
+                        break Err(error);
+                    }
                     bytes += row_bytes;
                     batch.rows.push(row);
                 }
@@ -150,7 +195,7 @@ impl Reader {
         };
         let ended = session.end_statement(running);
         match read.and(ended) {
-            Ok(()) => Ok(Ok(batch)),
+            Ok(()) => Ok(Ok((batch, bytes))),
             Err(error) => answered(Stop::Failed(error)),
         }
     }

@@ -65,10 +65,9 @@ impl Freshness {
         }
     }
 
-    /// Whether the node hears a leader but does not get its data in time.
+    /// Whether the node has never been up to date, or hears a leader without getting its data.
     pub(super) fn lags(&self) -> bool {
         match (self.heard_at.load(Relaxed), self.current_at.load(Relaxed)) {
-            (NEVER, _) => false,
             (_, NEVER) => true,
             (heard, current) => Duration::from_nanos(heard.saturating_sub(current)) > LAG_MAX,
         }
@@ -97,7 +96,7 @@ mod tests {
         let freshness = Freshness::new();
         let at = |seconds| freshness.base + Duration::from_secs(seconds);
         let is_fresh = || freshness.check(Duration::MAX).is_ok();
-        assert!(!is_fresh() && !freshness.lags());
+        assert!(!is_fresh() && freshness.lags());
         // A spare.
         freshness.heard(at(1), 0, 5);
         assert!(!is_fresh() && freshness.lags());

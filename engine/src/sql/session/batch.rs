@@ -1,12 +1,13 @@
 //! Statements that run one after the other, with an answer for each.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_replica::{
     Error,
     request::{Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Outcome, Reply, Work},
-    rows::RowBatch,
+    rows::{PackedRows, Value},
 };
 use rusqlite::ffi;
 
@@ -14,10 +15,13 @@ use super::super::authorizer;
 use super::super::statement::{Statement, Step};
 use super::kept::Ready;
 use super::slow::Asked;
-use super::{SqlSession, Stop, too_many_rows};
+use super::{PAUSE_BYTES, SqlSession, Stop};
+use crate::printable::shorten;
 
-/// What all rows of a batch may take together, in bytes.
+/// The limit for the packed rows of one statement.
 const ROWS_BYTES_MAX: usize = 64 << 20;
+/// Memory for rows is reserved in steps of this size.
+const RESERVE_BYTES: usize = 4 << 10;
 
 impl SqlSession {
     pub(super) fn batch(&mut self, mut batch: Batch) -> Outcome {
@@ -31,6 +35,16 @@ impl SqlSession {
         }
     }
 
+    /// Runs a batch on a reader. Unlike [`SqlSession::run`], this keeps an interrupt that came just
+    /// before.
+    pub(in super::super) fn batch_here(&mut self, batch: Batch) -> Outcome {
+        self.begin_run();
+        match self.batch(batch) {
+            Outcome::Failed(error) => Outcome::Failed(self.told(error)),
+            outcome => outcome,
+        }
+    }
+
     fn run_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
         if let Some(time) = batch.time_max {
             self.stopper.watch.shorten(Duration::from_nanos(time));
@@ -40,25 +54,41 @@ impl SqlSession {
             batch.progress.has_begun = true;
         }
         let statements = batch.statements.clone();
+        let answers = &mut batch.progress.answers;
+        answers.reserve_exact(statements.len() - answers.len());
         while let Some(statement) = statements.get(batch.progress.answers.len()) {
             let begun = Instant::now();
-            let answer = match self.run_statement(statement, batch) {
+            let mut answer = match self.run_statement(statement, batch) {
                 Ok(answer) => answer,
                 Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
                 // Nobody awaits the others, or they had no time either.
                 Err(Stop::Failed(error)) if error.is_interrupt() => return Err(error.into()),
+                // Nothing is committed, so the client can retry the whole request.
+                Err(Stop::Failed(error @ Error::Busy { .. }))
+                    if batch.is_transaction || batch.usage == BatchUse::Query =>
+                {
+                    self.abort()?;
+                    return Err(error.into());
+                }
                 Err(Stop::Failed(error)) => BatchAnswer::Failed(error),
             };
+            let has_memory = count_failure(batch, &mut answer);
             (batch.progress.from, batch.progress.parameters_used) = (0, 0);
+            batch.progress.executed = Executed::default();
             let has_failed = matches!(answer, BatchAnswer::Failed(_));
             let time = begun.elapsed();
             self.note_time(&Asked::Text(Arc::clone(&statement.sql)), time);
             let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
             batch.progress.answers.push((answer, time));
             self.was_outside |= !self.in_transaction();
-            if has_failed && batch.is_transaction {
+            // As in rqlite, the other queries of a read transaction still run.
+            let continues = has_memory && batch.usage == BatchUse::Query && self.in_transaction();
+            if has_failed && batch.is_transaction && !continues {
                 self.abort()?;
                 return Ok(());
+            }
+            if !has_memory {
+                break;
             }
             // Many are long although each is short.
             let has_more = batch.progress.answers.len() < statements.len();
@@ -66,8 +96,24 @@ impl SqlSession {
                 return Err(Error::interrupted().into());
             }
         }
+        self.end_batch(batch)
+    }
+
+    fn end_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        // A setting lasts only as long as its request, so one that nothing has used is an error.
+        if !batch.keeps_transaction
+            && let Err(error) = self.check_settings_used()
+            && let Some((last, _)) = batch.progress.answers.last_mut()
+            && !matches!(last, BatchAnswer::Failed(_))
+        {
+            *last = BatchAnswer::Failed(error);
+            if batch.is_transaction {
+                self.abort()?;
+            }
+        }
         match (batch.is_transaction, self.in_transaction()) {
             (true, true) => self.control("COMMIT"),
+            (false, true) if batch.keeps_transaction => Ok(()),
             (false, true) => {
                 // Whoever has the session next would go on in it.
                 self.abort()?;
@@ -108,85 +154,214 @@ impl SqlSession {
         all: &BatchStatement,
         batch: &mut Batch,
     ) -> Result<BatchAnswer, Stop> {
-        let mut answer = BatchAnswer::Executed(Executed::default());
-        let progress = &mut batch.progress;
-        while let Some(mut ready) = self.take_text(&all.sql, progress.from)? {
-            let given = all.parameters.iter().skip(progress.parameters_used);
-            let mut taken = 0;
-            let mut given = given.cloned().inspect(|_| taken += 1);
-            let ran = match ready.statement.arrange(&mut given, &all.named) {
-                Ok(parameters) => {
-                    let bytes = &mut progress.row_bytes;
-                    let form = (batch.usage, batch.names_tables);
-                    self.run_one(&mut ready.statement, &parameters, form, bytes)
-                }
-                Err(error) => Err(error.into()),
+        let mut answer = BatchAnswer::Executed(batch.progress.executed);
+        let mut answer_bytes = 0;
+        while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
+            // Only the last statement of a text has a result.
+            drop(answer);
+            let given = &all.parameters[batch.progress.parameters_used..];
+            let ran = match batch.usage {
+                BatchUse::Check => self.check_one(&ready.statement).map_err(Stop::Failed),
+                _ => arrange(&ready.statement, given, &all.named)
+                    .map_err(Stop::Failed)
+                    .and_then(|(parameters, taken)| {
+                        let ran = self.run_one(&mut ready.statement, &parameters, batch)?;
+                        batch.progress.parameters_used += taken;
+                        Ok(ran)
+                    }),
             };
             self.put_back(ready.statement, ready.home);
-            answer = ran?;
-            progress.from = ready.end;
-            progress.parameters_used += taken;
+            (answer, answer_bytes) = ran?;
+            batch.progress.from = ready.end;
         }
+        batch.progress.answer_bytes += answer_bytes;
         Ok(answer)
     }
 
+    fn check_one(&self, statement: &Statement) -> Result<(BatchAnswer, usize), Error> {
+        self.check_rights(statement)?;
+        Ok((BatchAnswer::Executed(Executed::default()), 0))
+    }
+
+    /// Returns the result and its memory.
     fn run_one(
         &mut self,
         statement: &mut Statement,
-        parameters: &[ringlite_replica::rows::Value],
-        (usage, names_tables): (BatchUse, bool),
-        row_bytes: &mut usize,
-    ) -> Result<BatchAnswer, Stop> {
-        if usage == BatchUse::Query && !statement.is_readonly() {
+        parameters: &[Value],
+        batch: &mut Batch,
+    ) -> Result<(BatchAnswer, usize), Stop> {
+        if batch.usage == BatchUse::Query && !only_reads(statement) {
             let what = "attempt to change database via query operation";
             return Err(Error::misuse(ffi::SQLITE_READONLY, what).into());
         }
         let step = self.start(statement, parameters)?;
-        let step = self.skip_empty_rows(statement, step)?;
-        let tells_rows = statement.has_columns()
-            && (usage != BatchUse::Execute || statement.explains() || statement.is_write_of_rows());
-        if tells_rows {
-            return self.read_all(statement, step, names_tables, row_bytes);
+        let mut step = self.skip_empty_rows(statement, step)?;
+        let returns_rows = batch.usage != BatchUse::Execute
+            || statement.explains()
+            || statement.is_write_of_rows();
+        if statement.has_columns() && returns_rows {
+            return Ok(self.read_all(statement, step, batch)?);
         }
-        let mut step = step;
         while step == Step::Row {
             step = self.step(statement)?;
         }
-        Ok(BatchAnswer::Executed(match statement.is_write_of_rows() {
-            true => self.executed_counts(),
-            false => Executed::default(),
-        }))
+        if statement.is_write_of_rows() {
+            batch.progress.executed = self.executed_counts();
+        }
+        Ok((BatchAnswer::Executed(batch.progress.executed), 0))
     }
 
+    /// Gathers the rows, and counts the memory of each value before it is copied.
     fn read_all(
         &self,
         statement: &mut Statement,
         mut step: Step,
-        names_tables: bool,
-        bytes: &mut usize,
-    ) -> Result<BatchAnswer, Stop> {
-        let columns = match names_tables {
+        batch: &Batch,
+    ) -> Result<(BatchAnswer, usize), Error> {
+        let columns = match batch.names_tables {
             true => statement.columns_of_tables(),
             false => statement.columns(),
         };
-        let declared = statement.declared_types();
-        let mut rows = Vec::new();
-        while step == Step::Row {
-            let (row, row_bytes) = statement.row()?;
-            rows.push(row);
-            *bytes += row_bytes;
-            if *bytes > ROWS_BYTES_MAX {
-                // It commits now, and not if that fails.
-                self.reset(statement)?;
-                return Err(too_many_rows(!statement.is_readonly()).into());
+        let mut rows = PackedRows::new(columns, statement.declared_types());
+        let writes = !only_reads(statement);
+        let mut size = ResultSize::new(batch);
+        let mut gathered = size.add(rows.overhead_bytes());
+        let mut checked_at = 0;
+        while gathered.is_ok() && step == Step::Row {
+            gathered = statement.values().enumerate().try_for_each(|(at, value)| {
+                let value = value?;
+                size.add(PackedRows::bytes_of(value))?;
+                rows.push(at, value);
+                // Large values take long in few steps of SQLite. A write is not abandoned here.
+                if size.bytes >= checked_at + PAUSE_BYTES {
+                    checked_at = size.bytes;
+                    if self.stopper.watch.must_stop() && !writes {
+                        return Err(Error::interrupted());
+                    }
+                }
+                Ok(())
+            });
+            if gathered.is_ok() {
+                step = self.step(statement)?;
             }
-            step = self.step(statement)?;
         }
-        let rows = RowBatch {
-            columns,
-            rows,
-            complete: true,
-        };
-        Ok(BatchAnswer::Rows { rows, declared })
+        if let Err(error) = gathered {
+            drop(rows);
+            // Other requests need the memory more urgently than this batch's next statement.
+            reserve(batch, 0)?;
+            // A write commits now.
+            self.reset(statement)?;
+            return Err(match writes && !batch.is_transaction {
+                true => rows_not_returned(),
+                false => error,
+            });
+        }
+        rows.finish();
+        Ok((BatchAnswer::Rows(Box::new(rows)), size.bytes))
     }
+}
+
+/// The memory of the result that is being gathered.
+struct ResultSize<'a> {
+    batch: &'a Batch,
+    bytes: usize,
+    reserved_bytes: usize,
+}
+
+impl<'a> ResultSize<'a> {
+    fn new(batch: &'a Batch) -> Self {
+        Self {
+            batch,
+            bytes: 0,
+            reserved_bytes: 0,
+        }
+    }
+
+    fn add(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes += bytes;
+        if self.bytes > ROWS_BYTES_MAX {
+            return Err(too_large(format!(
+                "the result is larger than the limit of {} MiB for one statement: select fewer \
+                 rows or columns, for example with LIMIT",
+                ROWS_BYTES_MAX >> 20
+            )));
+        }
+        if self.bytes > self.reserved_bytes {
+            self.reserved_bytes = self.bytes.next_multiple_of(RESERVE_BYTES);
+            reserve(self.batch, self.reserved_bytes)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reserves memory in addition to that of the batch's finished statements.
+fn reserve(batch: &Batch, bytes: usize) -> Result<(), Error> {
+    let meter = batch.meter.as_ref();
+    meter.map_or(Ok(()), |at| at.set(batch.progress.answer_bytes + bytes))
+}
+
+/// Counts an error message, which can quote a value of any size. Returns false if there is no memory
+/// for it: the batch ends then, and the error says so.
+fn count_failure(batch: &mut Batch, answer: &mut BatchAnswer) -> bool {
+    const QUOTED_CHARACTERS_MAX: usize = 200;
+    let BatchAnswer::Failed(Error::Sqlite { message, .. } | Error::Misuse { what: message, .. }) =
+        answer
+    else {
+        return true;
+    };
+    if reserve(batch, message.len()).is_ok() {
+        batch.progress.answer_bytes += message.len();
+        return true;
+    }
+    let message = format!(
+        "{}; the statements after this one were not executed, because the node has no memory for \
+         more results: send them in another request",
+        shorten(message, QUOTED_CHARACTERS_MAX)
+    );
+    let code = ffi::SQLITE_NOMEM;
+    *answer = BatchAnswer::Failed(Error::Sqlite { code, message });
+    false
+}
+
+fn too_large(message: String) -> Error {
+    let code = ffi::SQLITE_TOOBIG;
+    Error::Sqlite { code, message }
+}
+
+fn rows_not_returned() -> Error {
+    too_large(format!(
+        "the statement's changes were applied, but its rows exceed the limit of {} MiB or the \
+         node's free memory: do not repeat it, and read the rows with SELECT",
+        ROWS_BYTES_MAX >> 20
+    ))
+}
+
+/// The parameters of a statement, and how many of the positional ones it takes.
+fn arrange<'a>(
+    statement: &Statement,
+    positional: &'a [Value],
+    named: &[(String, Value)],
+) -> Result<(Cow<'a, [Value]>, usize), Error> {
+    let wanted = statement.parameters() as usize;
+    if let ([], Some(values)) = (named, positional.get(..wanted)) {
+        return Ok((Cow::Borrowed(values), wanted));
+    }
+    let mut taken = 0;
+    let mut given = positional.iter().cloned().inspect(|_| taken += 1);
+    let values = statement.arrange(&mut given, named)?;
+    Ok((Cow::Owned(values), taken))
+}
+
+/// SQLite also counts the EXPLAIN of a write and a query of the journal mode as writes.
+fn only_reads(statement: &Statement) -> bool {
+    let reads_journal_mode = |text: Arc<str>| {
+        let words = text.split(|at: char| at.is_ascii_whitespace() || at == '.' || at == ';');
+        let words: Vec<_> = words.filter(|word| !word.is_empty()).take(4).collect();
+        !text.contains(['=', '('])
+            && matches!(words[..], [first, last] | [first, _, last]
+            if first.eq_ignore_ascii_case("pragma") && last.eq_ignore_ascii_case("journal_mode"))
+    };
+    statement.is_readonly()
+        || statement.explains()
+        || !statement.is_write_of_rows() && statement.text().is_some_and(reads_journal_mode)
 }

@@ -1,5 +1,9 @@
 //! rqlite's API, as its clients see it: what each path, form and error answers.
 
+mod queues;
+mod reads;
+mod results;
+
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -44,12 +48,12 @@ fn exchange(address: &str, request: &[u8]) -> Vec<Answer> {
         let length = field("content-length: ").map(|length| length.parse().unwrap());
         let body = &rest[end + 4..];
         let (body, behind) = match (length, field("transfer-encoding: chunked")) {
-            (Some(length), _) => body.split_at(length),
-            (None, Some(_)) => (body, &[][..]),
-            (None, None) => body.split_at(0),
+            (Some(length), _) => (body[..length].to_vec(), &body[length..]),
+            (None, Some(_)) => (unchunked(body), &[][..]),
+            (None, None) => (Vec::new(), body),
         };
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        let (head, body) = (head.clone(), body.to_vec());
+        let head = head.clone();
         answers.push(Answer { status, head, body });
         rest = behind;
     }
@@ -83,6 +87,27 @@ fn one_node() -> (tempfile::TempDir, Nodes, String) {
     let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
     let address = nodes.addresses()[0].clone();
     (directory, nodes, address)
+}
+
+/// Three voters, of which the first leads.
+fn three_nodes() -> (tempfile::TempDir, Nodes) {
+    let (directory, mut nodes, _) = one_node();
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    (directory, nodes)
+}
+
+/// The number of the leader, and the address of another node.
+fn leader_and_follower(nodes: &Nodes) -> (usize, String) {
+    let leader = nodes.leader().address().to_owned();
+    let follower = nodes.addresses().into_iter().find(|at| *at != leader);
+    (nodes.at(&leader), follower.unwrap())
+}
+
+/// The rows of a query.
+fn values(address: &str, sql: &str) -> Value {
+    results(address, "/db/query", &json!([sql]))[0]["values"].clone()
 }
 
 const PATHS: [(&str, &[&str]); 15] = [
@@ -521,48 +546,6 @@ fn a_request_leaves_nothing_to_the_next_callers() {
     });
 }
 
-#[test]
-fn a_database_is_replaced_by_whole_files_only() {
-    let (_directory, _nodes, address) = with_rows();
-    let fill = "WITH n (i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 99) \
-                INSERT INTO foo (b) SELECT zeroblob(1000) FROM n";
-    results(&address, "/db/execute", &json!([fill]));
-    let copy = ask(&address, "GET", "/db/backup", "").body;
-    // In its chunks, of which each has its length before it.
-    let copy = unchunked(&copy);
-    let load = |file: &[u8]| {
-        let length = file.len();
-        let head = format!(
-            "POST /db/load HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\
-             Content-Length: {length}\r\n\r\n"
-        );
-        exchange(&address, &[head.as_bytes(), file].concat()).remove(0)
-    };
-    let count = json!(["SELECT count(*) FROM foo"]);
-    // SQLite takes no text of more than 16 MiB, but each of its statements is shorter.
-    let row = format!("INSERT INTO long VALUES ('{}');\n", "x".repeat(10_000));
-    let dump = format!(
-        "CREATE TABLE long (a); BEGIN; {} COMMIT;",
-        row.repeat(1_800)
-    );
-    assert!(dump.len() > 17 << 20);
-    assert_eq!(load(dump.as_bytes()).text(), "{\"results\":[{}]}");
-    let long = results(&address, "/db/query", &json!(["SELECT count(*) FROM long"]));
-    assert_eq!(long[0]["values"], json!([[1_800]]));
-    let cut = load(&copy[..5 * 4096]);
-    assert!(cut.text().contains("as if it were cut off"), "{cut:?}");
-    assert_eq!(
-        results(&address, "/db/query", &count)[0]["values"],
-        json!([[101]])
-    );
-    results(&address, "/db/execute", &json!(["DELETE FROM foo"]));
-    assert_eq!(load(&copy).text(), "{\"results\":[]}");
-    assert_eq!(
-        results(&address, "/db/query", &count)[0]["values"],
-        json!([[101]])
-    );
-}
-
 /// The body whose chunks these are.
 fn unchunked(mut chunks: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
@@ -579,86 +562,8 @@ fn unchunked(mut chunks: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn queued_writes_run_in_their_order_and_a_dump_has_them() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
-    nodes.join();
-    nodes.join();
-    nodes.wait_for_roles([3, 0, 0]);
-    for address in nodes.addresses() {
-        let create = [
-            "DROP TABLE IF EXISTS t",
-            "DROP TABLE IF EXISTS once",
-            "CREATE TABLE t (a)",
-        ];
-        results(&address, "/db/execute", &json!(create));
-        for number in 0..200 {
-            let insert = json!([["INSERT INTO t VALUES (?)", number], "nonsense"]);
-            results(&address, "/db/execute?queue", &insert);
-        }
-        // Those that can be share a commit, and one that fails fails alone.
-        results(
-            &address,
-            "/db/execute",
-            &json!(["CREATE TABLE once (a UNIQUE, b)"]),
-        );
-        for number in 0..200 {
-            let insert = json!([["INSERT INTO once VALUES (?, ?)", number % 50, number]]);
-            results(&address, "/db/execute?queue", &insert);
-        }
-        // This waits for all that were queued before.
-        let waited = ask(&address, "POST", "/db/execute?queue&wait", "[]");
-        assert!(waited.json()["sequence_number"].is_u64(), "{waited:?}");
-        let misplaced = "SELECT count(*), count(*) FILTER (WHERE a <> rowid - 1) FROM t";
-        let found = results(&address, "/db/query", &json!([misplaced]));
-        assert_eq!(found[0]["values"], json!([[200, 0]]));
-        let once = "SELECT count(*), sum(a = b) FROM once";
-        let found = results(&address, "/db/query", &json!([once]));
-        assert_eq!(found[0]["values"], json!([[50, 50]]));
-        let dump = ask(&address, "GET", "/db/backup?fmt=sql", "");
-        let dump = String::from_utf8_lossy(&dump.body).into_owned();
-        assert!(dump.contains("CREATE TABLE t (a);"), "{dump}");
-        assert!(dump.contains("INSERT INTO \"t\" VALUES(199);"), "{dump}");
-        assert!(dump.contains("COMMIT;"), "{dump}");
-    }
-}
-
-#[test]
-fn no_queue_stands_still_when_the_leader_changes() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
-    nodes.join();
-    nodes.join();
-    nodes.wait_for_roles([3, 0, 0]);
-    let addresses = nodes.addresses();
-    results(&addresses[0], "/db/execute", &json!(["CREATE TABLE t (a)"]));
-    std::thread::scope(|scope| {
-        for address in &addresses {
-            scope.spawn(move || {
-                for number in 0..400 {
-                    let insert = json!([["INSERT INTO t VALUES (?)", number]]).to_string();
-                    ask(address, "POST", "/db/execute?queue", &insert);
-                }
-            });
-        }
-        for _ in 0..5 {
-            ask(&addresses[1], "POST", "/leader", "");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    });
-    for address in &addresses {
-        let waited = ask(address, "POST", "/db/execute?queue&wait&timeout=20s", "[]");
-        assert_eq!(waited.status, 200, "{address}: {waited:?}");
-    }
-}
-
-#[test]
 fn every_node_answers_also_after_the_leader_has_died() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
-    nodes.join();
-    nodes.join();
-    nodes.wait_for_roles([3, 0, 0]);
+    let (_directory, mut nodes) = three_nodes();
     let addresses = nodes.addresses();
     results(&addresses[0], "/db/execute", &json!(["CREATE TABLE t (a)"]));
     for (number, address) in addresses.iter().enumerate() {

@@ -194,7 +194,9 @@ pub(crate) fn print_status(out: &mut impl Write, status: &Value, format: Format)
     };
     let (stages, shards, members) = (take("stages"), take("shards"), take("members"));
     let long_work = take("long_work");
+    let settings = own.as_object_mut().and_then(|own| own.remove("settings"));
     print_object_table(out, &own)?;
+    print_columns(out, &SETTING_COLUMNS, settings.as_slice())?;
     print_columns(out, &STAGE_COLUMNS, &stages)?;
     print_columns(out, &SHARD_COLUMNS, &shards)?;
     print_columns(out, &MEMBER_COLUMNS, &members)?;
@@ -234,6 +236,18 @@ const SHARD_COLUMNS: [TableColumn; 11] = [
         Some(if follows { "yes" } else { "not yet" }.to_owned())
     }),
     ("format", |shard| text(&shard["format_level"])),
+];
+
+/// The cluster-wide settings.
+const SETTING_COLUMNS: [TableColumn; 5] = [
+    ("voters", |settings| text(&settings["voters"])),
+    ("standbys", |settings| text(&settings["standbys"])),
+    ("voter gone after", |settings| {
+        let time = Duration::from_millis(settings["voter_gone_after_ms"].as_u64()?);
+        Some(humantime::format_duration(time).to_string())
+    }),
+    ("spread", |settings| text(&settings["spread"])),
+    ("foreign keys", |settings| text(&settings["foreign_keys"])),
 ];
 
 const MEMBER_COLUMNS: [TableColumn; 10] = [

@@ -17,7 +17,8 @@ impl Shard {
     /// Hears who calls: perhaps a cluster to which this node has to give way.
     pub(crate) fn answer_peer(self: &Rc<Self>, asks: &Hello) -> Hello {
         let (identity, now) = (self.peers.identity(), storage::now());
-        let members = self.with_replica(|replica| replica.members().len());
+        // Those of the first shard: the others learn later that a node has joined.
+        let members = self.shards.members().len();
         if let Some(claim) = giving_way::claim(identity, members, asks, now) {
             self.give_way(claim);
         } else if self.place().is_first()

@@ -59,7 +59,7 @@ impl Shard {
             if self.with_replica(|replica| replica.serves_at().1) {
                 // A leader records its own options.
                 rejections += u32::from(is_too_low);
-            } else if !is_held {
+            } else if !is_held && self.leader().is_some() {
                 // An older leader would acknowledge the request, and ignore the options.
                 match self.introduce_to_leader(&introduction).await {
                     Ok(()) => return self.push(Input::Cluster(ClusterNews::OptionsRecorded)),

@@ -32,8 +32,8 @@ pub(crate) struct ServeArgs {
     data: Option<PathBuf>,
     /// Where the node listens for clients and other nodes [default: its address in --cluster]
     ///
-    /// Without DIR it is 127.0.0.1:9001, which only this machine reaches. If the option is repeated,
-    /// the last one counts.
+    /// Without DIR it is 127.0.0.1:9001, which only this machine reaches. If the option is
+    /// repeated, the last one counts.
     #[arg(long, value_name = "HOST:PORT", overrides_with = "listen")]
     listen: Option<String>,
     /// Where to listen for HTTP alone; the other port speaks it, too

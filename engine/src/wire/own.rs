@@ -20,24 +20,6 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             put_u64(out, *index_min);
             put_text(out, database);
         }
-        Request::Backup { database, local } => {
-            put_u64(out, u64::from(*local));
-            put_text(out, database);
-        }
-        Request::BeginRestore {
-            database,
-            file_bytes,
-            replace,
-        } => {
-            put_u64(out, *file_bytes);
-            put_u64(out, u64::from(*replace));
-            put_text(out, database);
-        }
-        Request::RestoreChunk { bytes } => put_blob(out, bytes),
-        Request::CreateDatabase { name, page_size } => {
-            put_u64(out, u64::from(*page_size));
-            put_text(out, name);
-        }
         Request::Join {
             id,
             incarnation,
@@ -83,6 +65,31 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             if *level & !CODE_MASK != 0 {
                 put_u64(out, *level & !CODE_MASK);
             }
+        }
+        _ => put_database_body(request, out),
+    }
+}
+
+/// Writes the body of a request that copies or creates a database.
+fn put_database_body(request: &Request, out: &mut Vec<u8>) {
+    match request {
+        Request::Backup { database, local } => {
+            put_u64(out, u64::from(*local));
+            put_text(out, database);
+        }
+        Request::BeginRestore {
+            database,
+            file_bytes,
+            replace,
+        } => {
+            put_u64(out, *file_bytes);
+            put_u64(out, u64::from(*replace));
+            put_text(out, database);
+        }
+        Request::RestoreChunk { bytes } => put_blob(out, bytes),
+        Request::CreateDatabase { name, page_size } => {
+            put_u64(out, u64::from(*page_size));
+            put_text(out, name);
         }
         _ => unreachable!("`Request` writes what dqlite has"),
     }

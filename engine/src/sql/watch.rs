@@ -115,6 +115,8 @@ pub(super) struct Watch {
     writes: AtomicBool,
     /// Whether the run has to stay away from the core, however little time it has used there.
     is_heavy: AtomicBool,
+    /// Whether it is a compile outside a coroutine, which is given up when its time is over.
+    is_trial: AtomicBool,
     /// The interval of the connection's progress handler, in instructions.
     look_steps: AtomicI32,
     /// Whether the run is away from the core.
@@ -158,6 +160,7 @@ impl Watch {
             may_write: AtomicBool::new(false),
             writes: AtomicBool::new(false),
             is_heavy: AtomicBool::new(false),
+            is_trial: AtomicBool::new(false),
             look_steps: AtomicI32::new(0),
             is_away: AtomicBool::new(false),
             wants_core: AtomicBool::new(false),

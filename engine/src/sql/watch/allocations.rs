@@ -119,6 +119,17 @@ pub(in super::super) fn while_running<T>(watch: &Watch, resume: impl FnOnce() ->
     resume()
 }
 
+impl Watch {
+    /// Calls `compile`, which cannot pause and whose failure does no harm. Its allocations fail once
+    /// its time is over.
+    pub(in super::super) fn trial<T>(&self, compile: impl FnOnce() -> T) -> T {
+        self.is_trial.store(true, Ordering::Relaxed);
+        let compiled = while_running(self, compile);
+        self.is_trial.store(false, Ordering::Relaxed);
+        compiled
+    }
+}
+
 /// The watch of the current run, if an allocation of `bytes` is a reason to consult it.
 ///
 /// Not inlined: the caller may continue on another thread, and must not keep the address of this
@@ -144,13 +155,18 @@ pub(in super::super) fn before_processing(bytes: usize) {
 }
 
 /// Lets the current run pause before SQLite allocates `bytes`, `growth` more than before. Returns
-/// whether SQLite's heap limit still allows that.
+/// whether the allocation may still succeed.
 fn before_allocating(bytes: c_int, growth: c_int) -> bool {
     let bytes = usize::try_from(bytes).unwrap_or(0);
-    let watch = watch_to_consult(bytes).filter(|watch| watch.should_pause_before(bytes));
-    let Some(watch) = watch.filter(|_| holds_no_other_mutex()) else {
+    let Some(watch) = watch_to_consult(bytes) else {
         return true;
     };
+    if watch.is_trial.load(Ordering::Relaxed) {
+        return !watch.must_stop();
+    }
+    if !watch.should_pause_before(bytes) || !holds_no_other_mutex() {
+        return true;
+    }
     unlocked(|| {
         watch.pause();
         // SQLite checked its limit before the pause, and other runs have allocated since.

@@ -53,13 +53,22 @@ impl OneNode {
         threads.filter_map(|at| of_thread(&at.path())).sum()
     }
 
-    /// Runs a query that takes a few hundred milliseconds, and checks that a worker has run it.
-    fn query_off_core(&mut self, sql: &str, parameters: &[Value]) -> Vec<Vec<Value>> {
+    /// The CPU time of the core and of the workers while the client is used.
+    fn measure<T>(&mut self, work: impl FnOnce(&mut Client) -> T) -> (T, [u64; 2]) {
         let times = |node: &Self| ["ringlite-s0", "ringlite-sql"].map(|name| node.cpu_time(name));
         let before = times(self);
-        let rows = self.client.query(sql, parameters).unwrap().rows;
+        let result = work(&mut self.client);
         let after = times(self);
-        let [core, workers] = [0, 1].map(|at| after[at].saturating_sub(before[at]));
+        (
+            result,
+            [0, 1].map(|at| after[at].saturating_sub(before[at])),
+        )
+    }
+
+    /// Runs a query that takes a few hundred milliseconds, and checks that a worker has run it.
+    fn query_off_core(&mut self, sql: &str, parameters: &[Value]) -> Vec<Vec<Value>> {
+        let (rows, [core, workers]) =
+            self.measure(|client| client.query(sql, parameters).unwrap().rows);
         let start: String = sql.chars().take(80).collect();
         println!("{core} ns on the core, {workers} ns on workers: {start}");
         // The core's share grows with the load of the machine, because its timer keeps running.
@@ -153,6 +162,14 @@ fn views_of_views_are_expanded_on_a_worker() {
     // It expands the view and generates no code for it, so SQLite calls no hook.
     let columns = node.query_off_core("PRAGMA table_info(v15)", &[]);
     assert_eq!(columns.len(), 1);
+    // A lone write is first compiled on the shared connection, where it cannot pause. This one fails
+    // after the view is expanded.
+    node.client.execute("CREATE TABLE t (a)", &[]).unwrap();
+    let insert = "INSERT INTO t SELECT a FROM v15, missing";
+    let (inserted, [core, workers]) = node.measure(|client| client.execute(insert, &[]));
+    assert!(inserted.unwrap_err().to_string().contains("no such table"));
+    println!("{core} ns on the core, {workers} ns on workers: {insert}");
+    assert!(4 * core < 3 * workers);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use ringlite_replica::request::TransactionState;
 
-use super::{WORD_BYTES, error::WireError, request::kind};
+use super::{WORD_BYTES, error::WireError};
 
 /// The length of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 8;
@@ -55,16 +55,6 @@ impl FrameHeader {
     pub fn encode(self) -> [u8; FRAME_HEADER_BYTES] {
         let [b0, b1, b2, b3] = self.words.to_le_bytes();
         [b0, b1, b2, b3, self.kind, self.schema, 0, 0]
-    }
-
-    /// Whether a request of this type can have parameters.
-    pub(crate) fn has_parameters(self) -> bool {
-        matches!(self.kind, kind::EXEC | kind::QUERY) || self.sql_offset().is_some()
-    }
-
-    /// Where the SQL begins in the body of a request that has both SQL and parameters.
-    pub(crate) fn sql_offset(self) -> Option<usize> {
-        matches!(self.kind, kind::EXEC_SQL | kind::QUERY_SQL).then_some(WORD_BYTES)
     }
 
     /// The length of the body that follows, in bytes.

@@ -59,6 +59,18 @@ pub(super) mod kind {
     pub(crate) const READ: u8 = 0x82;
 }
 
+impl super::FrameHeader {
+    /// Whether a request of this type can have parameters.
+    pub(crate) fn has_parameters(self) -> bool {
+        matches!(self.kind, kind::EXEC | kind::QUERY) || self.sql_offset().is_some()
+    }
+
+    /// Where the SQL begins in the body of a request that has both SQL and parameters.
+    pub(crate) fn sql_offset(self) -> Option<usize> {
+        matches!(self.kind, kind::EXEC_SQL | kind::QUERY_SQL).then_some(super::WORD_BYTES)
+    }
+}
+
 /// A request. The numbers are the types of the frames.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]

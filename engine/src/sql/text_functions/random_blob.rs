@@ -49,7 +49,7 @@ unsafe extern "C" fn random_blob(
     }
 }
 
-/// Fills a large chunk with the ChaCha20 stream of a random key. SQLite's generator is ChaCha20 too.
+/// Fills a large chunk with the ChaCha20 stream of a random key, as SQLite's generator does.
 fn fill(chunk: &mut [u8]) {
     let draw = |bytes: &mut [u8]| {
         // SAFETY: the pointer is valid for the length, which is at most that of a chunk.

@@ -20,8 +20,8 @@ use rusqlite::ffi;
 use super::Watch;
 use super::leaving::LARGE_BYTES;
 
-/// The clock is checked whenever [`LARGE_BYTES`] have been allocated in total, where each allocation
-/// counts as at least this size. A short statement never gets there.
+/// The clock is checked whenever [`LARGE_BYTES`] have been allocated in total, where each
+/// allocation counts as at least this size. A short statement never gets there.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 
 /// SQLite's static mutexes, except that of its allocator.
@@ -120,8 +120,8 @@ pub(in super::super) fn while_running<T>(watch: &Watch, resume: impl FnOnce() ->
 }
 
 impl Watch {
-    /// Calls `compile`, which cannot pause and whose failure does no harm. Its allocations fail once
-    /// its time is over.
+    /// Calls `compile`, which cannot pause and whose failure does no harm. Its allocations fail
+    /// once its time is over.
     pub(in super::super) fn trial<T>(&self, compile: impl FnOnce() -> T) -> T {
         self.is_trial.store(true, Ordering::Relaxed);
         let compiled = while_running(self, compile);

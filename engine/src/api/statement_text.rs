@@ -138,6 +138,10 @@ fn verb(sql: &str) -> Option<&str> {
 /// Asserts that a statement writes and gives rows as its kind says, unless SQLite refuses it.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
+    // The settings in any text are recorded without a panic.
+    let settings = crate::client::leader_session::RecordedSettings::default();
+    settings.note_success(sql);
+    settings.note_failure(sql);
     let (Ok(text), false) = (StatementText::new(sql), sql.contains('\0')) else {
         return false;
     };

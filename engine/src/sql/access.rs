@@ -285,6 +285,12 @@ fn needed<'a>(context: &AuthContext<'a>) -> (Option<&'a str>, Rights) {
             Rights::OPERATE => return (Some("main"), Rights::OPERATE),
             rights => rights,
         },
+        // It runs queries on the tables or views that its arguments name.
+        AuthAction::Function { function_name }
+            if function_name.eq_ignore_ascii_case("rtreecheck") =>
+        {
+            return (None, Rights::READ);
+        }
         AuthAction::AlterTable { database_name, .. } => {
             return (Some(database_name), Rights::SCHEMA);
         }

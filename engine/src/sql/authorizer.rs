@@ -247,6 +247,8 @@ struct Conversation {
     settings: Settings,
     /// The statement that SQLite may not recompile during this call, or null.
     inspected: AtomicPtr<ffi::sqlite3_stmt>,
+    /// Whether a SELECT that is compiled during this call needs `read` in every database.
+    distrusts_selects: bool,
     watch: Arc<Watch>,
 }
 
@@ -267,6 +269,9 @@ impl Conversation {
         }
         self.observed.note(context);
         self.observed.classify(&context.action);
+        if self.distrusts_selects && context.action == AuthAction::Select {
+            self.observed.needs.add(None, Rights::READ);
+        }
         if let Call::Step(kind) = self.call {
             let observed = &self.observed;
             // Most of what virtual tables compile for themselves is in no trigger and no view.
@@ -367,6 +372,7 @@ pub(super) fn observe<T>(
     };
     let mut conversation = lock(conversation);
     conversation.inspected = AtomicPtr::default();
+    conversation.distrusts_selects = false;
     let observed = std::mem::take(&mut conversation.observed);
     // Also of a text that is wrong: a PRAGMA may have taken effect before SQLite has seen that.
     let is_compiled = call == Call::Prepare || observed.refusal == Some(Refusal::Changed);
@@ -412,11 +418,20 @@ pub(super) fn must_inspect(connection: &Connection, needs: &Needs) -> bool {
     })
 }
 
-/// Makes the next call, which steps `statement`, fail with [`Refusal::Recompilation`] rather than
-/// recompile it.
-pub(super) fn reject_recompilation(connection: &Connection, statement: *mut ffi::sqlite3_stmt) {
+/// Keeps the next call, which steps an inspected statement, from running other programs unchecked.
+///
+/// The step fails with [`Refusal::Recompilation`] rather than recompile the statement. A SELECT
+/// that an SQL function compiles cannot be inspected, so it needs `read` everywhere. Those of a
+/// virtual table stay within its database, for which the statement needs `read` already.
+pub(super) fn guard(
+    connection: &Connection,
+    statement: *mut ffi::sqlite3_stmt,
+    uses_virtual_table: bool,
+) {
     if let Some(conversation) = conversation_of(connection) {
-        lock(conversation).inspected = AtomicPtr::new(statement);
+        let mut conversation = lock(conversation);
+        conversation.inspected = AtomicPtr::new(statement);
+        conversation.distrusts_selects = !uses_virtual_table;
     }
 }
 
@@ -467,6 +482,7 @@ pub(super) fn install(
         allowed: None,
         settings: Settings::NONE,
         inspected: AtomicPtr::default(),
+        distrusts_selects: false,
         watch: Arc::clone(&watch),
     }));
     let share = SharedConversation::into_raw(SharedConversation::clone(&conversation));

@@ -43,6 +43,7 @@ pub(super) struct Program {
     /// The databases on which it begins a transaction.
     used: BTreeSet<c_int>,
     opens_virtual_table: bool,
+    changes_virtual_table: bool,
     opens_dbstat: bool,
     pub(super) vacuum: Option<Vacuum>,
 }
@@ -124,6 +125,7 @@ impl Program {
                     is_into: number(3) != 0,
                 });
             }
+            b"VUpdate" | b"VCreate" | b"VDestroy" | b"VRename" => self.changes_virtual_table = true,
             // SAFETY: the operand is of a live statement.
             b"VOpen" => self.note_virtual_table(unsafe { module_of(text(5)?) }),
             _ => {}
@@ -143,7 +145,12 @@ impl Program {
     /// Whether it may read any database of the connection. `dbstat` takes the database as a
     /// parameter, and temporary virtual tables such as `fts5vocab` may refer to any database.
     pub(super) fn reads_everywhere(&self) -> bool {
-        self.opens_dbstat || self.opens_virtual_table && self.used.contains(&TEMP)
+        self.opens_dbstat || self.uses_virtual_table() && self.used.contains(&TEMP)
+    }
+
+    /// Whether it calls a module that may run statements of its own.
+    pub(super) fn uses_virtual_table(&self) -> bool {
+        self.opens_virtual_table || self.changes_virtual_table
     }
 
     /// Whether it reads a b-tree of a database.

@@ -468,6 +468,7 @@ impl SqlSession {
         statement.renew()?;
         self.check_rights(statement)?;
         self.check_deletion(statement)?;
+        self.check_transaction_settings(statement)?;
         if !statement.is_readonly() {
             if !self.stopper.watch.may_write() {
                 return Err(Stop::NeedsWriteLock);

@@ -25,6 +25,7 @@ use super::last_error::last_error;
 use super::subject::Subject;
 use super::verb::Verb;
 use crate::users::Rights;
+use inspection::Inspection;
 
 /// What one step gave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,8 +83,8 @@ pub(super) struct Statement {
     /// Its columns, and how often it was compiled anew by then.
     columns: Cell<Option<(c_int, Arc<[Column]>)>>,
     needs: Needs,
-    /// Whether `needs` covers the current program.
-    is_inspected: bool,
+    /// `None` unless `needs` covers the current program.
+    inspection: Option<Inspection>,
     /// As in [`Observed`], over all of its compilations.
     selects: bool,
     modified: Needs,
@@ -158,7 +159,7 @@ impl Statement {
             columns: Cell::default(),
             special: observed.special,
             needs: observed.needs,
-            is_inspected: false,
+            inspection: None,
             selects: observed.selects,
             modified: observed.modified,
             subject: observed.subject,

@@ -14,7 +14,7 @@ use ringlite_replica::{
 use super::*;
 use crate::client::leadership::LEADER_TIMEOUT;
 use crate::wire::{
-    self, BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, OPEN_EXISTING, OPEN_HERE,
+    self, BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE,
     OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, PROTOCOL_VERSION, Response,
 };
 
@@ -75,13 +75,9 @@ impl Leader {
         let existing = if create { 0 } else { OPEN_EXISTING };
         match self.next() {
             wire::Request::Open { name, flags, .. } => {
-                assert_eq!(
-                    (name.as_str(), flags),
-                    (
-                        DATABASE,
-                        OPEN_PLAIN_BEGIN | OPEN_SHARED | OPEN_HERE | OPEN_TELLS | existing
-                    )
-                );
+                let always = OPEN_PLAIN_BEGIN | OPEN_SHARED | OPEN_HERE | OPEN_TELLS;
+                let expected = always | OPEN_EXTENDED | existing;
+                assert_eq!((name.as_str(), flags), (DATABASE, expected));
             }
             other => panic!("{other:?} in place of OPEN"),
         }

@@ -153,6 +153,13 @@ mod tests {
         }
     }
 
+    proptest::proptest! {
+        #[test]
+        fn any_parameters_are_accepted_or_rejected(name in "a\\?(_fk|_pragma|[=&()%2' ä]|on){0,12}") {
+            drop(settings_in(&name));
+        }
+    }
+
     #[test]
     fn a_commit_is_known_by_its_word() {
         let is_commit =

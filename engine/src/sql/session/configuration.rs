@@ -6,7 +6,7 @@ use rusqlite::ffi;
 
 use super::super::authorizer;
 use super::super::settings::{ForeignKeysDefault, Setting, Settings};
-use super::super::statement::Statement;
+use super::super::statement::{Control, Statement};
 use super::super::subject::Subject;
 use super::SqlSession;
 
@@ -32,6 +32,7 @@ impl SqlSession {
 
     /// Replaces all settings of the connection.
     pub(in super::super) fn adopt(&self, wanted: &Settings) -> Result<(), Error> {
+        self.configuration.borrow_mut().used = Settings::NONE;
         let current = authorizer::settings(&self.connection);
         if current == *wanted {
             return Ok(());
@@ -115,12 +116,33 @@ impl SqlSession {
         })
     }
 
-    /// For a session that ends with its request.
+    /// For a session that ends with its HTTP request.
     ///
     /// # Errors
-    /// The request has changed a setting and has run no statement with it, so that the caller
-    /// presumably expects it to hold in later requests.
+    /// Those of [`SqlSession::reject_unused_setting`].
     pub(super) fn check_settings_used(&self) -> Result<(), Error> {
+        self.reject_unused_setting(
+            "its HTTP request, so send it in the same request as the statements that need it, \
+             before them",
+        )
+    }
+
+    /// The same at the COMMIT of a transaction of the Rust API, which has a session of its own.
+    pub(super) fn check_transaction_settings(&self, statement: &Statement) -> Result<(), Error> {
+        let is_only_transaction = self.options.is_transaction || self.was_lent;
+        if !is_only_transaction || statement.control() != Some(Control::Commit) {
+            return Ok(());
+        }
+        self.reject_unused_setting(
+            "this transaction, so run it before the statements that need it, or with \
+             `Database::execute` for all later transactions",
+        )
+    }
+
+    /// # Errors
+    /// A setting was changed and no statement has run with it, so that the caller presumably
+    /// expects it to last longer than it does.
+    fn reject_unused_setting(&self, advice: &str) -> Result<(), Error> {
         let configuration = &mut *self.configuration.borrow_mut();
         let used = std::mem::take(&mut configuration.used);
         let unused = std::mem::take(&mut configuration.unused);
@@ -130,8 +152,7 @@ impl SqlSession {
         Err(Error::Sqlite {
             code: ffi::SQLITE_ERROR,
             message: format!(
-                "PRAGMA {} has no effect here: a setting lasts until the end of its HTTP request, \
-                 so send it in the same request as the statements that need it, before them",
+                "PRAGMA {} has no effect here: a setting lasts until the end of {advice}",
                 setting.name()
             ),
         })

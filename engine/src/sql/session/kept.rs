@@ -113,7 +113,7 @@ pub(super) struct Ready {
 impl SqlSession {
     pub(super) fn prepare(&mut self, sql: &str, allow_tail: bool) -> Result<Reply, Error> {
         reject_nul(sql)?;
-        let (statement, tail) = Statement::prepare(&self.connection, sql)?;
+        let (statement, tail) = self.compile(sql)?;
         let statement = statement.ok_or_else(empty_statement)?;
         if !allow_tail {
             self.refuse_tail(&sql[tail..])?;
@@ -163,7 +163,7 @@ impl SqlSession {
                 home: Home::Text(known),
             }));
         }
-        let (statement, consumed) = Statement::prepare(&self.connection, text)?;
+        let (statement, consumed) = self.compile(text)?;
         let Some(statement) = statement else {
             return Ok(None);
         };

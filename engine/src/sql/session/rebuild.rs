@@ -10,6 +10,8 @@
 //! taken its name by the commit, a stand-in with those keys is created and dropped with foreign
 //! keys on, so that SQLite performs the actions and checks.
 
+use std::collections::BTreeSet;
+
 use ringlite_replica::Error;
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
@@ -74,20 +76,38 @@ impl SqlSession {
             let schema = quoted(&at.schema.to_string_lossy());
             self.run_own(&format!("SELECT 1 FROM {schema}.sqlite_schema LIMIT 0"))?;
         }
+        self.switch(FOREIGN_KEYS, false)?;
         statement.recompile()?;
         self.check_rights(statement)?;
-        match statement.subject() {
+        let parent = match statement.subject() {
             Some(Subject::AlterTable(table)) => {
                 let altered = (table.clone(), self.schema_rowid(table)?);
                 self.rebuilds.borrow_mut().altered.push(altered);
-                Ok(None)
+                None
             }
             Some(Subject::DropTable(table)) if self.has_children(table)? => {
-                let parent = self.save_keys(table)?;
-                self.switch(FOREIGN_KEYS, parent.is_none())?;
-                Ok(parent)
+                self.save_keys(table)?
             }
-            _ => Ok(None),
+            _ => None,
+        };
+        self.switch(FOREIGN_KEYS, parent.is_none())?;
+        Ok(parent)
+    }
+
+    /// Compiles the first statement of a text, as [`Statement::prepare`] does.
+    ///
+    /// With foreign keys on, a DROP does not compile if a child has another parent that is missing
+    /// in the middle of a rebuild. Any other statement fails again when it starts, with them on.
+    pub(super) fn compile(&self, sql: &str) -> Result<(Option<Statement>, usize), Error> {
+        match Statement::prepare(&self.connection, sql) {
+            Err(error)
+                if error.code() == ffi::SQLITE_ERROR
+                    && !self.rebuilds.borrow().dropped.is_empty() =>
+            {
+                self.switch(FOREIGN_KEYS, false)?;
+                Statement::prepare(&self.connection, sql)
+            }
+            compiled => compiled,
         }
     }
 
@@ -163,9 +183,9 @@ impl SqlSession {
     }
 
     fn settle_dropped_parents(&self) -> Result<(), Error> {
-        let mut dropped = self.rebuilds.borrow().dropped.clone();
-        let mut gone = Vec::new();
-        for parent in std::mem::take(&mut dropped) {
+        let all = self.rebuilds.borrow().dropped.clone();
+        let (mut dropped, mut gone) = (Vec::new(), Vec::new());
+        for parent in all {
             if self.schema_rowid(&parent.keys)? == 0 {
                 // The DROP was rolled back.
                 continue;
@@ -243,7 +263,10 @@ impl SqlSession {
 
     /// Copies the keys of a table. `None` if it has none, so that no foreign key can act on it.
     fn save_keys(&self, table: &TableName) -> Result<Option<DroppedParent>, Error> {
-        let (columns, constraints) = self.keys_of(table)?;
+        let (columns, mut constraints) = self.indexed_keys(table)?;
+        let rowid_alias = self.rowid_alias(table)?;
+        let mut columns: BTreeSet<_> = columns.into_iter().collect();
+        columns.extend(rowid_alias.clone());
         if columns.is_empty() {
             return Ok(None);
         }
@@ -259,10 +282,13 @@ impl SqlSession {
         // The types of the copy stand for the affinities of the original.
         for (column, copy) in columns.iter().zip(self.describe("table_info", &keys)?) {
             let collation = quoted(&self.collation(table, column)?);
-            let (name, affinity) = (quoted(column), &copy[2]);
-            parts.push(format!("{name} {affinity} COLLATE {collation}"));
+            let kind = match rowid_alias.as_ref() == Some(column) {
+                true => "INTEGER PRIMARY KEY",
+                false => &copy[2],
+            };
+            parts.push(format!("{} {kind} COLLATE {collation}", quoted(column)));
         }
-        parts.extend(constraints);
+        parts.append(&mut constraints);
         let rowid = self.schema_rowid(table)?;
         let rebuilds = self.rebuilds.borrow();
         let altered = rebuilds.altered.iter();
@@ -275,11 +301,10 @@ impl SqlSession {
         }))
     }
 
-    /// The columns of the keys that a foreign key can refer to, and these keys as constraints.
-    fn keys_of(&self, table: &TableName) -> Result<(Vec<String>, Vec<String>), Error> {
+    /// The columns of the indexes that a foreign key can refer to, and these as constraints.
+    fn indexed_keys(&self, table: &TableName) -> Result<(Vec<String>, Vec<String>), Error> {
         let (mut columns, mut constraints) = (Vec::new(), Vec::new());
-        let indexes = self.describe("index_list", table)?;
-        for index in &indexes {
+        for index in self.describe("index_list", table)? {
             let [_, name, is_unique, origin, is_partial] = &index[..] else {
                 continue;
             };
@@ -305,17 +330,16 @@ impl SqlSession {
             constraints.push(format!("{kind} ({})", terms.join(", ")));
             columns.extend(parts.into_iter().map(|mut part| part.swap_remove(2)));
         }
-        if indexes.iter().all(|index| index[3] != "pk") {
-            // An INTEGER PRIMARY KEY has no index.
-            let mut all = self.describe("table_info", table)?.into_iter();
-            if let Some(mut column) = all.find(|column| column[5] == "1") {
-                constraints.push(format!("PRIMARY KEY ({})", quoted(&column[1])));
-                columns.push(column.swap_remove(1));
-            }
-        }
-        columns.sort();
-        columns.dedup();
         Ok((columns, constraints))
+    }
+
+    /// The INTEGER PRIMARY KEY of a table, which is the only primary key without an index.
+    fn rowid_alias(&self, table: &TableName) -> Result<Option<String>, Error> {
+        let indexes = self.describe("index_list", table)?;
+        let is_indexed = indexes.iter().any(|index| index[3] == "pk");
+        let mut columns = self.describe("table_info", table)?.into_iter();
+        let key = columns.find(|column| column[5] == "1" && !is_indexed);
+        Ok(key.map(|mut column| column.swap_remove(1)))
     }
 
     /// Whether a foreign key refers to this name.

@@ -18,16 +18,23 @@ use crate::users::Rights;
 /// How often a statement is recompiled for one step. SQLite has the same limit.
 const RECOMPILATIONS_MAX: usize = 50;
 
+/// What is known of a program whose needs are included in those of its statement.
+#[derive(Clone, Copy)]
+pub(super) struct Inspection {
+    uses_virtual_table: bool,
+}
+
 impl Statement {
     /// Steps, after checking that the session may run the program.
     pub(super) fn step_checked(&mut self, call: Call) -> Result<Step, Failure> {
         // SAFETY: the statement is live.
-        if call == Call::Own || unsafe { ffi::sqlite3_stmt_busy(self.raw) } != 0 {
-            return self.step_as(call);
-        }
+        let starts = call != Call::Own && unsafe { ffi::sqlite3_stmt_busy(self.raw) } == 0;
         for _ in 0..RECOMPILATIONS_MAX {
-            if self.inspect(call)? {
-                authorizer::reject_recompilation(&self.connection, self.raw);
+            if starts {
+                self.inspect(call)?;
+            }
+            if let Some(inspection) = self.inspection {
+                authorizer::guard(&self.connection, self.raw, inspection.uses_virtual_table);
             }
             match self.step_as(call) {
                 Err((_, Some(Refusal::Recompilation))) => {}
@@ -41,16 +48,14 @@ impl Statement {
         Err((error, None))
     }
 
-    /// Adds the permissions that the program needs, and checks them. Returns `false` if the program
-    /// does not matter, because there are no users or the statement needs `read` everywhere anyway.
-    pub(super) fn inspect(&mut self, call: Call) -> Result<bool, Failure> {
+    /// Adds the permissions that the program needs, and checks them. The program does not matter if
+    /// there are no users, or if the statement needs `read` everywhere anyway.
+    pub(super) fn inspect(&mut self, call: Call) -> Result<(), Failure> {
         if !authorizer::must_inspect(&self.connection, &self.needs) {
             // SQLite may recompile it unnoticed.
-            self.is_inspected = false;
-            return Ok(false);
-        }
-        if !self.is_inspected || self.is_expired() {
-            self.is_inspected = false;
+            self.inspection = None;
+        } else if self.inspection.is_none() || self.is_expired() {
+            self.inspection = None;
             let program = self.program(call)?;
             let needs = self.needs_of(&program);
             self.needs.add_all(&needs);
@@ -58,9 +63,11 @@ impl Statement {
                 let checked = authorizer::check(&self.connection, &mut self.needs);
                 checked.map_err(|error| (error, None))?;
             }
-            self.is_inspected = true;
+            self.inspection = Some(Inspection {
+                uses_virtual_table: program.uses_virtual_table(),
+            });
         }
-        Ok(true)
+        Ok(())
     }
 
     fn needs_of(&self, program: &Program) -> Needs {
@@ -70,14 +77,10 @@ impl Statement {
         }
         for (database, schema) in (0..).zip(schemas(&self.connection)) {
             let schema = schema.to_string_lossy();
-            let is_modified = self.modified.reads(&schema);
             // Without a SELECT, only the search for the rows to update or delete reads there.
-            let is_own_scan = is_modified && !self.selects;
-            // RETURNING reads old rows through the cursor that writes them.
-            let returns_old_rows = is_modified && self.is_write_of_rows && self.returns_rows;
+            let is_own_scan = self.modified.reads(&schema) && !self.selects;
             if program.reads_btree(database) && !is_own_scan
                 || program.reads_virtual_table(database)
-                || returns_old_rows
             {
                 needs.add(Some(&schema), Rights::READ);
             }

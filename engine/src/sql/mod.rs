@@ -341,8 +341,9 @@ impl Sql {
             statement_time: self.limits.core_time,
             ..self.limits
         };
-        writer.stopper().watch.begin(&limits, false, false);
-        if !is_ready || !writer.takes(&sql, compiled_bytes) {
+        let watch = Arc::clone(&writer.stopper().watch);
+        watch.begin(&limits, false, false);
+        if !is_ready || !watch.trial(|| writer.takes(&sql, compiled_bytes)) {
             self.writers.put_back(database, writer);
             return (session, work);
         }

@@ -448,8 +448,8 @@ fn allowed_hosts_and_origins_are_served() {
     assert!(!other.head.contains("allow-origin"), "{}", other.head);
 }
 
-#[test]
-fn denials_are_counted_and_metrics_hide_databases() {
+/// A node with TLS, two databases, and the user `reader`, who may read only `main.db`.
+fn node_with_users() -> (TempDir, Nodes) {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = directory.path();
     let names = [
@@ -482,6 +482,13 @@ fn denials_are_counted_and_metrics_hide_databases() {
     for database in ["main.db", "secret"] {
         as_root(&["shell", address, "--db", database, "CREATE TABLE t (a)"]);
     }
+    (directory, nodes)
+}
+
+#[test]
+fn denials_are_counted_and_metrics_hide_databases() {
+    let (directory, nodes) = node_with_users();
+    let (path, address) = (directory.path(), &nodes.addresses()[0]);
     let curl = |method: &str, url: &str, body: &str| {
         let mut command = Command::new("curl");
         command

@@ -99,7 +99,7 @@ async fn probe(
     let error = match is_own {
         true => None,
         false => match probes::status_at(&http, &member.address, timeout).await {
-            Ok(status) if status["id"] == member.id.0 => None,
+            Ok(status) if status.is_null() || status["id"] == member.id.0 => None,
             Ok(_) => Some("another node responds at this address".to_owned()),
             Err(error) => Some(error),
         },
@@ -166,6 +166,11 @@ fn store(http: &Http, status: Option<&Status>) -> Value {
         };
         json!({"id": member.id.0.to_string(), "addr": member.address, "suffrage": suffrage})
     });
+    let settings = http.node.shards.settings();
+    let foreign_keys = match settings.is_none_or(|settings| settings.enforces_foreign_keys()) {
+        true => "enabled",
+        false => "disabled",
+    };
     json!({
         "addr": own.map_or("", |own| &own.address),
         "fsm_index": status.map_or(0, |status| status.applied.0),
@@ -181,6 +186,6 @@ fn store(http: &Http, status: Option<&Status>) -> Value {
             "voter": own.is_some_and(|own| own.role == MemberRole::Voter),
         },
         "ready": status.is_some_and(|status| readiness::is_ready(http, status)),
-        "sqlite3": {"version": rusqlite::version(), "fk_constraints": "enabled"},
+        "sqlite3": {"version": rusqlite::version(), "fk_constraints": foreign_keys},
     })
 }

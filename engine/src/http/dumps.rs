@@ -20,6 +20,7 @@ use super::scratch::{ScratchFile, sqlite_error};
 use super::slots::Slot;
 use crate::api::Remote;
 use crate::client::dump::{self, Snapshot};
+use crate::machine::memory::Reservation;
 
 /// The size of the output's chunks, and how many of them wait for the client.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -235,6 +236,10 @@ impl Snapshot for DatabaseCopy {
         let mut rows = statement.query([])?;
         // One at a time, because a row may be large.
         while let Some(row) = rows.next()? {
+            let bytes_of = |column| row.get_ref_unwrap(column).as_bytes().map_or(0, <[u8]>::len);
+            // Once as values, and once as SQL literals.
+            let _memory = Reservation::new(2 * (0..columns).map(bytes_of).sum::<usize>())
+                .map_err(Error::from)?;
             let row: Result<Vec<Value>, _> = (0..columns).map(|column| row.get(column)).collect();
             take(&batch(vec![row?]))?;
         }

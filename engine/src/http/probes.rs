@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::Http;
-use crate::client::{Client, ClientOptions};
+use crate::client::{Client, ClientError, ClientOptions};
 use crate::executor;
 
 /// How long another node may take, unless the request names a shorter time.
 pub(super) const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The status of the node at `address`, as `ringlite cluster status --json` prints it.
+/// The status of the node at `address`, as `ringlite cluster status --json` prints it. It is null
+/// if the node responds but withholds it, for example because it is starting.
 ///
 /// # Errors
 /// Why the node did not answer within `timeout`.
@@ -35,7 +36,10 @@ pub(super) async fn status_at(
             ..ClientOptions::default()
         };
         let status = Client::dial_to(&address, options, tls).and_then(|mut node| node.status());
-        status.map_err(|error| error.to_string())
+        match status {
+            Err(ClientError::Failure { .. } | ClientError::Refused { .. }) => Ok(Value::Null),
+            status => status.map_err(|error| error.to_string()),
+        }
     });
     let left = deadline.saturating_duration_since(Instant::now());
     let answered = executor::in_time(left, async { Ok(asked.await) }).await;

@@ -96,6 +96,7 @@ impl ScratchFile {
             let connection = Connection::open_with_flags(self.path(), flags)?;
             // SQLite's own temporary files would be outside the data directory.
             connection.pragma_update(None, "temp_store", "MEMORY")?;
+            connection.pragma_update(None, "synchronous", "OFF")?;
             crate::sql::functions::add(&connection)?;
             Ok(connection)
         };

@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures_lite::stream;
 use hyper::StatusCode;
@@ -20,7 +21,7 @@ use super::forwarding::StoredBody;
 use super::operations::{at_leader, authorize, bad_request, leading_shard};
 use super::replies::{Answer, Body, plain};
 use super::request_body::RequestBody;
-use super::requests::{Asked, Forwardable, ask_leader, database_of, told};
+use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER, ask_leader, database_of, told};
 use super::scratch::{self, ScratchFile};
 use super::{Http, scripts};
 use crate::api::Remote;
@@ -49,19 +50,7 @@ pub(super) async fn load(
     body: &mut RequestBody,
 ) -> Result<Answer> {
     let database = database_of(&asked.parameters);
-    let users = http.node.shards.users();
-    if endpoint == Endpoint::Boot {
-        authorize(http, asked, Rights::OPERATE, Some(database))?;
-    } else if users.rights(asked.account, Some(database)) == Rights::NONE {
-        return Err(users
-            .refused(asked.account, Rights::NONE, Some(database))
-            .into());
-    }
-    // The directory for the upload exists once the node has joined a cluster.
-    http.node
-        .shards
-        .of(database)
-        .ok_or(Error::NotLeader { leader: None })?;
+    admit(http, asked, endpoint).await?;
     let _slot = http.transfers.take(asked.parameters.timeout()).await?;
     let start = async {
         body.detect_gzip().await?;
@@ -108,6 +97,27 @@ pub(super) async fn load(
         })
     };
     at_leader(http, asked, database, &request, attempt).await
+}
+
+/// Checks what can be checked before the body is read. A node that is starting gets until the
+/// timeout to learn its users and to create the directory for the upload.
+async fn admit(http: &Http, asked: &Asked, endpoint: Endpoint) -> Result<()> {
+    let (database, users) = (database_of(&asked.parameters), http.node.shards.users());
+    let deadline = Instant::now() + asked.parameters.timeout();
+    while users.is_starting() || http.node.shards.of(database).is_none() {
+        if Instant::now() >= deadline {
+            return Err(Error::NotLeader { leader: None });
+        }
+        executor::sleep(LOOK_AGAIN_AFTER).await;
+    }
+    match (endpoint, users.rights(asked.account, Some(database))) {
+        (Endpoint::Boot, _) => authorize(http, asked, Rights::OPERATE, Some(database)),
+        (Endpoint::Load, Rights::NONE) => Err(users
+            .refused(asked.account, Rights::NONE, Some(database))
+            .into()),
+        // The session checks each statement.
+        (Endpoint::Load, _) => Ok(()),
+    }
 }
 
 /// The next bytes of a body; none at its end.
@@ -186,6 +196,8 @@ async fn restore(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<
         let chunk = read(Arc::clone(file), offset, RESTORE_CHUNK_BYTES_MAX).await?;
         send(Admin::RestoreChunk(chunk)).await?;
     }
+    // The permission may have been revoked during a long upload.
+    authorize(http, asked, Rights::OPERATE, Some(database))?;
     send(Admin::FinishRestore).await
 }
 

@@ -76,7 +76,7 @@ impl Gateway {
                 let who = format!("a connection from {address}");
                 self.logins.refusals.tell(&who, &error.to_string());
             }
-            _ => tracing::debug!("a connection ended: {error}"),
+            _ => debug!("a connection ended: {error}"),
         }
     }
 
@@ -111,7 +111,7 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
     let listeners = listeners.all.into_iter().chain(listeners.http);
     let listener = match TcpListener::new(listeners.collect()) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!("nobody can connect: {error}"),
+        Err(error) => return error!("nobody can connect: {error}"),
     };
     loop {
         admission.room().await;
@@ -132,7 +132,7 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
             Err(error) => {
                 // Most likely the process is out of descriptors, and some connection has to end
                 // first.
-                tracing::warn!("a connection cannot be accepted: {error}");
+                warn!("a connection cannot be accepted: {error}");
                 executor::sleep(Duration::from_millis(100)).await;
             }
         }

@@ -30,15 +30,6 @@ pub(super) async fn status_at(shard: &ShardHandle) -> Option<Status> {
     status.recv_async().await.ok()
 }
 
-/// Whether this node is a voter.
-pub(super) async fn is_voter(http: &Http) -> bool {
-    let status = first_status(http).await;
-    status.is_some_and(|status| {
-        let mut members = status.members.iter();
-        members.any(|at| at.member.id == status.id && at.member.role == MemberRole::Voter)
-    })
-}
-
 fn node(http: &Http, member: &MemberStatus, status: &Status) -> Value {
     let member = &member.member;
     let scheme = if http.node.tls.is_some() {

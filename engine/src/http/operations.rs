@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::Http;
 use super::bodies::Leaving;
-use super::replies::{Answer, JSON, plain};
-use super::requests::{Asked, Forwardable, ask_leader};
+use super::replies::{Answer, JSON};
+use super::requests::{Asked, Forwardable, ask_leader, failed};
 use crate::shard::handles::ShardHandle;
 use crate::users::Rights;
 
@@ -34,22 +34,8 @@ pub(super) fn authorize(
 pub(super) fn respond(http: &Http, asked: &Asked, result: Result<Answer>) -> Answer {
     result.unwrap_or_else(|error| {
         asked.report_denial(http, &error);
-        plain(status_of(&error), error.to_string())
+        failed(&error)
     })
-}
-
-/// 503 makes a forwarding node retry, so it is only for errors that have changed nothing.
-fn status_of(error: &Error) -> StatusCode {
-    match (error, error.code() & 0xff) {
-        (Error::NotLeader { .. } | Error::Removed | Error::Stopped | Error::Busy { .. }, _) => {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
-        (Error::Misuse { .. }, ffi::SQLITE_NOTFOUND) => StatusCode::NOT_FOUND,
-        (_, ffi::SQLITE_AUTH) => StatusCode::UNAUTHORIZED,
-        (_, ffi::SQLITE_MISUSE | ffi::SQLITE_NOTADB) => StatusCode::BAD_REQUEST,
-        (_, ffi::SQLITE_FULL) => StatusCode::INSUFFICIENT_STORAGE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
 }
 
 /// An error for which the request is to blame.

@@ -38,11 +38,3 @@ pub(super) fn answer(status: StatusCode, kind: &'static str, body: impl Into<Byt
     );
     answer
 }
-
-/// What somebody hears whose request has run, but whose answer is too large at this moment. It must
-/// not sound as if nothing had been done.
-pub(super) fn without_room() -> Answer {
-    let text = "{\"results\":[{\"error\":\"this was done, but the node has no room for the answer \
-                beside other large ones\"}]}";
-    answer(StatusCode::OK, JSON, text)
-}

@@ -11,7 +11,6 @@ use hyper::StatusCode;
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{self, HeaderMap};
 
-use super::Http;
 use super::bodies::Arriving;
 use super::replies::{Answer, plain};
 use super::requests::failed;
@@ -113,7 +112,7 @@ impl RequestBody {
     }
 
     /// Reads all of it into memory.
-    pub(super) async fn read_all(&mut self, _: &Http) -> Result<Bytes, Answer> {
+    pub(super) async fn read_all(&mut self) -> Result<Bytes, Answer> {
         let too_large = || {
             let text = format!("a body may have {BODY_BYTES_MAX} bytes, after decompression");
             plain(StatusCode::PAYLOAD_TOO_LARGE, text)

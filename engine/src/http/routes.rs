@@ -41,7 +41,7 @@ pub(super) async fn serve(
     }
     let body = match is_open_to_all(&path) {
         true => Bytes::new(),
-        false => match body.read_all(http).await {
+        false => match body.read_all().await {
             Ok(body) => body,
             Err(rejection) => return rejection,
         },

@@ -5,6 +5,7 @@ use std::io::{self, BufReader, Read as _, Seek as _};
 use std::sync::Arc;
 use std::time::Instant;
 
+use hyper::StatusCode;
 use ringlite_replica::request::{
     Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Reply, Request, Work,
 };
@@ -15,7 +16,7 @@ use serde_json::json;
 
 use super::Http;
 use super::operations::{bad_request, leading_shard};
-use super::replies::Answer;
+use super::replies::{Answer, plain};
 use super::requests::{Asked, database_of, told};
 use super::scratch::ScratchFile;
 use super::sessions::Dedicated;
@@ -56,7 +57,12 @@ pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> 
             }
             counts.into()
         }
-        Err(error) if load.has_run => return Err(after_start(error)),
+        Err(error @ (Error::Sqlite { .. } | Error::Misuse { .. })) => return Err(error),
+        // A part of the script may be committed, so the status must not invite a retry.
+        Err(error) if load.has_run => {
+            let text = format!("the load was aborted, and what it had committed remains: {error}");
+            return Ok(plain(StatusCode::CONFLICT, text));
+        }
         Err(error) => return Err(error),
     };
     let mut response = json!({"results": [result]});
@@ -64,19 +70,6 @@ pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> 
         response["time"] = load.started.elapsed().as_secs_f64().into();
     }
     Ok(told(http, &asked.parameters, response.to_string()))
-}
-
-/// An error after a part of the script may have been committed. It must not invite a retry.
-fn after_start(error: Error) -> Error {
-    match error {
-        Error::Sqlite { .. } | Error::Misuse { .. } | Error::OutcomeUnknown => error,
-        _ => Error::Sqlite {
-            code: ffi::SQLITE_ABORT,
-            message: format!(
-                "the load was aborted, and only transactions that it had committed remain: {error}"
-            ),
-        },
-    }
 }
 
 struct Load<'a> {

@@ -12,6 +12,7 @@ use std::thread;
 use ringlite::client::SourceFile;
 use ringlite::wire::Request;
 use ringlite::{Client, ClientError, Value};
+use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::RawConnection;
 use ringlite_tests::trace::{self, Tracer};
@@ -212,6 +213,40 @@ fn sql_that_is_too_long_is_rejected_without_being_stored() {
     assert!(process::peak_bytes(nodes.process_of(0)) < before + (64 << 20));
     // The connection and its transaction are still usable.
     client.execute("COMMIT", &[]).unwrap();
+}
+
+#[test]
+fn a_mix_of_huge_requests_gets_results_or_rejections_under_a_memory_limit() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let limit = format!("--data={}", 1_536 << 20);
+    let command = ["prlimit", &limit, "--core=0", PROGRAM, "serve"];
+    let mut node = LoneNode::spawn(&command, &directory.path().join("data"), 0);
+    let mut client = node.wait_until_it_serves().unwrap();
+    client.open(DATABASE).unwrap();
+    let columns = |column, count| format!("SELECT {}", vec![column; count].join(","));
+    let blob = |bytes| vec![Value::Blob(vec![1; bytes])];
+    let requests = [
+        ("SELECT length(?)".to_owned(), blob(40 << 20)),
+        (columns("randomblob(60000000)", 1), Vec::new()),
+        (columns("randomblob(60000000)", 30), Vec::new()),
+        (columns("?1", 2_000), blob(30_000)),
+    ];
+    thread::scope(|scope| {
+        for (sql, parameters) in requests.iter().cycle().take(24) {
+            let mut client = node.client().unwrap();
+            client.open(DATABASE).unwrap();
+            scope.spawn(move || match client.query(sql, parameters) {
+                // SQLITE_BUSY, SQLITE_NOMEM and SQLITE_TOOBIG.
+                Ok(_)
+                | Err(ClientError::Failure {
+                    code: 5 | 7 | 18, ..
+                }) => {}
+                Err(error) => panic!("{error}"),
+            });
+        }
+    });
+    let alone = "SELECT length(randomblob(60000000))";
+    assert_eq!(scene::integer(&mut client, alone), 60_000_000);
 }
 
 #[test]

@@ -40,11 +40,9 @@ const LIMITS: [(Limit, i32); 13] = [
 
 /// Above the heap limit divided by this, page caches give back pages instead of growing.
 const HEAP_SOFT_DIVISOR: i64 = 4;
-/// SQLite's memory in this process above which statements fail with `SQLITE_NOMEM`.
+/// SQLite's memory in this process above which statements fail with `SQLITE_NOMEM`. It is less
+/// if the process has a memory limit.
 const HEAP_BYTES_MAX: i64 = 1 << 30;
-/// If the process has a memory limit, SQLite gets at most this share of it. Requests, results and
-/// the WALs need the rest.
-const HEAP_PERCENT_MAX: i64 = 40;
 
 /// Sets the limits of a session's connection.
 pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
@@ -58,8 +56,7 @@ pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
 pub(super) fn bound_heap() {
     // The calls below initialise SQLite, after which its allocator cannot be changed.
     allocations::install();
-    let limit = memory_limit::of_process().and_then(|bytes| i64::try_from(bytes).ok());
-    let share = limit.map(|bytes| bytes / 100 * HEAP_PERCENT_MAX);
+    let share = memory_limit::for_sqlite().and_then(|bytes| i64::try_from(bytes).ok());
     let heap_bytes = share.map_or(HEAP_BYTES_MAX, |share| share.min(HEAP_BYTES_MAX));
     // SAFETY: both calls may be made at any time and from any thread; a negative number asks for
     // the limit that is set, and 0 means none.

@@ -1,9 +1,10 @@
 //! A run as a coroutine: it begins on the shard's core, and can go on on another thread.
 
+mod stack;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use ringlite_replica::request::{Outcome, RequestId, Standing, StopReason, Work};
 use ringlite_vfs::{Missing, with_disk_wait};
@@ -12,28 +13,26 @@ use super::joint_commit::SessionDatabase;
 use super::session::SqlSession;
 use super::watch::Stopper;
 use super::watch::allocations::while_running;
+use stack::Stack;
 
-/// As much as a thread has by default. It is mapped with a guard page below it, and takes memory
-/// only where it was touched.
-const STACK_BYTES: usize = 2 << 20;
 /// Stacks kept for later runs.
 const STACKS_KEPT: usize = 4;
 
-type Run = Coroutine<(), (), Finished, DefaultStack>;
+type Run = Coroutine<(), (), Finished, Stack>;
 
 /// Stacks that no run uses.
 #[derive(Default)]
-pub(super) struct Stacks(Vec<DefaultStack>);
+pub(super) struct Stacks(Vec<Stack>);
 
 impl Stacks {
-    fn take(&mut self) -> std::io::Result<DefaultStack> {
+    fn take(&mut self) -> std::io::Result<Stack> {
         match self.0.pop() {
             Some(stack) => Ok(stack),
-            None => DefaultStack::new(STACK_BYTES),
+            None => Stack::map(),
         }
     }
 
-    pub(super) fn put_back(&mut self, stack: impl Into<Option<DefaultStack>>) {
+    pub(super) fn put_back(&mut self, stack: impl Into<Option<Stack>>) {
         if self.0.len() < STACKS_KEPT {
             self.0.extend(stack.into());
         }
@@ -170,7 +169,7 @@ pub struct Returned {
     pub(super) run: u64,
     pub(super) finished: Finished,
     /// That of its coroutine, if it was in one.
-    pub(super) stack: Option<DefaultStack>,
+    pub(super) stack: Option<Stack>,
 }
 
 // SAFETY: a session between two runs moves as it does within one, see `Paused`; a stack is memory

@@ -2,7 +2,7 @@
 //! freed on another thread, so that their size does not matter to the shard's core.
 
 use std::io::{Error as IoError, ErrorKind, Result as IoResult};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, request::TransactionState};
@@ -14,16 +14,8 @@ use crate::wire::{self, Dialect, FrameHeader, Request, Response, WireError};
 
 /// Up to this size a message is decoded or encoded on the core, which takes about a millisecond.
 const ON_CORE_BYTES_MAX: usize = 2 << 20;
-/// While a message is converted it is in memory twice, and only one copy is counted. Messages above
-/// this size are therefore converted one at a time.
-const CONCURRENT_BYTES_MAX: usize = 4 << 20;
-
-fn with_second_copy<T>(bytes: usize, convert: impl FnOnce() -> T) -> T {
-    static TURN: Mutex<()> = Mutex::new(());
-    let lock = || TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let _turn = (bytes > CONCURRENT_BYTES_MAX).then(lock);
-    convert()
-}
+/// With more values than this, even measuring a response is too slow for the core.
+const ON_CORE_VALUES_MAX: usize = 100_000;
 
 /// Why a request is not served.
 #[derive(Debug, PartialEq)]
@@ -80,13 +72,11 @@ impl Body {
         let (header, bytes) = (self.header, self.bytes);
         let chunks = std::mem::take(&mut self.chunks);
         let decode = move || {
-            with_second_copy(bytes, || {
-                let mut body = Vec::with_capacity(bytes);
-                for chunk in chunks {
-                    body.extend_from_slice(&chunk);
-                }
-                Request::decode(header.kind, header.schema, &body)
-            })
+            let mut body = Vec::with_capacity(bytes);
+            for chunk in chunks {
+                body.extend_from_slice(&chunk);
+            }
+            Request::decode(header.kind, header.schema, &body)
         };
         (convert(bytes, decode).await, self.reservation)
     }
@@ -104,11 +94,37 @@ fn too_long() -> Error {
     }
 }
 
-async fn convert<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
-    match bytes <= ON_CORE_BYTES_MAX {
-        true => work(),
-        false => executor::unblock(work).await,
+/// The permission to convert a large message. There is one, because a message is in memory twice
+/// meanwhile and only one copy is counted.
+struct Permit;
+
+static PERMITS: LazyLock<(flume::Sender<()>, flume::Receiver<()>)> = LazyLock::new(|| {
+    let permits = flume::bounded(1);
+    let _ = permits.0.try_send(());
+    permits
+});
+
+impl Permit {
+    async fn acquire() -> Self {
+        // The channel never closes: both of its ends are in the static.
+        let _ = PERMITS.1.recv_async().await;
+        Self
     }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let _ = PERMITS.0.try_send(());
+    }
+}
+
+/// Does `work`, which copies this many bytes, where that does no harm.
+async fn convert<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+    if bytes <= ON_CORE_BYTES_MAX {
+        return work();
+    }
+    let permit = Permit::acquire().await;
+    executor::unblock(move || (work(), permit).0).await
 }
 
 /// Converts SQL to the form in which the replica takes it, which copies it.
@@ -131,33 +147,33 @@ pub(super) async fn encode(
     (dialect, told): (Dialect, Option<TransactionState>),
     mut buffer: Vec<u8>,
 ) -> IoResult<Encoded> {
-    let at_least = estimate(&response, ON_CORE_BYTES_MAX);
-    let encode = move || {
-        let bytes = match at_least > ON_CORE_BYTES_MAX {
-            true => estimate(&response, usize::MAX),
-            false => at_least,
-        };
-        let reservation = Reservation::new(bytes).map_err(|_| no_room(bytes))?;
-        with_second_copy(bytes, || {
-            buffer.reserve_exact(bytes);
-            let encoded = response.encode_in(dialect, &mut buffer);
-            drop(response);
-            encoded.or_else(|error| Response::from(&error).encode_in(dialect, &mut buffer))
-        })
-        .map_err(|_| ErrorKind::InvalidData)?;
-        if let Some(state) = told {
-            wire::tell_transaction(&mut buffer, state);
+    let (bytes, response) = match &response {
+        Response::Rows(batch) if batch.rows.len() * batch.columns.len() > ON_CORE_VALUES_MAX => {
+            executor::unblock(move || (estimate(&response), response)).await
         }
-        Ok(Encoded {
-            bytes: buffer,
-            reservation,
-        })
+        _ => (estimate(&response), response),
     };
-    convert(at_least, encode).await
+    let Ok(reservation) = Reservation::new(bytes) else {
+        executor::unblock(move || drop(response)).await;
+        return Err(no_room(bytes));
+    };
+    let encode = move || {
+        buffer.reserve_exact(bytes);
+        let encoded = response.encode_in(dialect, &mut buffer);
+        let encoded =
+            encoded.or_else(|error| Response::from(&error).encode_in(dialect, &mut buffer));
+        encoded.map(|()| buffer)
+    };
+    let encoded = convert(bytes, encode).await;
+    let mut bytes = encoded.map_err(|_| ErrorKind::InvalidData)?;
+    if let Some(state) = told {
+        wire::tell_transaction(&mut bytes, state);
+    }
+    Ok(Encoded { bytes, reservation })
 }
 
-/// Roughly the encoded size of a response. Counting stops once it exceeds `enough`.
-fn estimate(response: &Response, enough: usize) -> usize {
+/// Roughly the encoded size of a response.
+fn estimate(response: &Response) -> usize {
     // Lengths, terminators, padding and type codes.
     const OVERHEAD: usize = 24;
     let value_bytes = |value: &Value| match value {
@@ -170,12 +186,7 @@ fn estimate(response: &Response, enough: usize) -> usize {
         Response::Rows(batch) => {
             let names = batch.columns.iter().map(|at| OVERHEAD + at.name.len());
             bytes += names.sum::<usize>();
-            for row in &batch.rows {
-                if bytes > enough {
-                    break;
-                }
-                bytes += row.iter().map(value_bytes).sum::<usize>();
-            }
+            bytes += batch.rows.iter().flatten().map(value_bytes).sum::<usize>();
         }
         Response::Failure { message, .. } => bytes += message.len(),
         Response::BackupChunk { bytes: chunk } => bytes += chunk.len(),
@@ -204,7 +215,9 @@ pub(super) async fn recycle(mut buffer: Vec<u8>) -> Vec<u8> {
         buffer.clear();
         return buffer;
     }
-    convert(buffer.capacity(), move || drop(buffer)).await;
+    if buffer.capacity() > ON_CORE_BYTES_MAX {
+        executor::unblock(move || drop(buffer)).await;
+    }
     Vec::new()
 }
 

@@ -1,15 +1,44 @@
-//! The memory limit that the operator has set for this process.
+//! SQLite's share of the memory limit that the operator has set for this process.
 
 use std::path::Path;
 
 use rustix::process::{Resource, getrlimit};
 
-/// The lowest of the resource limits and the limits of the process's control groups, in bytes.
-pub(super) fn of_process() -> Option<u64> {
-    let resources = [Resource::Data, Resource::As].map(|resource| getrlimit(resource).current);
-    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let of_groups = of_control_groups(Path::new("/sys/fs/cgroup"), &groups);
-    resources.into_iter().chain([of_groups]).flatten().min()
+/// SQLite's share of a memory limit. Requests, results and the WALs need the rest.
+const PERCENT_OF_LIMIT: u64 = 40;
+/// Its share of what a resource limit still allows to map. Threads need the rest to start.
+const PERCENT_OF_UNMAPPED: u64 = 60;
+
+/// How many bytes SQLite may use under the resource limits and the control groups of the process.
+///
+/// A resource limit counts address space, of which the Rust allocator may have reserved most for
+/// itself. SQLite uses the C library's allocator, and has to fit into the remainder.
+pub(super) fn for_sqlite() -> Option<u64> {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let status = read("/proc/self/status");
+    let resources = [(Resource::Data, "VmData:"), (Resource::As, "VmSize:")];
+    let of_resources = resources.map(|(resource, field)| {
+        let limit = getrlimit(resource).current?;
+        Some(share(limit, mapped_bytes(&status, field).unwrap_or(0)))
+    });
+    let of_groups = of_control_groups(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+    let of_groups = of_groups.map(|limit| share(limit, 0));
+    of_resources.into_iter().chain([of_groups]).flatten().min()
+}
+
+/// Never 0, which SQLite takes for no limit.
+fn share(limit: u64, mapped: u64) -> u64 {
+    const BYTES_MIN: u64 = 16 << 20;
+    let unmapped = limit.saturating_sub(mapped);
+    let share = (limit / 100 * PERCENT_OF_LIMIT).min(unmapped / 100 * PERCENT_OF_UNMAPPED);
+    share.max(BYTES_MIN)
+}
+
+/// A field of `/proc/self/status`.
+fn mapped_bytes(status: &str, field: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+    let kibibytes: u64 = value.split_ascii_whitespace().next()?.parse().ok()?;
+    Some(kibibytes << 10)
 }
 
 /// `groups` has lines of `ID:CONTROLLERS:PATH`. The limits of a group's ancestors apply to it too.

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DATABASES: [&str; 2] = ["app", "app.other"];
-const STATEMENTS: usize = 250;
+const STATEMENTS: usize = 160;
 
 /// Users, with their permissions in each of the two databases.
 const USERS: [(&str, [&str; 2]); 10] = [

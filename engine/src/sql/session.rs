@@ -643,6 +643,10 @@ impl SqlSession {
             cursor.read.iter_mut().for_each(|read| read.add(&row));
             rows.push(row);
             bytes += row_bytes;
+            if matches!(cursor.limit, RowLimit::Batches { bytes: limit } if bytes >= limit) {
+                // Without a pause, in which the run would hold a huge row that no budget counts.
+                break;
+            }
             if rows.len() % PAUSE_ROWS == 0 || bytes >= looked_at + PAUSE_BYTES {
                 looked_at = bytes;
                 if self.stopper.watch.must_stop() && !writes {
@@ -650,14 +654,10 @@ impl SqlSession {
                     break;
                 }
             }
-            match cursor.limit {
-                RowLimit::Batches { bytes: limit } if bytes >= limit => break,
-                RowLimit::Whole { bytes_max } if bytes > bytes_max => {
-                    is_cut = true;
-                    failed = Some(too_many_rows(writes));
-                    break;
-                }
-                _ => {}
+            if matches!(cursor.limit, RowLimit::Whole { bytes_max } if bytes > bytes_max) {
+                is_cut = true;
+                failed = Some(too_many_rows(writes));
+                break;
             }
             let next = cursor.statement.step();
             self.joint.settle(&next);

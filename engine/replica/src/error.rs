@@ -45,8 +45,8 @@ pub enum Error {
         /// Which bound, in words.
         what: &'static str,
     },
-    /// A read at level `local` with a bound on its staleness: this node has not been up to date with
-    /// a leader for longer. A spare never is.
+    /// A read at level `local` with a bound on its staleness: this node has not been up to date
+    /// with a leader for longer. A spare never is.
     #[error("this node has not been up to date with a leader {}, and at most {limit_ms} ms was \
              asked for: read at another node", stale(*age_ms))]
     TooStale {

@@ -154,11 +154,16 @@ pub(super) async fn execute(
         })),
         ..Batch::new(statements, usage)
     };
+    let database = database_of(parameters);
     let attempt = async || {
+        let _running = match usage {
+            BatchUse::Query => None,
+            _ => Some(http.sessions.begin_write(database)?),
+        };
         let results = run_here(http, asked, &batch).await?;
         Ok(respond(http, asked, &batch, results, begun).await)
     };
-    match ask_leader(http, asked, database_of(parameters), request, attempt).await {
+    match ask_leader(http, asked, database, request, attempt).await {
         Ok(answer) => answer,
         // rqlite's clients know this form.
         Err(Error::TooStale { .. }) => {

@@ -20,6 +20,7 @@ use super::Http;
 use crate::api::Remote;
 use crate::executor;
 use crate::shard::commands::ShardCommand;
+use crate::shard::handles::ShardHandle;
 use crate::shard::waiting::Asker;
 use crate::sql::Access;
 use crate::users::Rights;
@@ -31,6 +32,9 @@ const PATIENCE: Duration = Duration::from_millis(5);
 /// How many of them are kept, and for how long.
 const IDLE_MAX: usize = 64;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long a clean stop waits for running writes.
+const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
+const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The result of each statement of a request, and its duration.
 pub(super) type Results = Vec<(BatchAnswer, Nanoseconds)>;
@@ -41,6 +45,19 @@ type Key = (Account, String);
 pub(super) struct Sessions {
     node: Remote,
     pools: RefCell<HashMap<Key, Rc<Pool>>>,
+    phase: Cell<Phase>,
+    /// Each running write holds a clone.
+    writes: Rc<()>,
+}
+
+/// How far the node's stop has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// New writes go to the next leader.
+    FinishingWrites,
+    /// Everything does. A shard that stops leaves its commands unanswered until it has flushed.
+    Stopping,
 }
 
 /// The sessions of one account on one database.
@@ -151,7 +168,46 @@ impl Sessions {
         Self {
             node,
             pools: RefCell::default(),
+            phase: Cell::new(Phase::Serving),
+            writes: Rc::default(),
         }
+    }
+
+    /// Admits a write. A clean stop waits for as long as the returned value lives.
+    pub(super) fn begin_write(&self, database: &str) -> Result<Rc<()>> {
+        match self.phase.get() {
+            Phase::Serving => Ok(Rc::clone(&self.writes)),
+            _ => Err(self.unavailable(database)),
+        }
+    }
+
+    /// Lets the running writes finish, and then uses the shards no more. A request with several
+    /// commits that is stopped halfway has an unknown outcome.
+    pub(super) async fn stop(&self) {
+        self.phase.set(Phase::FinishingWrites);
+        let deadline = Instant::now() + FINISH_TIME_MAX;
+        while Rc::strong_count(&self.writes) > 1 && Instant::now() < deadline {
+            executor::sleep(FINISH_POLL_INTERVAL).await;
+        }
+        self.phase.set(Phase::Stopping);
+    }
+
+    /// The error of a request that a stopping node does not execute.
+    fn unavailable(&self, database: &str) -> Error {
+        let shard = self.node.shards.of(database);
+        match shard.is_none_or(|shard| shard.readers.leadership().is_stopped()) {
+            true => Error::Stopped,
+            false => Error::NotLeader { leader: None },
+        }
+    }
+
+    /// The shard of a database, if it takes commands.
+    fn shard_of(&self, database: &str) -> Result<&ShardHandle> {
+        if self.phase.get() == Phase::Stopping {
+            return Err(self.unavailable(database));
+        }
+        let shard = self.node.shards.of(database);
+        shard.ok_or(Error::NotLeader { leader: None })
     }
 
     fn close(&self, database: &str, id: SessionId) {
@@ -251,8 +307,7 @@ impl Sessions {
         request: Request,
     ) -> Result<Reply> {
         let (reply, answer) = flume::bounded(1);
-        let shard = self.node.shards.of(database);
-        let shard = shard.ok_or(Error::NotLeader { leader: None })?;
+        let shard = self.shard_of(database)?;
         let asked = shard.commands.send(ShardCommand::Ask {
             id: RequestId { session, serial: 0 },
             options: SessionOptions {
@@ -274,8 +329,7 @@ impl Sessions {
         database: &str,
         batch: Batch,
     ) -> Result<Option<Results>> {
-        let shard = self.node.shards.of(database);
-        let shard = shard.ok_or(Error::NotLeader { leader: None })?;
+        let shard = self.shard_of(database)?;
         let name = database.to_owned();
         let (reply, opened) = flume::bounded(1);
         let asked = shard.commands.send(ShardCommand::Read { name, reply });

@@ -79,6 +79,7 @@ pub(super) async fn run(http: &Http, steps: flume::Receiver<StopStep>) {
         match step {
             StopStep::Drain(stop_shards) => {
                 http.queues.drain().await;
+                http.sessions.stop().await;
                 drop(stop_shards);
             }
             StopStep::Close(completed) => {

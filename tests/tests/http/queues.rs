@@ -33,6 +33,16 @@ fn flush(address: &str) -> Answer {
     ask(address, "POST", "/db/execute?queue&wait", "[]")
 }
 
+/// Waits for the table `started`.
+fn wait_until_started(address: &str) {
+    wait_until("the write has started", || {
+        let found = results(address, "/db/query", &json!(["SELECT 1 FROM started"]));
+        found[0]
+            .get("error")
+            .map_or(Ok(()), |at| Err(at.to_string()))
+    });
+}
+
 /// Keeps other writes waiting at the leader.
 fn hold_write_lock(nodes: &Nodes) -> Client {
     let mut client = nodes.leader();
@@ -148,12 +158,7 @@ fn wait_reports_once_that_the_leader_died_with_an_earlier_write() {
     let write = json!(["CREATE TABLE started (a)", endless]);
     results(&follower, "/db/execute?queue", &write);
     queue_inserts(&follower);
-    wait_until("the write has started", || {
-        let found = results(&follower, "/db/query", &json!(["SELECT 1 FROM started"]));
-        found[0]
-            .get("error")
-            .map_or(Ok(()), |at| Err(at.to_string()))
-    });
+    wait_until_started(&follower);
     nodes.kill(leader);
     // The loss is reported also to a `wait` that comes after the queue has emptied.
     wait_until("the other writes have run", || {
@@ -253,6 +258,30 @@ fn a_clean_stop_of_the_leader_fails_no_write_at_another_node() {
         values(&follower, COUNTS),
         json!([[written.into_inner(), 1]])
     );
+}
+
+#[test]
+fn a_stopping_leader_finishes_a_request_with_several_commits() {
+    let (_directory, mut nodes) = three_nodes();
+    let (leader, follower) = leader_and_follower(&nodes);
+    // On any machine, this takes longer than a leadership transfer waits. `iif` keeps SQLite from
+    // reading the clock only once.
+    let pause = "WITH RECURSIVE n(t) AS (SELECT unixepoch('subsec') UNION ALL \
+                 SELECT t FROM n WHERE unixepoch(iif(t, 'subsec', '')) < t + 2.8) \
+                 SELECT * FROM n";
+    let write = json!([
+        "CREATE TABLE started (a)",
+        pause,
+        "INSERT INTO started VALUES (1)"
+    ]);
+    std::thread::scope(|scope| {
+        let written = scope.spawn(|| results(&follower, "/db/execute", &write));
+        wait_until_started(&follower);
+        nodes.stop(leader);
+        let written = written.join().unwrap();
+        assert_eq!(written[2]["rows_affected"], 1, "{written}");
+    });
+    assert_eq!(values(&follower, "SELECT a FROM started"), json!([[1]]));
 }
 
 #[test]

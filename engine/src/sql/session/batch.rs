@@ -300,8 +300,8 @@ fn reserve(batch: &Batch, bytes: usize) -> Result<(), Error> {
     meter.map_or(Ok(()), |at| at.set(batch.progress.answer_bytes + bytes))
 }
 
-/// Counts an error message, which can quote a value of any size. Returns false if there is no memory
-/// for it: the batch ends then, and the error says so.
+/// Counts an error message, which can quote a value of any size. Returns false if there is no
+/// memory for it: the batch ends then, and the error says so.
 fn count_failure(batch: &mut Batch, answer: &mut BatchAnswer) -> bool {
     const QUOTED_CHARACTERS_MAX: usize = 200;
     let BatchAnswer::Failed(Error::Sqlite { message, .. } | Error::Misuse { what: message, .. }) =

@@ -19,8 +19,8 @@ pub enum ReadLevel {
         /// Not before this index of the log is applied; 0 for any. After a write,
         /// [`Status::commit`](crate::replica::Status::commit) is one at which it can be read.
         index_min: u64,
-        /// Refused if this node has not heard of a leader for longer than this. A leader is heard
-        /// of every 50 ms if nothing is written.
+        /// Rejected if this node has not been up to date with a leader for longer than this. A
+        /// spare never is. A leader sends a heartbeat every 50 ms if nothing is written.
         staleness_max: Option<Duration>,
     },
 }

@@ -29,11 +29,14 @@ impl Shard {
         }
         let mut answer = self.peers.answer(asks);
         if asks.purpose == Purpose::Recognised && answer.verdict == Verdict::Welcome {
-            self.peers.recognition().others.insert(asks.sender);
-            if self.peers.recognition().own.is_none() {
+            // A report counts only if the answer tells the sender the same about this node.
+            // Otherwise this node could stop later without the sender ever learning of it.
+            if self.peers.recognition().own.is_some() {
+                self.peers.recognition().others.insert(asks.sender);
+                self.give_way_if_all_are_recognised();
+            } else {
                 answer.verdict = Verdict::NotFormed;
             }
-            self.give_way_if_all_are_recognised();
         }
         answer
     }

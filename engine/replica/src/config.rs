@@ -110,7 +110,7 @@ impl Config {
             backfill_ticks_max: 500,
             wal_bytes_max: WAL_BYTES_DEFAULT,
             large_bytes: WAL_BYTES_DEFAULT * 2,
-            restart_bytes_max: 1 << 20,
+            restart_bytes_max: 0,
             wal_bytes_hard: WAL_BYTES_DEFAULT * 4,
             log_window_bytes: LOG_WINDOW_BYTES_DEFAULT,
             log_held_bytes_max: LOG_HELD_BYTES_MAX,

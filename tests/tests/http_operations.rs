@@ -391,7 +391,7 @@ fn membership_changes_report_failures_and_nodes_reports_a_dead_member() {
         call(&addresses[1], "DELETE /remove", &dead_body).expect(200);
     }
     call(&addresses[2], "DELETE /remove", body_of(1)).expect(200);
-    assert!(call(&addresses[2], "DELETE /remove", body_of(2)).status >= 400);
+    call(&addresses[2], "DELETE /remove", body_of(2)).expect(400);
     assert!(call(&addresses[2], "POST /leader", "").status >= 400);
 }
 

@@ -35,8 +35,15 @@ pub(super) async fn remove(
     };
     let database = first_database(http);
     let attempt = async || {
+        leading_shard(http, &database)?;
+        // The leader would wait for another voter to take over.
+        if member_ids(http).await? == [id] {
+            return Err(bad_request(
+                "the only member of a cluster cannot be removed",
+            ));
+        }
         match change(http, asked, &database, MemberRequest::Remove { id }).await {
-            Err(Error::Misuse { .. }) if !is_member(http, id).await? => {}
+            Err(Error::Misuse { .. }) if !member_ids(http).await?.contains(&id) => {}
             removed => removed?,
         }
         all_shards_follow(http).await?;
@@ -73,7 +80,7 @@ pub(super) async fn step_down(
         previous.set(leader());
         leading_shard(http, &database)?;
         if let Some(id) = to
-            && !is_member(http, id).await?
+            && !member_ids(http).await?.contains(&id)
         {
             return Err(unknown(&id.0));
         }
@@ -121,9 +128,9 @@ async fn change(http: &Http, asked: &Asked, database: &str, wanted: MemberReques
     session.ask(Request::Members(wanted)).await.map(drop)
 }
 
-async fn is_member(http: &Http, id: NodeId) -> Result<bool> {
+async fn member_ids(http: &Http) -> Result<Vec<NodeId>> {
     let status = cluster::first_status(http).await.ok_or(Error::Stopped)?;
-    Ok(status.members.iter().any(|at| at.member.id == id))
+    Ok(status.members.iter().map(|at| at.member.id).collect())
 }
 
 /// Waits until all shards have the members of the first: only then may a removed node be stopped.

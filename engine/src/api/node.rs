@@ -270,7 +270,12 @@ impl Node {
     }
 
     fn join(&mut self) -> std::result::Result<(), NodeError> {
-        let first = self.thread.take().map_or(Ok(()), life::end_of);
+        // The drop after `wait` or `stop` must not wait again: the HTTP thread may end without
+        // taking another step.
+        let Some(thread) = self.thread.take() else {
+            return Ok(());
+        };
+        let first = life::end_of(thread);
         let ended = self.others.wait().and(first);
         self.stopping.finish();
         ended

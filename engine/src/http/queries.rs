@@ -30,11 +30,10 @@ pub(super) const ERROR_CODE: &str = "x-ringlite-error-code";
 const LARGE_BODY_BYTES: usize = 256 << 10;
 
 /// `/db/sql`: returns the statements as they would run, which is unchanged.
-pub(super) fn unchanged(_: &Http, asked: &Asked, parts: &Parts, body: &[u8]) -> Answer {
-    let parsed = match (&parts.method, asked.parameters.get("q")) {
-        (&Method::GET, Some(sql)) => statements::text(sql.as_bytes()),
+pub(super) async fn unchanged(asked: &Asked, request: &Forwardable) -> Answer {
+    let parsed = match (&request.parts.method, asked.parameters.get("q")) {
         (&Method::GET, None) => Err(Rejection::Invalid("query not specified")),
-        (&Method::POST, _) => statements::read(body),
+        (&Method::GET | &Method::POST, _) => parse(asked, BatchUse::Both, request).await,
         _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
     };
     let parsed = match parsed {
@@ -111,8 +110,8 @@ pub(super) fn rejected(rejection: Rejection) -> Answer {
 }
 
 /// The memory of a request's statements and results. The batch shares it with the response.
-#[derive(Debug)]
-struct RequestMemory {
+#[derive(Debug, Default)]
+pub(super) struct RequestMemory {
     /// Counted by the body itself.
     body_bytes: usize,
     statement_bytes: usize,
@@ -168,7 +167,7 @@ pub(super) async fn execute(
         // rqlite's clients know this form.
         Err(Error::TooStale { .. }) => {
             let json = r#"{"results":[],"error":"stale read"}"#;
-            told(http, parameters, json.to_owned())
+            told(parameters, json.to_owned())
         }
         // This is the error of a statement's commit. With any status but 200, gorqlite would send
         // the write again, to the next node.

@@ -135,7 +135,7 @@ pub(super) async fn queue(http: &Rc<Http>, asked: Asked, request: Forwardable) -
     };
     let number = http.queues.next_number();
     let json = format!("{{\"results\":[],{time}\"sequence_number\":{number}}}");
-    told(http, parameters, json)
+    told(parameters, json)
 }
 
 /// Checks the body and the permissions of a write.

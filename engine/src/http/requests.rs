@@ -125,7 +125,7 @@ pub(super) async fn ask_leader(
 }
 
 /// An answer in JSON.
-pub(super) fn told(_: &Http, parameters: &Parameters, json: String) -> Answer {
+pub(super) fn told(parameters: &Parameters, json: String) -> Answer {
     let json = match parameters.has("pretty") {
         true => answers::pretty(json.as_bytes()),
         false => json.into_bytes(),

@@ -55,7 +55,7 @@ pub(super) async fn serve(
         return queries::run(http, asked, *usage, parts, body).await;
     }
     if is("/db/sql") {
-        return queries::unchanged(http, &asked, &parts, &body);
+        return Box::pin(queries::unchanged(&asked, &Forwardable { parts, body })).await;
     }
     // In a box, so that requests that run statements have no room for it.
     Box::pin(serve_other(http, asked, &path, Forwardable { parts, body })).await
@@ -105,7 +105,7 @@ async fn serve_other(http: &Rc<Http>, asked: Asked, path: &str, request: Forward
         _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
     };
     match json {
-        Some(json) => told(http, &asked.parameters, json.to_string()),
+        Some(json) => told(&asked.parameters, json.to_string()),
         None => plain(StatusCode::SERVICE_UNAVAILABLE, "leader not found"),
     }
 }

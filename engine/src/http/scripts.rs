@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::Http;
 use super::operations::{bad_request, leading_shard};
+use super::queries::RequestMemory;
 use super::replies::{Answer, plain};
 use super::requests::{Asked, database_of, told};
 use super::scratch::ScratchFile;
@@ -32,6 +33,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<Answer> {
     let database = database_of(&asked.parameters);
     leading_shard(http, database)?;
+    let _running = http.sessions.begin_write(database)?;
     let file = Arc::clone(file);
     let reader = executor::unblock(move || Reader::open(&file)).await?;
     let mut load = Load {
@@ -69,7 +71,7 @@ pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> 
     if asked.parameters.has("timings") {
         response["time"] = load.started.elapsed().as_secs_f64().into();
     }
-    Ok(told(http, &asked.parameters, response.to_string()))
+    Ok(told(&asked.parameters, response.to_string()))
 }
 
 struct Load<'a> {
@@ -130,6 +132,7 @@ impl Load<'_> {
         let elapsed = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let batch = Batch {
             keeps_transaction: true,
+            meter: Some(Arc::new(RequestMemory::default())),
             time_max: self
                 .time_max
                 .map(|time| time.saturating_sub(elapsed).max(1)),

@@ -92,7 +92,7 @@ pub(super) async fn load(
     let attempt = async || {
         restore(http, asked, &file).await?;
         Ok(match endpoint {
-            Endpoint::Load => told(http, &asked.parameters, "{\"results\":[]}".to_owned()),
+            Endpoint::Load => told(&asked.parameters, "{\"results\":[]}".to_owned()),
             Endpoint::Boot => plain(StatusCode::OK, ""),
         })
     };

@@ -75,18 +75,21 @@ impl Shutdown {
 
 /// Performs the steps of the node's stop. HTTP ends when this returns.
 pub(super) async fn run(http: &Http, steps: flume::Receiver<StopStep>) {
-    while let Ok(step) = steps.recv_async().await {
-        match step {
-            StopStep::Drain(stop_shards) => {
+    let completed = loop {
+        match steps.recv_async().await {
+            Ok(StopStep::Drain(stop_shards)) => {
                 http.queues.drain().await;
                 http.sessions.stop().await;
                 drop(stop_shards);
             }
-            StopStep::Close(completed) => {
-                http.queues.abandon();
-                http.shutdown.close().await;
-                return drop(completed);
-            }
+            Ok(StopStep::Close(completed)) => break completed,
+            Err(_) => return,
         }
-    }
+    };
+    // Dropping the node stops it once more. A step that the channel still accepted then would
+    // never be completed.
+    drop(steps);
+    http.queues.abandon();
+    http.shutdown.close().await;
+    drop(completed);
 }

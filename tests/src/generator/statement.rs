@@ -24,8 +24,8 @@ impl Generator {
     pub(super) fn statement(&mut self, schema: &Schema) -> String {
         let plain = schema.of(&[TableKind::Plain]).len();
         if plain < 2 {
-            if schema.tables.is_empty() && self.random.percent(10) {
-                // It holds if it comes before the first table.
+            if schema.tables.is_empty() && self.names == 0 && self.random.percent(10) {
+                // After the first table, SQLite ignores it and Ringlite rejects it.
                 return format!("PRAGMA encoding = '{}'", self.word(&["UTF-8", "UTF-16le"]));
             }
             return self.create_table(schema);

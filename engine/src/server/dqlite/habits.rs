@@ -155,7 +155,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn any_parameters_are_accepted_or_rejected(name in "a\\?(_fk|_pragma|[=&()%2' ä]|on){0,12}") {
+        fn any_name_is_accepted_or_rejected(name in "a\\?(_fk|_pragma|[=&()%2' ä]|on){0,12}") {
             drop(settings_in(&name));
         }
     }

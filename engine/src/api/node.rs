@@ -293,7 +293,7 @@ impl Drop for Node {
         self.stopping.begin(&self.remote.commands);
         let _logs = self.remote.cores.logs();
         if let Err(error) = self.join() {
-            tracing::error!("{error}");
+            error!("{error}");
         }
     }
 }

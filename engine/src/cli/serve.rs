@@ -426,10 +426,10 @@ pub(crate) fn run(args: ServeArgs, tls: Option<TlsFiles>) -> Result<(), NodeErro
         })?;
     let node = args.into_builder(&data, listen, tls).start()?;
     if let Some(address) = node.listens_at() {
-        tracing::info!("listening on {address}");
+        info!("listening on {address}");
     }
     if let Err(error) = crate::http::serve(&node) {
-        tracing::warn!("HTTP is not served: {error}");
+        warn!("HTTP is not served: {error}");
     }
     let stop = node.stopper();
     std::thread::spawn(move || {
@@ -454,7 +454,7 @@ fn allow_descriptors() {
         ..limits
     };
     if let Err(error) = setrlimit(Resource::Nofile, allowed) {
-        tracing::warn!("the limit of file descriptors stays as it is: {error}");
+        warn!("the limit of file descriptors stays as it is: {error}");
     }
 }
 

@@ -225,7 +225,7 @@ impl Worker {
                 failed(self.leadership.not_leader())
             }
             Unanswered::Unknown(error) => {
-                tracing::debug!("the leader's answer is lost: {error}");
+                debug!("the leader's answer is lost: {error}");
                 self.disconnect();
                 failed(Error::OutcomeUnknown)
             }

@@ -179,7 +179,7 @@ impl Leadership {
                 Ok(client)
             });
         connected.map_err(|error| {
-            tracing::debug!("the leader cannot be asked: {error}");
+            debug!("the leader cannot be asked: {error}");
             Unanswered::Elsewhere(error)
         })
     }

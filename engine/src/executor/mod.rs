@@ -98,7 +98,7 @@ thread_local! {
 ///
 /// # Errors
 /// The core does not exist, or the kernel gives no ring.
-pub(crate) fn run_with_files<T: 'static>(
+pub(crate) fn run_pinned<T: 'static>(
     core: Option<usize>,
     beside: WorkerCores,
     spin: Spin,
@@ -352,7 +352,7 @@ pub(crate) fn run_here<T: 'static>(does: impl Future<Output = T> + 'static) -> T
 #[cfg(test)]
 fn spin_here<T: 'static>(spin: Spin, does: impl Future<Output = T> + 'static) -> T {
     let beside = WorkerCores::beside(rustix::thread::sched_getaffinity(None).ok(), &[]);
-    run_with_files(None, beside, spin, does).unwrap()
+    run_pinned(None, beside, spin, does).unwrap()
 }
 
 impl Executor {

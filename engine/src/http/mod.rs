@@ -130,7 +130,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             futures_lite::future::or(accept(&http, callers), shutdown::run(&http, steps)).await;
         };
         if let Err(error) = executor::run(cores, Spin::default(), serves) {
-            tracing::error!("HTTP is not served: {error}");
+            error!("HTTP is not served: {error}");
         }
     })?;
     Ok(())
@@ -141,7 +141,7 @@ async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
         let served = connection::serve(Rc::clone(http), caller);
         let served = async {
             if let Err(error) = served.await {
-                tracing::debug!("a connection with HTTP ended: {error}");
+                debug!("a connection with HTTP ended: {error}");
             }
         };
         executor::spawn(served).detach();

@@ -187,7 +187,7 @@ impl Discovery<'_> {
             if Instant::now() >= told_at {
                 told_at = Instant::now() + TOLD_EVERY;
                 let (source, places) = (self.source, round.places());
-                tracing::info!("{source} leads to {places}; waiting for {waits}");
+                info!("{source} leads to {places}; waiting for {waits}");
             }
             pause = match round.unknown {
                 Some(_) => ASK_AGAIN_AFTER_MAX.min(pause * 2),
@@ -275,7 +275,7 @@ fn founder(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
     (formed.joins, formed.shards) = (false, shards);
     (formed.pledge, formed.gave_way) = (None, None);
     let addresses: Vec<_> = formed.members.iter().map(|at| &*at.address).collect();
-    tracing::info!(
+    info!(
         "the cluster begins with {}; this is node {}",
         addresses.join(", "),
         formed.node

@@ -83,7 +83,7 @@ pub(crate) async fn form(
                     .iter()
                     .filter(|member| !incarnations.contains_key(&member.id.0))
                     .map(NodeAddress::to_string);
-                tracing::info!(
+                info!(
                     "first start: waiting for {}",
                     missing.collect::<Vec<_>>().join(", ")
                 );

@@ -86,7 +86,7 @@ pub(crate) async fn join(
             Ok(joined) => return Ok(joined),
             Err(error) if !may_pass(&error) => return Err(error),
             Err(error) if round % REMIND_AFTER_ROUNDS == 0 => {
-                tracing::info!("waiting to join the cluster: {error}");
+                info!("waiting to join the cluster: {error}");
             }
             Err(_) => {}
         }

@@ -136,7 +136,7 @@ impl PeerLink {
                     last_refusal = None;
                     peers.note_home(&answer);
                     if outage.is_told {
-                        tracing::info!("{} is reached again", self.peer);
+                        info!("{} is reached again", self.peer);
                     }
                     self.connected.set(true);
                     let watched = self.watch(&stream, answer.format_level_max());
@@ -144,7 +144,7 @@ impl PeerLink {
                     self.connected.set(false);
                     self.outgoing.borrow_mut().clear();
                     outage = Outage::begin();
-                    tracing::debug!("the link to {} ended: {ended:?}", self.peer);
+                    debug!("the link to {} ended: {ended:?}", self.peer);
                 }
                 Ok((_, answer)) if answer.verdict == Verdict::NotFormed => {
                     self.tell_of(&mut outage, &answer.verdict);
@@ -153,7 +153,7 @@ impl PeerLink {
                     if last_refusal != Some(answer.verdict) {
                         last_refusal = Some(answer.verdict);
                         let reason = answer.reason(&asks);
-                        tracing::warn!("{} refuses this node: {reason}", self.peer);
+                        warn!("{} refuses this node: {reason}", self.peer);
                     }
                 }
                 Err(error) => self.tell_of(&mut outage, &error),
@@ -166,7 +166,7 @@ impl PeerLink {
     fn tell_of(&self, outage: &mut Outage, reason: &dyn std::fmt::Display) {
         if self.shard == 0 && !outage.is_told && outage.begun.elapsed() >= OUTAGE_TOLD_AFTER {
             outage.is_told = true;
-            tracing::warn!("{} cannot be reached: {reason}", self.peer);
+            warn!("{} cannot be reached: {reason}", self.peer);
         }
     }
 

@@ -103,6 +103,6 @@ async fn arrive(moved: MovedConnection, gateway: Rc<Gateway>) {
         MovedConnection::Client(moved) => dqlite::go_on(moved, gateway).await,
     };
     if let Err(error) = ended {
-        tracing::debug!("a connection ended: {error}");
+        debug!("a connection ended: {error}");
     }
 }

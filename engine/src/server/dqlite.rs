@@ -223,7 +223,7 @@ impl ClientConnection {
                     return Ok(Some(Ended::Left));
                 }
                 // The request is served here, which tells the client that this node does not lead.
-                Err(error) => tracing::debug!("{leader} cannot be reached for a client: {error}"),
+                Err(error) => debug!("{leader} cannot be reached for a client: {error}"),
             }
         }
         self.handle(request).await?;

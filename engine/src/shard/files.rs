@@ -107,19 +107,19 @@ impl Shard {
         let prefix = self.place().prefix();
         if self.is_nearly_full.replace(is_full) != is_full {
             match is_full {
-                true => tracing::warn!(
+                true => warn!(
                     "{prefix}the disk has {free_bytes} bytes left, and is nearly full until it \
                      has {}: free some room",
                     2 * reserve_bytes
                 ),
-                false => tracing::info!("{prefix}the disk has room again"),
+                false => info!("{prefix}the disk has room again"),
             }
         }
         let refusal = self.with_replica(Replica::check_disks).err();
         if self.refuses_writes.replace(refusal.is_some()) != refusal.is_some() {
             match refusal {
-                Some(refusal) => tracing::error!("{prefix}{refusal}"),
-                None => tracing::info!("{prefix}writes are refused no longer"),
+                Some(refusal) => error!("{prefix}{refusal}"),
+                None => info!("{prefix}writes are refused no longer"),
             }
         }
     }
@@ -288,7 +288,7 @@ impl Shard {
             Err(error) if error.is_disk_full() => {
                 if !self.is_disk_full.replace(true) {
                     let prefix = self.place().prefix();
-                    tracing::error!(
+                    error!(
                         "{prefix}{error}: free some room; until then what is committed stays in \
                          memory and in the log, and when the log has no room either this node stops"
                     );

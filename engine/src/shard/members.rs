@@ -87,12 +87,12 @@ impl Shard {
         let described = described.collect::<Vec<_>>().join(", ");
         // Members also change in ways that no operator reads about.
         if *self.members_told.borrow() != described {
-            tracing::info!("{}the members are {described}", self.place().prefix());
+            info!("{}the members are {described}", self.place().prefix());
             self.members_told.replace(described);
         }
         let format_level = self.with_replica(Replica::format_level);
         if self.peers.set_format_level(format_level) {
-            tracing::info!(
+            info!(
                 "{}the format level has risen to {format_level}: versions of Ringlite that do not \
                  understand it are refused",
                 self.place().prefix()

@@ -288,7 +288,7 @@ impl Shard {
             if !is_removed && self.with_replica(Replica::is_removed) {
                 is_removed = true;
                 let prefix = self.place().prefix();
-                tracing::warn!(
+                warn!(
                     "{prefix}this node was removed from the cluster: it serves nobody any more and \
                      can be stopped; to bring it back, start it with an empty data directory and \
                      --join"
@@ -334,13 +334,13 @@ impl Shard {
     fn tell_of_disk(&self, hangs: bool) {
         let prefix = self.place().prefix();
         if hangs {
-            tracing::warn!(
+            warn!(
                 "{prefix}the disk hangs: a write of the log does not come to its end. Until it \
                  does, this node confirms nothing, and other voters go on without it; look at the \
                  disk"
             );
         } else {
-            tracing::info!("{prefix}the disk hangs no longer, and this node takes part again");
+            info!("{prefix}the disk hangs no longer, and this node takes part again");
         }
     }
 
@@ -364,7 +364,7 @@ impl Shard {
         self.push(Input::Flush);
         while !self.with_replica(Replica::is_flushed) {
             if Instant::now() >= deadline {
-                tracing::warn!("the database files lack what is still in the log");
+                warn!("the database files lack what is still in the log");
                 return;
             }
             executor::sleep(TICK / 10).await;
@@ -632,7 +632,7 @@ impl Shard {
                 // The replica is told that none were read, and asks again after a tick. The log
                 // itself may be fine.
                 Err(error) => {
-                    tracing::error!("entries from {from} for {peer} cannot be read: {error}");
+                    error!("entries from {from} for {peer} cannot be read: {error}");
                     shard.push_quietly(Input::EntriesRead {
                         peer,
                         entries: Vec::new(),
@@ -644,7 +644,7 @@ impl Shard {
     }
 
     fn halt(&self, reason: String) {
-        tracing::error!("{}{reason}", self.place().prefix());
+        error!("{}{reason}", self.place().prefix());
         let mut halted = self.halted.borrow_mut();
         if halted.is_none() {
             *halted = Some(reason);

@@ -56,7 +56,7 @@ impl Shard {
         if leader == self.readers.leadership().leader() {
             return;
         }
-        tracing::info!(
+        info!(
             "{}{}",
             self.place().prefix(),
             leader.as_ref().map_or_else(

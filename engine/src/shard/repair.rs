@@ -71,14 +71,14 @@ impl Shard {
             }
             match self.repair_file(id).await {
                 Ok((name, pages)) => {
-                    tracing::info!(
+                    info!(
                         "the database {name} is right again; damaged pages of its file that were \
                          written anew as other nodes have them: {pages}"
                     );
                     return;
                 }
                 Err(Error::Stopped) => return,
-                Err(error) => tracing::warn!(
+                Err(error) => warn!(
                     "a damaged database file cannot be repaired now, and this is tried again: \
                      {error}"
                 ),
@@ -121,7 +121,7 @@ impl Shard {
                 let given = match ask_for_pages(self, &other, asked).await {
                     Ok(given) => given,
                     Err(error) => {
-                        tracing::debug!("{other} gives no pages: {error}");
+                        debug!("{other} gives no pages: {error}");
                         continue;
                     }
                 };

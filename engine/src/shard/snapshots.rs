@@ -139,7 +139,7 @@ impl Shard {
             manifest.installs = false;
             match file.save(&manifest).await {
                 Ok(()) => {
-                    tracing::info!(
+                    info!(
                         "a snapshot of everything up to {} was installed",
                         base.index
                     );

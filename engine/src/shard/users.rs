@@ -126,7 +126,7 @@ impl Shard {
         match self.read_users() {
             Ok(table) => {
                 if table.is_some() && self.peers.tls().is_none() {
-                    tracing::error!(
+                    error!(
                         "the cluster has users, and this node has no TLS, so that nobody can \
                          connect: start it with --tls-ca, --tls-cert and --tls-key"
                     );
@@ -137,7 +137,7 @@ impl Shard {
                     drop(shard.commands.send(ShardCommand::RightsChanged));
                 }
             }
-            Err(error) => tracing::error!(
+            Err(error) => error!(
                 "the users cannot be read, so that everybody keeps the rights that he has on this \
                  node: {error}"
             ),

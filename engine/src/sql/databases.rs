@@ -120,13 +120,13 @@ impl Sql {
             source,
         })?;
         if is_of_another {
-            tracing::warn!("the file of database {name:?} is already that of its successor");
+            warn!("the file of database {name:?} is already that of its successor");
             return Ok(None);
         }
         match self.vfs.reopen(name, page_size) {
             Ok(database) => Ok(Some(self.opened(id, database))),
             Err(VfsError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
-                tracing::warn!("the file of database {name:?} is gone");
+                warn!("the file of database {name:?} is gone");
                 Ok(None)
             }
             Err(error) => Err(error),

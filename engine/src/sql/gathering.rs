@@ -63,7 +63,7 @@ impl Gathering {
             });
             // The file goes at once: the log may need the room.
             written.map(|()| staged).inspect_err(|error: &VfsError| {
-                tracing::error!("{error}: should it be committed, this node stops");
+                error!("{error}: should it be committed, this node stops");
             })
         };
         let span = tracing::Span::current();

@@ -50,7 +50,7 @@ impl RestoreFile {
                 move || {
                     let written = write_all(&file, &incoming, &queued);
                     written.inspect_err(|error| {
-                        tracing::error!("a file that is restored cannot be written here: {error}");
+                        error!("a file that is restored cannot be written here: {error}");
                         // The log may need the room before the restore ends. The name is not this
                         // thread's: by now it may be that of another restore.
                         let _ = file.set_len(0);

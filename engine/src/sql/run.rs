@@ -199,7 +199,7 @@ pub(super) fn begin(
         Ok(stack) => stack,
         Err(error) => {
             // Without memory for a stack it runs to its end where it is.
-            tracing::warn!("no stack for a statement can be mapped: {error}");
+            warn!("no stack for a statement can be mapped: {error}");
             return Begun::Finished(run_to_end(session, work));
         }
     };

@@ -490,7 +490,7 @@ fn begin_again(
     let mut kept = gave_way.clone();
     (kept.begun, kept.created, kept.gave_way) = (0, 0, None);
     kept.save(&aside)?;
-    tracing::warn!(
+    warn!(
         "what was written while this node took itself for a new cluster is in {}, which is a data \
          directory of its own",
         aside.display()

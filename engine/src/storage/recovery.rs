@@ -97,7 +97,7 @@ impl Recovered {
             log.commit = log.commit.max(database.target.min(log.last));
         }
         if let Some(cut) = &log.cut {
-            tracing::info!("the log's unfinished end was cut: {cut}");
+            info!("the log's unfinished end was cut: {cut}");
         }
         // The reserve of an earlier life, never written to. A life makes its own, so that without
         // this each start would leave some behind. And what the log was cut behind.
@@ -187,7 +187,7 @@ impl Recovered {
     /// already.
     fn new_debt(&self) -> Option<EntryId> {
         let fault = self.log.fault.map(|fault| {
-            tracing::warn!(
+            warn!(
                 "the log in {} is damaged: {fault}; it is kept up to {} and repaired from the \
                  leader, and until then this node does not campaign and votes for no log that ends \
                  before its own did",
@@ -203,7 +203,7 @@ impl Recovered {
         let short = self.ahead_of_log();
         let short = short.filter(|(_, target)| !is_covered(*target));
         let short = short.map(|(database, target)| {
-            tracing::warn!(
+            warn!(
                 "the log in {} ends at {}, but the file of database {database:?} may hold what was \
                  committed up to {target}: the rest comes from the leader",
                 self.directory.log().display(),

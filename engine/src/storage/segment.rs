@@ -270,7 +270,7 @@ impl Reserve {
                 std::fs::remove_file(&path).map_err(|error| (path, error))
             });
             if let Err((path, error)) = removed.await {
-                tracing::warn!("cannot remove the old segment {}: {error}", path.display());
+                warn!("cannot remove the old segment {}: {error}", path.display());
             }
             executor::sleep(REMOVAL_PAUSE).await;
         }

@@ -19,7 +19,7 @@ pub(super) fn choose<T>(
         [Some(a), Some(b)] if sequence(&a) > sequence(&b) => Some((a, Some(1))),
         [Some(_), Some(b)] => Some((b, Some(0))),
         [Some(one), None] | [None, Some(one)] => {
-            tracing::warn!(
+            warn!(
                 "one of the two copies of {} is bad; it is written anew",
                 path.display()
             );

@@ -448,7 +448,7 @@ impl Task {
     async fn forget_settled_debt(&mut self) -> Result<(), StorageError> {
         match self.hard_state.debt {
             Some(debt) if debt <= self.last => {
-                tracing::info!("the log is repaired up to {debt}");
+                info!("the log is repaired up to {debt}");
                 self.hard_state.debt = None;
                 self.save_hard_state().await
             }

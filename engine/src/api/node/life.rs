@@ -267,7 +267,7 @@ where
             executor::hold(held.as_fd()).map_err(|error| fails(error.to_string()))?;
             life().await
         };
-        let ended = executor::run_with_files(Some(core), beside, spin, lives);
+        let ended = executor::run_pinned(Some(core), beside, spin, lives);
         ended.map_err(|error| fails(error.to_string()))?
     });
     thread.map_err(|error| fails(error.to_string()))
@@ -325,7 +325,7 @@ async fn form(
         }
     };
     if formed.joins {
-        tracing::info!("joined the cluster as node {}", formed.node);
+        info!("joined the cluster as node {}", formed.node);
     }
     directory.form(formed.clone())?;
     gateway.identity.replace(formed);
@@ -565,10 +565,10 @@ async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
         match shard.introduce(&introduction).await {
             Ok(()) => return,
             Err(error) if joining::may_pass(&error) => {
-                tracing::debug!("the leader was not told of this node's settings: {error}");
+                debug!("the leader was not told of this node's settings: {error}");
             }
             Err(error) => {
-                return tracing::warn!("the cluster does not take this node's settings: {error}");
+                return warn!("the cluster does not take this node's settings: {error}");
             }
         }
         executor::sleep(INTRODUCE_AGAIN_AFTER).await;

@@ -105,7 +105,7 @@ async fn receive(shard: &Shard, mut stream: Stream) {
         }
     };
     if let Err(error) = ended.await {
-        tracing::info!("the snapshot that arrives is interrupted: {error}");
+        info!("the snapshot that arrives is interrupted: {error}");
         let number = right.number;
         drop(right);
         executor::spawn(discard_deserted(arrivals, number, KEPT_FOR)).detach();
@@ -125,7 +125,7 @@ async fn discard_deserted(arrivals: Rc<Arrivals>, number: u64, time: Duration) {
         && let Some(_right) = arrivals.enter().await
         && let Err(error) = clear(arrivals.area.clone()).await
     {
-        tracing::warn!("what has arrived of a snapshot is in the way: {error}");
+        warn!("what has arrived of a snapshot is in the way: {error}");
     }
 }
 
@@ -147,7 +147,7 @@ async fn receive_all(shard: &Shard, stream: &mut Stream, right: &WritingRight<'_
     let arrival = executor::unblock_write(begin).await?;
     let at = arrival.position();
     let (file, offset) = (at.file, at.offset);
-    tracing::info!("a snapshot of everything up to {base} goes on at file {file}, offset {offset}");
+    info!("a snapshot of everything up to {base} goes on at file {file}, offset {offset}");
     let mut arrival = Arriving {
         arrival: Some(arrival),
     };

@@ -57,7 +57,7 @@ pub(crate) async fn send(
         furthest: Position::default(),
         progressed_at: Instant::now(),
     };
-    tracing::info!(
+    info!(
         "{to} gets a snapshot of everything up to {}",
         stream.head.base.index
     );
@@ -69,16 +69,16 @@ pub(crate) async fn send(
         match stream.attempt(&to).await {
             Ok(()) => break true,
             Err(error) if stream.progressed_at.elapsed() > IDLE_TIME_MAX => {
-                tracing::warn!(
+                warn!(
                     "the snapshot for {to} is given up, as it has got no further for \
                      {IDLE_TIME_MAX:?}: {error}"
                 );
                 break false;
             }
-            Err(error) => tracing::debug!("the snapshot for {to} is interrupted: {error}"),
+            Err(error) => debug!("the snapshot for {to} is interrupted: {error}"),
         }
         if !stream.is_wanted() {
-            tracing::info!("the snapshot for {to} ends: {UNWANTED}");
+            info!("the snapshot for {to} ends: {UNWANTED}");
             return;
         }
         executor::sleep(REDIAL_AFTER).await;

@@ -64,7 +64,7 @@ pub(in super::super) fn install() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if wrap_allocator().is_none() {
-            tracing::debug!("SQLite is already in use: allocations do not pause statements");
+            debug!("SQLite is already in use: allocations do not pause statements");
             return;
         }
         // SAFETY: these calls are allowed at any time, and the block is freed once.

@@ -236,7 +236,7 @@ impl NodeBuilder {
             false => 0,
         })?;
         if requirements::is_in_memory(&self.data) {
-            tracing::warn!(
+            warn!(
                 "{} is in memory: what is there is lost with the machine's power, so that \
                  acknowledged commits last only as long as other members have them",
                 self.data.display()
@@ -244,7 +244,7 @@ impl NodeBuilder {
         }
         let identity = directory.identity();
         if joins && identity.cluster.is_some() {
-            tracing::info!(
+            info!(
                 "{} is of a member of a cluster already, so {} only says where the others may be \
                  found (a node that is to join another cluster starts with an empty directory)",
                 self.data.display(),

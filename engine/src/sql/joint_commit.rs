@@ -1,6 +1,7 @@
 //! What a session commits in several databases at once, and the databases it has.
 
 use std::ffi::{CStr, CString};
+use std::sync::atomic::{AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite_replica::{DatabaseId, Error};
@@ -64,30 +65,46 @@ impl JointCommits {
         self.watch.set_attached(has_attached);
     }
 
+    /// Sets the commit hook of the session's connection.
+    pub(super) fn install(self: &Arc<Self>, connection: &mut Connection) -> rusqlite::Result<()> {
+        let joint = Arc::clone(self);
+        // SAFETY: only the connection's own hook uses the handle. The atomic makes it `Send`.
+        let handle = AtomicPtr::new(unsafe { connection.handle() });
+        connection.commit_hook(Some(move || {
+            let is_written = |schema: &CStr| {
+                let handle = handle.load(Ordering::Relaxed);
+                // SAFETY: the connection is open while its hook runs, and this only reads a state.
+                unsafe { ffi::sqlite3_txn_state(handle, schema.as_ptr()) == ffi::SQLITE_TXN_WRITE }
+            };
+            !joint.begin(is_written)
+        }))
+    }
+
     /// SQLite is about to commit; false if it has to roll back instead, because the run was
     /// stopped.
-    pub(super) fn begin(&self) -> bool {
-        if !self.has_attached() || self.is_large_in_one() {
+    ///
+    /// The commit covers only the databases whose write locks the connection holds. Other sessions
+    /// may be committing in the rest, and an undo must not take that back.
+    fn begin(&self, is_written: impl Fn(&CStr) -> bool) -> bool {
+        if !self.has_attached() {
             return true;
+        }
+        let databases = self.databases();
+        let written = databases.iter().filter(|at| is_written(&at.schema));
+        let written: Vec<_> = written.map(|at| &at.database).collect();
+        match written[..] {
+            [] => return true,
+            // It has outgrown its page cache and may have to be replicated ahead of the commit,
+            // which it cannot wait for on the core. A single database need not commit there.
+            [only] if only.uncommitted_bytes() > Some(0) => return true,
+            _ => {}
         }
         if !self.watch.go_to_core() {
             return false;
         }
-        let mut state = self.lock();
-        let databases = state.databases.iter().map(|at| &at.database);
-        let begun = JointCommit::begin(databases);
-        state.begun = Some(begun);
+        self.lock().begun = Some(JointCommit::begin(written));
         self.watch.set_committing(true);
         true
-    }
-
-    /// Whether the transaction writes in one database only, and more than its cache holds. It may
-    /// have to be sent ahead, which it cannot wait for on the core, and it need not commit there.
-    fn is_large_in_one(&self) -> bool {
-        let databases = self.databases();
-        let all = databases.iter().map(|at| &at.database);
-        let mut written = all.filter_map(Database::uncommitted_bytes);
-        written.next() > Some(0) && written.next().is_none()
     }
 
     /// A call of SQLite that may have committed has ended.
@@ -121,4 +138,45 @@ pub(super) fn schemas(connection: &Connection) -> Vec<CString> {
         (!name.is_null()).then(|| unsafe { CStr::from_ptr(name) }.to_owned())
     });
     names.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ringlite_raft::LogIndex;
+    use ringlite_vfs::{PageSize, Vfs, VfsOptions, create_database_file, first_page};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_commit_of_temporary_tables_leaves_other_sessions_commits_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let vfs = Vfs::register(VfsOptions::new(directory.path(), directory.path())).unwrap();
+        let [main, other] = ["one", "two"].map(|name| {
+            create_database_file(directory.path(), name, &first_page(PageSize::DEFAULT)).unwrap();
+            vfs.open(name).unwrap()
+        });
+        other.set_writable(true);
+        let known = |schema: &CStr, database: &Database| SessionDatabase {
+            schema: schema.into(),
+            id: DatabaseId(LogIndex(1)),
+            database: database.clone(),
+        };
+        let joint = Arc::new(JointCommits::new(Watch::new(), known(c"main", &main)));
+        joint.set_databases([known(c"main", &main), known(c"other", &other)].into());
+        let mut session = main.connect().unwrap();
+        session.execute_batch("ATTACH 'two' AS other").unwrap();
+        joint.install(&mut session).unwrap();
+
+        // The neighbour commits between the session's commit hook and the end of its call.
+        let neighbour = other.connect().unwrap();
+        neighbour
+            .execute_batch("BEGIN; CREATE TABLE t (a)")
+            .unwrap();
+        session.execute_batch("CREATE TEMP TABLE u (a)").unwrap();
+        neighbour.execute_batch("COMMIT").unwrap();
+        let committed = other.commit_point();
+        joint.settle::<()>(&Err(Error::misuse(ffi::SQLITE_FULL, "the disk is full")));
+
+        assert_eq!(other.commit_point(), committed);
+    }
 }

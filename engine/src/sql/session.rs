@@ -178,9 +178,8 @@ impl SqlSession {
             database: database.clone(),
         };
         let joint = Arc::new(JointCommits::new(Arc::clone(&watch), own));
-        let begins = Arc::clone(&joint);
-        connection
-            .commit_hook(Some(move || !begins.begin()))
+        joint
+            .install(&mut connection)
             .map_err(|error| failed(&error))?;
         Ok(Self {
             cursor: None,

@@ -11,6 +11,7 @@ if (($# < 2)); then
   sed -n '2,8s/^# \{0,1\}//p' "$0" >&2
   exit 2
 fi
+# shellcheck disable=SC2034 # Both are read as ${!side}.
 before=$1 after=$2
 shift 2
 cd "$(git -C "$(dirname "$0")" rev-parse --show-toplevel)"

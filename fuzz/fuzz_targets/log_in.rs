@@ -14,11 +14,17 @@ fuzz_target!(|data: &[u8]| {
     let Ok(request) = Request::decode(kind, 0, body) else {
         return;
     };
-    assert!(matches!(request, Request::LogIn { .. } | Request::ActFor { .. }));
+    assert!(matches!(
+        request,
+        Request::LogIn { .. } | Request::ActFor { .. }
+    ));
     if let Request::LogIn { password, .. } = &request
         && password.0.len() > 8
     {
-        assert!(!format!("{request:?}").contains(&password.0), "a log could show it");
+        assert!(
+            !format!("{request:?}").contains(&password.0),
+            "a log could show it"
+        );
     }
     let mut message = Vec::new();
     if request.encode(&mut message).is_ok() {

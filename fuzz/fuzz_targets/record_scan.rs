@@ -21,7 +21,9 @@ const IDENTITY: RecordIdentity = RecordIdentity {
 const CHUNK_BYTES: usize = 1 + RECORD_HEADER_BYTES + 15;
 
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    bytes[at..].first_chunk().map_or(0, |array| u64::from_le_bytes(*array))
+    bytes[at..]
+        .first_chunk()
+        .map_or(0, |array| u64::from_le_bytes(*array))
 }
 
 /// A block from a chunk of the input.
@@ -89,7 +91,11 @@ fuzz_target!(|data: &[u8]| {
     };
     let base = EntryId {
         index: LogIndex(head[2].into()),
-        term: Term(if head[2] == 0 { 0 } else { u64::from(head[3]).max(1) }),
+        term: Term(if head[2] == 0 {
+            0
+        } else {
+            u64::from(head[3]).max(1)
+        }),
     };
     let highest = segments
         .iter()

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
 
 use ringlite::Client;
@@ -15,7 +14,6 @@ use crate::process;
 const HOST: &str = "127.0.0.1";
 const WRITERS: i64 = 2;
 const PAUSE: Duration = Duration::from_millis(2);
-const LOAD_TIME: Duration = Duration::from_millis(300);
 
 /// Has three nodes that run without TLS serve only users, among them the writers of the oracle.
 /// `directory` gets the certificates.
@@ -39,15 +37,15 @@ pub fn guard(program: &str, directory: &Path, nodes: &mut Nodes, oracle: &mut Or
         asks.args(certificates::options(directory, "client-root"));
         process::run(&mut asks, b"", Duration::from_secs(60)).succeeded();
     };
-    let failures = oracle.failures();
+    let (failures, load) = (oracle.failures(), oracle.progress());
     oracle.write_while(&nodes.all_addresses(), WRITERS, PAUSE, || {
-        thread::sleep(LOAD_TIME);
+        load.wait();
         // Everybody may do everything until all have their rights.
         user("add", &["anybody"]);
         user("add", &["root", "--grant", "all"]);
         user("add", &["app", "--grant", "read,write"]);
         user("remove", &["anybody"]);
-        thread::sleep(LOAD_TIME);
+        load.wait();
     });
     assert_eq!(oracle.failures(), failures, "a writer has noticed it");
     let plain = Client::connect_to(&nodes.addresses()[0]).and_then(|mut client| client.status());

@@ -15,6 +15,7 @@ pub mod netns;
 pub mod nodes;
 pub mod oracle;
 pub mod process;
+pub mod progress;
 pub mod proxy;
 pub mod raw;
 pub mod recovery;

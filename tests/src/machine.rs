@@ -1,29 +1,45 @@
-//! What some tests need of the machine.
+//! Prerequisites of tests: programs, privileges and kernel features.
+//!
+//! A test whose prerequisite is missing fails, because it has checked nothing. `tests/run`
+//! recognises the message, and reports the test as omitted.
 
-/// What a test needs. None if it is missing, and `variable` is 1, which allows to leave the test
-/// out.
+use std::fmt::Display;
+use std::process::Command;
+
+const BEFORE: &str = "this test needs ";
+const AFTER: &str = "; `tests/run` installs what it can, and omits the tests that cannot run";
+
+/// Ends a test that cannot run on this machine. `prerequisite` completes "this test needs".
 ///
 /// # Panics
-/// If it is missing otherwise: a test that has checked nothing must not pass by itself.
-pub fn has<T>(needed: Result<T, String>, variable: &str) -> Option<T> {
-    match needed {
-        Ok(found) => Some(found),
-        Err(why) if std::env::var(variable).is_ok_and(|value| value == "1") => {
-            println!("NOT RUN: {why}");
-            None
+/// Always.
+pub fn lacks(prerequisite: impl Display) -> ! {
+    let prerequisite = prerequisite.to_string().replace('\n', " ");
+    panic!("{BEFORE}{}{AFTER}", prerequisite.trim_end());
+}
+
+/// The prerequisite that a test has passed to [`lacks`], according to its output.
+pub fn missing_prerequisite(output: &str) -> Option<&str> {
+    let mut lines = output.lines();
+    lines.find_map(|line| line.strip_prefix(BEFORE)?.strip_suffix(AFTER))
+}
+
+/// Ends the test unless all these programs are on the `PATH`.
+pub fn require_programs(programs: &[&str]) {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    for program in programs {
+        if !std::env::split_paths(&path).any(|directory| directory.join(program).is_file()) {
+            lacks(format_args!("the program {program}"));
         }
-        Err(why) => panic!("{why}; provide it, or leave these tests out with {variable}=1"),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::has;
-
-    #[test]
-    #[should_panic = "there is no moon; provide it, or leave these tests out with \
-                      RINGLITE_NO_MOON=1"]
-    fn what_is_missing_fails_a_test() {
-        has::<()>(Err("there is no moon".into()), "RINGLITE_NO_MOON");
+/// Ends the test unless it may create and configure mount and network namespaces.
+pub fn require_namespaces() {
+    require_programs(&["unshare", "mount", "ip"]);
+    let mut probe = Command::new("unshare");
+    let probed = probe.args(["--mount", "--net", "true"]).output();
+    if !probed.is_ok_and(|output| output.status.success()) {
+        lacks("root or user namespaces");
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use crate::machine;
 use crate::nodes::wait_until;
 
 /// The domain in which short names are looked for.
@@ -22,18 +23,12 @@ pub struct NameServer {
 impl NameServer {
     /// One that does not run yet, for `program`.
     ///
-    /// # Errors
-    /// What this machine lacks for it.
-    ///
     /// # Panics
     /// If `directory` cannot be written.
-    pub fn new(program: &str, directory: &Path) -> Result<Self, String> {
+    pub fn new(program: &str, directory: &Path) -> Self {
         static MADE: AtomicU8 = AtomicU8::new(0);
-        let mut tried = Command::new("unshare");
-        let tried = tried.args(["--mount", "dnsmasq", "--version"]).output();
-        if !tried.is_ok_and(|tried| tried.status.success()) {
-            return Err("there is no dnsmasq, or this is not root".into());
-        }
+        machine::require_namespaces();
+        machine::require_programs(&["dnsmasq"]);
         let own = std::process::id() % 250 + 1;
         let server = Self {
             network: format!("127.{own}.{}", MADE.fetch_add(1, Ordering::Relaxed)),
@@ -52,7 +47,7 @@ impl NameServer {
         std::fs::write(&server.program, script).expect("a file can be written");
         let executable = std::fs::Permissions::from_mode(0o755);
         std::fs::set_permissions(&server.program, executable).expect("the file is there");
-        Ok(server)
+        server
     }
 
     /// The program, as it asks this server.

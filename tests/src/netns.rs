@@ -14,6 +14,8 @@ use std::thread;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use crate::machine;
+
 const NAMES: &str = "/run/netns";
 const PREFIX: &str = "ringlite";
 const PORT: u16 = 9001;
@@ -28,9 +30,15 @@ pub struct Network {
 impl Network {
     /// Makes the namespaces and connects them.
     ///
-    /// # Errors
-    /// What the system says, most likely that only root may do that.
-    pub fn new(hosts: usize) -> Result<Self, String> {
+    /// # Panics
+    /// If the machine does not allow that.
+    pub fn new(hosts: usize) -> Self {
+        machine::require_namespaces();
+        let network = Self::create(hosts);
+        network.unwrap_or_else(|error| machine::lacks(format_args!("virtual networks ({error})")))
+    }
+
+    fn create(hosts: usize) -> Result<Self, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         sweep();
         let serial = NEXT.fetch_add(1, Ordering::Relaxed);

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use ringlite::{Client, ClientError, ClientOptions, TlsFiles, Value};
 
+use crate::progress::Progress;
 use crate::scene;
 
 /// The database that the oracle writes to.
@@ -41,6 +42,7 @@ pub struct Oracle {
     failures: usize,
     /// What writers connect with.
     tls: Option<TlsFiles>,
+    progress: Progress,
 }
 
 impl Oracle {
@@ -73,6 +75,11 @@ impl Oracle {
         }
     }
 
+    /// The commits of its writers.
+    pub fn progress(&self) -> Progress {
+        self.progress.clone()
+    }
+
     /// From now on writers encrypt their connections.
     pub fn protect(&mut self, files: TlsFiles) {
         self.tls = Some(files);
@@ -96,12 +103,12 @@ impl Oracle {
         let first = self.writers;
         self.writers += count;
         let (written, result) = thread::scope(|scope| {
-            let (stop, loaded) = (&stop, &loaded);
+            let shared = (&stop, &loaded, &self.progress);
             let nodes = (addresses, self.tls.as_ref());
             let writers: Vec<_> = (first..first + count)
-                .map(|writer| scope.spawn(move || write(nodes, writer, pause, (stop, loaded))))
+                .map(|writer| scope.spawn(move || write(nodes, writer, pause, shared)))
                 .collect();
-            let stop_anyway = StopOnDrop(stop);
+            let stop_anyway = StopOnDrop(&stop);
             let result = meanwhile();
             let deadline = Instant::now() + LOAD_TIME_MAX;
             let are_busy = || writers.iter().all(|writer| !writer.is_finished());
@@ -208,7 +215,7 @@ fn write(
     nodes: Reached<'_>,
     writer: i64,
     pause: Duration,
-    (stop, loaded): (&AtomicBool, &AtomicUsize),
+    (stop, loaded, progress): (&AtomicBool, &AtomicUsize, &Progress),
 ) -> Oracle {
     let mut own = Oracle::default();
     let mut number = 0;
@@ -230,6 +237,7 @@ fn write(
                 assert_eq!(executed.changes, 1);
                 own.acknowledged_at.push(Instant::now());
                 own.acknowledged.insert((writer, number));
+                progress.advance();
                 if own.acknowledged.len() == ROWS_MIN {
                     loaded.fetch_add(1, Ordering::Relaxed);
                 }

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process};
 
+use crate::machine;
+
 /// What a program has left when it ended.
 #[derive(Debug)]
 pub struct Finished {
@@ -68,6 +70,11 @@ fn is_log(line: &str) -> bool {
 /// # Panics
 /// If it cannot be started, or has not ended after `limit`; it is killed then.
 pub fn run(command: &mut Command, input: &[u8], limit: Duration) -> Finished {
+    if let Some(name) = command.get_program().to_str()
+        && !name.contains('/')
+    {
+        machine::require_programs(&[name]);
+    }
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

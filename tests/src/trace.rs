@@ -12,16 +12,6 @@ use crate::machine;
 
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether there is strace. If not, `RINGLITE_NO_STRACE=1` allows to leave out what needs it.
-///
-/// # Panics
-/// If there is none, and that is not allowed.
-pub fn is_possible() -> bool {
-    let strace = Command::new("strace").arg("-V").output();
-    let needed = strace.map_err(|error| format!("there is no strace ({error})"));
-    machine::has(needed, "RINGLITE_NO_STRACE").is_some()
-}
-
 /// `strace`, attached to a process and all of its threads. Dropping it detaches it.
 #[derive(Debug)]
 pub struct Tracer {
@@ -49,6 +39,7 @@ impl Tracer {
     /// # Panics
     /// If it does not attach.
     pub fn attach(process: u32, output: &Path) -> std::io::Result<Self> {
+        machine::require_programs(&["strace"]);
         let strace = Command::new("strace")
             .args(["-f", "-y", "-qq", "-o"])
             .arg(output)

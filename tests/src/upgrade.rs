@@ -3,7 +3,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite::Client;
@@ -17,8 +16,6 @@ use crate::process::{self, Finished};
 
 const WRITERS: i64 = 2;
 const PAUSE: Duration = Duration::from_millis(2);
-/// For how long there is a load before and behind each change of a version.
-const LOAD_TIME: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A version of Ringlite.
@@ -110,15 +107,16 @@ impl Upgrade<'_> {
             nodes, oracle, end, ..
         } = self;
         let addresses = nodes.all_addresses();
+        let load = oracle.progress();
         let (from, to) = oracle.write_while(&addresses, WRITERS, PAUSE, || {
-            thread::sleep(LOAD_TIME);
+            load.wait();
             let from = Instant::now();
             match end {
                 End::Stopped => assert_eq!(nodes.stop(number), Some(0)),
                 End::Killed => nodes.kill(number),
             }
             start(nodes, number, version);
-            thread::sleep(LOAD_TIME);
+            load.wait();
             (from, Instant::now())
         });
         oracle.longest_pause(from, to)

@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::time::{Duration, Instant};
 
 use ringlite::{Node, params};
+use ringlite_tests::machine;
 
 /// The kernel's answer to a reader is the least of all requests, in us.
 #[expect(
@@ -43,8 +44,7 @@ fn stays_awake_after(commit: impl Fn()) {
 #[test]
 fn cores_are_awake_while_there_is_work() {
     if let Err(error) = File::options().write(true).open("/dev/cpu_dma_latency") {
-        println!("not run: no requests can be made here: {error}");
-        return;
+        machine::lacks(format_args!("access to /dev/cpu_dma_latency ({error})"));
     }
     becomes("asleep before the node", |asked| asked > 0);
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -36,8 +36,8 @@ pub(super) fn add(connection: &Connection) -> rusqlite::Result<()> {
                 PURE,
                 function,
                 std::ptr::null_mut(),
-            )?
-        };
+            )?;
+        }
     }
     random_blob::add(connection)
 }

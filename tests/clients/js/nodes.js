@@ -42,7 +42,7 @@ export async function until(what, ask) {
  */
 async function freeAddress() {
   for (;;) {
-    const port = 10_000 + Math.floor(Math.random() * 20_000);
+    const port = 7_000 + Math.floor(Math.random() * 2_000);
     const server = createServer();
     try {
       server.listen(port, "127.0.0.1");

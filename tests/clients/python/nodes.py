@@ -46,7 +46,7 @@ async def until[T](what: str, ask: Callable[[], Awaitable[T]], seconds: float = 
 def free_address() -> str:
     """An address that nobody listens at, below the ports that outgoing connections get."""
     while True:
-        port = random.randrange(10_000, 30_000)  # noqa: S311
+        port = random.randrange(4_000, 7_000)  # noqa: S311
         with contextlib.suppress(OSError), socket.socket() as one:
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             one.bind(("127.0.0.1", port))

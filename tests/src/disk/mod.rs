@@ -43,22 +43,16 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// another one.
 const MOUNT_OPTIONS: &CStr = c"data=writeback,noauto_da_alloc";
 
-/// Whether this machine can have such disks. If not, `RINGLITE_NO_DISKS=1` allows to leave out what
-/// needs them.
-///
-/// # Panics
-/// If it cannot, and that is not allowed.
-pub fn are_possible() -> bool {
-    let needed = if !rustix::process::geteuid().is_root() {
-        Err("disks need root")
-    } else if !Path::new("/dev/fuse").exists() {
-        Err("disks need /dev/fuse")
-    } else if !Path::new("/dev/loop-control").exists() {
-        Err("disks need loop devices")
-    } else {
-        Ok(())
-    };
-    machine::has(needed.map_err(str::to_owned), "RINGLITE_NO_DISKS").is_some()
+/// Ends the test unless it can attach a FUSE file as a loop device.
+fn require_devices() {
+    for device in ["/dev/fuse", "/dev/loop-control"] {
+        if fs::File::options().write(true).open(device).is_err()
+            || !rustix::process::geteuid().is_root()
+        {
+            machine::lacks(format_args!("root, with access to {device}"));
+        }
+    }
+    machine::require_programs(&["losetup", "mkfs.ext4"]);
 }
 
 /// A disk, attached as a block device. Dropping it takes everything away again.
@@ -77,6 +71,7 @@ impl Disk {
     /// If this machine cannot make one.
     pub fn new(bytes: usize) -> Self {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
+        require_devices();
         leftovers::remove();
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let directory = leftovers::directory(number);

@@ -48,6 +48,10 @@ struct Connection {
 }
 
 /// What the member is doing.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one for each snapshot in flight"
+)]
 enum Member {
     /// It has seen nothing of the connection yet.
     Unaware,

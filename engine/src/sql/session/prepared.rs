@@ -27,6 +27,10 @@ pub(super) struct Prepared {
     used: u64,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each execution an allocation"
+)]
 enum Slot {
     Free,
     Compiled(Prepared),

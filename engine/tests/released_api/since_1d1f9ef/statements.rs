@@ -114,6 +114,10 @@ fn open_transactions_span_calls() {
 }
 
 #[test]
+#[expect(
+    clippy::needless_borrows_for_generic_args,
+    reason = "each form is an API"
+)]
 fn parameters_have_the_forms_of_rusqlite() {
     /// A program may implement the trait.
     struct Id(i64);

@@ -271,12 +271,13 @@ var given = struct {
 
 // freeAddress is an address of 127.0.0.1 that nobody listens at. Its port is below those that the
 // kernel gives to outgoing connections, so that none of them takes it before the node does.
+// Each language has a port range of its own, because the suites run concurrently.
 func freeAddress() (string, error) {
 	given.Lock()
 	defer given.Unlock()
 	random := rand.New(rand.NewSource(time.Now().UnixNano()))
 	for tries := 0; tries < 1000; tries++ {
-		port := 10000 + random.Intn(20000)
+		port := 2000 + random.Intn(2000)
 		address := fmt.Sprintf("127.0.0.1:%d", port)
 		if given.ports[port] {
 			continue
@@ -286,5 +287,5 @@ func freeAddress() (string, error) {
 			return address, listener.Close()
 		}
 	}
-	return "", fmt.Errorf("no free port between 10000 and 30000")
+	return "", fmt.Errorf("no free port between 2000 and 4000")
 }

@@ -1,0 +1,18 @@
+//! Tests of the public API. They share one binary to save build time.
+//!
+//! Tests that change or observe a whole process have binaries of their own in the parent directory.
+
+mod callers_thread;
+mod databases;
+mod embedded;
+mod embedded_cluster;
+mod forwarding;
+mod layers;
+mod moving;
+mod read_levels;
+mod service;
+mod snapshot;
+mod statements;
+mod wire_client;
+mod wire_properties;
+mod wire_vectors;

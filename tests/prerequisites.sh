@@ -1,0 +1,36 @@
+# shellcheck shell=bash
+# The tools that the tests need. `tests/run` and the scripts that it calls source this file.
+
+# A program or file, and the Debian package that provides it.
+PREREQUISITES=(
+  cc:gcc c++:g++ git:git pkg-config:pkg-config /usr/include/sqlite3.h:libsqlite3-dev
+  ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
+  mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck go:golang-go npm:npm
+)
+
+# Installs the missing packages. It does nothing without root or apt, and a failure is no error:
+# the checks that need a missing tool are then omitted.
+install_packages() {
+  local entry missing=()
+  for entry in "${PREREQUISITES[@]}"; do
+    [[ -e ${entry%:*} ]] || command -v "${entry%:*}" >/dev/null || missing+=("${entry#*:}")
+  done
+  python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+  if ((${#missing[@]} == 0)); then return; fi
+  if ((EUID != 0)) || ! command -v apt-get >/dev/null; then
+    echo "cannot install without root and apt-get: ${missing[*]}"
+    return
+  fi
+  export DEBIAN_FRONTEND=noninteractive
+  apt-get update -qq || true
+  apt-get install -y -qq --no-install-recommends "${missing[@]}" || true
+}
+
+# require PREREQUISITE COMMAND...: if COMMAND fails, reports the calling function as omitted and
+# ends its subshell successfully.
+require() {
+  if ! "${@:2}" &>/dev/null; then
+    echo "omitted: ${FUNCNAME[1]}: needs $1"
+    exit 0
+  fi
+}

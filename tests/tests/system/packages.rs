@@ -1,0 +1,228 @@
+//! The packages, installed into an empty root, and the content of the image for containers.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use ringlite_tests::machine;
+use ringlite_tests::nodes::{Nodes, wait_until};
+use ringlite_tests::process;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// Runs a program that has to succeed, and returns what it has printed.
+fn run(command: &mut Command) -> String {
+    let finished = process::run(command, b"", LIMIT);
+    assert_eq!(finished.code, Some(0), "{command:?}: {finished:?}");
+    finished.stdout
+}
+
+fn packages() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/packages")
+}
+
+/// Makes a package of the program by a script, and returns where it is.
+fn package(script: &str, into: &Path) -> String {
+    let mut builds = Command::new(packages().join(script));
+    builds.arg(PROGRAM).arg(into);
+    let package = run(builds.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
+    package.trim_end().to_owned()
+}
+
+/// The notices name linked crates with their licence texts, and no build or test dependencies.
+fn assert_has_notices(prefix: &Path) {
+    let notices = prefix.join("share/doc/ringlite/THIRD-PARTY-NOTICES");
+    let notices = std::fs::read_to_string(notices).unwrap();
+    for text in ["==== rustls ", "==== glommio ", "Microsoft Corporation"] {
+        assert!(notices.contains(text), "no {text}");
+    }
+    for text in ["==== proptest ", "==== cc ", "==== serde_derive "] {
+        assert!(!notices.contains(text), "{text}");
+    }
+}
+
+#[test]
+fn for_any_linux() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    package("tar.sh", directory.path());
+    let guide = std::fs::read_to_string(packages().join("../../docs/operations.md")).unwrap();
+    let documented = guide.lines().find(|line| line.starts_with("tar "));
+    let unpacks = documented.unwrap().replace("/usr/local", ".");
+    let mut shell = Command::new("sh");
+    run(shell.args(["-c", &unpacks]).current_dir(directory.path()));
+    assert_has_notices(directory.path());
+    let installed = directory.path().join("bin/ringlite");
+    let told = run(Command::new(installed).args(["demo", "--help"]));
+    assert!(told.contains("Usage: ringlite demo"), "{told}");
+    for file in [
+        "lib/systemd/system/ringlite.service",
+        "share/man/man1/ringlite-serve.1.gz",
+        "share/bash-completion/completions/ringlite",
+        "share/doc/ringlite/copyright",
+    ] {
+        assert!(directory.path().join(file).is_file(), "no {file}");
+    }
+}
+
+#[test]
+fn for_debian() {
+    machine::require_programs(&["dpkg", "dpkg-deb"]);
+    machine::require_namespaces();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let package = package("deb.sh", directory.path());
+    let root = directory.path().join("root");
+    for part in ["etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
+        std::fs::create_dir_all(root.join(part)).unwrap();
+    }
+    for file in [
+        "etc/group",
+        "etc/passwd",
+        "etc/shadow",
+        "var/lib/dpkg/status",
+    ] {
+        std::fs::write(root.join(file), "").unwrap();
+    }
+    let mut dpkg = Command::new("dpkg");
+    // There is no C library, and no shell for its scripts.
+    dpkg.args(["--force-depends", "--force-script-chrootless"]);
+    dpkg.arg(format!("--root={}", root.display()));
+    run(dpkg.args(["--install", &package]));
+
+    assert_has_notices(&root.join("usr"));
+    let read = |path: &str| std::fs::read_to_string(Path::join(&root, path)).unwrap();
+    assert!(read("etc/passwd").contains("ringlite:"));
+    let unit = read("usr/lib/systemd/system/ringlite.service");
+    let starts = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart="));
+    assert_eq!(
+        starts,
+        Some("/usr/bin/ringlite serve /var/lib/ringlite $OPTIONS")
+    );
+    // As the unit does it, in a network of its own, where the port is free.
+    let script = "ip link set lo up && . ./etc/default/ringlite
+        usr/bin/ringlite serve var/lib/ringlite $OPTIONS & node=$!
+        until echo 'SELECT 6 * 7 AS n;' | usr/bin/ringlite shell 127.0.0.1:9001; do
+          kill -0 $node || exit 1
+          sleep 0.1
+        done
+        kill $node; wait $node";
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--net", "sh", "-c", script]);
+    assert!(run(unshare.current_dir(&root)).contains("42"));
+}
+
+/// What an engine for containers does with the last stage of the Containerfile: a root of its own
+/// that nobody may write to, another user without rights, no io_uring, one core and little memory
+/// that may be locked. The rest of this system's `/usr` stands for the image below.
+const CONTAINER: &str = r#"
+    mount -t tmpfs tmpfs "$ROOT" && cd "$ROOT"
+    mkdir usr proc dev etc data
+    mount --bind /usr usr && mount -t tmpfs tmpfs usr/local && mkdir usr/local/bin
+    ln -s usr/bin usr/lib usr/lib64 usr/sbin .
+    mount -t proc proc proc && mount --rbind /dev dev && mount --bind "$VOLUME" data
+    ip link set lo up && echo '127.0.0.1 localhost' >etc/hosts
+    cp "$PROGRAM" ".$COPY"
+    chroot . sh -ec "$RUN"
+    mount -o remount,ro .
+    inside="$CONFINED $PROFILE chroot --userspec=$USER . env -i PATH=/usr/local/bin:/usr/bin
+      taskset 1 prlimit --memlock=65536 setpriv --bounding-set=-all"
+    eval $inside $ENTRYPOINT $CMD '&'
+    node=$!
+    until eval $inside $HEALTHCHECK >/dev/null; do
+      kill -0 $node
+      sleep 0.1
+    done
+    $inside ringlite shell 127.0.0.1:9001 'SELECT 6 * 7'
+    kill $node
+    wait $node"#;
+
+/// The words of a command in JSON, for a shell.
+fn command(json: &str) -> String {
+    let words: Vec<String> = serde_json::from_str(json).unwrap();
+    let quoted = words.iter().map(|word| format!("'{word}' "));
+    quoted.collect()
+}
+
+#[test]
+fn in_a_container() {
+    machine::require_namespaces();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let [root, volume] = ["root", "volume"].map(|name| directory.path().join(name));
+    for directory in [&root, &volume] {
+        std::fs::create_dir(directory).unwrap();
+    }
+    let file = std::fs::read_to_string(packages().join("Containerfile")).unwrap();
+    let (_, image) = file.rsplit_once("\nFROM ").unwrap();
+    let told = |instruction: &str| {
+        let mut lines = image.lines();
+        lines
+            .find_map(|line| line.strip_prefix(instruction))
+            .unwrap()
+    };
+    let (_, checks) = told("HEALTHCHECK ").split_once("CMD ").unwrap();
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--mount", "--net", "--uts", "--pid", "--fork"]);
+    unshare.args(["sh", "-ec", CONTAINER]);
+    unshare.envs([
+        ("ROOT", root.as_os_str()),
+        ("VOLUME", volume.as_os_str()),
+        ("PROGRAM", PROGRAM.as_ref()),
+        ("CONFINED", env!("CARGO_BIN_EXE_confined").as_ref()),
+    ]);
+    let profile = "/testdata/without-io-uring.json";
+    unshare.envs([
+        (
+            "PROFILE",
+            &*format!("{}{profile}", env!("CARGO_MANIFEST_DIR")),
+        ),
+        ("COPY", told("COPY ").rsplit(' ').next().unwrap()),
+        ("RUN", told("RUN ")),
+        ("USER", told("USER ")),
+        ("ENTRYPOINT", &command(told("ENTRYPOINT "))),
+        ("CMD", &command(told("CMD "))),
+        ("HEALTHCHECK", &command(checks)),
+    ]);
+    assert!(run(&mut unshare).contains("42"));
+}
+
+#[test]
+fn the_kubernetes_manifest_names_this_version_and_a_probe_that_needs_a_leader() {
+    let read = |name| std::fs::read_to_string(packages().join(name)).unwrap();
+    let manifest = read("kubernetes.yaml");
+    let image = concat!("ringlite:", env!("CARGO_PKG_VERSION"));
+    assert!(manifest.contains(&format!("image: {image}\n")));
+    assert!(read("Containerfile").contains(&format!("--tag {image} ")));
+
+    let mut lines = manifest.lines();
+    let path = lines.find_map(|line| line.trim().strip_prefix("path: "));
+    let probe = |address: &str| {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "--silent",
+            "--output",
+            "/dev/null",
+            "--write-out",
+            "%{http_code}",
+        ]);
+        let url = format!("http://{address}{}", path.unwrap());
+        process::run(curl.arg(url), b"", LIMIT).stdout
+    };
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    let expect = |address: &str, expected: &str| {
+        wait_until(expected, || {
+            let status = probe(address);
+            (status == expected).then_some(()).ok_or(status)
+        });
+    };
+    let addresses = nodes.addresses();
+    addresses.iter().for_each(|address| expect(address, "200"));
+    (0..3).for_each(|number| nodes.kill(number));
+    nodes.restart(0);
+    expect(&addresses[0], "503");
+}

@@ -1,0 +1,125 @@
+//! The sizes that `CONTRIBUTING.md` allows, in every source file of the repository.
+
+use std::path::Path;
+use std::process::Command;
+
+const FILE_LINES_MAX: usize = 800;
+/// From `fn` to the closing brace.
+const FUNCTION_LINES_MAX: usize = 70;
+const LINE_COLUMNS_MAX: usize = 100;
+
+#[test]
+fn no_file_function_or_line_is_too_long() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let listed = Command::new("git")
+        .args(["ls-files", "-z", "*.rs"])
+        .current_dir(&root)
+        .output()
+        .expect("git starts");
+    let paths = String::from_utf8(listed.stdout).expect("names in UTF-8");
+    let mut violations = Vec::new();
+    let mut seen = 0;
+    // Git also lists a file that was removed since the last commit.
+    for path in paths
+        .split_terminator('\0')
+        .filter(|path| root.join(path).exists())
+    {
+        let text = std::fs::read_to_string(root.join(path)).expect("a source file");
+        let found = violations_in(&text).into_iter();
+        violations.extend(found.map(|(line, what)| format!("{path}:{line}: {what}")));
+        seen += 1;
+    }
+    assert!(seen > 100, "git lists only {seen} files");
+    let (count, list) = (violations.len(), violations.join("\n"));
+    assert!(count == 0, "{count} places are too long:\n{list}");
+}
+
+/// What is too long, with the number of its first line and what to do.
+fn violations_in(text: &str) -> Vec<(usize, String)> {
+    let lines: Vec<&str> = text.lines().collect();
+    let mut found = Vec::new();
+    let count = lines.len();
+    if count > FILE_LINES_MAX {
+        let what = format!("a file of {count} lines, over {FILE_LINES_MAX}: split it");
+        found.push((1, what));
+    }
+    for (at, line) in lines.iter().enumerate() {
+        let columns = line.chars().count();
+        if columns > LINE_COLUMNS_MAX {
+            let what = format!("a line of {columns} columns, over {LINE_COLUMNS_MAX}: break it");
+            found.push((at + 1, what));
+        }
+        let count = function_lines(&lines[at..]);
+        if count > FUNCTION_LINES_MAX {
+            let what = format!("a function of {count} lines, over {FUNCTION_LINES_MAX}: split it");
+            found.push((at + 1, what));
+        }
+    }
+    found
+}
+
+/// How many lines the function has that begins in the first of these; 0 if none does, or if it has
+/// no body. That rustfmt has formatted the code is enough to tell: a body begins at the end of a
+/// line, and its closing brace stands below the first word of the function.
+fn function_lines(lines: &[&str]) -> usize {
+    let code = lines[0].trim_start();
+    let is_qualifier = |word: &&str| {
+        word.starts_with("pub")
+            || word.ends_with(')')
+            || ["const", "async", "unsafe", "extern", "\"C\""].contains(word)
+    };
+    if code.split(' ').find(|word| !is_qualifier(word)) != Some("fn") {
+        return 0;
+    }
+    let signature_end = lines
+        .iter()
+        .position(|line| line.ends_with(['{', '}', ';']));
+    let Some(signature_end) = signature_end else {
+        return 0;
+    };
+    match lines[signature_end].chars().last() {
+        Some(';') => 0,
+        Some('}') => signature_end + 1,
+        _ => {
+            let indentation = &lines[0][..lines[0].len() - code.len()];
+            let is_end = |line: &&str| line.strip_prefix(indentation) == Some("}");
+            lines.iter().position(is_end).map_or(0, |end| end + 1)
+        }
+    }
+}
+
+#[test]
+fn each_violation_is_found_where_it_begins() {
+    let function = |head: &str, lines: usize, indentation: &str| {
+        let body = format!("{indentation}    step();\n").repeat(lines - 2);
+        format!("{indentation}{head} {{\n{body}{indentation}}}\n")
+    };
+    let found = |text: &str| -> Vec<usize> {
+        let violations = violations_in(text).into_iter();
+        violations.map(|(line, _)| line).collect()
+    };
+    assert_eq!(found(&"\n".repeat(800)), [0_usize; 0]);
+    assert_eq!(found(&"\n".repeat(801)), [1]);
+    // Characters count, and not their bytes.
+    assert_eq!(found(&format!("\n// {}\n", "ä".repeat(97))), [0_usize; 0]);
+    assert_eq!(found(&format!("\n// {}\n", "ä".repeat(98))), [2]);
+
+    for head in [
+        "fn f()",
+        "pub(in super::super) const unsafe extern \"C\" fn f()",
+        "async fn f(\n    a: u8,\n) -> u8\nwhere\n    u8: Copy,",
+    ] {
+        let more = head.lines().count() - 1;
+        assert_eq!(
+            found(&function(head, 70 - more, "")),
+            [0_usize; 0],
+            "{head}"
+        );
+        assert_eq!(found(&function(head, 71 - more, "")), [1], "{head}");
+    }
+    // Each by itself, in whatever they stand, and without those that have no body.
+    let short = function("fn short()", 60, "    ");
+    let long = function("fn long()", 71, "    ");
+    let text = format!("trait T {{\n    fn none();\n    fn one() {{}}\n{short}{long}{short}}}\n");
+    assert_eq!(found(&text), [64]);
+}

@@ -1,0 +1,22 @@
+//! Tests of the VFS with real SQLite. They share one binary to save build time.
+
+mod apply;
+mod backfill;
+mod callbacks;
+mod capture;
+mod committed_view;
+mod common;
+mod connections;
+mod creation;
+mod disk_wait;
+mod joint_commit;
+mod large;
+mod last_connection;
+mod page_sums;
+mod removal;
+mod repair;
+mod restart;
+mod roll_back;
+mod soak;
+mod threads;
+mod transaction_size;

@@ -109,6 +109,8 @@ impl Inbox {
             }
             arrived += chunk.len();
             body = body.and_then(|body| body.push(chunk));
+            // Touching new memory can be slow, and a heartbeat passes through several tasks.
+            future::yield_now().await;
         }
         Ok(Some(match body {
             Ok(body) => {

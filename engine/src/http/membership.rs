@@ -36,12 +36,6 @@ pub(super) async fn remove(
     let database = first_database(http);
     let attempt = async || {
         leading_shard(http, &database)?;
-        // The leader would wait for another voter to take over.
-        if member_ids(http).await? == [id] {
-            return Err(bad_request(
-                "the only member of a cluster cannot be removed",
-            ));
-        }
         match change(http, asked, &database, MemberRequest::Remove { id }).await {
             Err(Error::Misuse { .. }) if !member_ids(http).await?.contains(&id) => {}
             removed => removed?,

@@ -29,6 +29,7 @@ mod kill;
 mod large;
 mod leases;
 mod limits;
+mod links;
 mod logins;
 mod long_statements;
 mod members;

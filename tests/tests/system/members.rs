@@ -525,3 +525,11 @@ fn a_node_that_was_recovered_and_those_that_went_on_leave_each_other_alone() {
     nodes.restart(0);
     nodes.assert_identical(DATABASE);
 }
+
+#[test]
+fn the_only_member_is_not_removed() {
+    let directory = directory();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let rejected = nodes.cluster(&["remove", &nodes.addresses()[0]]);
+    assert!(rejected.refusal().contains("only member"), "{rejected:?}");
+}

@@ -26,8 +26,6 @@ const DATABASES: [&str; 2] = ["main", "a.db"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Twice the default: the groups follow each other at the pace of elections.
 const ELECTION: [&str; 2] = ["--election-timeout", "500ms"];
-/// More acknowledged rows than these are a load.
-const ROWS_MIN: usize = 20;
 
 fn directory() -> TempDir {
     for (shard, name) in (0..).zip(DATABASES) {

@@ -301,6 +301,10 @@ impl Replica {
             }
             MemberRequest::Remove { id } => {
                 if find(*id).is_some() {
+                    if members.len() == 1 {
+                        let what = "the only member of a cluster cannot be removed";
+                        return Err(refused(what.into()));
+                    }
                     goal.member = Some(*id);
                     return Ok(Step::Change(MembershipChange::Remove { id: *id }));
                 }

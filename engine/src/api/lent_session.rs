@@ -24,18 +24,18 @@ pub(super) enum Ran {
 impl LentSession {
     /// Runs a piece of work in the transaction, on this thread.
     pub(super) fn run(&self, work: Work) -> Ran {
-        let ran = self.lent.run(work);
+        let Some(ran) = self.lent.run(work).transpose() else {
+            // The connection has gone back, and the shard may have responded already.
+            return Ran::Ended(self.answer.recv().unwrap_or(Err(Error::Stopped)));
+        };
         // The shard answers early if nothing can come of the transaction any more.
         if let Ok(Err(refused)) = self.answer.try_recv() {
             return Ran::Ended(Err(refused));
         }
         match ran {
-            Ok(Some(Outcome::Reply(reply))) => Ran::Open(Ok(reply)),
-            Ok(Some(Outcome::Failed(error))) => Ran::Open(Err(error)),
-            Ok(Some(Outcome::NeedsWriteLock(_))) => {
-                unreachable!("the transaction has the write lock")
-            }
-            Ok(None) => Ran::Ended(self.answer.recv().unwrap_or(Err(Error::Stopped))),
+            Ok(Outcome::Reply(reply)) => Ran::Open(Ok(reply)),
+            Ok(Outcome::Failed(error)) => Ran::Open(Err(error)),
+            Ok(Outcome::NeedsWriteLock(_)) => unreachable!("the transaction has the write lock"),
             Err(error) => Ran::Ended(Err(error)),
         }
     }

@@ -205,3 +205,23 @@ fn rolled_back(answer: Result<Executed>) -> Result<()> {
         answer => answer.map(|_| ()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The caller's thread can lose its core right after it has returned the connection.
+    #[test]
+    fn a_commit_succeeds_if_the_shard_responds_before_the_caller_looks() {
+        let directory = tempfile::tempdir().unwrap();
+        let node = crate::api::Node::builder(directory.path()).start().unwrap();
+        let transaction = node.database("app").unwrap().transaction().unwrap();
+        transaction.execute("CREATE TABLE t (a)", ()).unwrap();
+        let (respond, response) = flume::bounded(1);
+        let executed = Reply::Executed(Executed::default());
+        respond.send(Ok(executed)).unwrap();
+        drop(respond);
+        transaction.lent().as_mut().unwrap().answer = response;
+        assert_eq!(transaction.commit(), Ok(()));
+    }
+}

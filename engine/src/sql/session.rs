@@ -491,10 +491,22 @@ impl SqlSession {
             statement.bind(parameters)?;
             return Ok(self.step_special(statement)?);
         }
+        // Binding can move the run off the core, and so can the recompilation that some bindings
+        // cause. Both have to be over before it returns there for the snapshots of a query.
+        let binds_first = self.joint.has_attached()
+            && !self.in_transaction()
+            && statement.is_readonly()
+            && statement.parameters() > 0;
+        if binds_first {
+            statement.bind(parameters)?;
+            statement.compile_for_bindings()?;
+        }
         let takes_snapshots = self.take_snapshots()?;
         let was_open = self.in_transaction();
         let parent = self.before_rebuild_step(statement, defers_drops)?;
-        statement.bind(parameters)?;
+        if !binds_first {
+            statement.bind(parameters)?;
+        }
         if statement.counts_within() && statement.is_write_of_rows() {
             // What it asks for is what the connection counts meanwhile.
             self.counts.note_write();

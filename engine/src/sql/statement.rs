@@ -444,6 +444,20 @@ impl Statement {
         Ok(())
     }
 
+    /// Recompiles it now instead of in the next step, if its plan depends on the bindings.
+    pub(super) fn compile_for_bindings(&mut self) -> Result<(), Error> {
+        if self.is_own || !self.is_expired() {
+            return Ok(());
+        }
+        let call = Call::Step(self.kind);
+        self.inspection = None;
+        match self.program(call) {
+            Ok(_) => self.inspect(call).map_err(explained),
+            // The step tries again, and handles the failure.
+            Err(_) => Ok(()),
+        }
+    }
+
     /// Runs to the next row or to the end.
     pub(super) fn step(&mut self) -> Result<Step, Error> {
         let call = match self.special {

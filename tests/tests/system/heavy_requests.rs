@@ -319,3 +319,22 @@ fn inserts_of_large_blob_parameters_cause_no_election() {
     }
     nodes.assert_identical(DATABASE);
 }
+
+/// Each binding recompiles this statement, and the run leaves the core for its `LIKE`.
+#[test]
+fn a_plan_that_depends_on_a_parameter_works_with_attached_databases() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    drop(open(&nodes, "other"));
+    let mut client = open(&nodes, DATABASE);
+    let setup = "CREATE TABLE t (a TEXT); CREATE INDEX i ON t (a); INSERT INTO t VALUES ('abc');
+                 ATTACH 'other' AS other";
+    client.execute(setup, &[]).unwrap();
+    for sql in [
+        "SELECT a FROM t WHERE a LIKE ?",
+        "SELECT a FROM t WHERE a GLOB 'a*' AND a > ? LIMIT 1",
+    ] {
+        let found = client.query(sql, &[Value::Text("a%".into())]).unwrap();
+        assert_eq!(found.rows, [[Value::Text("abc".into())]]);
+    }
+}

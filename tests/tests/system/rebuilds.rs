@@ -100,7 +100,10 @@ const KEYS: [(&str, &str); 6] = [
     ("(k, l)", "(a) REFERENCES p (k)"),
 ];
 
-const DROPS: [&str; 9] = [
+const DROPS: [&str; 11] = [
+    "BEGIN; DROP TABLE p; CREATE VIEW p AS SELECT 1;
+     CREATE TRIGGER v INSTEAD OF INSERT ON p BEGIN SELECT 1; END; COMMIT",
+    "BEGIN; DROP TABLE p; CREATE UNIQUE INDEX p ON q (k); COMMIT",
     "BEGIN; DROP TABLE p; COMMIT",
     "SAVEPOINT a; SAVEPOINT b; DROP TABLE p; RELEASE b; SAVEPOINT a; RELEASE a; RELEASE A",
     "BEGIN; SAVEPOINT a; DROP TABLE p; RELEASE a; END",
@@ -211,4 +214,17 @@ fn a_cached_drop_is_deferred_too() {
     family(&node, "app", "ON DELETE CASCADE");
     database.execute(&script, ()).unwrap();
     assert_eq!(children(&database), 2);
+}
+
+#[test]
+fn a_drop_keeps_the_count_of_deferred_violations() {
+    let (_directory, node) = start();
+    let database = family(&node, "app", "DEFERRABLE INITIALLY DEFERRED");
+    let orphan = format!(
+        "BEGIN; INSERT INTO c VALUES (9); CREATE TEMP TABLE old AS SELECT * FROM p; DROP TABLE p;
+         {CREATE}; INSERT INTO p SELECT * FROM old; COMMIT"
+    );
+    let error = database.execute(&orphan, ()).unwrap_err();
+    assert!(error.is_constraint_violation(), "{error}");
+    assert_eq!(children(&node.database("app").unwrap()), 2);
 }

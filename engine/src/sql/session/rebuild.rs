@@ -17,10 +17,13 @@ use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 use rusqlite::hooks::TransactionOperation;
 
+use super::super::access::Needs;
+use super::super::authorizer;
 use super::super::statement::{Control, Statement};
 use super::super::subject::{Subject, TableName};
 use super::super::verb::Verb;
 use super::{SqlSession, empty_statement};
+use crate::users::Rights;
 
 const FOREIGN_KEYS: DbConfig = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
 const LEGACY_ALTER_TABLE: DbConfig = DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABLE;
@@ -85,9 +88,7 @@ impl SqlSession {
                 self.rebuilds.borrow_mut().altered.push(altered);
                 None
             }
-            Some(Subject::DropTable(table)) if self.has_children(table)? => {
-                self.save_keys(table)?
-            }
+            Some(Subject::DropTable(table)) if self.defers_drop(table)? => self.save_keys(table)?,
             _ => None,
         };
         self.switch(FOREIGN_KEYS, parent.is_none())?;
@@ -184,13 +185,14 @@ impl SqlSession {
 
     fn settle_dropped_parents(&self) -> Result<(), Error> {
         let all = self.rebuilds.borrow().dropped.clone();
-        let (mut dropped, mut gone) = (Vec::new(), Vec::new());
+        let (mut dropped, mut gone, mut displaced) = (Vec::new(), Vec::new(), Vec::new());
         for parent in all {
             if self.schema_rowid(&parent.keys)? == 0 {
                 // The DROP was rolled back.
                 continue;
             }
-            if self.schema_rowid(&parent.table)? == 0 && self.has_children(&parent.table)? {
+            if !self.is_table(&parent.table) && self.has_children(&parent.table)? {
+                displaced.extend(self.displace(&parent.table)?);
                 match self.successor(&parent)? {
                     Some(successor) => self.redirect_children(&parent, &successor)?,
                     None => gone.push(parent.clone()),
@@ -207,11 +209,38 @@ impl SqlSession {
             }
             self.switch(FOREIGN_KEYS, true)?;
             // Triggers of the children run with the permissions of the session.
-            let sql = format!("DROP TABLE {}", qualified(&parent.table));
-            let (statement, _) = Statement::prepare(&self.connection, &sql)?;
-            statement.ok_or_else(empty_statement)?.step()?;
+            self.run_checked(&format!("DROP TABLE {}", qualified(&parent.table)))?;
         }
+        // The session may have given the keys children, whose triggers must not run as the node.
+        self.switch(FOREIGN_KEYS, false)?;
+        displaced.iter().try_for_each(|sql| self.run_checked(sql))?;
         dropped.iter().try_for_each(|at| self.drop_own(&at.keys))
+    }
+
+    /// Drops the view or index that has taken the name of a parent, which its stand-in needs.
+    /// Returns the statements that recreate it, with its triggers.
+    fn displace(&self, parent: &TableName) -> Result<Vec<String>, Error> {
+        let (schema, name) = (quoted(&parent.schema), literal(&parent.name));
+        let objects = self.own_texts(&format!(
+            "SELECT upper(type), sql FROM {schema}.sqlite_schema \
+             WHERE {name} COLLATE NOCASE = iif(type = 'trigger', tbl_name, name) \
+             ORDER BY type = 'trigger'"
+        ))?;
+        if let Some(object) = objects.first() {
+            self.run_checked(&format!("DROP {} {}", object[0], qualified(parent)))?;
+        }
+        // SQLite stores each statement with its keywords in upper case, and without its schema.
+        let qualify = |object: &Vec<String>| {
+            let kind = format!(" {} ", object[0]);
+            object[1].replacen(&kind, &format!("{kind}{schema}."), 1)
+        };
+        Ok(objects.iter().map(qualify).collect())
+    }
+
+    /// Runs a statement with the permissions of the session.
+    fn run_checked(&self, sql: &str) -> Result<(), Error> {
+        let (statement, _) = Statement::prepare(&self.connection, sql)?;
+        statement.ok_or_else(empty_statement)?.step().map(drop)
     }
 
     /// The table that has taken a former name of a parent that was renamed before it was dropped.
@@ -258,7 +287,8 @@ impl SqlSession {
         self.switch(FOREIGN_KEYS, false)?;
         self.create_empty_stand_in(parent)?;
         let (table, keys) = (qualified(&parent.table), qualified(&parent.keys));
-        self.run_own(&format!("INSERT INTO {table} SELECT * FROM {keys}"))
+        // The session may have replaced the keys with a view.
+        self.run_checked(&format!("INSERT INTO {table} SELECT * FROM {keys}"))
     }
 
     /// Copies the keys of a table. `None` if it has none, so that no foreign key can act on it.
@@ -270,6 +300,10 @@ impl SqlSession {
         if columns.is_empty() {
             return Ok(None);
         }
+        // The session can read the copy.
+        let mut needs = Needs::default();
+        needs.add(Some(&table.schema), Rights::READ);
+        authorizer::check(&self.connection, &mut needs)?;
         let number = self.keys_saved.replace(self.keys_saved.get() + 1);
         let keys = TableName {
             schema: "temp".to_owned(),
@@ -342,8 +376,27 @@ impl SqlSession {
         Ok(key.map(|mut column| column.swap_remove(1)))
     }
 
+    /// A DROP with foreign keys off does not update SQLite's count of deferred violations. So while
+    /// there are any, it is deferred only if it would change child rows.
+    fn defers_drop(&self, table: &TableName) -> Result<bool, Error> {
+        let (mut violations, mut peak) = (0, 0);
+        // SAFETY: the connection is open, and both places are valid.
+        unsafe {
+            let (handle, what) = (self.connection.handle(), ffi::SQLITE_DBSTATUS_DEFERRED_FKS);
+            ffi::sqlite3_db_status(handle, what, &raw mut violations, &raw mut peak, 0);
+        }
+        let changes_rows = |action: &str| !matches!(action, "NO ACTION" | "RESTRICT");
+        let actions = self.delete_actions(table)?;
+        Ok(actions.iter().any(|at| violations == 0 || changes_rows(at)))
+    }
+
     /// Whether a foreign key refers to this name.
     fn has_children(&self, table: &TableName) -> Result<bool, Error> {
+        Ok(!self.delete_actions(table)?.is_empty())
+    }
+
+    /// The ON DELETE action of each foreign key that refers to this name.
+    fn delete_actions(&self, table: &TableName) -> Result<Vec<String>, Error> {
         // A cheap filter first. Quotes within the name may be doubled in the schema.
         let plain = table
             .name
@@ -355,17 +408,14 @@ impl SqlSession {
             "SELECT name FROM {schema}.sqlite_schema WHERE type = 'table' \
              AND instr(lower(sql), 'references') AND instr(lower(sql), lower({plain}))"
         ))?;
+        let mut actions = Vec::new();
         for name in candidates.concat() {
             let schema = table.schema.clone();
-            let keys = self.describe("foreign_key_list", &TableName { schema, name })?;
-            if keys
-                .iter()
-                .any(|at| at[2].eq_ignore_ascii_case(&table.name))
-            {
-                return Ok(true);
-            }
+            let mut keys = self.describe("foreign_key_list", &TableName { schema, name })?;
+            keys.retain(|key| key[2].eq_ignore_ascii_case(&table.name));
+            actions.extend(keys.into_iter().map(|mut key| key.swap_remove(6)));
         }
-        Ok(false)
+        Ok(actions)
     }
 
     /// The rowid in `sqlite_schema` of the table, view or index of this name; 0 if there is none.

@@ -147,6 +147,11 @@ impl Setting {
         }
     }
 
+    /// Whether it leaves the results of statements unchanged.
+    pub(super) fn is_hint(self) -> bool {
+        ["analysis_limit", "automatic_index", "cell_size_check"].contains(&self.name())
+    }
+
     /// Whether SQLite resets it at the end of the next transaction.
     pub(crate) fn is_transient(self) -> bool {
         self.index == DEFER_FOREIGN_KEYS

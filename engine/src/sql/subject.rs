@@ -34,7 +34,7 @@ impl Subject {
             AuthAction::Pragma {
                 pragma_name,
                 pragma_value: Some(value),
-            } if !pragmas::takes_argument(pragma_name) => {
+            } if !pragmas::takes_argument(pragma_name) && !is_command(pragma_name) => {
                 let setting = Setting::parse(context.database_name, pragma_name, value);
                 setting.map_or(Self::OtherPragma, Self::Setting)
             }
@@ -52,4 +52,9 @@ impl Subject {
             _ => return None,
         })
     }
+}
+
+/// Whether a PRAGMA with a value does work, to which the settings apply.
+fn is_command(name: &str) -> bool {
+    name.eq_ignore_ascii_case("optimize") || name.eq_ignore_ascii_case("incremental_vacuum")
 }

@@ -295,6 +295,8 @@ fn a_setting_over_http_applies_to_its_request_or_is_an_error() {
             &[off, ORPHAN][..],
             &[off, ORPHAN, on],
             &[on, "PRAGMA busy_timeout = 5"],
+            &["PRAGMA analysis_limit = 400"],
+            &["PRAGMA secure_delete = 1", "PRAGMA incremental_vacuum(10)"],
         ] {
             let response = cluster.post(parameters, statements);
             assert!(!response.contains("error"), "{statements:?}: {response}");

@@ -81,7 +81,7 @@ impl SqlSession {
             Some(Subject::Setting(setting)) => {
                 self.check_encoding(*setting)?;
                 configuration.unused.unset(*setting);
-                if !setting.is_initial(configuration.default_in_transaction) {
+                if !setting.is_hint() && !setting.is_initial(configuration.default_in_transaction) {
                     configuration.unused.set(*setting);
                     configuration.has_unused = true;
                 }

@@ -25,7 +25,7 @@ use ringlite_raft::{FormatLevel, Message, NodeId};
 use ringlite_replica::{NodeAddress, ShardPlace, member::check_address};
 
 use crate::executor::{self, Signal};
-use crate::storage::{Identity, KnownMember};
+use crate::storage::{Claim, Identity, KnownMember};
 use crate::tls::{Stream, Tls};
 use giving_way::Recognition;
 use handshake::{Hello, Purpose, Verdict, version_at};
@@ -190,6 +190,18 @@ impl Peers {
     /// Which members another cluster has recognised.
     pub(crate) fn recognition(&self) -> RefMut<'_, Recognition> {
         self.recognition.borrow_mut()
+    }
+
+    /// The claim to this node, while it counts as recognised. It does not once a member has left
+    /// that was there at this node's first start: the cluster may be older than its directories.
+    pub(crate) fn recognised_by(&self) -> Option<Claim> {
+        let peers = self.peers.borrow();
+        let stays = |first: &KnownMember| {
+            let peer = peers.get(&NodeId(first.id));
+            first.id == self.identity.node || peer.is_some_and(|peer| peer.is_member)
+        };
+        let own = self.recognition.borrow().own.clone();
+        own.filter(|_| self.identity.members.iter().all(stays))
     }
 
     /// The other members that are not known to be recognised.

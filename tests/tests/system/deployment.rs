@@ -113,6 +113,39 @@ fn a_new_cluster_at_reused_addresses_continues_unless_all_members_are_recognised
     assert_eq!((nodes.stop(1), nodes.stop(0)), (Some(0), Some(0)));
 }
 
+#[test]
+fn a_cluster_that_moves_to_a_reused_machine_continues() {
+    let (old_directory, directory) = (directory(), directory());
+    let mut old = Nodes::start(PROGRAM, old_directory.path(), &[]);
+    old.join();
+    let homes = old.nodes[0].data.join("peer-homes");
+    wait_until("the member's home", || {
+        std::fs::metadata(&homes).map_err(|error| error.to_string())
+    });
+    // The machine is retired and wiped, but the old cluster keeps calling it.
+    old.kill(1);
+    let retired = &old.nodes[1];
+    std::fs::remove_dir_all(&retired.data).unwrap();
+
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    execute(&nodes, "CREATE TABLE t (a)");
+    nodes.add(|_| retired.address.clone());
+    nodes.nodes[1].listen.clone_from(&retired.listen);
+    nodes.nodes[1].data.clone_from(&retired.data);
+    nodes.join_as(1);
+    nodes.wait_for_roles([1, 1, 0]);
+    wait_for_words(&old, 0, "another node answers at this address");
+    nodes
+        .cluster(&["assign", &retired.address, "voter"])
+        .succeeded();
+    nodes.cluster(&["remove", "1"]).succeeded();
+    nodes.kill(0);
+    // Nothing signals that a node has decided to stay, so it gets time to decide otherwise.
+    thread::sleep(std::time::Duration::from_secs(1));
+    execute(&nodes, "INSERT INTO t VALUES (1)");
+    assert_eq!(nodes.stop(1), Some(0));
+}
+
 /// Forwards connections to `address`. When `generation` changes, the existing ones stay open and
 /// discard their bytes.
 fn proxy(address: &str, generation: &Arc<AtomicUsize>) -> String {

@@ -31,7 +31,7 @@ impl Shard {
         if asks.purpose == Purpose::Recognised && answer.verdict == Verdict::Welcome {
             // A report counts only if the answer tells the sender the same about this node.
             // Otherwise this node could stop later without the sender ever learning of it.
-            if self.peers.recognition().own.is_some() {
+            if self.peers.recognised_by().is_some() {
                 self.peers.recognition().others.insert(asks.sender);
                 self.give_way_if_all_are_recognised();
             } else {
@@ -50,7 +50,9 @@ impl Shard {
     async fn report_recognition(self: Rc<Self>) {
         while is_young(self.peers.identity().created, storage::now()) && !self.has_halted() {
             for member in self.peers.unrecognised() {
-                if self.peers.dial(&member, Purpose::Recognised).await.is_ok() {
+                if self.peers.recognised_by().is_some()
+                    && self.peers.dial(&member, Purpose::Recognised).await.is_ok()
+                {
                     self.peers.recognition().others.insert(member.id);
                 }
             }
@@ -61,7 +63,7 @@ impl Shard {
     }
 
     fn give_way_if_all_are_recognised(&self) {
-        let own = self.peers.recognition().own.clone();
+        let own = self.peers.recognised_by();
         if let Some(claim) = own.filter(|_| self.peers.unrecognised().is_empty()) {
             self.give_way(claim);
         }

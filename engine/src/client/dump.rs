@@ -108,9 +108,13 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         let virtuals = tables.iter().filter(|table| table.is_virtual);
         let inner: Vec<_> = virtuals.flat_map(|at| shadows(&at.name, &at.sql)).collect();
         tables.retain(|table| !inner.contains(&table.name));
+        // A full-text index that is copied as it is refers to its content by rowid.
+        let keeps_rowids = tables.iter().any(|table| {
+            table.is_bare && table.module.map(Module::content) == Some(Content::External)
+        });
         for table in &tables {
             let is_shadow = |owner: &String| is_named_as_shadow(&table.name, owner);
-            match !table.is_virtual && of_extensions.iter().any(is_shadow) {
+            match !table.is_virtual && (keeps_rowids || of_extensions.iter().any(is_shadow)) {
                 true => self.table_with_rowids(table)?,
                 false => self.table(table)?,
             }

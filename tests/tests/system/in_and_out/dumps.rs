@@ -300,3 +300,16 @@ fn the_widest_tables_are_dumped() {
         assert!(desk.script(&script).succeeded().contains(&values));
     }
 }
+
+/// An index of only some rows is dumped as it is, and refers to them by rowid.
+#[test]
+fn a_partial_full_text_index_finds_its_rows_after_a_load() {
+    let desk = Desk::new();
+    let create = "CREATE TABLE c (a); INSERT INTO c (rowid, a) VALUES (9, 'cat'), (12, 'dog');
+        CREATE VIRTUAL TABLE t USING fts5(a, content = c);
+        INSERT INTO t (rowid, a) VALUES (12, 'dog')";
+    desk.script(create).succeeded();
+    let copy = "$R shell $A .dump | $R shell $A --db copy &&
+        $R shell $A --db copy \"SELECT upper(a) AS a FROM t WHERE t MATCH 'dog'\"";
+    assert!(desk.run(copy).succeeded().contains("DOG"));
+}

@@ -157,7 +157,7 @@ impl ClientConnection {
     /// something that is another shard's.
     async fn run(&mut self, first: Option<Request>) -> std::io::Result<Ended> {
         if let Some(first) = first
-            && let Some(ended) = self.serve_request(first).await?
+            && let Some(ended) = Box::pin(self.serve_request(first)).await?
         {
             return Ok(ended);
         }
@@ -176,7 +176,7 @@ impl ClientConnection {
                     // request.
                     let session = self.session;
                     self.shard.push(Input::SessionClosed { session });
-                    refuse_within(&mut self.stream, code, words, time).await?;
+                    Box::pin(refuse_within(&mut self.stream, code, words, time)).await?;
                     return Ok(Ended::Left);
                 }
                 Some(Err(rejection)) => {
@@ -262,7 +262,10 @@ impl ClientConnection {
 
     async fn handle(&mut self, request: Request) -> std::io::Result<()> {
         let work = match request {
-            Request::Open { name, flags, vfs } => return self.open(&name, flags, &vfs).await,
+            // Boxed, so that an idle connection does not keep memory for it.
+            Request::Open { name, flags, vfs } => {
+                return Box::pin(self.open(&name, flags, &vfs)).await;
+            }
             Request::Prepare { sql, with_tail, .. } => {
                 return self.prepare(sql, with_tail).await;
             }

@@ -166,7 +166,7 @@ async fn greet(
                 "it does not speak HTTP, and has called at the port for that",
             ))
         }
-        Greeting::Peer(asks) => greet_peer(stream, gateway, asks, place).await,
+        Greeting::Peer(asks) => Box::pin(greet_peer(stream, gateway, asks, place)).await,
         Greeting::Plain { word } if http::begins(word) => {
             http::reject(stream, http::PLAIN_REFUSED).await?;
             Err(refused("it does not speak TLS"))

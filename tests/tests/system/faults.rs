@@ -415,12 +415,10 @@ fn of_a_disk_that_is_full_for_a_while() {
 fn of_a_disk_that_has_no_room_for_a_database() {
     on_a_small_disk(|node, client, path| {
         write_log(client, node, 4 * SEGMENT_BYTES);
-        write(
-            client,
-            node,
-            "INSERT INTO t VALUES (randomblob(100000))",
-            20,
-        );
+        // One commit, so that much more is pending than the file system frees after it is filled.
+        let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20) \
+                    INSERT INTO t SELECT randomblob(100000) FROM n";
+        write(client, node, rows, 1);
         fill(path, 0);
         let tells = |node: &LoneNode| node.words().matches("stays in memory").count();
         let deadline = Instant::now() + DECISION_TIMEOUT;

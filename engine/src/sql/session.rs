@@ -538,6 +538,15 @@ impl SqlSession {
                 return self.start(statement, parameters);
             }
         }
+        self.note_first_step(statement, stepped)
+    }
+
+    /// Records the effects of a statement's first step on the session.
+    fn note_first_step(
+        &self,
+        statement: &mut Statement,
+        stepped: Result<Step, Error>,
+    ) -> Result<Step, Stop> {
         self.reads.borrow_mut().note(statement.control());
         self.note_deletion(statement.control());
         let has_run = stepped.is_ok() || !statement.is_expired();

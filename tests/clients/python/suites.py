@@ -39,7 +39,7 @@ SUITES = {
     ],
     "sqlalchemy_dqlite": [
         # It wants transactions to fail that have read before others wrote. Here they go on, if what
-        # they have read is still the same: docs/SQL.md, "Transactions that read first".
+        # they have read is still the same: docs/SQL.md, "Deferred transactions".
         "test_dqlite_session_mode_execution_option.py::"
         "test_deferred_mode_restores_legacy_snapshot_race"
     ],

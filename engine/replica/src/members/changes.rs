@@ -285,10 +285,8 @@ impl Replica {
                 let member = find(*id).ok_or_else(|| no_member(*id))?;
                 if member.assigned != *role {
                     // First, so that a leader that comes in between does not undo the rest.
-                    let assigned = Member {
-                        assigned: *role,
-                        ..member.clone()
-                    };
+                    let mut assigned = member.clone();
+                    assigned.assigned = *role;
                     let context = assigned.context();
                     return Ok(Step::Change(MembershipChange::SetContext {
                         id: *id,
@@ -299,20 +297,17 @@ impl Replica {
                     self.step_to_role(member, role)
                 }))
             }
-            MemberRequest::Remove { id } => {
-                if find(*id).is_some() {
-                    if members.len() == 1 {
-                        let what = "the only member of a cluster cannot be removed";
-                        return Err(refused(what.into()));
-                    }
+            MemberRequest::Remove { id } => match find(*id) {
+                Some(_) if members.len() == 1 => Err(refused(
+                    "the only member of a cluster cannot be removed".into(),
+                )),
+                Some(_) => {
                     goal.member = Some(*id);
-                    return Ok(Step::Change(MembershipChange::Remove { id: *id }));
+                    Ok(Step::Change(MembershipChange::Remove { id: *id }))
                 }
-                match goal.member {
-                    Some(_) => Ok(Step::Done(Reply::Done)),
-                    None => Err(no_member(*id)),
-                }
-            }
+                None if goal.member.is_some() => Ok(Step::Done(Reply::Done)),
+                None => Err(no_member(*id)),
+            },
             MemberRequest::Configure { options } => self.step_to_settings(*options),
             MemberRequest::Transfer { .. } => unreachable!("a transfer is no goal"),
         }

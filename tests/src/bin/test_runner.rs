@@ -21,7 +21,36 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const JOBS_PER_CORE: usize = 2;
 
 /// Parts of the names of slow tests. They start first, in this order, and `--quick` skips them.
-const SLOW: &[&str] = &["simulator::", "power_loss::", "any_size::"];
+const SLOW: &[&str] = &[
+    "/system simulator::",
+    "/system any_size::",
+    "/system power_loss::",
+    "bench/run ",
+    "/system faults::",
+    "/system in_and_out::",
+    "/system snapshot::",
+    "/system limits::",
+    "/system bit_flips::",
+    "/system heavy_requests::",
+    "/system slow_disk::",
+    "/system restore::",
+    "/system packages::",
+    "/system upgrade::",
+    "/system connections::",
+    "/system isolation::",
+    "/system shards::",
+    "/system members::",
+    "/system users::",
+    "/system logins::",
+    "/system hostile::",
+    "/system discovery::",
+    "/system released_data::",
+    "/system long_statements::",
+    "/system leases::",
+    "/system endless::",
+    "engine/integration forwarding::",
+    "engine/integration read_levels::",
+];
 /// Tests that observe the whole machine, and run while no other test does.
 const EXCLUSIVE: &[&str] = &["/awake "];
 

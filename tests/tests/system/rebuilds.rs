@@ -147,6 +147,8 @@ fn any_other_drop_has_the_outcome_of_sqlite() {
             let expected = Value::Text(plain.query_row(dump, [], |row| row.get(0)).unwrap());
             let found = database.query(dump, ()).unwrap().into_values();
             assert_eq!(found, [[expected]], "{case}");
+            // Only one of the scripts leaves this view.
+            drop(database.execute("DROP VIEW p", ()));
         }
     }
 }

@@ -169,10 +169,10 @@ impl<R: Read> Read for TextFile<R> {
 }
 
 /// Gives its bytes in pieces of a given size, as a pipe may.
-#[cfg(any(test, fuzzing))]
+#[cfg(test)]
 pub(crate) struct Trickle<'a>(pub(crate) &'a [u8], pub(crate) usize);
 
-#[cfg(any(test, fuzzing))]
+#[cfg(test)]
 impl Read for Trickle<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let bytes = self.1.min(into.len());

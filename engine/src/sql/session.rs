@@ -516,7 +516,8 @@ impl SqlSession {
         let step = || self.step(statement);
         let stepped = watch.first_step(&self.connection, is_costly, takes_snapshots, step);
         self.after_rebuild_step(statement, parent, was_open, stepped.is_ok());
-        let is_renewed = statement.times_renewed() > times_renewed;
+        // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.
+        let is_renewed = statement.times_renewed() > times_renewed && !self.in_transaction();
         if takes_snapshots && is_renewed && statement.is_readonly() && self.stopper.watch.is_away()
         {
             // The schema has changed. While it was compiled anew the run has left the core, and has

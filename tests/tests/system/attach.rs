@@ -66,6 +66,27 @@ fn transfer(client: &mut Client, number: i64) -> Result<(), ClientError> {
     client.execute("COMMIT", &[]).map(drop)
 }
 
+/// After a LIKE the rest of a script runs away from the core. The PRAGMA makes SQLite recompile the
+/// cached statements.
+#[test]
+fn a_recompiled_statement_begins_its_transaction_once() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut cluster = start(directory.path(), &[]);
+    for (begin, end) in [("SAVEPOINT s", "RELEASE s"), ("BEGIN", "COMMIT")] {
+        let mut client = connect(&cluster.addresses(), 0).unwrap();
+        let script = format!(
+            "DELETE FROM main.transfers WHERE data LIKE 'z%'; \
+             {begin}; INSERT INTO main.transfers VALUES (NULL, NULL); {end}"
+        );
+        for sql in [script.as_str(), "PRAGMA foreign_keys = OFF", &script] {
+            client.execute(sql, &[]).unwrap();
+        }
+    }
+    let mut other = scene::open(&mut cluster, DATABASES[0]);
+    let count = "SELECT count(*) FROM transfers";
+    assert_eq!(scene::integer(&mut other, count), 4);
+}
+
 fn numbers_in(client: &mut Client, schema: &str) -> BTreeSet<i64> {
     let sql = format!("SELECT id FROM {schema}.transfers");
     let rows = client.query(&sql, &[]).unwrap().rows;

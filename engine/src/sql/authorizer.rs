@@ -310,8 +310,12 @@ impl Conversation {
             self.observed.needs.note(context);
             return Ok(());
         };
-        // Programs send it when they disconnect, and it is a hint.
-        if self.observed.optimizes && self.observed.is_pragma && !allowed.may_optimize() {
+        // Programs send it when they disconnect, and it is a hint. Nothing else may be ignored:
+        // SQLite carries out a DELETE all the same.
+        if let AuthAction::Pragma { pragma_name, .. } = context.action
+            && pragma_name.eq_ignore_ascii_case("optimize")
+            && !allowed.may_optimize()
+        {
             return Err(Authorization::Ignore);
         }
         self.observed.needs.note(context);

@@ -360,6 +360,25 @@ fn modules_and_functions_cannot_read_on_behalf_of_a_user() {
     }
 }
 
+/// FTS4 compiles a PRAGMA when a connection first meets it, here while the INSERT is recompiled.
+#[test]
+fn a_call_of_optimize_hides_no_other_action() {
+    let server = Server::start(&USERS[..1]);
+    server.fill("app", 0);
+    let mut root = server.client("root", "app");
+    let create = "CREATE VIRTUAL TABLE f USING fts4 (x)";
+    root.execute(create, &[]).unwrap();
+    let mut reader = server.client("reader", "app");
+    reader.execute("CREATE TEMP TABLE t (a)", &[]).unwrap();
+    let insert = "INSERT INTO t VALUES (1) RETURNING 1";
+    let prepared = reader.prepare(insert).unwrap();
+    let trigger = "CREATE TEMP TRIGGER deletes AFTER INSERT ON t BEGIN
+        SELECT optimize(1) WHERE 0; SELECT 1 FROM f WHERE 0; DELETE FROM sink; END";
+    reader.execute(trigger, &[]).unwrap();
+    assert!(is_denied(&reader.query_prepared(&prepared, &[])));
+    assert!(!answer(&mut root, "SELECT 1 FROM sink").unwrap().is_empty());
+}
+
 #[test]
 fn vacuum_into_needs_the_permission_backup() {
     let server = Server::start(&[

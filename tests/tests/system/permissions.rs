@@ -339,6 +339,24 @@ fn a_compiled_statement_is_checked_again_when_anything_changes() {
     assert!(is_denied(&writer.query(guess, &[])));
 }
 
+/// The reads of a transaction are repeated on a connection that lacks its temporary tables.
+#[test]
+fn repeated_reads_confirm_no_guess() {
+    let server = Server::start(&[("writer", ["write"; 2])]);
+    server.fill("app", 0);
+    let insert = "INSERT INTO sink VALUES (1, 1)";
+    let goes_on = |guess: i64| {
+        let mut writer = server.client("writer", "app");
+        let begin = format!("CREATE TEMP TABLE plain AS SELECT {guess} AS v; BEGIN");
+        writer.execute(&begin, &[]).unwrap();
+        let read = "SELECT max(v) FROM plain, main.sqlite_schema";
+        writer.query(read, &[]).unwrap();
+        server.client("writer", "app").execute(insert, &[]).unwrap();
+        writer.execute(insert, &[]).is_ok()
+    };
+    assert_eq!(goes_on(2), goes_on(3));
+}
+
 /// These run their own queries, here on temporary views that join without naming a column.
 #[test]
 fn modules_and_functions_cannot_read_on_behalf_of_a_user() {

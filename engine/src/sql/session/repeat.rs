@@ -178,7 +178,9 @@ impl SqlSession {
             ShardPlace::LONE,
         );
         self.stopper.watch.set_committing(false);
-        let newest = newest?;
+        let mut newest = newest?;
+        // A name that means a temporary table here may mean a forbidden one there.
+        newest.run_for(self.access.clone());
         let limits = RunLimits {
             statement_time: TIME_MAX,
             ..RunLimits::default()

@@ -204,12 +204,21 @@ fn is_worth_repeating(error: &ClientError) -> bool {
 /// # Errors
 /// Those of the file, the connection and the cluster. The caller prints it.
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
-    let loaded = temporary_copy(&args.file).map_err(|error| ClientError::NotRestorable {
-        path: args.file.clone(),
-        reason: error.to_string(),
-    })?;
+    let rejected = |reason: String| ClientError::NotRestorable {
+        path: match is_standard_stream(&args.file) {
+            true => "standard input".into(),
+            false => args.file.clone(),
+        },
+        reason,
+    };
+    let loaded = temporary_copy(&args.file).map_err(|error| rejected(error.to_string()))?;
     let checking = Progress::begin(&format!("checking {}", args.file.display()));
-    let mut file = SourceFile::open(loaded.as_deref().unwrap_or(&args.file), !args.no_check)?;
+    let opened = SourceFile::open(loaded.as_deref().unwrap_or(&args.file), !args.no_check);
+    let mut file = opened.map_err(|error| match error {
+        // The user does not know the temporary copy.
+        ClientError::NotRestorable { reason, .. } => rejected(reason),
+        error => error,
+    })?;
     drop(checking);
     let mut client = args.nodes.leader()?;
     // The members are places to look for the next leader. It works without, if less well.

@@ -54,6 +54,17 @@ fn a_backup_goes_to_standard_output_unless_that_is_a_terminal() {
 }
 
 #[test]
+fn a_rejected_restore_from_a_pipe_names_standard_input() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (a)").succeeded();
+    desk.run("$R backup $A main.db copy.db").succeeded();
+    for source in ["true", "head -c 6000 copy.db"] {
+        let finished = desk.run(&format!("{source} | $R restore $A other -"));
+        assert_told(&finished, &["standard input cannot be restored"]);
+    }
+}
+
+#[test]
 fn stored_escape_sequences_do_not_reach_a_terminal() {
     let desk = Desk::new();
     let name = "a\u{1b}[1m\u{9b}";

@@ -485,11 +485,27 @@ impl SqlSession {
 
     /// Binds and steps once. What may not write stops before it has done anything.
     fn start(&self, statement: &mut Statement, parameters: &[Value]) -> Result<Step, Stop> {
+        for _ in 0..START_ATTEMPTS_MAX {
+            if let Some(step) = self.try_start(statement, parameters)? {
+                return Ok(step);
+            }
+        }
+        let what = "the statement was recompiled repeatedly without running: retry it";
+        Err(Error::misuse(ffi::SQLITE_SCHEMA, what).into())
+    }
+
+    /// One attempt of [`SqlSession::start`]. `None` if the statement was reset and has to be
+    /// started again.
+    fn try_start(
+        &self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Option<Step>, Stop> {
         let defers_drops = self.apply_foreign_keys()?;
         self.admit(statement)?;
         if statement.special().is_some() {
             statement.bind(parameters)?;
-            return Ok(self.step_special(statement)?);
+            return Ok(Some(self.step_special(statement)?));
         }
         // Binding can move the run off the core, and so can the recompilation that some bindings
         // cause. Both have to be over before it returns there for the snapshots of a query.
@@ -523,23 +539,23 @@ impl SqlSession {
             // The schema has changed. While it was compiled anew the run has left the core, and has
             // taken its snapshots one after the other. If it writes, nobody else commits meanwhile.
             drop(self.reset(statement));
-            return self.start(statement, parameters);
+            return Ok(None);
         }
         if statement.take_outdated() {
             drop(self.reset(statement));
             return match self.is_writer {
                 // Where it runs is judged again.
                 true => Err(Stop::NeedsWriteLock),
-                false => self.start(statement, parameters),
+                false => Ok(None),
             };
         }
         if is_outdated_snapshot(&stepped) {
             drop(self.reset(statement));
             if self.moves_on()? {
-                return self.start(statement, parameters);
+                return Ok(None);
             }
         }
-        self.note_first_step(statement, stepped)
+        self.note_first_step(statement, stepped).map(Some)
     }
 
     /// Records the effects of a statement's first step on the session.
@@ -750,6 +766,8 @@ fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
 /// SQLite goes through views of views by recursion, and counts how deep only for those that it
 /// meets for the first time: some thousands are more than a stack holds.
 const VIEWS_MAX: i64 = 1_000;
+/// How often a statement may start again, as in SQLite after schema changes.
+const START_ATTEMPTS_MAX: usize = 50;
 
 fn too_many_views() -> Error {
     Error::misuse(

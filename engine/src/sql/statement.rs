@@ -235,8 +235,13 @@ impl Statement {
     /// Compiles it anew, without its bindings.
     pub(super) fn recompile(&mut self) -> Result<(), Error> {
         if let Some(text) = self.text()
-            && let (Some(renewed), _) = Self::prepare(&self.connection, &text)?
+            && let (Some(mut renewed), _) = Self::prepare(&self.connection, &text)?
         {
+            if self.optimizes {
+                // Only a step may show it, which would be rejected and repeated without end.
+                renewed.optimizes = true;
+                renewed.kind.is_readonly = false;
+            }
             *self = renewed;
         }
         Ok(())

@@ -171,6 +171,17 @@ fn a_view_that_writes_since_the_last_look_asks_for_the_write_lock() {
     assert!(matches!(look(MayWrite::OnCore), Outcome::Reply(_)));
 }
 
+/// A PRAGMA is recompiled for each run, and only its step meets the view.
+#[test]
+fn a_pragma_that_turns_out_to_write_comes_to_an_end() {
+    let (_directory, mut sql) = two_sessions();
+    let schema = "CREATE VIEW v AS SELECT 1 AS rowid, 1 AS x FROM pragma_optimize;
+                  CREATE VIRTUAL TABLE g USING fts4 (x, content = v)";
+    write_as(&mut sql, SESSION, schema);
+    let checked = query(&mut sql, "PRAGMA integrity_check", 999);
+    assert!(matches!(checked, Outcome::Reply(_)), "{checked:?}");
+}
+
 /// A statement that is known runs again, on a connection that has heard nothing of the DROP.
 #[test]
 fn a_known_statement_is_compiled_anew_for_what_others_have_changed() {

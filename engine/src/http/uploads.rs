@@ -68,6 +68,9 @@ pub(super) async fn load(
         return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, "EOF"));
     } else if endpoint == Endpoint::Boot {
         return Err(bad_request("the body is not a SQLite file"));
+    } else if start.is_empty() {
+        // A failed backup can leave an empty file.
+        return Err(bad_request("the body is empty: send a SQLite file or SQL"));
     } else if asked.parameters.has("transaction") {
         return Err(bad_request(
             "transaction does not apply to /db/load: use BEGIN and COMMIT",

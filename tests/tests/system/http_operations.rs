@@ -314,6 +314,7 @@ fn a_script_is_loaded_in_batches_and_a_truncated_one_is_rolled_back() {
     for end in ["", "INSERT INTO t VALUES('a;", "INSERT INTO t", "COMM"] {
         load(format!("{start}{end}").as_bytes()).expect(400);
     }
+    load(b"").expect(400);
     let failed = load(format!("{start}INSERT INTO missing VALUES(1);\nCOMMIT;").as_bytes()).json();
     assert_eq!(failed["results"][0]["error"], "no such table: missing");
     assert_eq!(value("SELECT count(*) FROM sqlite_schema"), 0);

@@ -53,7 +53,9 @@ impl Tracer {
             output: output.to_owned(),
         };
         let deadline = Instant::now() + ATTACH_TIMEOUT;
-        while !all_traced(process) {
+        // strace is attached before it traces. Its first output shows that it does.
+        let has_output = || output.metadata().is_ok_and(|file| file.len() > 0);
+        while !(all_traced(process) && has_output()) {
             assert!(Instant::now() < deadline, "strace does not attach");
             thread::sleep(Duration::from_millis(5));
         }

@@ -47,6 +47,8 @@ fn idle_connections_are_cheap_and_busy_ones_are_treated_alike() {
         println!("{count} connections take {grown} bytes each");
         (connections, grown)
     };
+    // The first connections also pay for the growth of the allocator.
+    let _first = grows(idle - open, &|| RawConnection::client(&address));
     let (_idle, bytes) = grows(idle - open, &|| RawConnection::client(&address));
     assert!(bytes < IDLE_BYTES_MAX, "{bytes} bytes");
     let (_open, bytes) = grows(open, &|| RawConnection::with_database(&address, DATABASE));

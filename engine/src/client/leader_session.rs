@@ -60,6 +60,7 @@ pub(crate) struct LeaderSession {
 }
 
 impl LeaderSession {
+    #[cfg(any(feature = "cli", test))]
     pub(crate) fn new(client: Client, is_transaction: bool) -> Self {
         Self::with_settings(client, is_transaction, Settings::NONE)
     }
@@ -76,6 +77,7 @@ impl LeaderSession {
     }
 
     /// Connects to the current leader. The session keeps its settings.
+    #[cfg(any(feature = "cli", test))]
     pub(crate) fn reconnect(&mut self) -> Result<(), ClientError> {
         self.has_settings = false;
         self.client.reconnect()

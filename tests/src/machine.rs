@@ -4,6 +4,7 @@
 //! recognises the message, and reports the test as omitted.
 
 use std::fmt::Display;
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 const BEFORE: &str = "this test needs ";
@@ -41,5 +42,17 @@ pub fn require_namespaces() {
     let probed = probe.args(["--mount", "--net", "true"]).output();
     if !probed.is_ok_and(|output| output.status.success()) {
         lacks("root or user namespaces");
+    }
+}
+
+/// Ends the test unless it may switch users, which root of a user namespace may not.
+pub fn require_other_users() {
+    let mut probe = Command::new("/bin/true");
+    if !probe
+        .uid(65_534)
+        .status()
+        .is_ok_and(|status| status.success())
+    {
+        lacks("root, to switch to another user");
     }
 }

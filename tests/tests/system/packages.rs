@@ -147,6 +147,7 @@ fn command(json: &str) -> String {
 
 #[test]
 fn in_a_container() {
+    machine::require_other_users();
     machine::require_namespaces();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let [root, volume] = ["root", "volume"].map(|name| directory.path().join(name));

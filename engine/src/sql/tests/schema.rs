@@ -176,7 +176,7 @@ fn a_view_that_writes_since_the_last_look_asks_for_the_write_lock() {
 fn a_pragma_that_turns_out_to_write_comes_to_an_end() {
     let (_directory, mut sql) = two_sessions();
     let schema = "CREATE VIEW v AS SELECT 1 AS rowid, 1 AS x FROM pragma_optimize;
-                  CREATE VIRTUAL TABLE g USING fts4 (x, content = v)";
+                  CREATE VIRTUAL TABLE g USING fts4 (x, content=v)";
     write_as(&mut sql, SESSION, schema);
     let checked = query(&mut sql, "PRAGMA integrity_check", 999);
     assert!(matches!(checked, Outcome::Reply(_)), "{checked:?}");

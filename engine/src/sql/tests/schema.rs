@@ -179,7 +179,12 @@ fn a_pragma_that_turns_out_to_write_comes_to_an_end() {
                   CREATE VIRTUAL TABLE g USING fts4 (x, content=v)";
     write_as(&mut sql, SESSION, schema);
     let checked = query(&mut sql, "PRAGMA integrity_check", 999);
-    assert!(matches!(checked, Outcome::Reply(_)), "{checked:?}");
+    // SQLite may abort a check within which the schema changes, but the statement must have run.
+    match checked {
+        Outcome::Reply(_) => {}
+        Outcome::Failed(error) => assert_eq!(error.code(), rusqlite::ffi::SQLITE_ABORT_ROLLBACK),
+        other => panic!("{other:?}"),
+    }
 }
 
 /// A statement that is known runs again, on a connection that has heard nothing of the DROP.

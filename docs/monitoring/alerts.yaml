@@ -1,4 +1,4 @@
-# Alerts for Prometheus: one for each thing that docs/operations.md calls a problem.
+# Alerts for Prometheus: one for each thing that docs/guides/operations.md calls a problem.
 groups:
   - name: ringlite
     rules:

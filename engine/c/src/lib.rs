@@ -1,4 +1,4 @@
-//! `libringlite`: a node of Ringlite in a C program. `docs/c.md` is its manual.
+//! `libringlite`: a node of Ringlite in a C program. `docs/guides/c.md` is its manual.
 //!
 //! The comments of what is public here become those of `include/ringlite.h`, and so speak of C. A
 //! pointer that may be NULL is an `Option` of a reference, or of a `Box` where it changes hands.

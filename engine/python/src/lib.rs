@@ -1,5 +1,5 @@
 //! `ringlite._native`, on which the package `ringlite` for Python builds its DB-API. Its types are
-//! in `ringlite/_native.pyi`, and `docs/python.md` is the manual of the package.
+//! in `ringlite/_native.pyi`, and `docs/guides/python.md` is the manual of the package.
 
 // `cargo test --lib` makes a program of it, which could not be linked without an interpreter.
 #![cfg(not(test))]

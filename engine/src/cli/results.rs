@@ -1,4 +1,5 @@
-//! The rows of a result, printed in a [`Format`]. `docs/shell.md` has how each writes a value.
+//! The rows of a result, printed in a [`Format`]. `docs/reference/shell.md` has how each writes a
+//! value.
 //!
 //! Rows are written batch by batch. A drawn table needs the widths of its columns first; it is
 //! drawn after [`TABLE_ROWS_MAX`] rows, and then again, so that memory stays bounded. On a terminal

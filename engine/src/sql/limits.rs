@@ -1,4 +1,5 @@
-//! Bounds on what one statement, or all of them together, may take. `docs/SQL.md` lists them.
+//! Bounds on what one statement, or all of them together, may take. `docs/reference/sql.md` lists
+//! them.
 
 mod memory_limit;
 

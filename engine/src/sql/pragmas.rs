@@ -1,5 +1,5 @@
-//! Which PRAGMAs a session may use. `docs/SQL.md` has the same table, and a test holds the two
-//! together.
+//! Which PRAGMAs a session may use. `docs/reference/sql.md` has the same table, and a test holds
+//! the two together.
 //!
 //! Three things are asked of each: whether it would break replication or the node, whether SQLite
 //! itself treats it as a hint, and whether drivers and frameworks send it when they connect. A hint

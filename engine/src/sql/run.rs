@@ -85,8 +85,8 @@ pub struct Paused {
 //   pager (which holds none of its own mutexes while it reads or writes a file): none has the
 //   address of a thread-local at hand, or a lock, and no panic is under way;
 // - it also pauses before a heavy step and where SQLite allocates, which adds the frames of SQL
-//   functions and virtual tables. Ours and SQLite's use no thread-locals, and `docs/SQL.md`
-//   requires the same of extensions across their calls of SQLite;
+//   functions and virtual tables. Ours and SQLite's use no thread-locals, and
+//   `docs/reference/sql.md` requires the same of extensions across their calls of SQLite;
 // - the file handles of the VFS are tied to one connection, not to a thread.
 //
 // SAFETY: so nothing on that stack, or reachable from it, is tied to a thread.

@@ -127,7 +127,7 @@ func (b *broken) Read(data []byte) (int, error) {
 	return count, err
 }
 
-// What docs/clients.md tells of a lone write whose answer is lost: it depends on how the connection
+// What docs/guides/clients.md tells of a lone write whose answer is lost: it depends on how the connection
 // has ended.
 func TestALoneWriteIsRepeatedAfterAResetAndNotAfterAnOrderlyEnd(t *testing.T) {
 	reset := &net.OpError{Op: "read", Net: "tcp", Err: syscall.ECONNRESET}

@@ -13,7 +13,7 @@ import (
 var program = regexp.MustCompile("(?s)```go\n(package main\n.*?)```")
 
 func TestTheProgramInTheManualWorks(t *testing.T) {
-	manual, err := os.ReadFile("../../../docs/clients.md")
+	manual, err := os.ReadFile("../../../docs/guides/clients.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,8 @@ import nodes
 HERE = Path(__file__).parent
 VERSION = "0.8.0"
 
-# dqlite refuses these, and a test wants that. Here drivers may set them: docs/SQL.md, "PRAGMAs".
+# dqlite refuses these, and a test wants that. Here drivers may set them: docs/reference/sql.md,
+# "PRAGMAs".
 TAKEN_PRAGMAS = {
     "journal_mode = WAL": "it is WAL already",
     "page_size = 4096": "it is that large already",
@@ -39,7 +40,7 @@ SUITES = {
     ],
     "sqlalchemy_dqlite": [
         # It wants transactions to fail that have read before others wrote. Here they go on, if what
-        # they have read is still the same: docs/SQL.md, "Deferred transactions".
+        # they have read is still the same: docs/reference/sql.md, "Deferred transactions".
         "test_dqlite_session_mode_execution_option.py::"
         "test_deferred_mode_restores_legacy_snapshot_race"
     ],

@@ -1,4 +1,4 @@
-"""The programs in docs/clients.md work as they stand there."""
+"""The programs in docs/guides/clients.md work as they stand there."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-MANUAL = Path(__file__).parents[3] / "docs" / "clients.md"
+MANUAL = Path(__file__).parents[3] / "docs" / "guides" / "clients.md"
 PROGRAMS = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
 
 

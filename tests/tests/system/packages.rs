@@ -46,7 +46,8 @@ fn assert_has_notices(prefix: &Path) {
 fn for_any_linux() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     package("tar.sh", directory.path());
-    let guide = std::fs::read_to_string(packages().join("../../docs/operations.md")).unwrap();
+    let guide =
+        std::fs::read_to_string(packages().join("../../docs/guides/operations.md")).unwrap();
     let documented = guide.lines().find(|line| line.starts_with("tar "));
     let unpacks = documented.unwrap().replace("/usr/local", ".");
     let mut shell = Command::new("sh");

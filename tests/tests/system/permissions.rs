@@ -1,9 +1,9 @@
 //! No answer depends on data that its user may not read.
 //!
 //! Generated statements run twice for each user, against two data sets that differ wherever the
-//! user lacks `read`, and all rows and errors must be the same. What `docs/security.md` names as
-//! visible is left out: both sets have one schema, no statement violates a constraint, and rowids
-//! and counts of changed rows are not compared. `RINGLITE_PERMISSION_SEEDS` runs more seeds.
+//! user lacks `read`, and all rows and errors must be the same. What `docs/guides/security.md`
+//! names as visible is left out: both sets have one schema, no statement violates a constraint, and
+//! rowids and counts of changed rows are not compared. `RINGLITE_PERMISSION_SEEDS` runs more seeds.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! `docs/SQL.md` against a session of a real node: its table of PRAGMAs is complete and every row
-//! of it is true, its limits are those that are set, and what it says of VACUUM INTO holds.
+//! `docs/reference/sql.md` against a session of a real node: its table of PRAGMAs is complete and
+//! every row of it is true, its limits are those that are set, and what it says of VACUUM INTO
+//! holds.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use ringlite_tests::reference::Reference;
 use rusqlite::limits::Limit;
 use tempfile::TempDir;
 
-const DOCUMENT: &str = include_str!("../../../docs/SQL.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/sql.md");
 const SCHEMA: &str = "CREATE TABLE parent (id INTEGER PRIMARY KEY);
     CREATE TABLE child (parent REFERENCES parent (id), text TEXT);
     CREATE INDEX by_text ON child (text);

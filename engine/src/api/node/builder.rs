@@ -173,8 +173,8 @@ impl NodeBuilder {
 
     /// The highest format level that the node understands, as if it were of an older version; the
     /// newest one unless told. While one member has a lower one, the cluster stays there, and older
-    /// versions can still take the place of this one (`docs/operations.md`). The node does not
-    /// start on a log that has reached a higher level.
+    /// versions can still take the place of this one (`docs/guides/operations.md`). The node does
+    /// not start on a log that has reached a higher level.
     #[must_use]
     pub fn format_level_max(mut self, level: u16) -> Self {
         self.format_level_max = FormatLevel(level);
@@ -226,8 +226,9 @@ impl NodeBuilder {
     ///
     /// It costs two things. A leader that was killed is replaced only after the election timeout,
     /// since the others have promised to wait. And reads are then right only as long as clocks run
-    /// at their rate, within 5 %, and go on while a node stands still (`docs/MEDIA.md`): so not in
-    /// a virtual machine that is paused, saved or moved while it runs.
+    /// at their rate, within 5 %, and go on while a node stands still
+    /// (`docs/concepts/fault-model.md`): so not in a virtual machine that is paused, saved or moved
+    /// while it runs.
     #[must_use]
     pub fn lease(mut self, lease: bool) -> Self {
         self.settings.lease = lease;
@@ -380,7 +381,7 @@ impl NodeBuilder {
     }
 
     /// With [`NodeBuilder::tls`]: also takes connections without it, and makes them where the other
-    /// node has none. So a running cluster gets TLS node by node (`docs/security.md`).
+    /// node has none. So a running cluster gets TLS node by node (`docs/guides/security.md`).
     #[must_use]
     pub fn tls_allow_plain(mut self, allow: bool) -> Self {
         self.tls_allow_plain = allow;

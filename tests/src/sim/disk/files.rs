@@ -85,8 +85,8 @@ fn tear(path: &Path, safe: Vec<u8>, written: &[u8], random: &mut Random, tally: 
         if torn[sector.clone()] == written[sector.clone()] {
             continue;
         }
-        // A sector is there or not (MEDIA.md). It also has what nobody has written: the checksums
-        // of other pages.
+        // A sector is there or not (fault model). It also has what nobody has written: the
+        // checksums of other pages.
         if random.per_mille(500) {
             tally.count(Kind::SectorKept);
             torn[sector.clone()].copy_from_slice(&written[sector]);

@@ -1,5 +1,5 @@
 //! What must be true at every moment of every run, a file for each. Promises are those of
-//! `docs/ARCHITECTURE.md`, paper and thesis those of Raft.
+//! `docs/concepts/architecture.md`, paper and thesis those of Raft.
 //!
 //! | property | source | file |
 //! |---|---|---|
@@ -10,7 +10,7 @@
 //! | what is committed is durable on a majority | promise 1 | `durable_quorum` |
 //! | terms never fall, nor does a commit index within one life | paper, figure 2 | `monotone` |
 //! | an acknowledgement of entries speaks of what is durable | promise 1 | `acknowledged_entries` |
-//! | a log is cut where all have it, or before its window | `internals/backfill.md` | `kept_log` |
+//! | a log is cut where all have it, or before its window | `checkpoints.md` | `kept_log` |
 //! | a damaged node keeps what it promised with its whole log | promise 5 | `kept_promises` |
 //! | who holds an entry can read all before it | `internals/members.md` | `format_level` |
 //! | equal applied index: equal bytes | promise 4 | `identical_databases` |

@@ -1,4 +1,5 @@
-//! The sessions of `docs/shell.md` and `docs/moving.md` are what a terminal shows.
+//! The sessions of `docs/reference/shell.md` and `docs/guides/migration.md` are what a terminal
+//! shows.
 //!
 //! Each line of a `console` block that begins with a prompt is typed, and the block is what is on
 //! the screen then. A block whose fence names a file is that file. `RINGLITE_WRITE_PAGES=1` writes
@@ -78,7 +79,7 @@ fn assert_is_real(page: &str, desk: &Desk) {
 
 #[test]
 fn the_page_of_the_shell_is_a_real_session() {
-    assert_is_real("shell.md", &Desk::new());
+    assert_is_real("reference/shell.md", &Desk::new());
 }
 
 #[test]
@@ -92,7 +93,7 @@ fn the_page_of_moving_is_a_real_session() {
          $R shell $A \"{pets}\""
     ))
     .succeeded();
-    assert_is_real("moving.md", &desk);
+    assert_is_real("guides/migration.md", &desk);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use rustix::net::sockopt;
 
 use super::handshake::{HELLO_BYTES, Hello, Purpose, Verdict};
 use super::seeds::Seed;
+use super::speed::Speed;
 use super::{Incoming, Peers};
 use crate::executor::{self, Signal};
 use crate::tls::{self, Stream, Tls};
@@ -252,11 +253,16 @@ pub(crate) async fn receive(
     incoming: &Incoming,
     take: impl FnMut(Message),
 ) {
-    let received = receive_all(&mut stream, from, take);
+    let received = receive_all(&mut stream, from, &incoming.speed, take);
     futures_lite::future::or(received, incoming.wait_until_cut()).await;
 }
 
-async fn receive_all(stream: &mut Stream, from: NodeId, mut take: impl FnMut(Message)) {
+async fn receive_all(
+    stream: &mut Stream,
+    from: NodeId,
+    speed: &Speed,
+    mut take: impl FnMut(Message),
+) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
     let mut acknowledge_at = None;
@@ -265,7 +271,7 @@ async fn receive_all(stream: &mut Stream, from: NodeId, mut take: impl FnMut(Mes
             Ok(0) | Err(_) => break,
             Ok(bytes) => buffer.extend_from_slice(&chunk[..bytes]),
         }
-        match take_messages(&mut buffer, &mut take) {
+        match take_messages(&mut buffer, speed, &mut take) {
             // An older dialler sends none, and would take an acknowledgement for the end.
             Ok(true) => acknowledge_at = acknowledge_at.or_else(|| Some(Instant::now())),
             Ok(false) => {}
@@ -285,6 +291,7 @@ async fn receive_all(stream: &mut Stream, from: NodeId, mut take: impl FnMut(Mes
 /// Takes every whole message out of `buffer`. Returns whether there was a keepalive.
 fn take_messages(
     buffer: &mut BytesMut,
+    speed: &Speed,
     mut each: impl FnMut(Message),
 ) -> Result<bool, ringlite_raft::DecodeError> {
     let mut has_keepalive = false;
@@ -299,8 +306,10 @@ fn take_messages(
         if buffer.len() < FRAME_HEADER_BYTES + body_bytes {
             // Grows once to the frame's size, which `frame_body_len` has bounded.
             buffer.reserve(FRAME_HEADER_BYTES + body_bytes - buffer.len());
+            speed.frame_incomplete(body_bytes);
             break;
         }
+        speed.frame_complete(body_bytes);
         let mut frame = buffer.split_to(FRAME_HEADER_BYTES + body_bytes);
         let body = frame.split_off(FRAME_HEADER_BYTES).freeze();
         let (_, message) = ringlite_raft::decode(&header, body)?;

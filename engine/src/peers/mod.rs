@@ -13,6 +13,7 @@ pub(crate) mod handshake;
 pub(crate) mod joining;
 pub(crate) mod link;
 pub(crate) mod seeds;
+mod speed;
 mod srv;
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, Message, NodeId};
 use ringlite_replica::{NodeAddress, ShardPlace, member::check_address};
@@ -31,6 +33,7 @@ use giving_way::Recognition;
 use handshake::{Hello, Purpose, Verdict, version_at};
 use link::PeerLink;
 use seeds::Seed;
+use speed::Speed;
 
 /// Another node.
 struct Peer {
@@ -64,6 +67,7 @@ pub(crate) struct Incoming {
     address: Option<String>,
     /// Raised when the connection must end.
     cut: Signal,
+    speed: Speed,
 }
 
 impl Incoming {
@@ -279,6 +283,13 @@ impl Peers {
         }
     }
 
+    /// Estimates how long `bytes` take on the incoming link from a peer; zero while unknown.
+    pub(crate) fn transfer_time(&self, from: NodeId, bytes: usize) -> Duration {
+        let incoming = self.incoming.borrow();
+        let link = incoming.get(&from);
+        link.map_or(Duration::ZERO, |link| link.speed.transfer_time(bytes))
+    }
+
     /// What this node says to `target`.
     pub(crate) fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
         let peers = self.peers.borrow();
@@ -375,6 +386,7 @@ impl Peers {
         let incoming = Rc::new(Incoming {
             address: address.clone(),
             cut: Signal::default(),
+            speed: Speed::default(),
         });
         let before = self
             .incoming

@@ -6,6 +6,7 @@ pub(crate) mod codec;
 
 use crate::entry::Entry;
 use crate::types::{EntryId, LogIndex, Term};
+use bytes::Bytes;
 
 /// One message between two nodes of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,6 +99,14 @@ pub enum Message {
         /// A committed entry, as of which the receiver is no member.
         commit: EntryId,
     },
+    /// A message between the state machines above Raft, which shares Raft's links. The caller
+    /// handles it; Raft drops it. From [`FormatLevel::COMPRESSION`](crate::FormatLevel).
+    Application {
+        /// The term of the sender.
+        term: Term,
+        /// Opaque to Raft.
+        body: Bytes,
+    },
 }
 
 impl Message {
@@ -113,7 +122,8 @@ impl Message {
             | Message::Heartbeat { term, .. }
             | Message::HeartbeatReply { term, .. }
             | Message::TimeoutNow { term }
-            | Message::Removed { term, .. } => *term,
+            | Message::Removed { term, .. }
+            | Message::Application { term, .. } => *term,
         }
     }
 }

@@ -436,6 +436,7 @@ impl Raft {
             }
             Message::TimeoutNow { term } => self.told_to_stand(from, term),
             Message::Removed { commit, .. } => self.removal_heard(commit),
+            Message::Application { .. } => self.dropped += 1,
         }
     }
 

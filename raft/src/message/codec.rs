@@ -46,6 +46,7 @@ const HEARTBEAT: u8 = 7;
 const HEARTBEAT_REPLY: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
 const REMOVED: u8 = 10;
+const APPLICATION: u8 = 11;
 
 const ACCEPTED: u8 = 1;
 const REJECTED: u8 = 2;
@@ -207,6 +208,10 @@ fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
             put_entry_id(*commit, out);
             REMOVED
         }
+        Message::Application { body, .. } => {
+            out.extend_from_slice(body);
+            APPLICATION
+        }
     }
 }
 
@@ -316,7 +321,7 @@ struct Reader {
 impl Reader {
     fn message(&mut self) -> Result<Message, DecodeError> {
         // Every body begins with the term, so that an unknown type is found out first.
-        if !(PRE_VOTE..=REMOVED).contains(&self.message_type) {
+        if !(PRE_VOTE..=APPLICATION).contains(&self.message_type) {
             return Err(DecodeError::Type {
                 found: self.message_type,
             });
@@ -357,9 +362,13 @@ impl Reader {
                 room_bytes: self.number()?,
             },
             TIMEOUT_NOW => Message::TimeoutNow { term },
-            _ => Message::Removed {
+            REMOVED => Message::Removed {
                 term,
                 commit: self.entry_id()?,
+            },
+            _ => Message::Application {
+                term,
+                body: std::mem::take(&mut self.body),
             },
         })
     }

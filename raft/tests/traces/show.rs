@@ -99,6 +99,7 @@ pub(crate) fn message(message: &Message) -> String {
             format!("HeartbeatReply {term} round={round}")
         }
         Message::TimeoutNow { term } => format!("TimeoutNow {term}"),
+        Message::Application { term, .. } => format!("Application {term}"),
         Message::Removed { term, commit } => {
             format!("Removed {term} as of {}", place(*commit))
         }

@@ -96,6 +96,10 @@ fn one_of_each() -> Vec<Message> {
                 index: LogIndex(0x0f),
             },
         },
+        Message::Application {
+            term,
+            body: Bytes::from_static(b"opaque"),
+        },
     ]
 }
 
@@ -182,7 +186,7 @@ fn what_no_correct_peer_sends_is_named() {
     };
     check(0, |frame| frame[VERSION_AT] = 1, "version 1");
     check(0, |frame| frame[TYPE_AT] = 0, "unknown message type 0");
-    check(0, |frame| frame[TYPE_AT] = 11, "unknown message type 11");
+    check(0, |frame| frame[TYPE_AT] = 12, "unknown message type 12");
     check(0, |frame| frame[ZERO_AT] = 1, "zero byte");
     check(0, |frame| frame.push(0), "1 bytes too many");
     check(0, |frame| frame.truncate(30), "ends too early");
@@ -280,7 +284,7 @@ proptest! {
     #[test]
     fn random_bytes_are_refused_or_a_message_but_never_a_panic(
         mut frame in prop::collection::vec(any::<u8>(), FRAME_HEADER_BYTES..300),
-        message_type in 0u8..10,
+        message_type in 0u8..13,
         seal: bool,
     ) {
         if seal {

@@ -1,4 +1,4 @@
-# Alerts for Prometheus: one for each thing that docs/guides/operations.md calls a problem.
+# Prometheus alerts, one for each metric in the table of docs/reference/metrics.md.
 groups:
   - name: ringlite
     rules:

@@ -1,5 +1,5 @@
 //! What must be true at every moment of every run, a file for each. Promises are those of
-//! `docs/concepts/architecture.md`, paper and thesis those of Raft.
+//! `docs/concepts/consistency.md`, paper and thesis those of Raft.
 //!
 //! | property | source | file |
 //! |---|---|---|

@@ -385,7 +385,7 @@ fn each_metric_is_explained() {
     {
         assert!(explained.contains(&name.as_str()), "{name} does not exist");
     }
-    let manual = read("reference/http.md");
+    let manual = read("reference/metrics.md");
     let (_, problems) = manual.split_once("is a problem if").unwrap();
     for name in named(problems) {
         assert!(alerts.contains(&name), "{name} has no alert");

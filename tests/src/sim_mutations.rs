@@ -290,6 +290,10 @@ const MISTAKES: &[Mistake] = &[
                 "RestartUnderReaders",
                 "a WAL is begun anew under its readers",
             ),
+            (
+                "PrunedUnderReaders",
+                "superseded WAL frames are dropped while a reader needs them",
+            ),
         ],
     },
     Mistake {

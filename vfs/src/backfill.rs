@@ -65,13 +65,7 @@ impl Database {
         let inner = &*self.inner;
         let _act = lock(&inner.acts);
         let history = lock(&inner.history);
-        inner.require_present()?;
-        let mut frames = Vec::with_capacity(ends.len());
-        for end in ends {
-            if !history.is_before_restart(end.position) {
-                frames.push((inner.require(&history, end)?.position.frame, end));
-            }
-        }
+        let frames = inner.require_ends(&history, ends)?;
         let epoch = inner.epoch();
         let backfilled = epoch.live.index.backfilled();
         let Some((newest, last)) = frames.last().filter(|(frame, _)| *frame > backfilled) else {
@@ -84,9 +78,7 @@ impl Database {
         epoch.show_committed(&last.header);
         let safe = epoch.safe_frame(*newest);
         let safe = history.oldest_pin().unwrap_or(safe).min(safe);
-        // A backfill that was given up may have left pages of newer frames in the file. It is not
-        // the database as of any commit until one goes as far.
-        let least = (backfilled + 1).max(epoch.live.index.backfill_attempted());
+        let least = (backfilled + 1).max(epoch.oldest_readable_frame());
         let end = frames.into_iter().rev().find(|(frame, _)| *frame <= safe);
         let end = end.filter(|(frame, _)| *frame >= least);
         match end {
@@ -225,6 +217,13 @@ impl Backfill {
 }
 
 impl Epoch {
+    /// No earlier commit can be reconstructed: a checkpoint, even an abandoned one, may have
+    /// written newer pages to the file, or pruning may have dropped its images.
+    pub(crate) fn oldest_readable_frame(&self) -> u32 {
+        let attempted = self.live.index.backfill_attempted();
+        attempted.max(self.frames.pruned().horizon)
+    }
+
     /// Takes READ(0) of both views; false if anybody reads the file alone.
     fn take_file_for_backfill(&self) -> bool {
         if !self.live.locks.take_for_backfill(READ_FIRST) {

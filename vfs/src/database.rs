@@ -183,13 +183,28 @@ impl DatabaseInner {
             })
     }
 
-    /// Fails if the file may already hold pages that are newer than the commit `point`.
+    /// The last frame of each of `ends`, except for those before the last restart of the WAL. Fails
+    /// if one was rolled back.
+    pub(crate) fn require_ends<'a>(
+        &self,
+        history: &History,
+        ends: &'a [CommitPoint],
+    ) -> Result<Vec<(u32, &'a CommitPoint)>, VfsError> {
+        self.require_present()?;
+        ends.iter()
+            .filter(|end| !history.is_before_restart(end.position))
+            .map(|end| Ok((self.require(history, end)?.position.frame, end)))
+            .collect()
+    }
+
+    /// Fails if the file may already hold pages that are newer than the commit `point`, or pruning
+    /// has passed it.
     pub(crate) fn require_above_backfill(
         &self,
         epoch: &Epoch,
         point: &CommitPoint,
     ) -> Result<(), VfsError> {
-        let backfilled = epoch.live.index.backfill_attempted();
+        let backfilled = epoch.oldest_readable_frame();
         match point.position.frame < backfilled {
             true => Err(VfsError::SnapshotTooOld {
                 name: self.name.clone(),
@@ -216,18 +231,16 @@ impl DatabaseInner {
         pages.map_err(|error| self.unreadable_spill(error))
     }
 
-    /// Page 1 as of frame `max_frame`, if it is in the WAL.
+    /// Page 1 as of frame `max_frame` (or of the horizon, if that is later), if it is in the WAL.
     pub(crate) fn page_one_in(
         &self,
         epoch: &Epoch,
         max_frame: u32,
     ) -> Result<Option<Page>, VfsError> {
-        let images = epoch.frames.newest(1, max_frame).and_then(|mut newest| {
-            newest.retain(|entry| entry.number.0 == 1);
-            epoch.frames.images(&newest)
-        });
-        let mut pages = self.load(images.map_err(|fault| self.ended(fault))?)?;
-        Ok(pages.pop().map(|(_, page)| page))
+        let image = epoch.frames.newest_image(PageNumber(1), max_frame);
+        let image = image.map_err(|fault| self.ended(fault))?;
+        let page = image.map(|image| image.load(self.page_size)).transpose();
+        page.map_err(|error| self.unreadable_spill(error))
     }
 
     /// The fault of a frame store that was asked for frames of its own history.

@@ -128,9 +128,9 @@ pub enum VfsError {
         /// The position asked for.
         position: WalPosition,
     },
-    /// A commit that the database file has gone beyond: pages of it are overwritten by newer ones.
+    /// A commit whose pages have been replaced by newer ones, by a checkpoint or by pruning.
     #[error(
-        "{position} of the database {name} is too old: its file holds the commits up to frame \
+        "{position} of the database {name} is too old: the oldest readable commit ends at frame \
          {backfilled} (pin a commit that is to be read for long)"
     )]
     SnapshotTooOld {
@@ -138,7 +138,7 @@ pub enum VfsError {
         name: String,
         /// The position asked for.
         position: WalPosition,
-        /// The newest frame of this generation that may be in the file.
+        /// The newest frame of this generation that may be in the file, or the pruning horizon.
         backfilled: u32,
     },
     /// A database that was removed while a handle of it was still there.

@@ -8,9 +8,11 @@
 //! place. SQLite reads whole frames for one thing only, to renew their checksums before a commit
 //! (`walRewriteChecksums`), and gets zeros for these images: it would else read all of them again.
 
+use std::collections::HashMap;
 use std::io;
 
 use crate::page::{Page, PageNumber, PageSize};
+use crate::prune::Pruned;
 use crate::spill::{Slot, Spill, SpilledFrame};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -34,6 +36,8 @@ pub(crate) enum FrameFault {
     Poisoned,
     /// Bytes were read that nobody wrote.
     Missing,
+    /// The image was superseded and has been [pruned](crate::prune).
+    Dropped,
     /// An offset or a length that SQLite's WAL code never uses.
     Shape,
 }
@@ -64,7 +68,7 @@ impl Image {
 
 struct Frame {
     header: FrameHeader,
-    /// None only between the two writes that make a frame.
+    /// None only between the two writes that make a frame, and after pruning.
     page: Option<Page>,
 }
 
@@ -92,6 +96,9 @@ pub(crate) struct Frames {
     /// Each with the index of its first frame. None is empty.
     extents: Vec<(usize, Extent)>,
     length: usize,
+    pruned: Pruned,
+    /// The index of each page's newest frame in memory at or below the horizon.
+    newest_at_horizon: HashMap<PageNumber, usize>,
 }
 
 impl Frames {
@@ -101,6 +108,8 @@ impl Frames {
             wal_header: [0; WAL_HEADER_BYTES],
             extents: Vec::new(),
             length: 0,
+            pruned: Pruned::default(),
+            newest_at_horizon: HashMap::new(),
         }
     }
 
@@ -109,6 +118,10 @@ impl Frames {
         if length >= self.length {
             return;
         }
+        assert!(
+            length >= self.pruned.horizon as usize,
+            "the WAL is truncated below its horizon"
+        );
         let kept = self.extents.partition_point(|(first, _)| *first < length);
         self.extents.truncate(kept);
         match self.extents.last_mut() {
@@ -150,7 +163,42 @@ impl Frames {
             (Extent::InMemory(frames), at) => frames[at].page.clone().map(Image::InMemory),
             (Extent::Spilled(spill), at) => spill.slot(at).map(Image::Spilled),
         };
-        image.ok_or(FrameFault::Missing)
+        image.ok_or_else(|| self.absence(index))
+    }
+
+    /// Why a frame has no image.
+    fn absence(&self, index: usize) -> FrameFault {
+        match index < self.pruned.horizon as usize {
+            true => FrameFault::Dropped,
+            false => FrameFault::Missing,
+        }
+    }
+
+    /// Moves the horizon up to `horizon`, and returns the images that are superseded there. Frames
+    /// in a file take no memory and are skipped.
+    fn prune(&mut self, horizon: u32) -> Vec<Page> {
+        let mut superseded = Vec::new();
+        let mut next = self.pruned.horizon as usize;
+        while next < horizon as usize {
+            let index = next;
+            next += 1;
+            let number = match self.get(index) {
+                Ok((Extent::InMemory(frames), at)) => number_in(&frames[at].header),
+                Ok((Extent::Spilled(spill), at)) => {
+                    next = index + spill.frames.len() - at;
+                    continue;
+                }
+                Err(fault) => unreachable!("committed frames are in the store ({fault:?})"),
+            };
+            if let Some(older) = self.newest_at_horizon.insert(number, index)
+                && let Ok((Extent::InMemory(frames), at)) = self.get_mut(older)
+            {
+                superseded.extend(frames[at].page.take());
+            }
+        }
+        self.pruned.horizon = self.pruned.horizon.max(horizon);
+        self.pruned.dropped += superseded.len() as u32;
+        superseded
     }
 
     fn push(&mut self, frame: Frame) {
@@ -244,8 +292,9 @@ impl FrameStore {
         }
         let at = (at + in_header) - FRAME_HEADER_BYTES;
         match frames.get(index)? {
-            (Extent::InMemory(frames), within) => {
-                let page = frames[within].page.as_ref().ok_or(FrameFault::Missing)?;
+            (Extent::InMemory(extent), within) => {
+                let page = extent[within].page.as_ref();
+                let page = page.ok_or_else(|| frames.absence(index))?;
                 tail.copy_from_slice(page.get(at..at + tail.len()).ok_or(FrameFault::Shape)?);
             }
             _ if (at, tail.len()) != (0, self.page_bytes) => return Err(FrameFault::Shape),
@@ -435,6 +484,33 @@ impl FrameStore {
         Ok(images)
     }
 
+    /// The newest image of a page as of the frame `last`, or of the horizon if that is later.
+    pub(crate) fn newest_image(
+        &self,
+        number: PageNumber,
+        last: u32,
+    ) -> Result<Option<Image>, FrameFault> {
+        let frames = self.living()?;
+        for index in (0..last.max(frames.pruned.horizon) as usize).rev() {
+            if number_in(&frames.header(index)?) == number {
+                return frames.image(index).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Drops the images that are superseded as of the committed frame `horizon`.
+    pub(crate) fn prune(&self, horizon: u32) {
+        let superseded = write_lock(&self.frames).prune(horizon);
+        // Readers do not wait while the memory is released.
+        drop(superseded);
+    }
+
+    /// How far the frames have been pruned.
+    pub(crate) fn pruned(&self) -> Pruned {
+        read_lock(&self.frames).pruned
+    }
+
     /// How many frames there are, with those of an open transaction.
     pub(crate) fn length(&self) -> usize {
         read_lock(&self.frames).length
@@ -447,7 +523,7 @@ impl FrameStore {
             Extent::InMemory(frames) => frames.len(),
             Extent::Spilled(_) => 0,
         });
-        (in_memory.sum::<usize>() * self.page_bytes) as u64
+        ((in_memory.sum::<usize>() - frames.pruned.dropped as usize) * self.page_bytes) as u64
     }
 
     /// Splits an offset in the WAL file into a frame (from 0) and an offset within it.
@@ -586,6 +662,22 @@ mod tests {
             write_frame(&store, u64::from(cut) + 1, 77);
             assert_eq!(page(&store, cut + 1)[..], [77; 512]);
         }
+    }
+
+    #[test]
+    fn reading_a_dropped_image_fails() {
+        let store = store();
+        for (frame, number) in (1..).zip([5, 6, 5, 5]) {
+            write_frame(&store, frame, number);
+        }
+        store.prune(3);
+        assert_eq!(store.resident_bytes(), 3 * 512);
+        let image = read(&store, frame_offset(1) + 24, &mut [0; 512]);
+        assert_eq!(image, Err(FrameFault::Dropped));
+        let images = store.images(&store.newest(1, 2).unwrap());
+        assert_eq!(images.err(), Some(FrameFault::Dropped));
+        assert_eq!(page(&store, 3)[..], [5; 512]);
+        assert!(store.newest_image(PageNumber(5), 1).unwrap().is_some());
     }
 
     #[test]

@@ -123,6 +123,11 @@ impl WalHandle {
                 into.fill(0);
                 return ffi::SQLITE_IOERR_SHORT_READ;
             }
+            Err(FrameFault::Dropped) => {
+                let name = &self.database.name;
+                tracing::error!("a pruned WAL frame of database {name} was read: this is a bug");
+                return ffi::SQLITE_IOERR_READ;
+            }
             Err(_) => return ffi::SQLITE_IOERR_READ,
         };
         match slot.read(into).map_err(Failure::from) {

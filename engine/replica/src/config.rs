@@ -67,11 +67,13 @@ pub struct Config {
     pub uncommitted_bytes_max: usize,
     /// An entry that has become this long is followed by another one of the same run.
     pub part_bytes: usize,
-    /// Once the file of a database lacks so many bytes of frames they are moved into it.
+    /// Once the file of a database lacks so many bytes of frames they are moved into it,
+    /// unless pruning makes it worth waiting.
     pub backfill_bytes: u64,
     /// What the file of a database lacks for so long is moved into it, however little it is.
     pub backfill_ticks_max: u64,
     /// A WAL that has grown to so many bytes of frames is begun anew as soon as its readers allow.
+    /// While its checkpoint is postponed, only the frames that were not pruned count.
     pub wal_bytes_max: u64,
     /// An entry that brings so many bytes of frames is written into the file beside all others.
     pub large_bytes: u64,

@@ -147,6 +147,13 @@ pub enum Input {
         /// Its state now.
         commit_point: CommitPoint,
     },
+    /// [`DatabaseEffect::PruneWal`] is done.
+    WalPruned {
+        /// The database.
+        database: DatabaseId,
+        /// How far its WAL is pruned now.
+        pruned: ringlite_vfs::Pruned,
+    },
     /// Leadership goes to another voter, if this node leads and there is one: to the one that is to
     /// have it anyway, if it can.
     HandOver,
@@ -499,6 +506,13 @@ pub enum DatabaseEffect {
         database: DatabaseId,
         /// Its state at the commit index.
         to: CommitPoint,
+    },
+    /// Drop superseded frames from a WAL; answered by [`Input::WalPruned`].
+    PruneWal {
+        /// The database.
+        database: DatabaseId,
+        /// Committed states, ascending. The newest that no reader blocks becomes the horizon.
+        ends: Vec<CommitPoint>,
     },
     /// Undo what did not commit; answered by [`Input::RolledBack`].
     RollBack {

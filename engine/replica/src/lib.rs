@@ -202,6 +202,7 @@ impl Replica {
             Input::Room { bytes } => self.raft.step(ToRaft::Room { bytes }),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             Input::ManifestSaved => self.manifest_saved(),
+            Input::WalPruned { database, pruned } => self.wal_pruned(database, pruned),
             Input::Backfilled {
                 database,
                 end,

@@ -55,6 +55,11 @@ impl Sql {
                 }));
             }
             DatabaseEffect::ShowCommitted { database, to } => self.show_committed(database, &to)?,
+            DatabaseEffect::PruneWal { database, ends } => {
+                let pruned = self.databases.get(&database).map(|it| it.prune(&ends));
+                let pruned = pruned.transpose()?;
+                return Ok(pruned.map(|pruned| Input::WalPruned { database, pruned }));
+            }
             DatabaseEffect::RollBack { database, to } => {
                 let rolled_back = self.roll_back(database, &to)?;
                 return Ok(rolled_back.map(|to| Input::RolledBack { database, to }));

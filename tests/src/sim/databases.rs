@@ -227,6 +227,9 @@ impl Databases {
             return Err(Trouble::Full);
         }
         let answer = self.sql.perform(effect).expect("files in order");
+        if let Some(Input::WalPruned { pruned, .. }) = &answer {
+            tally.add(Kind::WalPruned, u64::from(pruned.dropped > 0));
+        }
         if let Some((id, name)) = made {
             assert!(answer.is_some(), "{name} was not made");
             disk.files.note_safe(&name);

@@ -87,6 +87,7 @@ kinds! {
     DiscoveredAmongMore "clusters that more nodes than expected have discovered",
     Backfill "backfills",
     WalRestart "restarts of a WAL",
+    WalPruned "prunings of a WAL with dropped frames",
     LogCut "logs cut",
     SnapshotResumed "snapshots gone on with over another connection",
     SnapshotSkipped "databases dropped while their snapshot was on its way",

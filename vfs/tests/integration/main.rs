@@ -13,6 +13,7 @@ mod joint_commit;
 mod large;
 mod last_connection;
 mod page_sums;
+mod prune;
 mod removal;
 mod repair;
 mod restart;

@@ -84,6 +84,12 @@ impl Backfills {
         matches!(self.stage, Stage::Idle) && self.aside.is_empty()
     }
 
+    /// Whether a checkpoint or a WAL restart of this database may be in progress.
+    pub(super) fn is_serving(&self, database: DatabaseId) -> bool {
+        let has_turn = !matches!(self.stage, Stage::Idle) && self.last == Some(database);
+        has_turn || self.aside.contains_key(&database)
+    }
+
     /// The database whose WAL is about to be restarted, so that nothing may be added to it.
     pub(super) fn parked(&self) -> Option<DatabaseId> {
         match self.stage {
@@ -187,11 +193,12 @@ impl Replica {
             }
             Stage::Announcing { .. } | Stage::Writing { .. } | Stage::Recording => {}
         }
+        self.prune_wals();
     }
 
     /// Entries up to here may go into the files: they are committed, applied here, and durable in
     /// this node's own log, and none of them is a part of an unfinished run.
-    fn fileable(&self) -> LogIndex {
+    pub(super) fn fileable(&self) -> LogIndex {
         let whole = self
             .databases
             .parts_first
@@ -241,9 +248,10 @@ impl Replica {
         // Where backfill cannot keep up, only waiting writers let it.
         let is_behind = state.excess_bytes() >= 2 * self.config.wal_bytes_max;
         if waiting >= self.config.backfill_bytes && !is_behind {
-            return Some(Wish::Backfill);
-        }
-        if state.wal_bytes() >= self.config.wal_bytes_max {
+            if !state.postpones_checkpoint(&self.config) {
+                return Some(Wish::Backfill);
+            }
+        } else if state.wal_bytes() >= self.config.wal_bytes_max {
             return Some(Wish::Restart);
         }
         let is_old = file

@@ -128,17 +128,23 @@ impl DatabaseState {
         self.bytes_of(self.committed.map_or(0, |end| end.page_count()))
     }
 
-    /// The bytes of the frames in its WAL, without those of the batch.
+    /// The bytes of the frames in its WAL, pruned or not, without those of the batch.
     pub(crate) fn wal_bytes(&self) -> u64 {
         let in_flight = self.in_flight.back().map(|(_, end)| *end);
         let newest = in_flight.or(self.committed);
         self.bytes_of(newest.map_or(0, |end| end.position.frame))
     }
 
+    /// The same without the frames that were pruned.
+    pub(super) fn retained_bytes(&self) -> u64 {
+        let dropped_bytes = self.bytes_of(self.file.pruned.dropped);
+        self.wal_bytes().saturating_sub(dropped_bytes)
+    }
+
     /// The same without the first large transaction: one is no reason to hold anybody back.
     pub(crate) fn excess_bytes(&self) -> u64 {
         let large_bytes = self.bytes_of(self.file.first_large_frames);
-        self.wal_bytes().saturating_sub(large_bytes)
+        self.retained_bytes().saturating_sub(large_bytes)
     }
 
     /// Whether readers keep its WAL from being begun anew.

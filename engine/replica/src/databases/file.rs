@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{CommitPoint, PageSize};
+use ringlite_vfs::{CommitPoint, PageSize, Pruned};
 
 use super::DatabaseId;
 
@@ -36,7 +36,11 @@ pub(super) struct FileState {
     /// leaves it.
     ends: VecDeque<(LogIndex, CommitPoint)>,
     /// Frames of the WAL up to here are in the file.
-    written_frames: u32,
+    pub(super) written_frames: u32,
+    /// How far the WAL has been pruned.
+    pub(super) pruned: Pruned,
+    /// The frame up to which pruning was last requested. Readers may have stopped it earlier.
+    prune_requested: u32,
     /// The newest large entry.
     large: Option<LogIndex>,
     /// How many frames the first large entry in the WAL has brought.
@@ -108,6 +112,26 @@ impl FileState {
         })
     }
 
+    /// How many frames the entries up to `bound` have added since pruning was last requested.
+    pub(super) fn frames_since_prune(&self, bound: LogIndex) -> u32 {
+        let newest = self.ends_up_to(bound).next_back();
+        newest.map_or(0, |(_, end)| {
+            end.position.frame.saturating_sub(self.prune_requested)
+        })
+    }
+
+    /// Records a request to prune up to the entry `bound`, and returns the possible horizons.
+    pub(super) fn begin_prune(&mut self, bound: LogIndex) -> Vec<CommitPoint> {
+        let newest_first = self.ends_up_to(bound).rev().map(|(_, end)| *end);
+        let above = newest_first.take_while(|end| end.position.frame > self.pruned.horizon);
+        let mut ends: Vec<_> = above.collect();
+        ends.reverse();
+        if let Some(newest) = ends.last() {
+            self.prune_requested = newest.position.frame;
+        }
+        ends
+    }
+
     /// The file holds everything up to the entry `end`.
     pub(super) fn written(&mut self, end: LogIndex) {
         while let Some((index, point)) = self.ends.front()
@@ -131,6 +155,8 @@ impl FileState {
     pub(crate) fn wal_restarted(&mut self) {
         assert!(self.ends.is_empty(), "the WAL was restarted too early");
         self.written_frames = 0;
+        self.pruned = Pruned::default();
+        self.prune_requested = 0;
         self.first_large_frames = 0;
     }
 

@@ -10,6 +10,7 @@ mod commit;
 mod digests;
 mod file;
 mod large;
+mod prune;
 mod restores;
 mod snapshot;
 
@@ -190,6 +191,8 @@ impl Replica {
         if let Some(state) = self.databases.catalogue.get_mut(id) {
             state.entry_committed(index, end, self.now, self.config.large_bytes);
         }
+        // No tick arrives during log replay, which must not use more memory either.
+        self.prune_wal(id);
     }
 
     /// A leader has applied everything that its log tells of: a database whose file was gone at the

@@ -234,7 +234,7 @@ fn while_one_goes_into_its_file_its_writers_and_other_files_go_on() {
     let filed = lone.synced.take().expect("it is being written");
     lone.syncs_slowly = false;
     let restarts = lone.restarts.len();
-    for session in [session, other, other, other, other, other] {
+    for session in [session].into_iter().chain([other; 40]) {
         let small = lone.execute(session, INSERT_MORE);
         lone.commit_all();
         assert!(lone.reply(small).is_ok());

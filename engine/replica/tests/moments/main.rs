@@ -8,6 +8,7 @@ mod level;
 mod lone;
 mod long_runs;
 mod members;
+mod prune;
 mod resuming;
 mod room;
 mod shared_handles;

@@ -203,7 +203,8 @@ impl Replica {
         let reason = lost.map(|(_, state)| {
             format!(
                 "the file of database {:?} is gone from this node's directory, and the log does \
-                 not hold all of it any more: put the file back",
+                 not hold all of it any more: put the file back, or run `ringlite recover` to \
+                 drop the database if no other member has it",
                 state.name
             )
         });

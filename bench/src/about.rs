@@ -40,6 +40,9 @@ pub(crate) struct AboutSystem {
     pub(crate) system: String,
     pub(crate) version: String,
     pub(crate) settings: String,
+    /// Its name in tables and charts, if that differs from `system`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) label: Option<String>,
 }
 
 /// A system that is not.
@@ -52,7 +55,14 @@ pub(crate) struct Missing {
 impl About {
     /// States what can be known now, and takes the systems out of `plan` that are not installed.
     pub(crate) fn new(plan: &mut Plan, directory: &Path, peers: Option<&Path>) -> Self {
-        let mut about = Self {
+        let mut about = Self::without_systems(directory, plan.length, plan.repetitions);
+        plan.retain(|kind| about.take_system(kind, kind.presence(peers)));
+        about
+    }
+
+    /// Describes the command and the machine.
+    pub(crate) fn without_systems(directory: &Path, length: Duration, repetitions: usize) -> Self {
+        Self {
             command: std::env::args().collect::<Vec<String>>().join(" "),
             date: first_line(Path::new("date"), &["-u", "+%Y-%m-%d %H:%M:%S UTC"])
                 .unwrap_or_default(),
@@ -61,13 +71,11 @@ impl About {
                 &["describe", "--always", "--dirty", "--abbrev=12"],
             ),
             machine: machine::described(directory),
-            seconds: plan.length.as_secs_f64(),
-            repetitions: plan.repetitions,
+            seconds: length.as_secs_f64(),
+            repetitions,
             warning: machine::warning_if_busy(),
             ..Self::default()
-        };
-        plan.retain(|kind| about.take_system(kind, kind.presence(peers)));
-        about
+        }
     }
 
     /// Notes a system once. Whether it is there.
@@ -80,6 +88,7 @@ impl About {
                         system,
                         version,
                         settings: settings.to_owned(),
+                        label: None,
                     });
                 }
                 true

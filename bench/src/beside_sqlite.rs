@@ -7,7 +7,7 @@ use crate::load::Load;
 use crate::measure::Subject;
 use crate::pace::Pace;
 use crate::plan::Part;
-use crate::report::plain_table;
+use crate::report::sectioned_table;
 use crate::summary::{Spread, Summary, said};
 use crate::systems::Kind;
 use crate::workload::Workload;
@@ -79,13 +79,7 @@ pub(crate) const HEADER: [&str; 6] = [
 
 /// It as text.
 pub(crate) fn table(summaries: &[Summary], repetitions: usize) -> Table {
-    let rows = rows(summaries, repetitions).into_iter().map(|mut row| {
-        if row.len() > 1 {
-            row[0].insert_str(0, "  ");
-        }
-        row
-    });
-    plain_table(&HEADER, rows)
+    sectioned_table(&HEADER, rows(summaries, repetitions))
 }
 
 /// The measures that were taken in turns with SQLite, by workload, of which each has a row with

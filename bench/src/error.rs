@@ -153,6 +153,12 @@ pub(crate) enum MeasureError {
     /// The processes of the nodes cannot be started, or looked at.
     #[error("the nodes cannot be run: {0}")]
     Processes(std::io::Error),
+    /// The namespaces or their links cannot be set up.
+    #[error("cannot set up limited links: {0}")]
+    Network(String),
+    /// The options are valid individually, but a run is not possible with them.
+    #[error("{0}")]
+    Options(String),
     /// A node process ended.
     #[error("node {id} ended by itself; its last words: {words}")]
     Died {

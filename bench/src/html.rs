@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use crate::about::About;
 use crate::beside_sqlite;
 use crate::goals::{Mark, Verdict};
+use crate::links::{self, Comparison};
 use crate::measure::{Figure, Measure};
 use crate::pictures::{self, Bar, Shown};
 use crate::plot::{self, Axis, Line};
@@ -27,7 +28,10 @@ pub(crate) fn page(
          <title>How fast Ringlite is</title>\n<style>\n{STYLE}</style>\n\
          </head>\n<body>\n<h1>How fast Ringlite is</h1>\n"
     );
-    put_pictures(&mut page, about, summaries);
+    match Comparison::of(about, summaries) {
+        Some(comparison) => put_links(&mut page, about, summaries, &comparison),
+        None => put_pictures(&mut page, about, summaries),
+    }
     put_verdicts(&mut page, verdicts);
     put_beside_sqlite(&mut page, about, summaries);
     put_failovers(&mut page, summaries);
@@ -58,13 +62,7 @@ fn put_pictures(page: &mut String, about: &About, summaries: &[Summary]) {
             ),
         );
     }
-    if let Some(warning) = &about.warning {
-        let warning = escaped(warning);
-        put(
-            page,
-            format_args!("<p class=\"missed\">These figures prove nothing: {warning}</p>\n"),
-        );
-    }
+    put_warning(page, about);
     let mut shown: Vec<Shown<'_>> = shown.into_iter().flatten().collect();
     shown.dedup_by(|one, other| one.is_under(other));
     for shown in shown {
@@ -73,6 +71,32 @@ fn put_pictures(page: &mut String, about: &About, summaries: &[Summary]) {
     }
     let title = "Latency (p99) by rate: insert of a row, sent at fixed times";
     put_plot(page, title, Axis::Rate, &pictures::by_rate(summaries));
+}
+
+fn put_warning(page: &mut String, about: &About) {
+    if let Some(warning) = &about.warning {
+        let warning = escaped(warning);
+        put(
+            page,
+            format_args!("<p class=\"missed\">These figures prove nothing: {warning}</p>\n"),
+        );
+    }
+}
+
+/// The chart and the table of a run over limited links.
+fn put_links(page: &mut String, about: &About, summaries: &[Summary], comparison: &Comparison) {
+    put_warning(page, about);
+    if let Some(svg) = links::chart(about, summaries) {
+        put(
+            page,
+            format_args!("<figure>\n<div class=\"plot\">{svg}</div>\n</figure>\n"),
+        );
+    }
+    page.push_str(
+        "<h2>Limited links</h2>\n<p>Three nodes, with clients over HTTP. Only replication uses the \
+         limited links. Medians of the repetitions, with the largest deviation.</p>\n",
+    );
+    put_sectioned_table(page, &comparison.header, &comparison.rows);
 }
 
 fn put_bars(page: &mut String, (what, unit): (&str, &str), shown: &Shown<'_>, bars: &[Bar]) {
@@ -106,7 +130,7 @@ fn put_bars(page: &mut String, (what, unit): (&str, &str), shown: &Shown<'_>, ba
 }
 
 /// A whole number with its thousands apart.
-fn grouped(value: f64) -> String {
+pub(crate) fn grouped(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut grouped = String::new();
     for (place, digit) in digits.chars().enumerate() {
@@ -118,12 +142,12 @@ fn grouped(value: f64) -> String {
     grouped
 }
 
-fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;");
     text.replace('>', "&gt;").replace('"', "&quot;")
 }
 
-fn put(page: &mut String, text: std::fmt::Arguments<'_>) {
+pub(crate) fn put(page: &mut String, text: std::fmt::Arguments<'_>) {
     // Writing to memory does not fail.
     let _ = page.write_fmt(text);
 }
@@ -208,9 +232,16 @@ fn put_beside_sqlite(page: &mut String, about: &About, summaries: &[Summary]) {
     if rows.is_empty() {
         return;
     }
-    page.push_str("<h2>In a program, beside SQLite</h2>\n<div class=\"table\"><table>\n<tr>");
-    for name in beside_sqlite::HEADER {
-        put(page, format_args!("<th>{name}</th>"));
+    page.push_str("<h2>In a program, beside SQLite</h2>\n");
+    put_sectioned_table(page, &beside_sqlite::HEADER, &rows);
+}
+
+/// A table in which a row with a single cell is a heading.
+fn put_sectioned_table(page: &mut String, header: &[impl AsRef<str>], rows: &[Vec<String>]) {
+    page.push_str("<div class=\"table\"><table>\n<tr>");
+    let columns = header.len();
+    for name in header {
+        put(page, format_args!("<th>{}</th>", escaped(name.as_ref())));
     }
     page.push_str("</tr>\n");
     for row in rows {
@@ -218,7 +249,10 @@ fn put_beside_sqlite(page: &mut String, about: &About, summaries: &[Summary]) {
         for (place, cell) in row.iter().enumerate() {
             let cell = escaped(cell);
             match (row.len(), place) {
-                (1, _) => put(page, format_args!("<th colspan=\"6\"><b>{cell}</b></th>")),
+                (1, _) => put(
+                    page,
+                    format_args!("<th colspan=\"{columns}\"><b>{cell}</b></th>"),
+                ),
                 (_, 0) => put(page, format_args!("<th>{cell}</th>")),
                 _ => put(page, format_args!("<td>{cell}</td>")),
             }

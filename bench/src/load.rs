@@ -68,18 +68,23 @@ async fn connect<C: Client>(addresses: &[SocketAddr], patience: Duration) -> Res
     Err(failure.unwrap_or(LoadError::NoLeader { waited: patience }))
 }
 
-/// Waits until clients find a leader.
-pub(crate) fn wait_for_leader<C: Client>(addresses: &[SocketAddr]) -> Result<(), MeasureError> {
+/// Waits until clients find a leader, and returns its address.
+pub(crate) fn wait_for_leader<C: Client>(
+    addresses: &[SocketAddr],
+) -> Result<SocketAddr, MeasureError> {
     let found = smol::block_on(connect::<C>(addresses, START_PATIENCE));
-    Ok(found.map(drop)?)
+    Ok(found?.leader())
 }
 
 /// Makes the tables and rows that the workloads need. What fails is tried again, as a cluster that
 /// has just started may change its leader.
-pub(crate) fn prepare<C: Client>(addresses: &[SocketAddr]) -> Result<(), MeasureError> {
+pub(crate) fn prepare<C: Client>(
+    addresses: &[SocketAddr],
+    operations: Vec<Operation>,
+) -> Result<(), MeasureError> {
     smol::block_on(async {
         let mut client = connect::<C>(addresses, LEADER_PATIENCE).await?;
-        for operation in Operation::preparation() {
+        for operation in operations {
             let mut attempt = 1;
             while let Err(error) = client.perform(operation.clone()).await {
                 // Etcd needs no tables.

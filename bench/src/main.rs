@@ -14,6 +14,7 @@ mod error;
 mod goals;
 mod html;
 mod limits;
+mod links;
 mod load;
 mod machine;
 mod measure;
@@ -68,6 +69,7 @@ fn main() -> ExitCode {
             compare::compare(compare).map_err(|error| error.to_string())
         }
         Some(Subcommands::Page(page)) => write_page(page),
+        Some(Subcommands::Links(options)) => links::run(options).map_err(|error| error.to_string()),
         None => measure(&arguments).map_err(|error| error.to_string()),
     };
     match all_well {
@@ -96,6 +98,9 @@ fn write_page(arguments: &Page) -> Result<bool, String> {
     let html = &arguments.html;
     std::fs::write(html, page)
         .map_err(|error| format!("{} cannot be written: {error}", html.display()))?;
+    if let Some(svg) = &arguments.svg {
+        links::write_chart(svg, &about, &summaries).map_err(|error| error.to_string())?;
+    }
     Ok(true)
 }
 

@@ -35,6 +35,10 @@ pub(crate) struct Subject {
     /// Whether requests are due at fixed times, and latencies count from these.
     #[serde(default)]
     pub(crate) open_loop: bool,
+    /// The speed of each node's outgoing link in Mbit/s, or 0 if it is unlimited. `None` if the
+    /// nodes use the loopback interface.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) link_mbit: Option<u32>,
 }
 
 impl Subject {
@@ -46,7 +50,7 @@ impl Subject {
     }
 
     /// A name to choose it by, such as `ringlite/3/tcp/insert-100/64`; behind it the pace, as
-    /// `@5000us` or, in an open loop, `@2000/s`.
+    /// `@5000us` or, in an open loop, `@2000/s`, or the link speed, as `@100Mbit`.
     pub(crate) fn name(&self) -> String {
         let Self {
             system,
@@ -56,8 +60,14 @@ impl Subject {
             connections,
             pace_us,
             open_loop,
+            link_mbit,
         } = self;
         let name = format!("{system}/{nodes}/{transport}/{workload}/{connections}");
+        let name = match link_mbit {
+            None => name,
+            Some(0) => format!("{name}@unlimited"),
+            Some(mbit) => format!("{name}@{mbit}Mbit"),
+        };
         match (*pace_us > 0.0, open_loop) {
             (false, _) => name,
             (true, false) => format!("{name}@{pace_us:.0}us"),
@@ -160,6 +170,12 @@ pub(crate) struct Measure {
     /// The bytes that each node handed to its disk for each operation, in the order of the nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) disk_bytes_per_commit: Vec<f64>,
+    /// The bytes that the leader sent over its link, per commit and follower.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) network_bytes_per_commit: Option<f64>,
+    /// The bytes that the leader wrote to disk per commit, including a final clean stop.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) leader_disk_bytes_per_commit: Option<f64>,
     /// From the death of the leader until the next write was acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failover_ms: Option<f64>,
@@ -238,6 +254,8 @@ impl Measure {
                 .map(|(kind, failures)| (kind.clone(), failures.count))
                 .collect(),
             disk_bytes_per_commit: Vec::new(),
+            network_bytes_per_commit: None,
+            leader_disk_bytes_per_commit: None,
             failover_ms: None,
             cpu_percent: Vec::new(),
             resident_mib: Vec::new(),
@@ -284,6 +302,7 @@ pub(crate) mod tests {
             connections: 16,
             pace_us: 0.0,
             open_loop: false,
+            link_mbit: None,
         }
     }
 

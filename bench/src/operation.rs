@@ -5,7 +5,9 @@
 
 use std::sync::LazyLock;
 
-use crate::workload::{BULK_ROWS, DISTRICTS, KEYS, PRODUCTS, VALUE_BYTES};
+use crate::workload::{
+    BULK_ROWS, DEVICES, DISTRICTS, EVENT_KINDS, KEYS, PRODUCTS, VALUE_BYTES, Workload,
+};
 
 /// The database that everything happens in.
 pub(crate) const DATABASE: &str = "bench";
@@ -63,10 +65,41 @@ const ORDER_STOCK: &str = "UPDATE stock SET sold = sold + ?2, orders = orders + 
 /// Keys that are written by one operation before anything is measured.
 const SEED_STEP: i64 = 1_000;
 
+/// The schema of [`Workload::Append`], [`Workload::Indexed`] and [`Workload::Update`].
+const APPLICATION_SCHEMA: [&str; 5] = [
+    "CREATE TABLE reading (id INTEGER PRIMARY KEY, body TEXT)",
+    "CREATE TABLE event (id TEXT PRIMARY KEY, device INTEGER, kind TEXT, at INTEGER, value REAL, \
+     note TEXT)",
+    "CREATE INDEX event_device ON event (device, at)",
+    "CREATE INDEX event_kind ON event (kind, value)",
+    "CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER, name TEXT)",
+];
+pub(crate) const APPEND_READING: &str = "INSERT INTO reading (body) VALUES (?)";
+pub(crate) const INSERT_EVENT: &str = "INSERT INTO event VALUES (?, ?, ?, ?, ?, ?)";
+pub(crate) const UPDATE_ACCOUNT: &str = "UPDATE account SET balance = balance + 1 WHERE id = ?";
+
+/// The multipliers scatter consecutive rows over the key ranges of all three indexes.
+static FILL_EVENTS: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "INSERT INTO event WITH RECURSIVE n (i) AS \
+         (SELECT ?1 UNION ALL SELECT i + 1 FROM n WHERE i < ?2) \
+         SELECT printf('%08x%024d', i * 2654435761 % 4294967296, i), i * 7919 % {DEVICES}, \
+         'kind' || (i % {EVENT_KINDS}), i, i * 104729 % 100003 / 7.0, printf('note %040d', i) \
+         FROM n"
+    )
+});
+const FILL_ACCOUNTS: &str = "INSERT INTO account WITH RECURSIVE n (i) AS \
+     (SELECT ?1 UNION ALL SELECT i + 1 FROM n WHERE i < ?2) \
+     SELECT i, 1000, printf('holder %060d', i) FROM n";
+/// Rows per transaction when these tables are filled.
+const FILL_STEP: u16 = 20_000;
+
 /// A value of a parameter.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Parameter {
     Integer(i64),
+    Real(f64),
+    Text(String),
     Blob(Vec<u8>),
 }
 
@@ -82,6 +115,8 @@ pub(crate) struct Statement {
 pub(crate) enum Operation {
     /// Makes a table.
     Define(&'static str),
+    /// Executes one statement that writes.
+    Execute(Statement),
     /// Writes the keys from the first up to the second.
     SeedKeys(i64, i64),
     /// Fills the tables of the orders.
@@ -134,6 +169,25 @@ impl Operation {
         operations
     }
 
+    /// Creates the application schema, and inserts `rows` rows into each table that one of
+    /// `workloads` expects to be filled.
+    pub(crate) fn application_preparation(workloads: &[Workload], rows: i64) -> Vec<Self> {
+        let mut operations: Vec<Self> = APPLICATION_SCHEMA.map(Self::Define).into();
+        for (workload, sql) in [
+            (Workload::Indexed, FILL_EVENTS.as_str()),
+            (Workload::Update { rows }, FILL_ACCOUNTS),
+        ] {
+            if workloads.contains(&workload) {
+                operations.extend((1..=rows).step_by(FILL_STEP.into()).map(|first| {
+                    let last = rows.min(first + i64::from(FILL_STEP) - 1);
+                    let parameters = [first, last].map(Parameter::Integer).into();
+                    Self::Execute(Statement { sql, parameters })
+                }));
+            }
+        }
+        operations
+    }
+
     /// Whether it only reads, and gives rows.
     pub(crate) fn reads(&self) -> bool {
         matches!(self, Self::Read(_))
@@ -145,6 +199,7 @@ impl Operation {
         let one = |sql, parameters| vec![Statement { sql, parameters }];
         match self {
             Self::Define(sql) => one(sql, Vec::new()),
+            Self::Execute(statement) => vec![statement],
             Self::SeedKeys(first, end) => one(&SEED_KEYS, vec![Integer(first), Integer(end)]),
             Self::SeedOrders => [
                 (SEED_DISTRICTS, DISTRICTS),
@@ -227,7 +282,31 @@ pub(crate) fn as_script(statements: Vec<Statement>) -> (String, Vec<Parameter>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{Operations, Workload};
+    use crate::workload::Operations;
+
+    #[test]
+    fn each_application_operation_changes_one_row_of_a_filled_table() {
+        let rows = i64::from(FILL_STEP) + 1;
+        let workloads = Workload::application(rows);
+        let database = rusqlite::Connection::open_in_memory().unwrap();
+        let execute = |operation: Operation| {
+            let Statement { sql, parameters } = operation.into_statements().remove(0);
+            let values = parameters.into_iter().map(rusqlite::types::Value::from);
+            let changed = database.execute(sql, rusqlite::params_from_iter(values));
+            changed.unwrap()
+        };
+        for operation in Operation::application_preparation(&workloads, rows) {
+            execute(operation);
+        }
+        // The second round would violate the primary key if it repeated the first.
+        for workload in workloads.repeat(2) {
+            let mut operations = Operations::of_connection(workload, 0);
+            assert_eq!(execute(operations.next_operation()), 1);
+        }
+        let sql = "SELECT (SELECT count(*) FROM event), (SELECT sum(balance) FROM account)";
+        let sums = database.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
+        assert_eq!(sums.unwrap(), (rows + 2, rows * 1000 + 2));
+    }
 
     #[test]
     fn a_script_is_one_transaction() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::links::LinkOptions;
 use crate::pace::Pace;
 use crate::systems::Kind;
 use crate::workload::Workload;
@@ -43,6 +44,8 @@ pub(crate) enum Subcommands {
     Compare(Compare),
     /// Write the page of a run from its JSON
     Page(Page),
+    /// Benchmark a schema with indexes over links of limited speed (needs root and iproute2)
+    Links(Box<LinkOptions>),
 }
 
 /// What a page is made of.
@@ -52,6 +55,9 @@ pub(crate) struct Page {
     pub(crate) run: PathBuf,
     /// Where the page goes
     pub(crate) html: PathBuf,
+    /// Also write the chart of a `links` run
+    #[arg(long, value_name = "FILE")]
+    pub(crate) svg: Option<PathBuf>,
     /// Also tell how far the project's own aims are reached
     #[arg(long)]
     pub(crate) aims: bool,
@@ -180,11 +186,11 @@ fn parse_workload(name: &str) -> Result<Workload, String> {
     Workload::named(name).ok_or_else(|| "there is no such workload".to_owned())
 }
 
-fn parse_connections(count: &str) -> Result<usize, String> {
+pub(crate) fn parse_connections(count: &str) -> Result<usize, String> {
     in_range(count, 1..=10_000)
 }
 
-fn parse_count(count: &str) -> Result<usize, String> {
+pub(crate) fn parse_count(count: &str) -> Result<usize, String> {
     in_range(count, 1..=1_000)
 }
 
@@ -193,7 +199,7 @@ fn in_range(count: &str, range: std::ops::RangeInclusive<usize>) -> Result<usize
     parsed.ok_or_else(|| format!("it is no number from {} to {}", range.start(), range.end()))
 }
 
-fn parse_seconds(seconds: &str) -> Result<f64, String> {
+pub(crate) fn parse_seconds(seconds: &str) -> Result<f64, String> {
     let parsed = seconds.parse().ok();
     parsed
         .filter(|seconds| (0.05..=3600.0).contains(seconds))

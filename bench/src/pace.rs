@@ -51,6 +51,11 @@ impl Window {
         Self::from(Instant::now(), pace, length)
     }
 
+    /// The length of a window that takes `total` together with its warm-up.
+    pub(crate) fn length_within(total: Duration) -> Duration {
+        total * WARM_UP_PART / (WARM_UP_PART + 1)
+    }
+
     fn from(begins: Instant, pace: Pace, length: Duration) -> Self {
         let opens = begins + length / WARM_UP_PART;
         Self {

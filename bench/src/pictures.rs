@@ -196,6 +196,7 @@ mod tests {
                 connections: parts[4].parse().unwrap(),
                 pace_us: 0.0,
                 open_loop: false,
+                link_mbit: None,
             };
             let mut outcome = Outcome::new();
             outcome.latencies.saturating_record(1_000 * place);

@@ -79,6 +79,7 @@ impl Part {
             connections: 0,
             pace_us: 0.0,
             open_loop: false,
+            link_mbit: None,
         }
     }
 

@@ -5,12 +5,17 @@ use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
+
+use crate::usage::Usage;
 
 /// The first argument that makes this program set itself to end with its parent, and become the
 /// program that follows.
 pub(crate) const ATTACHED: &str = "attached";
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running process. Dropping it kills it.
 pub(crate) struct Process {
@@ -56,6 +61,29 @@ impl Process {
     /// Kills it, if it has not ended by itself.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
+    }
+
+    /// Stops it cleanly with SIGTERM, and returns the bytes that it wrote to disk in its lifetime.
+    pub(crate) fn stop(&mut self) -> io::Result<u64> {
+        // The kernel adds a child's IO counters to those of the parent that reaps it. Only root
+        // can read those of the exited child itself.
+        let reaped_bytes = || Usage::of(std::process::id()).map(|usage| usage.written_bytes);
+        let before = reaped_bytes()?;
+        rustix::process::kill_process(Pid::from_child(&self.child), Signal::TERM)?;
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while Instant::now() < deadline {
+            match self.child.try_wait()? {
+                Some(status) if status.success() => return Ok(reaped_bytes()? - before),
+                Some(status) => {
+                    return Err(io::Error::other(format!(
+                        "a clean stop ended with {status}"
+                    )));
+                }
+                None => std::thread::sleep(STOP_POLL_INTERVAL),
+            }
+        }
+        let message = format!("a clean stop took longer than {STOP_TIMEOUT:?}");
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
     }
 
     /// Its standard input and output, once.

@@ -11,6 +11,7 @@ use crate::about::About;
 use crate::beside_sqlite;
 use crate::goals;
 use crate::html;
+use crate::links;
 use crate::measure::{Figure, Measure};
 use crate::options::Output;
 use crate::outcome::Outcome;
@@ -103,20 +104,23 @@ impl Report {
         Ok(())
     }
 
+    /// The description of the run, and the results so far.
+    pub(crate) fn results(&self) -> (About, Vec<Summary>) {
+        (self.about.clone(), Summary::of_all(&self.measures))
+    }
+
     /// Ends with the table, the verdicts if they are wanted, and the page. Whether everything was
     /// measured, and Ringlite has done what it was asked for.
     pub(crate) fn finish(self) -> io::Result<bool> {
         let summaries = Summary::of_all(&self.measures);
         if self.has_table {
-            let table = match self.is_embedded {
-                true => beside_sqlite::table,
-                false => table,
+            let repetitions = self.about.repetitions;
+            let table = match links::Comparison::of(&self.about, &summaries) {
+                Some(comparison) => sectioned_table(&comparison.header, comparison.rows),
+                None if self.is_embedded => beside_sqlite::table(&summaries, repetitions),
+                None => table(&summaries, repetitions),
             };
-            writeln!(
-                io::stdout(),
-                "{}",
-                table(&summaries, self.about.repetitions)
-            )?;
+            writeln!(io::stdout(), "{table}")?;
             let tables = [idle_table(&summaries), failover_table(&summaries)];
             for table in tables.into_iter().flatten() {
                 writeln!(io::stdout(), "{table}")?;
@@ -172,6 +176,18 @@ pub(crate) fn plain_table(header: &[&str], rows: impl Iterator<Item = Vec<String
         column.set_cell_alignment(CellAlignment::Right);
     }
     table
+}
+
+/// A plain table in which a row with a single cell is a heading.
+pub(crate) fn sectioned_table(header: &[impl AsRef<str>], rows: Vec<Vec<String>>) -> Table {
+    let header: Vec<&str> = header.iter().map(AsRef::as_ref).collect();
+    let rows = rows.into_iter().map(|mut row| {
+        if row.len() > 1 {
+            row[0].insert_str(0, "  ");
+        }
+        row
+    });
+    plain_table(&header, rows)
 }
 
 /// What idle nodes use, if any were watched.

@@ -3,7 +3,12 @@
 //! This file and the others that it uses know no system, so that the program that drives hiqlite
 //! is built from them too.
 
-use crate::operation::{Operation, Order, OrderLine};
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::UNIX_EPOCH;
+
+use crate::operation::{
+    APPEND_READING, INSERT_EVENT, Operation, Order, OrderLine, Parameter, Statement, UPDATE_ACCOUNT,
+};
 
 /// Bytes of a row that is inserted.
 pub(crate) const ROW_BYTES: usize = 100;
@@ -15,6 +20,9 @@ pub(crate) const KEYS: i64 = 10_000;
 pub(crate) const DISTRICTS: i64 = 10;
 /// Products that are ordered.
 pub(crate) const PRODUCTS: i64 = 1_000;
+/// Distinct values in the first column of each secondary index of [`Workload::Indexed`].
+pub(crate) const DEVICES: i64 = 5_000;
+pub(crate) const EVENT_KINDS: i64 = 40;
 
 /// Rows of the transaction of several rows.
 const FEW_ROWS: usize = 10;
@@ -27,6 +35,10 @@ pub(crate) const BULK_ROWS: usize = 250;
 const ORDER_LINES: usize = 10;
 const CUSTOMERS: i64 = 3_000;
 const QUANTITY_MAX: i64 = 10;
+const EVENT_ID_DIGITS: usize = 32;
+const EVENT_NOTE_DIGITS: usize = 44;
+/// Covers the range of the values that the table is filled with.
+const EVENT_VALUE_MILLIONTHS_MAX: i64 = 14_000_000_000;
 
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +65,16 @@ pub(crate) enum Workload {
     NewOrder,
     /// 250 rows of 100 bytes by one statement.
     Bulk,
+    /// Appends 100 hexadecimal digits to a table without indexes.
+    Append,
+    /// Inserts a row into a table with a random text key and two secondary indexes.
+    Indexed,
+    /// Increments an integer in a random one of `rows` rows.
+    Update { rows: i64 },
 }
 
 impl Workload {
-    /// All of them.
+    /// The workloads that run on the tables of [`Operation::preparation`].
     pub(crate) const ALL: [Self; 11] = [
         Self::Insert,
         Self::Upsert,
@@ -70,6 +88,11 @@ impl Workload {
         Self::NewOrder,
         Self::Bulk,
     ];
+
+    /// The workloads that run on the tables of [`Operation::application_preparation`].
+    pub(crate) fn application(rows: i64) -> [Self; 3] {
+        [Self::Indexed, Self::Update { rows }, Self::Append]
+    }
 
     /// What it is called in options and results.
     pub(crate) fn name(self) -> &'static str {
@@ -85,6 +108,9 @@ impl Workload {
             Self::ReadsAndWrites => "ten-reads-writes",
             Self::NewOrder => "new-order",
             Self::Bulk => "bulk-250",
+            Self::Append => "append",
+            Self::Indexed => "indexed",
+            Self::Update { .. } => "update",
         }
     }
 
@@ -102,6 +128,9 @@ impl Workload {
             Self::ReadsAndWrites => "10 reads and 10 writes in a transaction",
             Self::NewOrder => "new-order, 22 statements in a transaction",
             Self::Bulk => "insert of 250 rows",
+            Self::Append => "Append, no index",
+            Self::Indexed => "Insert, text key and two indexes",
+            Self::Update { .. } => "Update of one integer",
         }
     }
 
@@ -132,8 +161,8 @@ impl Workload {
     }
 }
 
-/// The operations of one connection. No two connections write the same bytes, and the bytes do
-/// not compress.
+/// The operations of one connection. No two connections write the same bytes, and blobs do not
+/// compress.
 #[derive(Clone, Debug)]
 pub(crate) struct Operations {
     workload: Workload,
@@ -145,7 +174,14 @@ pub(crate) struct Operations {
 impl Operations {
     /// Those of connection `connection`.
     pub(crate) fn of_connection(workload: Workload, connection: usize) -> Self {
-        let random = (connection as u64) << 32;
+        let random = match workload {
+            // Several measurements share these tables. With a fixed seed, the later ones would
+            // insert duplicate keys and find their pages cached.
+            Workload::Append | Workload::Indexed | Workload::Update { .. } => {
+                RandomState::new().hash_one(connection)
+            }
+            _ => (connection as u64) << 32,
+        };
         Self {
             workload,
             random,
@@ -161,12 +197,19 @@ impl Operations {
     /// The next one.
     pub(crate) fn next_operation(&mut self) -> Operation {
         self.last = self.random;
+        let execute = |sql, parameters| Operation::Execute(Statement { sql, parameters });
         let read_percent = match self.workload {
             Workload::Insert => return Operation::Insert(self.bytes(ROW_BYTES)),
             Workload::FewRows => return Operation::InsertAll(self.rows(FEW_ROWS)),
             Workload::Bulk => return Operation::InsertMany(self.rows(BULK_ROWS)),
             Workload::NewOrder => return Operation::Order(self.order()),
             Workload::ReadsAndWrites => return Operation::ReadAndWrite(self.keys_and_values()),
+            Workload::Append => return execute(APPEND_READING, vec![self.hex(ROW_BYTES)]),
+            Workload::Indexed => return execute(INSERT_EVENT, self.event()),
+            Workload::Update { rows } => {
+                let account = Parameter::Integer(1 + self.below(rows));
+                return execute(UPDATE_ACCOUNT, vec![account]);
+            }
             Workload::Upsert => 0,
             Workload::Read | Workload::ReadLeader | Workload::ReadLocal => 100,
             Workload::MostlyRead => 95,
@@ -178,6 +221,25 @@ impl Operations {
             let key = self.below(KEYS);
             Operation::Upsert(key, self.bytes(VALUE_BYTES))
         }
+    }
+
+    fn event(&mut self) -> Vec<Parameter> {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        vec![
+            self.hex(EVENT_ID_DIGITS),
+            Parameter::Integer(self.below(DEVICES)),
+            Parameter::Text(format!("kind{}", self.below(EVENT_KINDS))),
+            Parameter::Integer(now.as_secs().cast_signed()),
+            Parameter::Real(self.below(EVENT_VALUE_MILLIONTHS_MAX) as f64 / 1e6),
+            self.hex(EVENT_NOTE_DIGITS),
+        ]
+    }
+
+    fn hex(&mut self, digits: usize) -> Parameter {
+        let words = (0..digits.div_ceil(16)).map(|_| format!("{:016x}", self.next_random()));
+        let mut text = words.collect::<Vec<_>>().concat();
+        text.truncate(digits);
+        Parameter::Text(text)
     }
 
     fn order(&mut self) -> Order {

@@ -220,6 +220,8 @@ fn said(statement: Statement) -> (&'static str, Params) {
     let Statement { sql, parameters } = statement;
     let parameters = parameters.into_iter().map(|parameter| match parameter {
         Parameter::Integer(integer) => Param::from(integer),
+        Parameter::Real(real) => Param::Real(real),
+        Parameter::Text(text) => Param::Text(text),
         Parameter::Blob(bytes) => Param::from(bytes),
     });
     (sql, parameters.collect())

@@ -119,6 +119,7 @@ impl Limit {
             connections: 1,
             pace_us: 0.0,
             open_loop: false,
+            link_mbit: None,
         }
         .at(pace)
     }

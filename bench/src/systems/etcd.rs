@@ -185,6 +185,7 @@ impl Client for Etcd {
                 Ok(())
             }
             Operation::Define(_)
+            | Operation::Execute(_)
             | Operation::SeedOrders
             | Operation::ReadAndWrite(_)
             | Operation::Order(_) => Err(LoadError::Unsupported),

@@ -20,6 +20,8 @@ pub(super) struct Http {
     host: SocketAddr,
     outgoing: Vec<u8>,
     received: Vec<u8>,
+    /// Reused for every read, because clearing it each time is slow in a debug build.
+    buffer: Vec<u8>,
 }
 
 /// The head of an answer.
@@ -45,6 +47,7 @@ impl Http {
             host,
             outgoing: Vec::new(),
             received: Vec::new(),
+            buffer: vec![0; RECEIVE_BYTES],
         })
     }
 
@@ -115,10 +118,8 @@ impl Http {
     }
 
     async fn receive(&mut self) -> Result<(), LoadError> {
-        let known = self.received.len();
-        self.received.resize(known + RECEIVE_BYTES, 0);
-        let more = self.stream.read(&mut self.received[known..]).await?;
-        self.received.truncate(known + more);
+        let more = self.stream.read(&mut self.buffer).await?;
+        self.received.extend_from_slice(&self.buffer[..more]);
         if more == 0 {
             return Err(LoadError::Closed);
         }

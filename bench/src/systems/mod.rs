@@ -7,6 +7,7 @@ mod etcd;
 mod grpc;
 mod hiqlite;
 mod http;
+mod linked;
 mod remote;
 mod rqlite;
 mod secured;
@@ -26,6 +27,7 @@ use crate::outcome::Outcome;
 use crate::process;
 use crate::workload::Workload;
 
+pub(crate) use linked::{LinkedCluster, Server};
 pub(crate) use secured::CERTIFICATES;
 pub(crate) use served::SERVE;
 

@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::error::MeasureError;
+use crate::error::{LoadError, MeasureError};
 use crate::load::{self, Client, Load};
+use crate::operation::Operation;
 use crate::outcome::Outcome;
 use crate::process::Process;
 use crate::systems::System;
@@ -26,12 +27,16 @@ impl<C: Client> Remote<C> {
         arguments: Vec<Vec<String>>,
         addresses: &[String],
     ) -> Result<Self, MeasureError> {
-        let mut nodes = Vec::new();
-        for (number, arguments) in (1..).zip(arguments) {
-            let log = directory.join(format!("node-{number}.log"));
-            let node = Process::start(program, &arguments, &log, false);
-            nodes.push(node.map_err(MeasureError::Processes)?);
-        }
+        let nodes = (1..).zip(arguments);
+        let nodes = nodes.map(|(id, arguments)| start_node(program, directory, id, &arguments));
+        Self::of_nodes(nodes.collect::<Result<_, _>>()?, addresses)
+    }
+
+    /// Takes over running nodes, and waits until one leads.
+    pub(super) fn of_nodes(
+        nodes: Vec<Process>,
+        addresses: &[String],
+    ) -> Result<Self, MeasureError> {
         let addresses = addresses
             .iter()
             .filter_map(|address| address.parse().ok())
@@ -41,8 +46,22 @@ impl<C: Client> Remote<C> {
             addresses,
             client: PhantomData,
         };
-        load::wait_for_leader::<C>(&remote.addresses).map_err(|error| remote.blamed(error))?;
+        remote.leader()?;
         Ok(remote)
+    }
+
+    /// Waits for a leader, and returns its process.
+    pub(super) fn leader(&mut self) -> Result<&mut Process, MeasureError> {
+        let found = load::wait_for_leader::<C>(&self.addresses);
+        let leader = found.map_err(|error| self.blamed(error))?;
+        let position = self.addresses().position(|address| address == leader);
+        let unknown = || LoadError::Answer(format!("the leader {leader} is not one of the nodes"));
+        Ok(&mut self.nodes[position.ok_or_else(unknown)?])
+    }
+
+    /// Executes operations in order, with retries.
+    pub(super) fn execute(&mut self, operations: Vec<Operation>) -> Result<(), MeasureError> {
+        load::prepare::<C>(&self.addresses, operations).map_err(|error| self.blamed(error))
     }
 
     /// Where its nodes are.
@@ -51,7 +70,7 @@ impl<C: Client> Remote<C> {
     }
 
     /// The death of a node explains any other error.
-    fn blamed(&mut self, error: MeasureError) -> MeasureError {
+    pub(super) fn blamed(&mut self, error: MeasureError) -> MeasureError {
         let died = (1..).zip(&mut self.nodes).find_map(|(id, node)| {
             let words = node.last_words_if_ended()?;
             Some(MeasureError::Died { id, words })
@@ -62,7 +81,7 @@ impl<C: Client> Remote<C> {
 
 impl<C: Client> System for Remote<C> {
     fn prepare(&mut self) -> Result<(), MeasureError> {
-        load::prepare::<C>(&self.addresses).map_err(|error| self.blamed(error))
+        self.execute(Operation::preparation())
     }
 
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {
@@ -86,6 +105,17 @@ impl<C: Client> System for Remote<C> {
     fn processes(&self) -> Vec<u32> {
         self.nodes.iter().map(Process::id).collect()
     }
+}
+
+/// Starts node `id`, with its log in `directory`.
+pub(super) fn start_node(
+    program: &Path,
+    directory: &Path,
+    id: usize,
+    arguments: &[String],
+) -> Result<Process, MeasureError> {
+    let log = directory.join(format!("node-{id}.log"));
+    Process::start(program, arguments, &log, false).map_err(MeasureError::Processes)
 }
 
 /// `count` times `per_node` addresses of the loopback interface that nobody uses.

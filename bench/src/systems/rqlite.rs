@@ -24,27 +24,45 @@ pub(super) fn start(program: &Path, directory: &Path) -> Result<Remote<Rqlite>, 
     let addresses = free_addresses(NODES, 2)?;
     let clients: Vec<String> = addresses.iter().map(|pair| pair[0].clone()).collect();
     let peers: Vec<String> = addresses.iter().map(|pair| pair[1].clone()).collect();
-    let arguments = (1..)
-        .zip(&addresses)
-        .map(|(id, pair)| {
-            let data = directory.join(format!("node-{id}"));
-            let words = [
-                "-node-id",
-                &id.to_string(),
-                "-http-addr",
-                &pair[0],
-                "-raft-addr",
-                &pair[1],
-                "-bootstrap-expect",
-                &NODES.to_string(),
-                "-join",
-                &peers.join(","),
-                &data.to_string_lossy(),
-            ];
-            words.map(str::to_owned).into()
-        })
+    let arguments = (1..=NODES)
+        .map(|id| arguments(directory, &clients, &peers, id))
         .collect();
     Remote::start(program, directory, arguments, &clients)
+}
+
+/// The arguments of node `id`, given the HTTP and Raft addresses of all nodes.
+pub(super) fn arguments(
+    directory: &Path,
+    clients: &[String],
+    peers: &[String],
+    id: usize,
+) -> Vec<String> {
+    let data = directory.join(format!("node-{id}"));
+    let words = [
+        "-node-id",
+        &id.to_string(),
+        "-http-addr",
+        &clients[id - 1],
+        "-raft-addr",
+        &peers[id - 1],
+        "-bootstrap-expect",
+        &peers.len().to_string(),
+        "-join",
+        &peers.join(","),
+        &data.to_string_lossy(),
+    ];
+    words.map(str::to_owned).into()
+}
+
+/// Whether `query` returns a row from the local, possibly stale data of the node at `address`.
+pub(super) async fn has_local_row(
+    address: SocketAddr,
+    query: &Statement,
+) -> Result<bool, LoadError> {
+    let mut http = Http::dial(address).await?;
+    let body = as_json(std::slice::from_ref(query));
+    let answer: Answer = http.post("/db/query?level=none", &body).await?;
+    Ok(answer.rows() > 0)
 }
 
 /// A connection to the leader.
@@ -63,6 +81,13 @@ struct Answer {
     #[serde(default)]
     results: Vec<Answered>,
     error: Option<String>,
+}
+
+impl Answer {
+    fn rows(&self) -> usize {
+        let rows = |answered: &Answered| answered.values.as_ref().map_or(0, Vec::len);
+        self.results.iter().map(rows).sum()
+    }
 }
 
 #[derive(Deserialize)]
@@ -102,8 +127,7 @@ impl Client for Rqlite {
         if let Some(error) = failures.chain([&answer.error]).flatten().next() {
             return Err(LoadError::Refused(error.clone()));
         }
-        let rows = |answered: &Answered| answered.values.as_ref().map_or(0, Vec::len);
-        if reads && answer.results.iter().map(rows).sum::<usize>() == 0 {
+        if reads && answer.rows() == 0 {
             return Err(LoadError::Answer("no row has the key".to_owned()));
         }
         Ok(())
@@ -125,6 +149,12 @@ fn as_json(statements: &[Statement]) -> String {
             match parameter {
                 Parameter::Integer(integer) => {
                     let _ = write!(json, "{integer}");
+                }
+                Parameter::Real(real) => {
+                    let _ = write!(json, "{real:?}");
+                }
+                Parameter::Text(text) => {
+                    json.push_str(&serde_json::Value::from(text.as_str()).to_string());
                 }
                 Parameter::Blob(bytes) => {
                     json.push_str("\"x'");
@@ -151,11 +181,16 @@ mod tests {
         let json = as_json(&[
             statement("SELECT \"a\"", Vec::new()),
             statement(
+                "?, ?",
+                vec![Parameter::Real(2.0), Parameter::Text("\"".into())],
+            ),
+            statement(
                 "INSERT INTO t VALUES (?, ?)",
                 vec![Parameter::Integer(-7), Parameter::Blob(vec![0, 255])],
             ),
         ]);
-        let expected = r#"[["SELECT \"a\""],["INSERT INTO t VALUES (?, ?)",-7,"x'00ff'"]]"#;
+        let expected =
+            r#"[["SELECT \"a\""],["?, ?",2.0,"\""],["INSERT INTO t VALUES (?, ?)",-7,"x'00ff'"]]"#;
         assert_eq!(json, expected);
     }
 }

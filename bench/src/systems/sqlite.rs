@@ -135,6 +135,8 @@ impl From<Parameter> for Value {
     fn from(parameter: Parameter) -> Self {
         match parameter {
             Parameter::Integer(integer) => Self::Integer(integer),
+            Parameter::Real(real) => Self::Real(real),
+            Parameter::Text(text) => Self::Text(text),
             Parameter::Blob(bytes) => Self::Blob(bytes),
         }
     }

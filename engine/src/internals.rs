@@ -14,8 +14,9 @@ pub mod sql {
 }
 
 pub mod snapshot_stream {
+    pub use crate::peers::frame::delta::{BlockHash, Delta};
     pub use crate::peers::frame::{Frame, FrameError};
-    pub use crate::shard::snapshots::{Arrival, Progress};
+    pub use crate::shard::snapshots::{Arrival, BLOCKS_AHEAD_MAX, Departure, Progress, Slice};
     pub use crate::storage::Position;
 }
 

@@ -5,6 +5,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
@@ -42,6 +43,25 @@ pub struct Proxy {
     /// Where.
     pub address: String,
     state: Arc<Mutex<State>>,
+    received_bytes: Arc<AtomicU64>,
+}
+
+/// A connection to the node that counts the bytes written to it.
+struct Counted {
+    stream: TcpStream,
+    bytes: Arc<AtomicU64>,
+}
+
+impl Write for Counted {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.stream.write(bytes)?;
+        self.bytes.fetch_add(written as u64, Ordering::Relaxed);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.stream.flush()
+    }
 }
 
 impl Proxy {
@@ -55,13 +75,14 @@ impl Proxy {
         let proxy = Self {
             address: own.to_string(),
             state: Arc::default(),
+            received_bytes: Arc::default(),
         };
-        let (to, state) = (address.to_owned(), Arc::clone(&proxy.state));
+        let (to, shared) = (address.to_owned(), proxy.clone());
         thread::spawn(move || {
             for caller in listener.incoming().flatten() {
-                let (to, state) = (to.clone(), Arc::clone(&state));
+                let (to, shared) = (to.clone(), shared.clone());
                 // How a connection ends is for those at its ends to judge.
-                thread::spawn(move || drop(pass_on(caller, &to, &state)));
+                thread::spawn(move || drop(pass_on(caller, &to, &shared)));
             }
         });
         proxy
@@ -73,6 +94,11 @@ impl Proxy {
             flip: Some(flip),
             ..State::default()
         };
+    }
+
+    /// The bytes passed to the node so far, on all connections.
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// How many bits were changed, and how many connections there were for snapshots, since then.
@@ -101,27 +127,31 @@ fn tamper(state: &Mutex<State>, by_member: bool, frame: u8, bytes: &mut [u8]) {
     state.flipped += 1;
 }
 
-fn pass_on(mut caller: TcpStream, to: &str, state: &Arc<Mutex<State>>) -> io::Result<()> {
-    let mut node = TcpStream::connect(to)?;
+fn pass_on(mut caller: TcpStream, to: &str, proxy: &Proxy) -> io::Result<()> {
+    let state = &proxy.state;
+    let mut node = Counted {
+        stream: TcpStream::connect(to)?,
+        bytes: Arc::clone(&proxy.received_bytes),
+    };
     caller.set_nodelay(true)?;
-    node.set_nodelay(true)?;
+    node.stream.set_nodelay(true)?;
     let mut first = [0; MAGIC.len()];
     caller.read_exact(&mut first)?;
     if first != MAGIC {
         node.write_all(&first)?;
-        return both_ways(caller, node, |from, to| io::copy(from, to).map(drop));
+        return both_ways(caller, node);
     }
     let mut hello = [0; HELLO_BYTES];
     hello[..first.len()].copy_from_slice(&first);
     caller.read_exact(&mut hello[first.len()..])?;
     if hello[PURPOSE_AT] != SNAPSHOT {
         node.write_all(&hello)?;
-        return both_ways(caller, node, |from, to| io::copy(from, to).map(drop));
+        return both_ways(caller, node);
     }
     lock(state).connections += 1;
     tamper(state, false, HELLO, &mut hello);
     node.write_all(&hello)?;
-    let back = (node.try_clone()?, caller.try_clone()?);
+    let back = (node.stream.try_clone()?, caller.try_clone()?);
     let answers = {
         let state = Arc::clone(state);
         thread::spawn(move || {
@@ -141,7 +171,7 @@ fn pass_on(mut caller: TcpStream, to: &str, state: &Arc<Mutex<State>>) -> io::Re
     let passed = pass_frames(&mut caller, &mut node, |frame, bytes| {
         tamper(state, false, frame, bytes);
     });
-    hang_up(&caller, &node);
+    hang_up(&caller, &node.stream);
     let _ = answers.join();
     passed
 }
@@ -149,7 +179,7 @@ fn pass_on(mut caller: TcpStream, to: &str, state: &Arc<Mutex<State>>) -> io::Re
 /// Passes frames on until one side hangs up.
 fn pass_frames(
     from: &mut TcpStream,
-    to: &mut TcpStream,
+    to: &mut impl Write,
     mut look_at: impl FnMut(u8, &mut [u8]),
 ) -> io::Result<()> {
     loop {
@@ -163,19 +193,15 @@ fn pass_frames(
     }
 }
 
-fn both_ways(
-    mut caller: TcpStream,
-    mut node: TcpStream,
-    pass: fn(&mut TcpStream, &mut TcpStream) -> io::Result<()>,
-) -> io::Result<()> {
-    let (mut from, mut back) = (node.try_clone()?, caller.try_clone()?);
+fn both_ways(mut caller: TcpStream, mut node: Counted) -> io::Result<()> {
+    let (mut from, mut back) = (node.stream.try_clone()?, caller.try_clone()?);
     let answers = thread::spawn(move || {
-        let passed = pass(&mut from, &mut back);
+        let passed = io::copy(&mut from, &mut back);
         hang_up(&from, &back);
         passed
     });
-    let passed = pass(&mut caller, &mut node);
-    hang_up(&caller, &node);
+    let passed = io::copy(&mut caller, &mut node).map(drop);
+    hang_up(&caller, &node.stream);
     let _ = answers.join();
     passed
 }

@@ -351,6 +351,10 @@ const MISTAKES: &[Mistake] = &[
                 "a snapshot's files are said to hold what they held at its beginning",
             ),
             (
+                "BlocksComparedByHeader",
+                "a snapshot reuses a member's page if only its header is equal",
+            ),
+            (
                 "ShownBeforeItsTarget",
                 "a database that came with a snapshot is shown before it is whole",
             ),

@@ -8,11 +8,18 @@
 //!                                  <-     Received, Received, ...
 //!   End: the targets               ->
 //!                                  <-     Done                      (or Refused)
+//! ```
 //!
+//! If both nodes understand format level 5, the member responds with Compare instead of Resume and
+//! sends Hashes ahead of the transfer. The leader then sends a Delta in place of each Chunk.
+//!
+//! ```text
 //! a node with damaged pages                any other
 //!   AskPages                       ->
 //!                                  <-     Pages                     (or Refused)
 //! ```
+
+pub(crate) mod delta;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use futures_lite::{AsyncRead, AsyncReadExt as _};
@@ -21,6 +28,7 @@ use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
 use ringlite_vfs::{PageNumber, PageSize, validate_database_name};
 
 use crate::storage::Position;
+use delta::{BlockHash, Delta};
 
 const VERSION: u16 = 1;
 /// Where frames have a word for a shard. The hello of their connection names it for all of them.
@@ -31,8 +39,6 @@ const BODY_BYTES_MAX: usize = 16 << 20;
 /// Of one chunk. Each is read, checked and written in one piece, the core being busy with one for
 /// some ten microseconds.
 pub(crate) const CHUNK_BYTES_MAX: usize = 128 << 10;
-/// What a frame adds to the bytes of a chunk.
-const CHUNK_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
 /// Of the words of a refusal.
 const REASON_BYTES_MAX: usize = 1 << 10;
 
@@ -66,7 +72,7 @@ pub enum Frame {
     },
     /// From where on the member wants the files.
     Resume(Position),
-    /// So many bytes of chunks have arrived on this connection.
+    /// So many bytes of files have arrived on this connection, counted after expansion.
     Received { bytes: u64 },
     /// The member has installed it, or needs it no longer.
     Done,
@@ -84,6 +90,17 @@ pub enum Frame {
         page_size: PageSize,
         pages: Vec<(PageNumber, Bytes)>,
     },
+    /// As [`Frame::Resume`], and the member will send hashes.
+    Compare(Position),
+    /// The hashes of consecutive blocks of the member's own file.
+    Hashes {
+        at: Position,
+        /// No more hashes of this file follow.
+        is_last: bool,
+        hashes: Vec<BlockHash>,
+    },
+    /// The next bytes of a file, for a member that sends hashes.
+    Delta(Delta),
 }
 
 /// Why bytes are no frame.
@@ -129,10 +146,13 @@ impl Frame {
                     out.put_u64_le(target.0);
                 }
             }
-            Frame::Resume(position) => {
-                out.put_u32_le(position.file);
-                out.put_u64_le(position.offset);
-            }
+            Frame::Resume(at) | Frame::Compare(at) => put_position(&mut out, *at),
+            Frame::Hashes {
+                at,
+                is_last,
+                hashes,
+            } => put_hashes(&mut out, *at, *is_last, hashes),
+            Frame::Delta(delta) => put_delta(&mut out, delta),
             Frame::Received { bytes } => out.put_u64_le(*bytes),
             Frame::Done => {}
             Frame::Refused { reason } => {
@@ -154,14 +174,7 @@ impl Frame {
                 applied,
                 page_size,
                 pages,
-            } => {
-                out.put_u64_le(applied.0);
-                out.put_u32_le(page_size.bytes());
-                for (number, page) in pages {
-                    out.put_u32_le(number.0);
-                    out.put_slice(page);
-                }
-            }
+            } => put_pages(&mut out, *applied, *page_size, pages),
         }
         finish(&mut out);
         out
@@ -170,7 +183,7 @@ impl Frame {
     fn type_byte(&self) -> u8 {
         match self {
             Frame::Offer(_) => 1,
-            Frame::Chunk { .. } => CHUNK,
+            Frame::Chunk { .. } => 2,
             Frame::FileEnd { .. } => 3,
             Frame::FileGone { .. } => 4,
             Frame::End { .. } => 5,
@@ -180,6 +193,9 @@ impl Frame {
             Frame::Refused { .. } => 9,
             Frame::AskPages { .. } => 10,
             Frame::Pages { .. } => 11,
+            Frame::Compare(_) => 12,
+            Frame::Hashes { .. } => 13,
+            Frame::Delta(_) => 14,
         }
     }
 
@@ -225,25 +241,6 @@ impl Frame {
     }
 }
 
-const CHUNK: u8 = 2;
-
-/// A chunk that `fill` writes at most [`CHUNK_BYTES_MAX`] bytes of into its frame, and how many
-/// these were; for the one kind of frame that is worth an own way.
-pub(crate) fn encode_chunk<E>(
-    file: u32,
-    offset: u64,
-    fill: impl FnOnce(&mut [u8]) -> Result<usize, E>,
-) -> Result<(Vec<u8>, usize), E> {
-    let mut out = begin(CHUNK);
-    out.put_u32_le(file);
-    out.put_u64_le(offset);
-    out.resize(CHUNK_HEADER_BYTES + CHUNK_BYTES_MAX, 0);
-    let bytes = fill(&mut out[CHUNK_HEADER_BYTES..])?;
-    out.truncate(CHUNK_HEADER_BYTES + bytes);
-    finish(&mut out);
-    Ok((out, bytes))
-}
-
 fn begin(type_byte: u8) -> Vec<u8> {
     let mut out = Vec::new();
     out.put_u64_le(0); // length and checksum, once they are known
@@ -272,7 +269,7 @@ fn checksum(header: &[u8], body: &[u8]) -> u32 {
 fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameError>> {
     let frame = match type_byte {
         1 => Frame::Offer(take_head(&mut body)?),
-        CHUNK => Frame::Chunk {
+        2 => Frame::Chunk {
             file: body.try_get_u32_le().ok()?,
             offset: body.try_get_u64_le().ok()?,
             bytes: body.split_off(0),
@@ -291,10 +288,7 @@ fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameErro
             }
             Frame::End { targets }
         }
-        6 => Frame::Resume(Position {
-            file: body.try_get_u32_le().ok()?,
-            offset: body.try_get_u64_le().ok()?,
-        }),
+        6 => Frame::Resume(take_position(&mut body)?),
         7 => Frame::Received {
             bytes: body.try_get_u64_le().ok()?,
         },
@@ -318,23 +312,94 @@ fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameErro
                 numbers,
             }
         }
-        11 => {
-            let applied = LogIndex(body.try_get_u64_le().ok()?);
-            let page_size = PageSize::new(body.try_get_u32_le().ok()?).ok()?;
-            let mut pages = Vec::new();
-            while !body.is_empty() {
-                let number = PageNumber(body.try_get_u32_le().ok()?);
-                pages.push((number, take(&mut body, page_size.as_usize())?));
-            }
-            Frame::Pages {
-                applied,
-                page_size,
-                pages,
-            }
-        }
+        11 => take_pages(&mut body)?,
+        12 => Frame::Compare(take_position(&mut body)?),
+        13 => take_hashes(&mut body)?,
+        14 => Frame::Delta(take_delta(&mut body)?),
         _ => return Some(Err(FrameError::Unknown)),
     };
     body.is_empty().then_some(Ok(frame))
+}
+
+fn put_pages(out: &mut Vec<u8>, applied: LogIndex, size: PageSize, pages: &[(PageNumber, Bytes)]) {
+    out.put_u64_le(applied.0);
+    out.put_u32_le(size.bytes());
+    for (number, page) in pages {
+        out.put_u32_le(number.0);
+        out.put_slice(page);
+    }
+}
+
+fn take_pages(body: &mut Bytes) -> Option<Frame> {
+    let applied = LogIndex(body.try_get_u64_le().ok()?);
+    let page_size = PageSize::new(body.try_get_u32_le().ok()?).ok()?;
+    let mut pages = Vec::new();
+    while !body.is_empty() {
+        let number = PageNumber(body.try_get_u32_le().ok()?);
+        pages.push((number, take(body, page_size.as_usize())?));
+    }
+    Some(Frame::Pages {
+        applied,
+        page_size,
+        pages,
+    })
+}
+
+fn put_position(out: &mut Vec<u8>, at: Position) {
+    out.put_u32_le(at.file);
+    out.put_u64_le(at.offset);
+}
+
+/// Rejects an offset that no file can have, so that adding to one cannot overflow.
+fn take_position(body: &mut Bytes) -> Option<Position> {
+    let file = body.try_get_u32_le().ok()?;
+    let offset = u64::try_from(body.try_get_i64_le().ok()?).ok()?;
+    Some(Position { file, offset })
+}
+
+fn take_flag(body: &mut Bytes) -> Option<bool> {
+    let flag = body.try_get_u8().ok()?;
+    (flag <= 1).then_some(flag == 1)
+}
+
+fn put_hashes(out: &mut Vec<u8>, at: Position, is_last: bool, hashes: &[BlockHash]) {
+    put_position(out, at);
+    out.put_u8(is_last.into());
+    out.put_slice(hashes.as_flattened());
+}
+
+fn take_hashes(body: &mut Bytes) -> Option<Frame> {
+    let (at, is_last) = (take_position(body)?, take_flag(body)?);
+    let rest = body.split_off(0);
+    let (hashes, partial) = rest.as_chunks();
+    let is_valid = partial.is_empty()
+        && hashes.len() <= delta::REUSED_BLOCKS_MAX
+        && (is_last || !hashes.is_empty());
+    is_valid.then(|| Frame::Hashes {
+        at,
+        is_last,
+        hashes: hashes.to_vec(),
+    })
+}
+
+fn put_delta(out: &mut Vec<u8>, delta: &Delta) {
+    put_position(out, delta.at);
+    out.put_u32_le(delta.bytes);
+    out.put_u32_le(delta.reused);
+    out.put_u8(delta.is_compressed.into());
+    out.put_slice(&delta.literals);
+}
+
+fn take_delta(body: &mut Bytes) -> Option<Delta> {
+    let delta = Delta {
+        at: take_position(body)?,
+        bytes: body.try_get_u32_le().ok()?,
+        reused: body.try_get_u32_le().ok()?,
+        is_compressed: take_flag(body)?,
+        literals: body.split_off(0),
+    };
+    let is_valid = (1..=CHUNK_BYTES_MAX).contains(&(delta.bytes as usize));
+    is_valid.then_some(delta)
 }
 
 /// Writes a head, which is also what a member keeps beside the files.

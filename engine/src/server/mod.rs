@@ -280,7 +280,8 @@ async fn greet_peer(
     if let Some(incoming) = accepted {
         shard.hear_peer(stream, asks.sender, &incoming).await;
     } else if answer.verdict == Verdict::Welcome && asks.purpose == Purpose::Snapshot {
-        shard.receive_snapshot(stream).await;
+        let understood = asks.format_level_max();
+        shard.receive_snapshot(stream, understood).await;
     } else if answer.verdict == Verdict::Welcome && asks.purpose == Purpose::Pages {
         shard.give_pages(stream).await?;
     }

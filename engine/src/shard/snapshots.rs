@@ -6,12 +6,18 @@
 //! connection that breaks is dialled again, and the member then says how far it has got.
 
 mod arrival;
+mod departure;
+mod own_blocks;
 mod receiver;
 mod sender;
+#[cfg(test)]
+mod tests;
+mod window;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::rc::Rc;
 
 use ringlite_raft::{LogIndex, NodeId};
@@ -23,11 +29,13 @@ use crate::executor;
 use crate::executor::Signal;
 use crate::storage::{LogStart, Manifest, StagingArea};
 pub use arrival::{Arrival, Progress};
+pub use departure::{Departure, Slice};
+pub use own_blocks::BLOCKS_AHEAD_MAX;
 use receiver::Arrivals;
 pub(super) use receiver::discard_earlier;
 
-/// How fast a snapshot leaves unless told, in bytes per second: half of what a network of 1 Gbit/s
-/// carries, and well above what the log grows by, so that the copy comes to an end.
+/// The default limit of a snapshot, in bytes per second on the wire: half of a 1 Gbit/s network,
+/// and well above the growth of the log, so that the copy ends.
 pub(crate) const SNAPSHOT_RATE_DEFAULT: u64 = 64 << 20;
 
 /// How far the snapshot for a member is.
@@ -63,6 +71,23 @@ impl Snapshots {
         self.outcome.replace(Some(outcome));
         self.ended.raise();
     }
+}
+
+/// Reads `bytes` at `offset`, or fewer at the end of the file.
+fn read_slice(file: &File, offset: u64, bytes: usize) -> std::io::Result<Vec<u8>> {
+    let mut slice = vec![0; bytes];
+    let mut done = 0;
+    while done < bytes {
+        match file.read_at(&mut slice[done..], offset + done as u64) {
+            Ok(0) => break,
+            Ok(more) => done += more,
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    slice.truncate(done);
+    slice.shrink_to_fit();
+    Ok(slice)
 }
 
 impl Shard {

@@ -72,6 +72,22 @@ pub struct Position {
     pub offset: u64,
 }
 
+impl Position {
+    /// The position `bytes` further in the same file.
+    pub(crate) fn after(self, bytes: usize) -> Self {
+        let offset = self.offset + bytes as u64;
+        Self { offset, ..self }
+    }
+
+    /// The start of the next file.
+    pub(crate) fn next_file(self) -> Self {
+        Self {
+            file: self.file + 1,
+            offset: 0,
+        }
+    }
+}
+
 /// The directory of a snapshot that arrives. All calls block.
 #[derive(Debug)]
 pub(crate) struct Staging {
@@ -104,6 +120,11 @@ impl StagingArea {
 
     fn directory(&self) -> PathBuf {
         self.shard.join(DIRECTORY)
+    }
+
+    /// The directory of the databases that a snapshot replaces.
+    pub(crate) fn databases(&self) -> PathBuf {
+        self.shard.join("databases")
     }
 
     /// Begins a snapshot, in place of whatever is there.
@@ -179,7 +200,7 @@ impl StagingArea {
     /// # Errors
     /// A file is neither here nor among the databases, or the system refuses.
     pub fn install(&self, manifest: &Manifest) -> Result<(), StorageError> {
-        let databases = self.shard.join("databases");
+        let databases = self.databases();
         let failed =
             |operation, path: &Path, source| Err(StorageError::io(operation, path, source));
         let mut names = BTreeSet::new();
@@ -310,10 +331,7 @@ impl Staging {
 
     fn next_file(&mut self) {
         self.file = None;
-        self.position = Position {
-            file: self.position.file + 1,
-            offset: 0,
-        };
+        self.position = self.position.next_file();
     }
 
     /// Makes what has arrived durable, and then says so: from here on a later life goes on.

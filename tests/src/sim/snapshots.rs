@@ -1,21 +1,23 @@
 //! Snapshots on their way, over connections that break, with the real frames and the real files at
-//! the member's end. The leader's end is that of `engine/src/shard/snapshots/sender.rs`, with
-//! smaller slices.
+//! the member's end. The leader's end drives the real [`Departure`] as
+//! `engine/src/shard/snapshots/sender.rs` does, with smaller slices.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
-use bytes::Bytes;
-use ringlite::internals::snapshot_stream::{Arrival, Frame, Position, Progress};
-use ringlite_raft::LogIndex;
+use ringlite::internals::snapshot_stream::{
+    Arrival, BLOCKS_AHEAD_MAX, Departure, Frame, Position, Progress,
+};
+use ringlite_raft::{FormatLevel, LogIndex};
 use ringlite_replica::{Input, SnapshotHead, SnapshotOutcome};
 
 use super::cluster::{Cluster, DIGESTED};
 use super::tally::Kind;
 
-/// A page or two of the usual size, so that backfills come in between.
-const SLICE_BYTES: usize = 6_000;
-/// What may be sent and not be acknowledged.
-const WINDOW_BYTES: u64 = 18_000;
+/// Two pages of the usual size, so that checkpoints come in between.
+const SLICE_BYTES: usize = 8 << 10;
+/// The length of a unit of time for the leader's window.
+const UNIT: Duration = Duration::from_millis(5);
 /// A member to which nothing gets through for so long is given up, in units of time.
 const IDLE_TIME_MAX: u64 = 600;
 
@@ -40,10 +42,11 @@ struct Sending {
 struct Connection {
     to_member: Pipe,
     to_leader: Pipe,
-    /// What the leader sends next, once it knows from where on.
-    next: Option<Position>,
-    sent_bytes: u64,
-    received_bytes: u64,
+    /// The leader's state, once the member has responded to the offer.
+    departure: Option<Departure>,
+    is_end_sent: bool,
+    /// The bytes that the leader read for each chunk in flight.
+    chunks: VecDeque<(Position, Vec<u8>)>,
     member: Member,
 }
 
@@ -169,9 +172,9 @@ impl Cluster {
         let mut connection = Connection {
             to_member: Pipe::default(),
             to_leader: Pipe::default(),
-            next: None,
-            sent_bytes: 0,
-            received_bytes: 0,
+            departure: None,
+            is_end_sent: false,
+            chunks: VecDeque::new(),
             member: Member::Unaware,
         };
         self.put(&mut connection.to_member, &offer);
@@ -230,31 +233,23 @@ impl Cluster {
             return Verdict::Breaks;
         };
         if let Frame::Offer(head) = frame {
-            self.supersede(at);
-            if !self.nodes[to].running().replica().wants_snapshot(&head) {
-                self.nodes[to].disk.staged.clear();
-                self.put(&mut connection.to_leader, &Frame::Done);
-                return Verdict::Goes;
-            }
-            let area = &self.nodes[to].disk.staged.area;
-            let arrival = Arrival::begin(area, head).expect("a directory");
-            let position = arrival.position();
-            let resumes = position != Position::default();
-            self.tally.add(Kind::SnapshotResumed, u64::from(resumes));
-            connection.member = Member::Receives(arrival);
-            self.put(&mut connection.to_leader, &Frame::Resume(position));
+            self.take_offer(at, connection, head);
             return Verdict::Goes;
         }
         let Member::Receives(arrival) = &mut connection.member else {
             panic!("{frame:?} comes before an offer");
         };
-        if matches!(frame, Frame::Chunk { .. }) && self.nodes[to].disk.health.is_full {
+        let is_chunk = matches!(frame, Frame::Chunk { .. } | Frame::Delta(_));
+        if is_chunk && self.nodes[to].disk.health.is_full {
             self.tally.count(Kind::DiskFull);
             return Verdict::Breaks;
         }
         match arrival.take(frame).expect("what follows on what was there") {
-            Progress::Goes => {}
-            Progress::Says(frame) => self.put(&mut connection.to_leader, &frame),
+            Progress::Responds(frames) => {
+                for frame in &frames {
+                    self.put(&mut connection.to_leader, frame);
+                }
+            }
             Progress::Whole(head) => {
                 connection.member = Member::Installs;
                 let node = &mut self.nodes[to];
@@ -264,7 +259,46 @@ impl Cluster {
                 node.running().inbox.push_back(arrived);
             }
         }
+        if is_chunk {
+            let (position, read) = connection.chunks.pop_front().expect("a chunk in flight");
+            self.check_staged(at, position, &read);
+        }
         Verdict::Goes
+    }
+
+    fn take_offer(&mut self, at: usize, connection: &mut Connection, head: SnapshotHead) {
+        let Sending { from, to, .. } = self.snapshots.under_way[at];
+        self.supersede(at);
+        if !self.nodes[to].running().replica().wants_snapshot(&head) {
+            self.nodes[to].disk.staged.clear();
+            return self.put(&mut connection.to_leader, &Frame::Done);
+        }
+        let understands = |at: usize| self.nodes[at].format_level_max >= FormatLevel::COMPRESSION;
+        let compares = understands(from) && understands(to);
+        // With few blocks, the leader has to wait for hashes even in a small database.
+        let blocks_ahead = compares.then(|| self.random.one_of(&[8, 40, BLOCKS_AHEAD_MAX]));
+        let area = &self.nodes[to].disk.staged.area;
+        let (arrival, frames) = Arrival::begin(area, head, blocks_ahead).expect("a directory");
+        let resumes = arrival.position() != Position::default();
+        self.tally.add(Kind::SnapshotResumed, u64::from(resumes));
+        connection.member = Member::Receives(arrival);
+        for frame in &frames {
+            self.put(&mut connection.to_leader, frame);
+        }
+    }
+
+    /// Checks that the member has staged the bytes that the leader read. Page repair could hide a
+    /// difference later.
+    fn check_staged(&self, at: usize, position: Position, read: &[u8]) {
+        let Sending { to, ref head, .. } = self.snapshots.under_way[at];
+        let (database, suffix) = head.file(position.file).expect("a file of the snapshot");
+        let name = format!("{:016x}.db{suffix}", database.id.0.0);
+        let staged = &self.nodes[to].disk.staged;
+        let staged = staged.read(&name, position.offset, read.len());
+        assert!(
+            staged == read,
+            "a staged chunk differs from the leader's: {position:?}"
+        );
     }
 
     fn take_outcome(&mut self, at: usize) -> Option<SnapshotOutcome> {
@@ -315,62 +349,70 @@ impl Cluster {
         if !self.is_wanted(at) {
             return Verdict::Ends;
         }
+        let now = UNIT * self.now as u32;
         while let Some(bytes) = connection.to_leader.take(self.now) {
-            self.snapshots.under_way[at].progressed_at = self.now;
-            match Frame::from_bytes(&bytes) {
-                Ok(Frame::Resume(position)) => connection.next = Some(position),
-                Ok(Frame::Received { bytes }) => connection.received_bytes = bytes,
-                Ok(Frame::Done) => {
+            let sending = &mut self.snapshots.under_way[at];
+            sending.progressed_at = self.now;
+            match (Frame::from_bytes(&bytes), &mut connection.departure) {
+                (Ok(Frame::Done), _) => {
                     self.end(at, true);
                     return Verdict::Ends;
                 }
-                Ok(Frame::Refused { .. }) | Err(_) => return Verdict::Breaks,
-                Ok(other) => panic!("a member said {other:?}"),
+                (Ok(Frame::Refused { .. }) | Err(_), _) => return Verdict::Breaks,
+                (Ok(frame), Some(departure)) => {
+                    let taken = departure.take(&sending.head, &frame, now);
+                    taken.expect("hashes or an acknowledgement");
+                }
+                (Ok(frame), None) => {
+                    connection.departure = Some(Departure::begin(&frame).expect("a position"));
+                }
             }
         }
-        let has_room = connection.sent_bytes - connection.received_bytes < WINDOW_BYTES;
-        if let Some(position) = connection.next.take_if(|_| has_room) {
-            self.send_slice(at, connection, position);
+        if let Some(bytes) = self.next_frame(at, connection, now) {
+            self.put_bytes(&mut connection.to_member, bytes);
         }
         Verdict::Goes
     }
 
-    fn send_slice(&mut self, at: usize, connection: &mut Connection, position: Position) {
+    /// The leader's next frame, if it may send one.
+    fn next_frame(
+        &mut self,
+        at: usize,
+        connection: &mut Connection,
+        now: Duration,
+    ) -> Option<Vec<u8>> {
         let Sending { from, ref head, .. } = self.snapshots.under_way[at];
-        let Position { file, offset } = position;
+        let departure = connection.departure.as_mut()?;
+        let position @ Position { file, offset } = departure.position();
         let Some((database, suffix)) = head.file(file) else {
+            if std::mem::replace(&mut connection.is_end_sent, true) {
+                return None;
+            }
             let targets = self.targets(at);
-            return self.put(&mut connection.to_member, &Frame::End { targets });
+            return Some(Frame::End { targets }.encode());
         };
-        let id = database.id;
+        let slice = departure.next_slice(head, now)?;
         let databases = &mut self.nodes[from].running().databases;
-        let (frame, next) = match databases.read_file(id, suffix, offset, SLICE_BYTES) {
-            None => {
-                self.tally.count(Kind::SnapshotSkipped);
-                (Frame::FileGone { file }, None)
-            }
-            Some(bytes) if bytes.is_empty() => {
-                let bytes = offset;
-                (Frame::FileEnd { file, bytes }, None)
-            }
-            Some(bytes) => {
-                let end = offset + bytes.len() as u64;
-                connection.sent_bytes += bytes.len() as u64;
-                let bytes = Bytes::from(bytes);
-                let chunk = Frame::Chunk {
-                    file,
-                    offset,
-                    bytes,
-                };
-                (chunk, Some(end))
-            }
+        let length = slice.bytes.min(SLICE_BYTES);
+        let Some(mut read) = databases.read_file(database.id, suffix, offset, length) else {
+            self.tally.count(Kind::SnapshotSkipped);
+            departure.file_sent();
+            return Some(Frame::FileGone { file }.encode());
         };
-        let next_file = Position {
-            file: file + 1,
-            offset: 0,
-        };
-        connection.next = Some(next.map_or(next_file, |offset| Position { file, offset }));
-        self.put(&mut connection.to_member, &frame);
+        let (frame, file_bytes) = slice.encode(read.clone());
+        if let Frame::Delta(delta) = &frame {
+            let blocks = delta.reused.count_ones();
+            self.tally.add(Kind::SnapshotBlockReused, blocks.into());
+        }
+        let bytes = frame.encode();
+        if file_bytes == 0 {
+            departure.file_sent();
+        } else {
+            departure.chunk_sent(file_bytes, bytes.len(), now);
+            read.truncate(file_bytes);
+            connection.chunks.push_back((position, read));
+        }
+        Some(bytes)
     }
 
     /// What the files hold at the most, now that they have been read.
@@ -455,7 +497,10 @@ impl Cluster {
 
     /// Sends a frame.
     fn put(&mut self, pipe: &mut Pipe, frame: &Frame) {
-        let mut bytes = frame.encode();
+        self.put_bytes(pipe, frame.encode());
+    }
+
+    fn put_bytes(&mut self, pipe: &mut Pipe, mut bytes: Vec<u8>) {
         if self.is_stormy && self.random.per_mille(1) {
             self.tally.count(Kind::StreamFlip);
             let place = self.random.below(bytes.len() as u64) as usize;

@@ -90,6 +90,7 @@ kinds! {
     WalPruned "prunings of a WAL with dropped frames",
     LogCut "logs cut",
     SnapshotResumed "snapshots gone on with over another connection",
+    SnapshotBlockReused "blocks of a snapshot taken from the member's own files",
     SnapshotSkipped "databases dropped while their snapshot was on its way",
     SnapshotInstalled "snapshots installed",
     SnapshotGivenUp "snapshots given up",

@@ -429,7 +429,7 @@ fn a_bit_that_changes_on_one_node_of_three_costs_nothing() {
 }
 
 /// What a snapshot's connection consists of (`docs/FORMAT.md`), and which bytes of it change.
-const PARTS: [(&str, bool, u8, &[isize]); 9] = [
+const PARTS: [(&str, bool, u8, &[isize]); 10] = [
     ("the leader's hello", false, HELLO, &[0, 12, 100, -1]),
     ("the member's hello", true, HELLO, &[0, 14, 100, -1]),
     (
@@ -438,13 +438,14 @@ const PARTS: [(&str, bool, u8, &[isize]); 9] = [
         1,
         &[1, 3, 4, 8, 10, 11, 12, 16, 40, 60, -1],
     ),
-    ("a chunk", false, 2, &[0, 1, 4, 8, 10, 16, 20, 28, 4000, -1]),
+    ("a delta", false, 14, &[0, 4, 8, 10, 16, 20, 28, 32, 36, -1]),
+    ("hashes", true, 13, &[3, 4, 10, 16, 28]),
     ("the end of a file", false, 3, &[4, 10, 16, 20, -1]),
     ("the end", false, 5, &[3, 4, 8, 10, 16, -1]),
     (
         "the position to go on from",
         true,
-        6,
+        12,
         &[3, 4, 10, 16, 20, -1],
     ),
     ("an acknowledgement", true, 7, &[0, 4, 10, 16, -1]),

@@ -50,6 +50,7 @@ mod shards;
 mod simulator;
 mod slow_disk;
 mod snapshot;
+mod snapshot_deltas;
 mod sql;
 mod startup;
 mod surface;

@@ -68,11 +68,12 @@ fn follower_of(cluster: &mut LocalCluster) -> usize {
 }
 
 /// Kills a member, and writes until the others cannot give it what it has missed any more.
-fn leave_behind(cluster: &mut LocalCluster, id: usize) {
+/// A snapshot has to transfer these `megabytes`; the member has the rest.
+fn leave_behind(cluster: &mut LocalCluster, id: usize, megabytes: usize) {
     cluster.kill(id);
     let mut client = scene::open(cluster, DATABASE);
     let missed_from = client.digest(DATABASE, 0).unwrap().applied;
-    fill(cluster, DATABASE, 24);
+    fill(cluster, DATABASE, megabytes);
     // What is in the files is let go of after 5 s at the latest.
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     for other in (1..=NODES).filter(|other| *other != id) {
@@ -180,10 +181,10 @@ fn watch_growth(processes: &[u32], is_over: &AtomicBool) -> Vec<u64> {
 fn a_member_that_was_away_for_too_long_gets_a_snapshot_while_commits_go_on() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut cluster = start(directory.path(), "64MiB");
-    fill(&mut cluster, DATABASE, megabytes());
+    fill(&mut cluster, DATABASE, 24);
     fill(&mut cluster, SECOND, 1);
     let behind = follower_of(&mut cluster);
-    leave_behind(&mut cluster, behind);
+    leave_behind(&mut cluster, behind, megabytes());
     let mut clients = [(); WRITERS].map(|()| scene::open(&mut cluster, DATABASE));
     let quiet = commit_paced(&mut clients, |count| count >= QUIET_COMMITS);
 
@@ -230,9 +231,9 @@ fn a_member_that_was_away_for_too_long_gets_a_snapshot_while_commits_go_on() {
 fn a_snapshot_survives_kills_of_either_end() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut cluster = start(directory.path(), "12MiB");
-    fill(&mut cluster, DATABASE, megabytes());
+    fill(&mut cluster, DATABASE, 12);
     let behind = follower_of(&mut cluster);
-    leave_behind(&mut cluster, behind);
+    leave_behind(&mut cluster, behind, megabytes() + 12);
     cluster.start_node(behind).unwrap();
 
     // The member is killed, twice, and goes on where it was.
@@ -343,12 +344,12 @@ fn databases_that_are_dropped_and_made_meanwhile_are_right_afterwards() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     // So slowly that what follows is done before it has arrived, also by a slow machine.
     let mut cluster = start(directory.path(), "4MiB");
-    fill(&mut cluster, DATABASE, 16);
+    fill(&mut cluster, DATABASE, 1);
     for name in ["dropped", "replaced"] {
         fill(&mut cluster, name, 1);
     }
     let behind = follower_of(&mut cluster);
-    leave_behind(&mut cluster, behind);
+    leave_behind(&mut cluster, behind, 40);
     cluster.start_node(behind).unwrap();
     await_arrival(&cluster, behind, 4 << 20);
     let mut client = scene::connect(&mut cluster);

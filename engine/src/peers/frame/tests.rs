@@ -64,7 +64,28 @@ fn frames() -> Vec<Frame> {
             page_size: PageSize::MIN,
             pages: vec![(PageNumber(0x0b02), Bytes::from_static(&[0x0b; 512]))],
         },
+        Frame::Compare(position),
+        Frame::Hashes {
+            at: position,
+            is_last: true,
+            hashes: vec![delta::hash(b"abc"), [0x0d; 16]],
+        },
+        Frame::Delta(golden_delta()),
     ]
+}
+
+/// With blocks of 4 bytes: a reused one, then "bytes" as an LZ4 block.
+fn golden_delta() -> Delta {
+    Delta {
+        at: Position {
+            file: 1,
+            offset: 0x0e01,
+        },
+        bytes: 9,
+        reused: 1,
+        is_compressed: true,
+        literals: Bytes::from_static(b"\x50bytes"),
+    }
 }
 
 fn read(mut bytes: &[u8]) -> std::io::Result<Frame> {
@@ -97,18 +118,31 @@ fn frames_are_read_as_they_were_written() {
 }
 
 #[test]
-fn a_chunk_is_the_same_however_it_is_written() {
-    let fill = |into: &mut [u8]| {
-        into[..5].copy_from_slice(b"bytes");
-        Ok::<_, ()>(5)
+fn a_delta_expands_only_if_its_parts_add_up() {
+    let expand = |change: fn(&mut Delta)| {
+        let mut delta = golden_delta();
+        change(&mut delta);
+        delta.expand(4, |at| (at.offset == 0x0e01).then_some(&b"own "[..]))
     };
-    let (bytes, length) = encode_chunk(1, 0x0601, fill).unwrap();
-    assert_eq!((bytes, length), (frames()[1].encode(), 5));
-    let (full, _) = encode_chunk(1, 0, |into| Ok::<_, ()>(into.len())).unwrap();
-    let Frame::Chunk { bytes, .. } = read(&full).unwrap() else {
-        panic!("no chunk");
-    };
-    assert_eq!(bytes.len(), CHUNK_BYTES_MAX);
+    assert_eq!(expand(|_| ()).unwrap(), b"own bytes");
+    let invalid: [fn(&mut Delta); 7] = [
+        |delta| delta.bytes = 8,
+        |delta| delta.bytes = 10,
+        |delta| delta.reused = 2,
+        |delta| delta.reused = 9,
+        |delta| delta.is_compressed = false,
+        |delta| delta.literals.truncate(3),
+        |delta| (delta.bytes, delta.is_compressed, delta.literals) = (3, false, Bytes::new()),
+    ];
+    for (number, change) in invalid.into_iter().enumerate() {
+        assert_eq!(expand(change), Err(FrameError::Content), "change {number}");
+    }
+    let bytes = CHUNK_BYTES_MAX as u32 + 1;
+    let too_long = Frame::Delta(Delta {
+        bytes,
+        ..golden_delta()
+    });
+    assert!(read(&too_long.encode()).is_err());
 }
 
 #[test]
@@ -162,7 +196,7 @@ fn heads_that_cannot_be_installed_are_refused() {
 proptest! {
     #[test]
     fn random_bodies_are_no_panic(
-        type_byte in 0..14u8, body in prop::collection::vec(any::<u8>(), 0..300),
+        type_byte in 0..16u8, body in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         let mut bytes = begin(type_byte);
         bytes.extend(body);
@@ -172,6 +206,20 @@ proptest! {
         {
             prop_assert_eq!(frame.encode(), bytes);
         }
+    }
+
+    #[test]
+    fn random_deltas_expand_to_their_length_or_fail(
+        bytes in 1..40_u32, reused in 0..64_u32, is_compressed: bool,
+        literals in prop::collection::vec(any::<u8>(), 0..20),
+    ) {
+        let at = Position::default();
+        let delta = Delta { at, bytes, reused, is_compressed, literals: literals.into() };
+        if let Ok(chunk) = delta.expand(4, |_| Some(&b"own "[..])) {
+            prop_assert_eq!(chunk.len(), bytes as usize);
+        }
+        let frame = Frame::Delta(delta);
+        prop_assert_eq!(read(&frame.encode()).unwrap(), frame);
     }
 
     #[test]

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::SnapshotHead;
 
-use crate::peers::frame::{self, Frame};
-use crate::storage::{Position, StagedFile, Staging, StagingArea};
+use super::own_blocks::OwnBlocks;
+use crate::peers::frame::{self, Frame, delta};
+use crate::storage::{Position, StagedFile, Staging, StagingArea, StorageError};
 
 /// A snapshot on its way in.
 #[derive(Debug)]
@@ -16,27 +17,32 @@ pub struct Arrival {
     head: SnapshotHead,
     staging: Staging,
     received_bytes: u64,
+    /// `None` if the leader sends plain chunks only.
+    own: Option<OwnBlocks>,
 }
 
 /// What a frame has led to.
 #[derive(Debug)]
 pub enum Progress {
-    /// The next frame is awaited.
-    Goes,
-    /// The leader is told this, and the next frame is awaited.
-    Says(Frame),
+    /// These frames are sent to the leader, and its next frame is awaited.
+    Responds(Vec<Frame>),
     /// Everything is here, durably. This is what it consists of: with the targets of the end of the
     /// copy, and without databases that were dropped meanwhile.
     Whole(SnapshotHead),
 }
 
 impl Arrival {
-    /// Goes on with what has arrived of this snapshot before, or begins anew. The leader is told
-    /// [`Arrival::position`].
+    /// Continues the earlier transfer of this snapshot, or starts over. Also returns the response
+    /// to the offer. `blocks_ahead` is the number of its own blocks that the member hashes ahead of
+    /// the transfer, or `None` if the leader does not understand hashes.
     ///
     /// # Errors
     /// The disk refuses.
-    pub fn begin(area: &StagingArea, head: SnapshotHead) -> Result<Self> {
+    pub fn begin(
+        area: &StagingArea,
+        head: SnapshotHead,
+        blocks_ahead: Option<usize>,
+    ) -> Result<(Self, Vec<Frame>)> {
         let mut bytes = Vec::new();
         frame::put_head(&mut bytes, &head);
         let bytes = Bytes::from(bytes);
@@ -44,11 +50,16 @@ impl Arrival {
             Some(staging) if *staging.head() == bytes => staging,
             _ => area.begin(bytes).map_err(Error::other)?,
         };
-        Ok(Self {
+        let at = staging.position();
+        let response = blocks_ahead.map_or(Frame::Resume(at), |_| Frame::Compare(at));
+        let mut arrival = Self {
             head,
             staging,
             received_bytes: 0,
-        })
+            own: blocks_ahead.map(|blocks| OwnBlocks::new(area.databases(), blocks)),
+        };
+        let frames = arrival.with_hashes(Some(response));
+        Ok((arrival, frames))
     }
 
     pub fn position(&self) -> Position {
@@ -61,42 +72,62 @@ impl Arrival {
     /// The disk refuses, or the frame does not follow on what was there.
     pub fn take(&mut self, frame: Frame) -> Result<Progress> {
         let at = self.position();
-        let due = self.head.file(at.file);
-        let due = due.map(|(database, suffix)| StagedFile {
+        let Some((database, suffix)) = self.head.file(at.file) else {
+            return match frame {
+                Frame::End { targets } if targets.len() == self.head.databases.len() => {
+                    self.save()?;
+                    Ok(Progress::Whole(self.whole(targets)))
+                }
+                _ => Err(nonsense()),
+            };
+        };
+        let due = StagedFile {
             database: database.id.0.0,
             suffix,
-        });
-        let done = match (frame, due) {
-            (
-                Frame::Chunk {
-                    file,
-                    offset,
-                    bytes,
-                },
-                Some(due),
-            ) if (file, offset) == (at.file, at.offset) => {
-                self.received_bytes += bytes.len() as u64;
-                let received = Frame::Received {
-                    bytes: self.received_bytes,
-                };
-                let written = self.staging.write(due, &bytes);
-                written.map(|()| Progress::Says(received))
+        };
+        let response = match frame {
+            Frame::Chunk {
+                file,
+                offset,
+                bytes,
+            } if (file, offset) == (at.file, at.offset) => self.write(due, &bytes),
+            Frame::Delta(delta) if delta.at == at => {
+                let own = self.own.as_ref().ok_or_else(nonsense)?;
+                let block_bytes = delta::block_bytes(database.page_size);
+                let bytes = delta.expand(block_bytes, |at| own.get(at))?;
+                self.write(due, &bytes)
             }
-            (Frame::FileEnd { file, bytes }, Some(due))
-                if (file, bytes) == (at.file, at.offset) =>
-            {
-                self.staging.end_file(due).map(|()| Progress::Goes)
+            Frame::FileEnd { file, bytes } if (file, bytes) == (at.file, at.offset) => {
+                self.staging.end_file(due).map(|()| None)
             }
-            (Frame::FileGone { file }, Some(due)) if file == at.file => {
-                self.staging.skip_file(due).map(|()| Progress::Goes)
-            }
-            (Frame::End { targets }, None) if targets.len() == self.head.databases.len() => {
-                let saved = self.staging.save();
-                saved.map(|()| Progress::Whole(self.whole(targets)))
+            Frame::FileGone { file } if file == at.file => {
+                self.staging.skip_file(due).map(|()| None)
             }
             _ => return Err(nonsense()),
         };
-        done.map_err(Error::other)
+        let response = response.map_err(Error::other)?;
+        Ok(Progress::Responds(self.with_hashes(response)))
+    }
+
+    /// Stages a chunk, and returns its acknowledgement.
+    fn write(
+        &mut self,
+        file: StagedFile,
+        chunk: &[u8],
+    ) -> std::result::Result<Option<Frame>, StorageError> {
+        self.staging.write(file, chunk)?;
+        self.received_bytes += chunk.len() as u64;
+        let bytes = self.received_bytes;
+        Ok(Some(Frame::Received { bytes }))
+    }
+
+    /// The response, followed by the hashes that are due.
+    fn with_hashes(&mut self, response: Option<Frame>) -> Vec<Frame> {
+        let mut frames = Vec::from_iter(response);
+        if let Some(own) = &mut self.own {
+            frames.extend(own.advance(&self.head, self.staging.position()));
+        }
+        frames
     }
 
     /// Makes what has arrived durable, so that the next connection goes on from here.

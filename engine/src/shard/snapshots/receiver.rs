@@ -5,9 +5,11 @@ use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringlite_raft::FormatLevel;
 use ringlite_replica::{SnapshotHead, SnapshotOutcome};
 
 use super::arrival::{Arrival, Progress, nonsense};
+use super::own_blocks::BLOCKS_AHEAD_MAX;
 use crate::executor;
 use crate::peers::frame::Frame;
 use crate::shard::Shard;
@@ -81,12 +83,14 @@ impl Drop for WritingRight<'_> {
 
 impl Shard {
     /// Receives a snapshot on a connection that a leader has dialled, and has it installed.
-    pub(crate) async fn receive_snapshot(&self, stream: Stream) {
-        receive(self, stream).await;
+    /// `understood` is the leader's highest format level.
+    pub(crate) async fn receive_snapshot(&self, stream: Stream, understood: FormatLevel) {
+        let level = understood.min(self.peers().identity().format_level_max);
+        receive(self, stream, level).await;
     }
 }
 
-async fn receive(shard: &Shard, mut stream: Stream) {
+async fn receive(shard: &Shard, mut stream: Stream, level: FormatLevel) {
     let arrivals = Rc::clone(shard.arrivals());
     let Some(right) = arrivals.enter().await else {
         return;
@@ -94,12 +98,12 @@ async fn receive(shard: &Shard, mut stream: Stream) {
     let ended = async {
         stream.set_read_timeout(Some(READ_TIMEOUT));
         stream.set_write_timeout(Some(READ_TIMEOUT));
-        match receive_all(shard, &mut stream, &right).await {
-            Ok(()) => send(&mut stream, &Frame::Done).await,
+        match receive_all(shard, &mut stream, &right, level).await {
+            Ok(()) => send(&mut stream, &[Frame::Done]).await,
             Err(error) => {
                 let reason = error.to_string();
                 // Most likely the connection is broken.
-                let _ = send(&mut stream, &Frame::Refused { reason }).await;
+                let _ = send(&mut stream, &[Frame::Refused { reason }]).await;
                 Err(error)
             }
         }
@@ -129,11 +133,17 @@ async fn discard_deserted(arrivals: Rc<Arrivals>, number: u64, time: Duration) {
     }
 }
 
-async fn send(stream: &mut Stream, frame: &Frame) -> Result<()> {
-    stream.write_all(&frame.encode()).await
+async fn send(stream: &mut Stream, frames: &[Frame]) -> Result<()> {
+    let frames: Vec<_> = frames.iter().map(Frame::encode).collect();
+    stream.write_all(&frames.concat()).await
 }
 
-async fn receive_all(shard: &Shard, stream: &mut Stream, right: &WritingRight<'_>) -> Result<()> {
+async fn receive_all(
+    shard: &Shard,
+    stream: &mut Stream,
+    right: &WritingRight<'_>,
+    level: FormatLevel,
+) -> Result<()> {
     let Frame::Offer(head) = Frame::read(stream).await? else {
         return Err(nonsense());
     };
@@ -143,15 +153,16 @@ async fn receive_all(shard: &Shard, stream: &mut Stream, right: &WritingRight<'_
     }
     let base = head.base.index;
     let begun_in = area.clone();
-    let begin = move || Arrival::begin(&begun_in, head);
-    let arrival = executor::unblock_write(begin).await?;
+    let blocks_ahead = (level >= FormatLevel::COMPRESSION).then_some(BLOCKS_AHEAD_MAX);
+    let begin = move || Arrival::begin(&begun_in, head, blocks_ahead);
+    let (arrival, response) = executor::unblock_write(begin).await?;
     let at = arrival.position();
     let (file, offset) = (at.file, at.offset);
     info!("a snapshot of everything up to {base} goes on at file {file}, offset {offset}");
     let mut arrival = Arriving {
         arrival: Some(arrival),
     };
-    send(stream, &Frame::Resume(at)).await?;
+    send(stream, &response).await?;
     let arrived = arrival.receive_files(stream, right).await;
     if arrived.is_err() {
         // The next connection goes on from here.
@@ -210,8 +221,8 @@ impl Arriving {
             let superseded = async { Err(right.superseded().await) };
             let frame = futures_lite::future::or(Frame::read(stream), superseded).await?;
             match self.blocking(move |arrival| arrival.take(frame)).await? {
-                Progress::Goes => {}
-                Progress::Says(frame) => send(stream, &frame).await?,
+                Progress::Responds(frames) if frames.is_empty() => {}
+                Progress::Responds(frames) => send(stream, &frames).await?,
                 Progress::Whole(head) => return Ok(head),
             }
         }

@@ -1,13 +1,11 @@
 //! The leader's end: reads the files of its databases while they are written, and sends them.
 //!
-//! **Commits go on.** At most [`WINDOW_BYTES`] are on their way, so that what a slow member, or its
-//! disk, cannot take is not read either; and slices leave no faster than the rate that the node was
-//! given, so that the disk and the network have time for the log. Between two slices the core is
-//! free.
+//! **Commits continue.** The [window](super::window) bounds the bytes in flight, and the rate limit
+//! bounds the bytes per second on the wire, so that the network has time for the log. Reading,
+//! hashing and compression run on the blocking pool.
 
 use std::fs::File;
 use std::io::Result;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,17 +14,15 @@ use std::time::{Duration, Instant};
 use ringlite_raft::NodeId;
 use ringlite_replica::{Input, NodeAddress, SnapshotHead};
 
+use super::{Departure, read_slice};
 use crate::executor;
-use crate::peers::frame::{self, Frame};
+use crate::peers::frame::Frame;
 use crate::peers::handshake::Purpose;
 use crate::shard::Shard;
 use crate::shard::snapshots::Sent;
 use crate::storage::Position;
 use crate::tls;
 
-/// What may be sent and not be acknowledged: enough for the rate over a network round trip of ten
-/// milliseconds.
-const WINDOW_BYTES: u64 = 1 << 20;
 /// Between two attempts to reach the member.
 const REDIAL_AFTER: Duration = Duration::from_millis(200);
 /// How long the next answer may take, syncs and the installation included.
@@ -54,6 +50,7 @@ pub(crate) async fn send(
         bytes_per_second: bytes_per_second.max(1),
         next_slice_at: Instant::now(),
         sent: Position::default(),
+        wire_bytes: 0,
         furthest: Position::default(),
         progressed_at: Instant::now(),
     };
@@ -67,7 +64,11 @@ pub(crate) async fn send(
     shard.snapshots.sent.borrow_mut().insert(to.id, sent);
     let is_installed = loop {
         match stream.attempt(&to).await {
-            Ok(()) => break true,
+            Ok(()) => {
+                let sent = stream.wire_bytes;
+                info!("the snapshot for {to} is complete: sent {sent} bytes for files of {of}");
+                break true;
+            }
             Err(error) if stream.progressed_at.elapsed() > IDLE_TIME_MAX => {
                 warn!(
                     "the snapshot for {to} is given up, as it has got no further for \
@@ -99,6 +100,8 @@ struct Stream {
     next_slice_at: Instant,
     /// Everything before it has been sent at least once.
     sent: Position,
+    /// The size of all chunks sent, as encoded.
+    wire_bytes: u64,
     /// How far it has come at the most, and when that was. What a member takes again does not
     /// count: its disk may refuse the same place each time.
     furthest: Position,
@@ -108,12 +111,12 @@ struct Stream {
 /// One connection of a snapshot, which may take several.
 struct SnapshotConnection {
     stream: tls::Stream,
-    sent_bytes: u64,
-    received_bytes: u64,
+    departure: Departure,
+    opened_at: Instant,
 }
 
 impl Stream {
-    /// The member has acknowledged something while this was to be sent next.
+    /// The member has acknowledged everything before `at`.
     fn has_got_to(&mut self, at: Position) {
         if at > self.furthest {
             (self.furthest, self.progressed_at) = (at, Instant::now());
@@ -129,24 +132,25 @@ impl Stream {
 
     /// Sends the rest of the snapshot on one connection.
     async fn attempt(&mut self, to: &NodeAddress) -> Result<()> {
-        let stream = self.shard.peers().dial(to, Purpose::Snapshot).await?;
+        let mut stream = self.shard.peers().dial(to, Purpose::Snapshot).await?;
         stream.set_read_timeout(Some(ANSWER_TIMEOUT));
         stream.set_write_timeout(Some(ANSWER_TIMEOUT));
+        let offer = Frame::Offer(self.head.clone()).encode();
+        stream.write_all(&offer).await?;
+        let response = Frame::read(&mut stream).await?;
+        let Some(departure) = Departure::begin(&response) else {
+            return ended(response);
+        };
         let mut connection = SnapshotConnection {
             stream,
-            sent_bytes: 0,
-            received_bytes: 0,
+            departure,
+            opened_at: Instant::now(),
         };
-        let offer = Frame::Offer(self.head.clone()).encode();
-        connection.stream.write_all(&offer).await?;
-        let mut at = match Frame::read(&mut connection.stream).await? {
-            Frame::Resume(position) => position,
-            other => return ended(other),
-        };
-        while let Some((database, suffix)) = self.head.file(at.file) {
+        while let Some((database, suffix)) = self.head.file(connection.departure.position().file) {
+            let at = connection.departure.position();
             let id = database.id;
             let end = match self.shard.open_database_file(id, suffix)? {
-                Some(file) => self.send_file(&mut connection, file, at).await?,
+                Some(file) => self.send_file(&mut connection, file).await?,
                 // Nothing in the log would tell the member that the database has ended.
                 None if self.shard.with_replica(|replica| replica.has_database(id)) => {
                     return Err(refused(format!(
@@ -154,13 +158,10 @@ impl Stream {
                         database.name
                     )));
                 }
-                None => Frame::FileGone { file: at.file },
+                None => Frame::FileGone { file: at.file }.encode(),
             };
-            connection.stream.write_all(&end.encode()).await?;
-            at = Position {
-                file: at.file + 1,
-                offset: 0,
-            };
+            connection.stream.write_all(&end).await?;
+            connection.departure.file_sent();
         }
         let id = self.head.id;
         let targets = self
@@ -169,63 +170,70 @@ impl Stream {
             .ok_or_else(|| refused(UNWANTED.into()))?;
         let end = Frame::End { targets }.encode();
         connection.stream.write_all(&end).await?;
-        loop {
-            match Frame::read(&mut connection.stream).await? {
-                Frame::Received { .. } => self.has_got_to(at),
-                other => return ended(other),
-            }
-        }
+        while !self.receive(&mut connection).await? {}
+        Ok(())
     }
 
-    /// Sends a file from a position to its end, wherever that is by then; returns what tells of it.
+    /// Takes the member's next frame. Returns whether it reports that the snapshot is installed.
+    async fn receive(&mut self, connection: &mut SnapshotConnection) -> Result<bool> {
+        let frame = Frame::read(&mut connection.stream).await?;
+        if matches!(frame, Frame::Done | Frame::Refused { .. }) {
+            return ended(frame).map(|()| true);
+        }
+        let now = connection.opened_at.elapsed();
+        if let Some(staged) = connection.departure.take(&self.head, &frame, now)? {
+            self.has_got_to(staged);
+        }
+        Ok(false)
+    }
+
+    /// Sends the rest of a file, wherever its end is by then. Returns the frame that ends it.
     async fn send_file(
         &mut self,
         connection: &mut SnapshotConnection,
         file: File,
-        mut at: Position,
-    ) -> Result<Frame> {
+    ) -> Result<Vec<u8>> {
         let file = Arc::new(file);
         loop {
             self.pace().await;
             if !self.is_wanted() {
                 return Err(refused(UNWANTED.into()));
             }
-            let read = Arc::clone(&file);
-            let slice = executor::unblock(move || {
-                frame::encode_chunk(at.file, at.offset, |into| {
-                    read_slice(&read, at.offset, into)
-                })
-            })
-            .await;
-            let (slice, bytes) = slice.inspect_err(|error| self.note_unreadable(at, error))?;
+            let now = connection.opened_at.elapsed();
+            let Some(slice) = connection.departure.next_slice(&self.head, now) else {
+                self.receive(connection).await?;
+                continue;
+            };
+            let (at, file) = (slice.at, Arc::clone(&file));
+            // A checkpoint may write concurrently. The log has every page that it tears or updates.
+            let encoded = executor::unblock(move || {
+                let (frame, bytes) = slice.encode(read_slice(&file, at.offset, slice.bytes)?);
+                Ok((frame.encode(), bytes))
+            });
+            let encoded = encoded.await;
+            let (frame, bytes) = encoded.inspect_err(|error| self.note_unreadable(at, error))?;
             if bytes == 0 {
-                return Ok(Frame::FileEnd {
-                    file: at.file,
-                    bytes: at.offset,
-                });
+                return Ok(frame);
             }
-            connection.stream.write_all(&slice).await?;
-            connection.sent_bytes += bytes as u64;
-            at.offset += bytes as u64;
-            if at > self.sent {
-                self.sent = at;
-                let mut all = self.shard.snapshots.sent.borrow_mut();
-                all.entry(self.to).or_default().bytes += bytes as u64;
-            }
-            let time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            self.next_slice_at = self.next_slice_at.max(Instant::now() - time) + time;
-            while connection.sent_bytes - connection.received_bytes >= WINDOW_BYTES {
-                match Frame::read(&mut connection.stream).await? {
-                    Frame::Received { bytes }
-                        if (connection.received_bytes..=connection.sent_bytes).contains(&bytes) =>
-                    {
-                        connection.received_bytes = bytes;
-                        self.has_got_to(at);
-                    }
-                    other => ended(other)?,
-                }
-            }
+            let now = connection.opened_at.elapsed();
+            connection.departure.chunk_sent(bytes, frame.len(), now);
+            connection.stream.write_all(&frame).await?;
+            self.count(at, bytes, frame.len());
         }
+    }
+
+    /// Counts a chunk towards the reported progress and the rate limit.
+    fn count(&mut self, at: Position, file_bytes: usize, wire_bytes: usize) {
+        let end = at.after(file_bytes);
+        if end > self.sent {
+            let new_bytes = end.offset - self.sent.max(at).offset;
+            self.sent = end;
+            let mut all = self.shard.snapshots.sent.borrow_mut();
+            all.entry(self.to).or_default().bytes += new_bytes;
+        }
+        self.wire_bytes += wire_bytes as u64;
+        let time = Duration::from_secs_f64(wire_bytes as f64 / self.bytes_per_second as f64);
+        self.next_slice_at = self.next_slice_at.max(Instant::now() - time) + time;
     }
 
     /// A database whose file cannot be read here is repaired, after which another attempt gets
@@ -256,22 +264,6 @@ fn bytes_in(directory: &Path) -> u64 {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
     bytes.sum()
-}
-
-/// What the file has at `offset`, at most as much as there is room for; nothing at its end. A
-/// backfill may write at the same time: what is torn by that, or is newer than the rest, the log
-/// has whole.
-fn read_slice(file: &File, offset: u64, into: &mut [u8]) -> Result<usize> {
-    let mut done = 0;
-    while let Some(rest) = into.get_mut(done..).filter(|rest| !rest.is_empty()) {
-        match file.read_at(rest, offset + done as u64) {
-            Ok(0) => break,
-            Ok(bytes) => done += bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(done)
 }
 
 /// What the member has said in place of going on.

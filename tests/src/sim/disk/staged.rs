@@ -2,6 +2,8 @@
 //! synced.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use ringlite::internals::shard_directory::StagingArea;
@@ -35,6 +37,14 @@ impl Staged {
     /// Everything that is here was synced, or a restart has found it.
     pub(crate) fn note_safe(&mut self) {
         self.safe = self.files().into_iter().collect();
+    }
+
+    /// Reads a part of a staged file.
+    pub(crate) fn read(&self, name: &str, offset: u64, length: usize) -> Vec<u8> {
+        let file = File::open(self.directory.join(name)).expect("a staged file");
+        let mut bytes = vec![0; length];
+        file.read_exact_at(&mut bytes, offset).expect("a chunk");
+        bytes
     }
 
     fn files(&self) -> Vec<(PathBuf, u64)> {

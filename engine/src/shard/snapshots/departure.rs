@@ -1,0 +1,172 @@
+//! The leader's state of one snapshot connection: what to read next, and how to encode it. It does
+//! no IO, and is shared with the simulator.
+
+use std::collections::BTreeMap;
+use std::io::Result;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ringlite_replica::SnapshotHead;
+
+use super::arrival::nonsense;
+use super::own_blocks::BLOCKS_AHEAD_MAX;
+use super::window::Window;
+use crate::peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
+use crate::peers::frame::{CHUNK_BYTES_MAX, Frame};
+use crate::storage::Position;
+
+/// An outgoing snapshot on one connection. Times are measured from any fixed instant.
+#[derive(Debug)]
+pub struct Departure {
+    at: Position,
+    window: Window,
+    /// `None` if the member takes plain chunks only.
+    member: Option<MemberHashes>,
+}
+
+/// The hashes of the member's blocks that the transfer has not passed yet.
+#[derive(Debug)]
+struct MemberHashes {
+    hashes: BTreeMap<Position, BlockHash>,
+    /// The member has sent all hashes before this position.
+    end: Position,
+}
+
+/// The part of a file to read for the next frame.
+#[derive(Debug)]
+pub struct Slice {
+    pub at: Position,
+    /// The most to read.
+    pub bytes: usize,
+    block_bytes: usize,
+    literal_bytes_max: usize,
+    hashes: Option<Vec<BlockHash>>,
+}
+
+impl Departure {
+    /// Starts from the member's response to the offer; `None` if that is not a position.
+    pub fn begin(response: &Frame) -> Option<Self> {
+        let (at, member) = match *response {
+            Frame::Resume(at) => (at, None),
+            Frame::Compare(end) => {
+                let hashes = BTreeMap::new();
+                (end, Some(MemberHashes { hashes, end }))
+            }
+            _ => return None,
+        };
+        let window = Window::new();
+        Some(Self { at, window, member })
+    }
+
+    /// The next position to send.
+    pub fn position(&self) -> Position {
+        self.at
+    }
+
+    /// Takes hashes or an acknowledgement. For the latter, returns how far the member has staged.
+    ///
+    /// # Errors
+    /// The frame is of another type, or out of order.
+    pub fn take(
+        &mut self,
+        head: &SnapshotHead,
+        frame: &Frame,
+        now: Duration,
+    ) -> Result<Option<Position>> {
+        match (frame, &mut self.member) {
+            (Frame::Received { bytes }, _) => {
+                let staged = self.window.acknowledged(*bytes, now);
+                staged.map(Some).ok_or_else(nonsense)
+            }
+            (
+                Frame::Hashes {
+                    at,
+                    is_last,
+                    hashes,
+                },
+                Some(member),
+            ) if (member.end..=member.end.max(self.at)).contains(at) => {
+                let (database, _) = head.file(at.file).ok_or_else(nonsense)?;
+                let block_bytes = delta::block_bytes(database.page_size);
+                let positions = (0..).map(|number| at.after(number * block_bytes));
+                member.hashes.extend(positions.zip(hashes.iter().copied()));
+                member.hashes = member.hashes.split_off(&self.at);
+                member.end = match is_last {
+                    true => at.next_file(),
+                    false => at.after(hashes.len() * block_bytes),
+                };
+                let is_bounded = member.hashes.len() <= BLOCKS_AHEAD_MAX;
+                is_bounded.then_some(None).ok_or_else(nonsense)
+            }
+            _ => Err(nonsense()),
+        }
+    }
+
+    /// The next slice to read. `None` while a frame from the member is needed, or after all files.
+    pub fn next_slice(&mut self, head: &SnapshotHead, now: Duration) -> Option<Slice> {
+        let at = self.at;
+        let block_bytes = delta::block_bytes(head.file(at.file)?.0.page_size);
+        if self.member.as_ref().is_some_and(|member| member.end <= at) {
+            return None;
+        }
+        let literal_bytes_max = self.window.chunk_bytes(now)?;
+        let mut slice = Slice {
+            at,
+            bytes: CHUNK_BYTES_MAX.min(literal_bytes_max.next_multiple_of(block_bytes)),
+            block_bytes,
+            literal_bytes_max,
+            hashes: None,
+        };
+        if let Some(member) = &self.member {
+            let positions = (0..REUSED_BLOCKS_MAX).map(|number| at.after(number * block_bytes));
+            let hashes = positions.map_while(|at| member.hashes.get(&at).copied());
+            let hashes: Vec<_> = hashes.collect();
+            if !hashes.is_empty() {
+                slice.bytes = hashes.len() * block_bytes;
+            }
+            slice.hashes = Some(hashes);
+        }
+        Some(slice)
+    }
+
+    /// Records a chunk that carries `file_bytes` in a frame of `wire_bytes`.
+    pub fn chunk_sent(&mut self, file_bytes: usize, wire_bytes: usize, now: Duration) {
+        self.at = self.at.after(file_bytes);
+        self.window.sent(self.at, file_bytes, wire_bytes, now);
+    }
+
+    /// Records that the current file has ended, or is gone.
+    pub fn file_sent(&mut self) {
+        self.at = self.at.next_file();
+    }
+}
+
+impl Slice {
+    /// Hashes and compresses the bytes that were read, and returns the frame with the number of
+    /// them that it carries. If none were read, the frame ends the file.
+    pub fn encode(&self, read: Vec<u8>) -> (Frame, usize) {
+        let Position { file, offset } = self.at;
+        let length = read.len();
+        match &self.hashes {
+            _ if read.is_empty() => {
+                let bytes = offset;
+                (Frame::FileEnd { file, bytes }, 0)
+            }
+            Some(hashes) => {
+                let limit = self.literal_bytes_max;
+                let delta = Delta::new(self.at, &read, self.block_bytes, hashes, limit);
+                let length = delta.bytes as usize;
+                (Frame::Delta(delta), length)
+            }
+            None => {
+                let bytes = Bytes::from(read);
+                let chunk = Frame::Chunk {
+                    file,
+                    offset,
+                    bytes,
+                };
+                (chunk, length)
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! A returning member receives only the pages of a snapshot that differ from its own.
+//!
+//! `SNAPSHOT_DELTA_MEGABYTES` sets the size of the database (default 16).
+
+use ringlite::Value;
+use ringlite_tests::nodes::{Nodes, wait_until};
+use ringlite_tests::proxy::Proxy;
+use ringlite_tests::{process, scene};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const DATABASE: &str = "app";
+const LEADER: usize = 0;
+/// Each row fills one page.
+const ROWS_PER_MEGABYTE: usize = 256;
+/// The log is compacted after each checkpoint.
+const ARGUMENTS: [&str; 4] = ["--wal-size", "64KiB", "--log-window", "0"];
+
+/// Changes 1 % of the pages while a member is down, and returns all bytes that the member then
+/// receives until it is up to date. `levels` are the highest format levels of leader and member.
+fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let arguments = levels.map(|level| [&ARGUMENTS[..], &["--format-level-max", level]].concat());
+    // Alone, the leader would raise the cluster's level beyond that of an older member.
+    let oldest = &arguments[usize::from(levels[1] < levels[0])];
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), oldest);
+    nodes.set_arguments(&arguments[1]);
+    let mut proxy = None;
+    let member = nodes.add(|listen| proxy.insert(Proxy::before(listen)).address.clone());
+    let proxy = proxy.unwrap();
+    nodes.join_as(member);
+    nodes.wait_for_roles([1, 1, 0]);
+    let mut client = nodes.leader();
+    client.open(DATABASE).unwrap();
+    let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, data BLOB)";
+    client.execute(table, &[]).unwrap();
+    let insert = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) \
+                  INSERT INTO t (data) SELECT randomblob(4000) FROM n";
+    for _ in 0..megabytes {
+        let rows = Value::Integer(ROWS_PER_MEGABYTE as i64);
+        client.execute(insert, &[rows]).unwrap();
+    }
+    nodes.assert_identical(DATABASE);
+    // A clean stop checkpoints, so that the file lacks nothing but the following changes.
+    nodes.stop(member);
+    let stopped_at = client.digest(DATABASE, 0).unwrap().applied;
+
+    let changed = megabytes * ROWS_PER_MEGABYTE / 100;
+    let update = "UPDATE t SET data = randomblob(4000) \
+                  WHERE id IN (SELECT id FROM t ORDER BY random() LIMIT ?)";
+    let done = client.execute(update, &[Value::Integer(changed as i64)]);
+    done.unwrap();
+    assert_eq!(
+        scene::integer(&mut client, "SELECT changes()"),
+        changed as i64
+    );
+    // The leader's restart compacts its log, and ends a snapshot that would retain it.
+    nodes.stop(LEADER);
+    nodes.set_arguments(&arguments[0]);
+    nodes.restart(LEADER);
+    nodes.set_arguments(&arguments[1]);
+    assert!(nodes.leader().digest(DATABASE, 0).unwrap().applied > stopped_at);
+
+    let (bytes_before, log_before) = (proxy.received_bytes(), nodes.words(member).len());
+    nodes.restart(member);
+    wait_until("a snapshot is installed", || {
+        let log = nodes.words(member).split_off(log_before);
+        log.contains("was installed").then_some(()).ok_or(log)
+    });
+    nodes.assert_identical(DATABASE);
+    proxy.received_bytes() - bytes_before
+}
+
+#[test]
+fn a_member_receives_little_more_than_the_changed_pages() {
+    let megabytes = process::size("SNAPSHOT_DELTA_MEGABYTES", 16);
+    let received = catch_up(megabytes, ["5", "5"]);
+    println!("a member with {megabytes} MiB received {received} bytes");
+    let limit = ((megabytes as u64) << 20) * 30 / 1024;
+    assert!(received < limit, "{received} bytes");
+}
+
+#[test]
+fn whole_files_are_sent_if_either_node_is_older() {
+    for levels in [["5", "4"], ["4", "5"]] {
+        let received = catch_up(1, levels);
+        assert!(received > 1 << 20, "{levels:?}: {received} bytes");
+    }
+}

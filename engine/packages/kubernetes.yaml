@@ -69,7 +69,7 @@ spec:
           args:
             # dqlite clients are redirected to this name. For those in other namespaces, use
             # $(NAME).ringlite.NAMESPACE.svc:9001.
-            - --address=$(NAME).ringlite:9001
+            - --advertise-address=$(NAME).ringlite:9001
             - --expect=3
             - --discover=dns:ringlite:9001
           ports:

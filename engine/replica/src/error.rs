@@ -160,8 +160,8 @@ impl Error {
     pub fn stopped_by_operator() -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_INTERRUPT,
-            message: "an operator has stopped the transaction (ringlite cluster stop), and it was \
-                      rolled back"
+            message: "an operator has stopped the transaction (ringlite cluster cancel), and it \
+                      was rolled back"
                 .into(),
         }
     }
@@ -216,7 +216,7 @@ impl Error {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
             message: "snapshot too old: this read has held its snapshot for longer than the limit \
-                 that --read-time sets, and was ended so that old pages can be let go; run it \
+                 that --read-timeout sets, and was ended so that old pages can be let go; run it \
                  again"
                 .into(),
         }

@@ -14,46 +14,46 @@ use crate::wire::backup_head::BackupHead;
 /// How often a copy or an upload is begun anew because the leader has changed.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Copy a database into a file while writing goes on
+/// Back up a database to a SQLite file without blocking writes
 ///
-/// The file is a SQLite database: the state of one moment, which has everything that was committed
-/// before the command began. It is written to FILE.partial and appears when it is whole.
+/// The backup is a consistent snapshot that includes everything committed before the command
+/// started. It is written to FILE.partial and renamed when complete.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// The name of the database
+    /// The database name
     #[arg(value_name = "DB")]
     database: String,
-    /// The file; one that is there is replaced. With -, the copy goes to standard output, and is
-    /// complete only if the exit status is 0
+    /// The output file, replaced if it exists; - for standard output
+    ///
+    /// A backup on standard output is complete only if the exit status is 0.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Copy what the first node named has applied, whether it leads or not, which spares the leader
-    /// the work; the newest commits may be missing
+    /// Back up from the first listed node instead of the leader; recent commits may be missing
     #[arg(long)]
     local: bool,
 }
 
-/// Make a SQLite file, or a dump, a database of the cluster
+/// Restore a database from a SQLite file or a SQL dump
 ///
-/// The file may have any page size, and be in rollback-journal or WAL mode. A dump is made into
-/// such a file first, in TMPDIR. Nothing of it is to be seen before all of it is on the disks of a
-/// majority; if the command is interrupted, nothing has happened.
+/// The file may have any page size, and be in rollback-journal or WAL mode. A dump is first
+/// converted to a SQLite file in TMPDIR. The restore is atomic: the database becomes visible only
+/// when all of it is durable on a quorum.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// The name of the database
+    /// The database name
     #[arg(value_name = "DB")]
     database: String,
-    /// The file; - is standard input, which is kept in TMPDIR meanwhile
+    /// The input file; - for standard input, which is buffered in TMPDIR
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Replace the database if there is one of this name; what is open on it is ended
+    /// Replace an existing database of this name, and abort its open transactions
     #[arg(long)]
     replace: bool,
-    /// Do not examine the file with PRAGMA quick_check first
+    /// Skip the PRAGMA quick_check of the file
     #[arg(long)]
     no_check: bool,
 }

@@ -21,24 +21,24 @@ const AUTHORITY_NAME: &str = "Ringlite authority";
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 const AUTHORITY_DAYS: u32 = 3_650;
 
-/// Make certificates for TLS: of an authority, and of the nodes and clients that it signs
+/// Generate a certificate authority (CA) and TLS certificates for nodes and clients
 ///
-/// The authority of an earlier call in the same directory signs the new ones, too. Whoever has
-/// ca.key can make certificates: keep it where no node runs.
+/// If DIR already contains a CA, that CA signs the new certificates. Anyone with ca.key can issue
+/// certificates, so do not store it on a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertificatesArgs {
-    /// Where the files are written
+    /// The output directory
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// By which name or IP address a node is reached; several of one node with commas
+    /// Create a node certificate for these comma-separated host names or IP addresses
     ///
-    /// Can be given several times: each makes a certificate, which is named after the first.
+    /// Repeat the option for each node. The files are named after the node's first host.
     #[arg(long, value_name = "HOST[,HOST...]")]
     host: Vec<String>,
-    /// The name of a client that is to have a certificate; can be given several times
+    /// Create a client certificate with this name; may be repeated
     #[arg(long, value_name = "NAME")]
     client: Vec<String>,
-    /// For how many days nodes and clients can use them
+    /// Validity of node and client certificates, in days
     #[arg(long, value_name = "N", default_value_t = 825)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
     days: u32,

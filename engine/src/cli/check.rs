@@ -28,12 +28,12 @@ const FAST_CLOCKS: [&str; 4] = [
 ];
 const CLOCK: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
 
-/// Tell whether a node would be fast here, and what to change
+/// Check this machine's disk and kernel for performance problems, and suggest fixes
 ///
-/// It writes to the disk for a second, into a file that it removes.
+/// Writes to a temporary file for about a second.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Where the node's data would be; it need not exist yet
+    /// The intended data directory; it need not exist yet
     #[arg(value_name = "DIR", default_value = ".")]
     directory: PathBuf,
 }

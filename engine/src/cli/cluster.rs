@@ -1,5 +1,4 @@
-//! `ringlite cluster`: what one node says about the cluster and its copies; members changed;
-//! databases made and dropped.
+//! `ringlite cluster`: status, membership changes, and creating and dropping databases.
 
 use std::io::{self, IsTerminal as _, Read as _, Write};
 use std::time::Duration;
@@ -11,52 +10,56 @@ use rustix::pipe::{SpliceFlags, tee};
 
 use super::members::{self, Change, RoleArgument};
 use super::output::{Format, print_json, print_object_table, print_table};
-use super::{Nodes, tls};
+use super::{ADDRESS_ARGUMENT, Nodes, default_to_local_node, tls};
 use crate::client::{Client, ClientError, ClientOptions, DatabaseDigest};
 use crate::wire::DatabaseEntry;
 
 /// How long an answer may take that somebody pipes into the command.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Look at a cluster and change its members; create and drop databases
+/// Show cluster status, change membership, and create and drop databases
 ///
-/// On a terminal the answers are tables, otherwise JSON.
+/// Output is tables on a terminal, and JSON otherwise.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClusterArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     command: ClusterCommand,
 }
 
-/// Whom a question is for.
+/// The node to query, and the output format.
 #[derive(Clone, Debug, clap::Args)]
 struct Asked {
-    /// The address of the node to ask, whether it leads or not
-    #[arg(value_name = "ADDR")]
+    /// Address of the node to query; it need not be the leader
+    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR")]
     address: String,
-    /// Print JSON on a terminal too
+    /// Print JSON even on a terminal
     #[arg(long)]
     json: bool,
 }
 
-/// A question to a node, or a change for the leader.
+/// A query for one node, or a change for the leader.
 #[derive(Clone, Debug, clap::Subcommand)]
 enum ClusterCommand {
-    /// Show the state of a node, and of all members
+    /// Show the cluster's health, its members and the state of a node
+    ///
+    /// The exit status is 0 if the node responds, even if the cluster is unhealthy.
+    #[command(mut_args(default_to_local_node))]
     Status {
         #[command(flatten)]
         asked: Asked,
     },
-    /// List the databases of a node, with their sizes in bytes
+    /// List a node's databases with their sizes in bytes
+    #[command(mut_args(default_to_local_node))]
     Databases {
         #[command(flatten)]
         asked: Asked,
     },
-    /// Show the digest of a node's copy of a database; equal copies have equal digests
+    /// Print a checksum of a node's copy of a database, to compare replicas
     Digest {
         #[command(flatten)]
         asked: Asked,
-        /// The name of the database
+        /// The database name
         #[arg(value_name = "DB")]
         database: String,
         /// Wait until the node has applied the log up to this index
@@ -65,78 +68,79 @@ enum ClusterCommand {
     },
     /// Create an empty database
     ///
-    /// Without this, a database is created on its first use, with pages of 4096 bytes.
+    /// Databases are also created automatically on first use, with a page size of 4096 bytes.
     Create {
         #[command(flatten)]
         nodes: Nodes,
-        /// The name of the database
+        /// The database name
         #[arg(value_name = "DB")]
         database: String,
-        /// The size of its pages in bytes, for ever: a power of two from 512 to 65536
+        /// Page size in bytes: a power of two from 512 to 65536
         #[arg(long, value_name = "N", default_value_t = 4096)]
         page_size: u32,
     },
-    /// Drop a database, with all that is in it, on all nodes
+    /// Delete a database and all its data on all nodes
     Drop {
         #[command(flatten)]
         nodes: Nodes,
-        /// The name of the database
+        /// The database name
         #[arg(value_name = "DB")]
         database: String,
-        /// Do not ask on a terminal
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Stop what writes in a database now, such as a VACUUM, and roll it back
+    /// Cancel and roll back a database's current write transaction, such as a VACUUM
     ///
-    /// `ringlite cluster status` shows long work.
-    Stop {
+    /// `ringlite cluster status` lists long-running transactions.
+    #[command(alias = "stop")]
+    Cancel {
         #[command(flatten)]
         nodes: Nodes,
-        /// The name of the database
+        /// The database name
         #[arg(value_name = "DB")]
         database: String,
     },
-    /// Make a place for a node that will join
+    /// Add a member before its node is started
     ///
-    /// A node that is started with --join makes its own.
+    /// A node that is started with --join adds itself, and does not need this.
     Add {
         #[command(flatten)]
         nodes: Nodes,
-        /// Where the node will be reached
+        /// The new node's advertised address
         #[arg(value_name = "HOST:PORT")]
         address: String,
-        /// The id that it will have [default: the leader chooses]
+        /// The new node's id [default: assigned by the leader]
         #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
         id: u64,
     },
-    /// Give a member a role, or let the leader choose again
+    /// Assign a role to a member, or return it to automatic assignment
     ///
-    /// The member keeps the role under every leader. The leader keeps the numbers of voters and
-    /// standbys: if there are too many, another one steps back.
+    /// The role persists across leader changes. The leader maintains the target numbers of voters
+    /// and standbys, and demotes another member if there are too many.
     Assign {
         #[command(flatten)]
         nodes: Nodes,
-        /// Its id or address
+        /// The member's id or address
         #[arg(value_name = "MEMBER")]
         member: String,
-        /// Its role; auto takes back what was assigned
+        /// The new role
         #[arg(value_enum)]
         role: RoleArgument,
     },
-    /// Remove a member for ever; its node stops serving
+    /// Remove a member permanently; its node stops serving requests
     Remove {
         #[command(flatten)]
         nodes: Nodes,
-        /// Its id or address
+        /// The member's id or address
         #[arg(value_name = "MEMBER")]
         member: String,
     },
-    /// Hand leadership over to another voter
+    /// Transfer leadership to another voter
     Transfer {
         #[command(flatten)]
         nodes: Nodes,
-        /// Its id or address [default: the one with the most of the log]
+        /// The new leader's id or address [default: the most up-to-date voter]
         #[arg(value_name = "MEMBER")]
         to: Option<String>,
     },
@@ -207,7 +211,7 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), ClusterError> {
             }
             Ok(nodes.leader()?.drop_database(&database)?)
         }
-        ClusterCommand::Stop { nodes, database } => Ok(nodes.leader()?.stop_writer(&database)?),
+        ClusterCommand::Cancel { nodes, database } => Ok(nodes.leader()?.stop_writer(&database)?),
         ClusterCommand::Add { nodes, address, id } => {
             members::change(&nodes, &Change::Add { address, id })
         }

@@ -1,4 +1,4 @@
-//! What packages have beside the program, made from its own definitions.
+//! Shell completions and man pages, generated from the command definitions.
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -10,18 +10,19 @@ use super::Arguments;
 
 const NAME: &str = "ringlite";
 
-/// Print what lets a shell complete commands and options
+/// Print a shell completion script
 ///
 /// For bash: ringlite completions bash > ~/.local/share/bash-completion/completions/ringlite
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
+    /// The shell to generate the script for
     shell: Shell,
 }
 
-/// Write a manual page for each command
+/// Generate a man page for each command
 #[derive(Debug, Args)]
 pub(crate) struct ManualArgs {
-    /// Where to; made if it is missing
+    /// The output directory; created if missing
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }

@@ -7,23 +7,22 @@ use super::output::{Format, print_json, print_object_table, print_table};
 use crate::storage::StorageError;
 use crate::storage::inspect::{Found, Inspection, inspect};
 
-/// Show what lies in a data directory: whose it is, its log, its databases, and any damage
+/// Show a data directory's identity, log and databases, and any corruption
 ///
-/// Nothing is written. It works on a damaged directory and on one that a node uses; what such a
-/// node writes at this moment may look unfinished. On a terminal the answer is tables, otherwise
-/// JSON.
+/// The command only reads. It works on a corrupt directory, and on that of a running node, where
+/// writes in flight may appear incomplete. Output is tables on a terminal, and JSON otherwise.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct InspectArgs {
-    /// The data directory of a node
+    /// The node's data directory
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Show this shard alone [default: all that the directory has]
+    /// Show only this shard [default: all]
     #[arg(long, value_name = "K")]
     shard: Option<u32>,
     /// List every record of the log
     #[arg(long)]
     records: bool,
-    /// Print JSON on a terminal too
+    /// Print JSON even on a terminal
     #[arg(long)]
     json: bool,
 }

@@ -1,4 +1,4 @@
-//! `ringlite cluster status|add|assign|remove|transfer`: the members, looked at and changed.
+//! `ringlite cluster status|add|assign|remove|transfer`: showing and changing the membership.
 
 use std::io::{self, Write};
 use std::thread;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::cluster::ClusterError;
+use super::health::{Voters, verdict};
 use super::output::{Format, print_json, print_object_table, print_table};
 use super::{Nodes, tls};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -22,16 +23,16 @@ const SILENT_MS_MAX: u64 = 2_000;
 /// A change is asked for again if the leader changes meanwhile; removing the leader takes two.
 const ATTEMPTS: usize = 5;
 
-/// What a member is to do.
+/// A member's role on the command line.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(crate) enum RoleArgument {
-    /// Has all data and votes
+    /// Stores all data and votes
     Voter,
-    /// Has all data, and can become a voter at once
+    /// Stores all data, and can be promoted to voter immediately
     Standby,
-    /// Has no data
+    /// Stores no data
     Spare,
-    /// What the leader chooses, as if none had ever been assigned
+    /// Clear the assignment, and let the leader choose the role
     Auto,
 }
 
@@ -158,17 +159,8 @@ pub(crate) fn status(address: &str) -> Result<Value, ClientError> {
             }
         });
     }
-    status["losses_survived"] = losses_survived(&status["members"]).into();
+    status["losses_survived"] = Voters::of(&status).failures_tolerated().into();
     Ok(status)
-}
-
-/// How many more voters may be lost before nothing can be written any more.
-fn losses_survived(members: &Value) -> usize {
-    let members = members.as_array().map(Vec::as_slice).unwrap_or_default();
-    let voters = members.iter().filter(|member| member["role"] == "voter");
-    let is_here = |voter: &&Value| voter["reachable"] == true;
-    let (count, here) = (voters.clone().count(), voters.filter(is_here).count());
-    here.saturating_sub(count / 2 + 1)
 }
 
 /// The state of a node that may not be there.
@@ -195,12 +187,15 @@ pub(crate) fn print_status(out: &mut impl Write, status: &Value, format: Format)
     let (stages, shards, members) = (take("stages"), take("shards"), take("members"));
     let long_work = take("long_work");
     let settings = own.as_object_mut().and_then(|own| own.remove("settings"));
+    if let Some(verdict) = verdict(status) {
+        writeln!(out, "{verdict}")?;
+    }
+    print_columns(out, &MEMBER_COLUMNS, &members)?;
+    print_columns(out, &WORK_COLUMNS, &long_work)?;
     print_object_table(out, &own)?;
     print_columns(out, &SETTING_COLUMNS, settings.as_slice())?;
     print_columns(out, &STAGE_COLUMNS, &stages)?;
     print_columns(out, &SHARD_COLUMNS, &shards)?;
-    print_columns(out, &MEMBER_COLUMNS, &members)?;
-    print_columns(out, &WORK_COLUMNS, &long_work)?;
     out.flush()
 }
 
@@ -265,7 +260,7 @@ const MEMBER_COLUMNS: [TableColumn; 10] = [
 
 /// What keeps databases busy for long, and how far it has got.
 const WORK_COLUMNS: [TableColumn; 7] = [
-    ("long work", |work| text(&work["what"])),
+    ("long-running", |work| text(&work["what"])),
     ("in", |work| text(&work["database"])),
     ("stage", |work| text(&work["stage"])),
     ("seconds", |work| text(&work["seconds"])),
@@ -315,25 +310,25 @@ fn unless_zero(value: &Value) -> Option<String> {
     text(value).filter(|text| text != "0")
 }
 
-/// Since when a member is gone, if it is.
+/// The `state` column of a member.
 fn state(member: &Value) -> String {
     const SILENT_MS: u64 = 1_000;
     let silent_ms = member["silent_ms"].as_u64();
     if member["joined"] == false {
-        return "has not joined yet".into();
+        return "not joined".into();
     }
-    if member["leader"] == true {
-        return "leads".into();
+    if member["leader"] == true && member["reachable"] != false {
+        return "leader".into();
     }
     let copied = |name| member["snapshot"][name].as_u64();
     if let (Some(sent), Some(bytes)) = (copied("sent_bytes"), copied("bytes")) {
         let percent = (100 * sent / bytes.max(1)).min(99);
-        return format!("is sent a copy: {percent} %");
+        return format!("receiving snapshot: {percent} %");
     }
     match silent_ms {
-        Some(ms) if ms >= SILENT_MS => format!("gone for {} s", ms / 1_000),
-        _ if member["reachable"] == false => "cannot be reached".into(),
-        _ => "here".into(),
+        Some(ms) if ms >= SILENT_MS => format!("offline for {} s", ms / 1_000),
+        _ if member["reachable"] == false => "unreachable".into(),
+        _ => "online".into(),
     }
 }
 
@@ -359,29 +354,22 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_survives_what_leaves_a_majority() {
-        let voters = |here: usize, gone: usize| {
-            let voter =
-                |reachable: bool| serde_json::json!({"role": "voter", "reachable": reachable});
-            let spare = serde_json::json!({"role": "spare", "reachable": true});
-            let here = std::iter::repeat_n(voter(true), here);
-            let gone = std::iter::repeat_n(voter(false), gone);
-            Value::from_iter(here.chain(gone).chain([spare]))
-        };
-        for (here, gone, survived) in [(1, 0, 0), (3, 0, 1), (2, 1, 0), (1, 2, 0), (5, 0, 2)] {
-            assert_eq!(losses_survived(&voters(here, gone)), survived);
-        }
-    }
-
-    #[test]
     fn the_table_tells_who_leads_and_since_when_another_one_is_gone() {
         let mut out = Vec::new();
         print_status(&mut out, &status_of_two(), Format::Table).unwrap();
         let text = String::from_utf8(out).unwrap();
-        for words in ["leads", "gone for 12 s", "standby", "spare", "b:1", "term"] {
+        for words in [
+            "leader",
+            "offline for 12 s",
+            "standby",
+            "spare",
+            "b:1",
+            "term",
+        ] {
             assert!(text.contains(words), "{words:?} in\n{text}");
         }
         assert!(!text.contains("members"), "{text}");
+        assert!(text.find("b:1") < text.find("term"), "{text}");
     }
 
     /// The stages were one cell, thousands of characters wide.

@@ -7,6 +7,7 @@ mod cluster;
 mod demo;
 mod dump_file;
 mod generated;
+mod health;
 pub(crate) mod import;
 mod inspect;
 mod members;
@@ -31,11 +32,14 @@ use clap::{Parser, Subcommand};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::printable::escape_except;
 
-const FIRST_STEPS: &str = "To begin:
+const FIRST_STEPS: &str = "Getting started:
   ringlite serve
-  ringlite shell 127.0.0.1:9001";
+  ringlite shell";
 
-/// Replicated SQLite at the speed of the disk.
+/// The default listen address of a node, and so the default address for clients.
+const LOCAL_ADDRESS: &str = "127.0.0.1:9001";
+
+/// SQLite replicated with Raft
 #[derive(Debug, Parser)]
 #[command(name = "ringlite", version, max_term_width = 100, after_help = FIRST_STEPS)]
 struct Arguments {
@@ -58,7 +62,7 @@ enum Command {
     User(user::UserArgs),
     Certificates(certificates::CertificatesArgs),
     Check(check::CheckArgs),
-    /// Start three nodes here, write, kill the leader, and check that nothing is lost
+    /// Run a failover demo: start three local nodes, write, kill the leader and verify the data
     Demo(demo::DemoArgs),
     Completions(generated::CompletionsArgs),
     Manual(generated::ManualArgs),
@@ -116,11 +120,22 @@ const INTERRUPTED_STATUS: i32 = 130;
 /// An election is over before that.
 const LOOKS_QUIETLY: Duration = Duration::from_secs(1);
 
+/// The id of the positional argument that names the node or nodes to connect to.
+const ADDRESS_ARGUMENT: &str = "node_address";
+
+/// Makes the address optional, for commands that have no other required argument.
+fn default_to_local_node(argument: clap::Arg) -> clap::Arg {
+    match argument.get_id() == ADDRESS_ARGUMENT {
+        true => argument.required(false).default_value(LOCAL_ADDRESS),
+        false => argument,
+    }
+}
+
 /// Where a command looks for the leader.
 #[derive(Clone, Debug, clap::Args)]
 struct Nodes {
-    /// Addresses of one or more nodes, separated by commas; the leader is found through them
-    #[arg(value_name = "ADDR[,ADDR...]")]
+    /// Comma-separated addresses of one or more nodes, which are used to find the leader
+    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR[,ADDR...]")]
     list: String,
 }
 
@@ -190,13 +205,4 @@ pub fn fuzz_import(bytes: &[u8]) {
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::CommandFactory as _;
-
-    use super::*;
-
-    #[test]
-    fn the_arguments_go_together() {
-        Arguments::command().debug_assert();
-    }
-}
+mod tests;

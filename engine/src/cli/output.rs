@@ -13,28 +13,28 @@ const TERMINAL_COLUMNS_MIN: u16 = 20;
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people: drawn columns
+    /// A table with borders
     #[value(aliases = ["box", "column"])]
     Table,
     /// One array of objects per result; a BLOB is a string x'HEX'
     Json,
-    /// A header and records (RFC 4180); NULL is empty, a BLOB is x'HEX'
+    /// CSV with a header (RFC 4180); NULL is empty, a BLOB is x'HEX'
     Csv,
-    /// The same with tabs
+    /// Like csv, but separated by tabs
     #[value(alias = "tabs")]
     Tsv,
     /// JSON Lines: one object per row
     #[value(alias = "jsonl")]
     Ndjson,
-    /// A table for Markdown
+    /// A Markdown table
     Markdown,
-    /// For people: a line for each value
+    /// One line per value
     Line,
-    /// An INSERT for each row
+    /// One INSERT statement per row
     Insert,
-    /// A table for HTML
+    /// An HTML table
     Html,
-    /// Values between bars as they are, as sqlite3 prints them
+    /// Unquoted values separated by |, as in sqlite3
     List,
 }
 

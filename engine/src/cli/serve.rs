@@ -11,32 +11,31 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::user;
+use super::{LOCAL_ADDRESS, user};
 use crate::api::{Node, NodeBuilder, NodeError};
 use crate::tls::TlsFiles;
 use ringlite_replica::SHARDS_MAX;
 
-/// Where a node has its data, and listens, that was told nothing.
-const DATA_ALONE: &str = "ringlite-data";
-const ADDRESS_ALONE: &str = "127.0.0.1:9001";
-/// A thread that looks for work for longer is a core that is lost.
+/// The default data directory.
+const DEFAULT_DATA: &str = "ringlite-data";
+/// Polling for longer would waste a core.
 const SPIN_MAX: Duration = Duration::from_millis(10);
 
-/// Run a node: alone, or in a cluster that it begins, joins or discovers
+/// Run a node: standalone, or in a cluster that it bootstraps, joins or discovers
 ///
-/// Sizes are written like 64MiB or 512KiB, times like 30s or 250ms.
+/// Write sizes like 64MiB or 512KiB, and times like 30s or 250ms.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
-    /// Where the node keeps its data; made if it is missing [default: ringlite-data]
+    /// The data directory; created if missing [default: ringlite-data]
     #[arg(value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Where the node listens for clients and other nodes [default: its address in --cluster]
+    /// Address to listen on for clients and other nodes [default: this node's address in --cluster]
     ///
-    /// Without DIR it is 127.0.0.1:9001, which only this machine reaches. If the option is
-    /// repeated, the last one counts.
+    /// Without DIR and --cluster, the default is 127.0.0.1:9001, which only this machine can reach.
+    /// If the option is repeated, the last value is used.
     #[arg(long, value_name = "HOST:PORT", overrides_with = "listen")]
     listen: Option<String>,
-    /// Where to listen for HTTP alone; the other port speaks it, too
+    /// Additional address to listen on for HTTP only; the --listen port also serves HTTP
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
     /// Host names by which HTTP clients may address the node, in addition to its own
@@ -48,16 +47,18 @@ pub(crate) struct ServeArgs {
     #[allow(rustdoc::bare_urls, reason = "this is help text")]
     #[arg(long, value_name = "ORIGIN", value_delimiter = ',')]
     http_allow_origin: Vec<String>,
-    /// Where others reach the node, if that is not where it listens
+    /// Address at which clients and other nodes reach this node [default: the listen address]
     ///
-    /// Needed with --listen 0.0.0.0:PORT, for example.
+    /// Required with a wildcard address such as --listen 0.0.0.0:PORT, unless --cluster lists the
+    /// node.
     #[arg(long, value_name = "HOST:PORT")]
-    address: Option<String>,
+    #[arg(alias = "address")]
+    advertise_address: Option<String>,
 
-    /// Join the running cluster that these nodes belong to
+    /// Join a running cluster through any of these members
     ///
-    /// Any of its members will do. If a member with this node's address is gone, the new node takes
-    /// its place. A node that is a member already ignores this.
+    /// A new node with the address of an offline member replaces that member. A node that is
+    /// already a member uses these addresses only to find its own cluster.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -66,196 +67,208 @@ pub(crate) struct ServeArgs {
     )]
     #[arg(help_heading = CLUSTER)]
     join: Vec<String>,
-    /// Start a cluster of these nodes: 1=HOST:PORT,2=HOST:PORT,...
+    /// Bootstrap a cluster from a fixed list of nodes: 1=HOST:PORT,2=HOST:PORT,...
     ///
-    /// The list includes this node. All of them must be there at the first start. Without this and
-    /// without --join a new node is a cluster of its own, which others can join.
+    /// The list includes this node. All listed nodes must be running for the first start. Without
+    /// --cluster, --join or --discover, a new node forms a single-node cluster that others can
+    /// join.
     #[arg(long, value_name = "MEMBERS", value_delimiter = ',', help_heading = CLUSTER)]
     cluster: Vec<Member>,
-    /// Find the other nodes under a name: dns:NAME:PORT or dns-srv:NAME
+    /// Discover the other nodes through DNS: dns:NAME:PORT or dns-srv:NAME
     ///
-    /// All nodes are started alike, in any order. A new one joins the cluster that it finds. If
-    /// there is none, they begin one as soon as the name leads to --expect nodes or more, and all
-    /// of these answer and agree.
+    /// Start all nodes with the same value, in any order. A new node joins the cluster that it
+    /// finds. If there is none, the nodes bootstrap one when the name resolves to at least --expect
+    /// nodes and all of them respond and agree.
     #[arg(long, value_name = "SOURCE", help_heading = CLUSTER, requires = "expect")]
     #[arg(conflicts_with_all = ["join", "cluster", "id"])]
     discover: Option<String>,
-    /// With --discover: how many nodes begin the cluster, and vote. Give all nodes the same
+    /// With --discover: number of nodes that bootstrap the cluster; the same on all nodes
     #[arg(long, value_name = "N", help_heading = CLUSTER, requires = "discover")]
     expect: Option<usize>,
-    /// The node's number in its cluster, from 1 [default: 1, or what the leader chooses]
+    /// The node's id, 1 or higher [default: 1, or assigned by the leader when joining]
     ///
-    /// No other node may ever have had it.
+    /// Ids must be unique, and must never be reused for another node.
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     id: Option<u64>,
-    /// A number for what can fail as a whole, such as a rack; voters are spread over these
+    /// The node's failure domain, such as a rack or zone; voters are spread across domains
     ///
-    /// Nodes that can fail together have the same number. [default: what the cluster knows, or 0]
+    /// Give the same number to nodes that can fail together. [default: the stored value, or 0]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     failure_domain: Option<u64>,
-    /// Among equal nodes those with the lowest weight become voters
+    /// Tie-breaker for choosing voters: nodes with a lower weight are preferred
     ///
-    /// [default: what the cluster knows, or 0]
+    /// [default: the stored value, or 0]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     weight: Option<u64>,
 
-    /// Stay at a format level that older versions understand, such as 0
+    /// Highest format level to use, so that a downgrade remains possible
     ///
-    /// While one member has this option, the whole cluster stays there, and the members can go back
-    /// to an older version. A cluster that has reached a higher level cannot go back: then the node
-    /// does not start with this. [default: the newest level that this version understands]
+    /// While any member has this option, the cluster does not rise above the level. The level never
+    /// decreases: the node does not start if the cluster has already passed it. [default: the
+    /// newest level that this version supports]
     #[arg(long, value_name = "N", help_heading = CLUSTER)]
     format_level_max: Option<u16>,
 
-    /// How many voters the cluster keeps [default: 3, or as many as it began with]
+    /// Target number of voters [default: 3, or the number at bootstrap if that is higher]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     #[arg(help_heading = STORED)]
     voters: Option<u16>,
-    /// How many standbys it keeps; they have all data, and can replace voters [default: 3]
+    /// Target number of standbys, which store all data and can replace voters [default: 3]
     #[arg(long, value_name = "N", help_heading = STORED)]
     standbys: Option<u16>,
-    /// How long a voter may be silent before a standby replaces it [default: 60s]
+    /// How long a voter may be unreachable before a standby replaces it [default: 60s]
     #[arg(long, value_name = "TIME", help_heading = STORED)]
     voter_gone_after: Option<humantime::Duration>,
-    /// Spread the shards' leaders over the voters; otherwise one node leads all shards
+    /// Spread shard leaders across the voters; by default one node leads all shards
     ///
-    /// The shell and the Rust client go to the leader of a database's shard. Other clients are
-    /// served through the node that leads the first shard. --spread=false turns it off again.
+    /// The shell and the Rust client connect to the leader of a database's shard. Other clients are
+    /// proxied by the leader of the first shard. Turn it off with --spread=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", help_heading = STORED)]
     spread: Option<bool>,
     /// Whether sessions enforce foreign keys by default [default: on]
     ///
-    /// A session can still choose with PRAGMA foreign_keys. `off` needs format level 4.
+    /// A session can override this with PRAGMA foreign_keys. `off` requires format level 4.
     #[arg(long, value_name = "on|off", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true, help_heading = STORED)]
     foreign_keys: Option<bool>,
 
-    /// How often a leader gives a sign of life
+    /// Interval between the leader's heartbeats
     ///
-    /// A multiple of 10ms. Give all nodes the same.
+    /// A multiple of 10ms. Use the same value on all nodes.
     #[arg(long, value_name = "TIME", default_value = "50ms", help_heading = ELECTIONS)]
     heartbeat: humantime::Duration,
-    /// How long a leader may be silent before another one is elected
+    /// Time without a heartbeat after which followers start an election
     ///
-    /// The election begins after this time at the earliest, and after twice as long at the latest.
-    /// A multiple of 10ms. Give all nodes the same.
+    /// The actual timeout is random, between this value and twice this value. A multiple of 10ms.
+    /// Use the same value on all nodes.
     #[arg(long, value_name = "TIME", default_value = "250ms", help_heading = ELECTIONS)]
     election_timeout: humantime::Duration,
-    /// Let the leader answer reads without asking the others, while it has a lease
+    /// Serve linearizable reads under a leader lease, without a round of heartbeats
     ///
-    /// A lease lasts for 4/5 of (--election-timeout - 10ms) after a majority has heard of the
-    /// leader: 190 ms of 250. It needs clocks that run at their rate within 5 %, also while a node
-    /// stands still. So do not use it in virtual machines that are paused, saved or moved. A leader
-    /// that is killed is replaced only after --election-timeout. Give all nodes the same: those
-    /// that differ do not talk to each other.
+    /// A lease lasts 4/5 of (--election-timeout - 10ms) from a heartbeat that a quorum
+    /// acknowledged: 190 ms by default. Clocks must drift by less than 5 % and keep running while a
+    /// node is paused, so do not use leases in virtual machines that are paused, saved or migrated.
+    /// Failover after a crash takes a full --election-timeout. Use the same setting on all nodes:
+    /// nodes that differ reject each other's connections.
     #[arg(long, help_heading = ELECTIONS)]
     lease: bool,
 
-    /// How much one transaction may write, if the disks have room for it
+    /// Maximum size of the pages that one transaction writes
     ///
-    /// VACUUM and CREATE INDEX count as well.
+    /// Also applies to VACUUM and CREATE INDEX.
     #[arg(long, value_name = "SIZE", default_value = "1TiB", help_heading = LIMITS)]
     transaction_size: ByteSize,
-    /// How much memory pages of database files take that were read lately; 0 for none
+    /// Size of each shard's page cache, which its connections share; 0 disables it
     ///
-    /// All connections share them. Each has up to 2 MiB of its own besides.
+    /// Each connection also has a private cache of up to 2 MiB.
     #[arg(long, value_name = "SIZE", default_value = "16MiB", help_heading = LIMITS)]
     page_cache: ByteSize,
-    /// How long a statement may run, and one that writes go without progress; 0 for no limit
+    /// Maximum run time of a statement; 0 for no limit
+    ///
+    /// A write may run longer while it makes progress.
     #[arg(long, value_name = "TIME", default_value = "30s", help_heading = LIMITS)]
-    statement_time: humantime::Duration,
-    /// The log tells of statements that run for longer; 0 for none
+    #[arg(alias = "statement-time")]
+    statement_timeout: humantime::Duration,
+    /// Log statements that run longer than this; 0 disables the slow query log
     #[arg(long, value_name = "TIME", default_value = "1s", help_heading = LIMITS)]
     slow_statement: humantime::Duration,
-    /// How long a write waits for its turn before it fails
+    /// Maximum time that a write waits for the database's write lock
     #[arg(long, value_name = "TIME", default_value = "5s", help_heading = LIMITS)]
-    write_wait: humantime::Duration,
-    /// How long a transaction may do nothing while others wait to write
+    #[arg(alias = "write-wait")]
+    busy_timeout: humantime::Duration,
+    /// Roll back a write transaction that is idle for this long while other writers wait
     #[arg(long, value_name = "TIME", default_value = "10s", help_heading = LIMITS)]
-    idle_time: humantime::Duration,
-    /// How long a read may keep old data alive that is in the way
+    #[arg(alias = "idle-time")]
+    idle_transaction_timeout: humantime::Duration,
+    /// Maximum time that a read transaction may block a checkpoint
     ///
-    /// It bounds a transaction that only reads, once more is written than --wal-size. It also
-    /// bounds how long a client may take for each MiB of an answer or of a backup.
+    /// Applies only when the WAL has outgrown --wal-size. Also the maximum time that a client may
+    /// take to receive each MiB of a response or backup.
     #[arg(long, value_name = "TIME", default_value = "30s", help_heading = LIMITS)]
-    read_time: humantime::Duration,
+    #[arg(alias = "read-time")]
+    read_timeout: humantime::Duration,
 
-    /// How much of a database is kept in memory before it is moved into its file
+    /// Memory for each database's write-ahead log (WAL)
+    ///
+    /// The WAL is checkpointed and restarted when its pages take this much memory. A larger value
+    /// means fewer checkpoints and disk writes, but a longer crash recovery.
     #[arg(long, value_name = "SIZE", default_value = "32MiB", help_heading = STORAGE)]
     #[arg(value_parser = size_from(ByteSize::kib(16), ByteSize::gib(64)))]
     wal_size: ByteSize,
-    /// How much of the log is kept for members that lag behind
+    /// Amount of the Raft log that compaction retains for lagging members
     ///
-    /// A member that lacks more gets a snapshot: a copy of all databases.
+    /// A member that is further behind receives a snapshot of the shard's databases.
     #[arg(long, value_name = "SIZE", default_value = "256MiB", help_heading = STORAGE)]
     log_window: ByteSize,
-    /// How much of a snapshot is sent to a member in a second, at the most
+    /// Maximum bytes per second for sending a snapshot to a member
     #[arg(long, value_name = "SIZE", default_value = "64MiB", help_heading = STORAGE)]
     #[arg(value_parser = size_from(ByteSize::mib(1), ByteSize::tib(1)))]
     snapshot_rate: ByteSize,
 
-    /// How many shards the node has: the same on all nodes, for ever
+    /// Number of shards; the same on all nodes, and fixed at bootstrap
     ///
-    /// Each has a core, a Raft group, a log and databases of its own. A database's shard follows
-    /// from its name up to the first dot. [default: what the directory or the cluster has, or 1]
+    /// Each shard has its own core, Raft group, log and databases. A database's name, up to the
+    /// first dot, determines its shard. [default: that of the data directory or cluster, or 1]
     #[arg(long, value_name = "N", help_heading = CORES)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u32>,
-    /// The cores that the shards are pinned to, taken in turn: 2,3,... [default: all]
+    /// CPU cores to pin the shards to, assigned round-robin: 2,3,... [default: all]
     ///
-    /// The default begins with the core that the disk interrupts. Several nodes on one machine
-    /// begin with different ones.
+    /// By default the first shard uses the core that handles the disk's interrupts. Several nodes
+    /// on one machine start with different cores.
     #[arg(long, value_name = "CORES", value_delimiter = ',', help_heading = CORES)]
     cores: Vec<usize>,
-    /// Let idle cores of the machine sleep while there is work, too
+    /// Allow idle CPU cores to sleep while the node is under load
     ///
-    /// They are otherwise kept awake, by /dev/cpu_dma_latency where that may be written, from a
-    /// request on until 10 to 60 ms after the last one. In a virtual machine a commit then takes
-    /// about half as long. The price is power, and time of the host.
+    /// By default the node keeps them awake until 10 to 60 ms after the last request, if it can
+    /// write to /dev/cpu_dma_latency. That about halves commit latency in a virtual machine, but
+    /// costs power and host CPU time.
     #[arg(long, help_heading = CORES)]
     save_power: bool,
-    /// How long threads look for work before they sleep, up to 10ms
+    /// How long threads busy-poll for work before they sleep, up to 10ms
     ///
-    /// They sleep at once while a file is read or written.
+    /// They do not poll while file IO is in flight.
     ///
-    /// [default: 0 where cores are kept awake, and 50us elsewhere. It is also 50us for the
-    /// confirmation of reads if the kernel has no driver to keep cores awake]
+    /// [default: 0 if cores are kept awake, otherwise 50us. Waiting for a read's confirmation also
+    /// uses 50us if the kernel has no driver to keep cores awake]
     #[arg(long, value_name = "TIME", value_parser = spin_time, help_heading = CORES)]
     spin: Option<Duration>,
 
-    /// Also take and make connections without TLS, until all nodes and clients have it
+    /// Also accept and open plaintext connections, to enable TLS in a running cluster
     #[arg(long, help_heading = PROTECTION)]
     tls_allow_plain: bool,
-    /// Serve only clients that show a certificate which the authority in --tls-ca has signed
+    /// Require clients to present a certificate signed by the CA in --tls-ca (mutual TLS)
     #[arg(long, help_heading = PROTECTION)]
-    tls_ask_clients: bool,
+    #[arg(alias = "tls-ask-clients")]
+    tls_require_client_cert: bool,
 
-    /// Let SQL write copies of a database into this directory, with VACUUM INTO 'FILE'
+    /// Directory in which VACUUM INTO 'FILE' may create files
     ///
-    /// The leader writes them. Without this option VACUUM INTO is refused.
+    /// The files are written on the leader. Without this option, VACUUM INTO is rejected.
     #[arg(long, value_name = "DIR", help_heading = SQLITE)]
     vacuum_into: Option<PathBuf>,
-    /// Load an extension of SQLite into every session; can be given several times
+    /// Load a SQLite extension into every session; may be repeated
     ///
-    /// All nodes need the same ones, in the same order.
+    /// All nodes must load the same extensions in the same order.
     #[arg(long, value_name = "PATH[:ENTRYPOINT]", help_heading = SQLITE)]
     extension: Vec<String>,
 
-    /// Stop when the process that started this one is gone
+    /// Stop when the parent process exits
     #[arg(long, hide = true)]
     stop_with_parent: bool,
 }
 
-/// The topics that the options are listed under.
+/// Headings in the help text.
 const CLUSTER: &str = "Cluster";
-const STORED: &str = "Stored in the cluster (the last node started with the option decides)";
+const STORED: &str =
+    "Cluster-wide settings (stored; the last node started with the option sets it)";
 const ELECTIONS: &str = "Elections";
-const LIMITS: &str = "Limits for clients";
+const LIMITS: &str = "Limits and timeouts";
 const STORAGE: &str = "Memory, log and snapshots";
 const CORES: &str = "Cores and shards";
 const SQLITE: &str = "SQLite";
-const PROTECTION: &str = "Protection of a node with TLS";
+const PROTECTION: &str = "TLS policy";
 
 /// A parser for sizes within these bounds.
 fn size_from(
@@ -339,13 +352,13 @@ impl ServeArgs {
             .wal_bytes(self.wal_size.as_u64())
             .log_window_bytes(self.log_window.as_u64())
             .snapshot_rate(self.snapshot_rate.as_u64())
-            .statement_time(self.statement_time.into())
+            .statement_timeout(self.statement_timeout.into())
             .slow_statement_time(self.slow_statement.into())
-            .read_time(self.read_time.into())
-            .write_wait(self.write_wait.into())
-            .idle_time(self.idle_time.into())
+            .read_timeout(self.read_timeout.into())
+            .busy_timeout(self.busy_timeout.into())
+            .idle_transaction_timeout(self.idle_transaction_timeout.into())
             .tls_allow_plain(self.tls_allow_plain)
-            .tls_ask_clients(self.tls_ask_clients);
+            .tls_require_client_cert(self.tls_require_client_cert);
         let discovery = self.expect.zip(self.discover);
         builder = set(builder, discovery, |it, (expect, source)| {
             it.discover(expect, source)
@@ -354,7 +367,11 @@ impl ServeArgs {
         builder = set(builder, self.http, NodeBuilder::http);
         builder = set(builder, self.spin, NodeBuilder::spin);
         builder = set(builder, self.id, NodeBuilder::id);
-        builder = set(builder, self.address, NodeBuilder::address);
+        builder = set(
+            builder,
+            self.advertise_address,
+            NodeBuilder::advertise_address,
+        );
         builder = set(builder, self.voters.map(Into::into), NodeBuilder::voters);
         builder = set(
             builder,
@@ -397,7 +414,7 @@ fn set<T>(
     values.into_iter().fold(builder, setter)
 }
 
-/// Runs a node until it is told to stop or cannot go on.
+/// Runs a node until it receives a stop signal or fails.
 pub(crate) fn run(args: ServeArgs, tls: Option<TlsFiles>) -> Result<(), NodeError> {
     let id = args.id.unwrap_or(1);
     let in_cluster = args
@@ -405,13 +422,13 @@ pub(crate) fn run(args: ServeArgs, tls: Option<TlsFiles>) -> Result<(), NodeErro
         .iter()
         .find(|member| member.id == id)
         .map(|member| member.address.clone());
-    let alone = args.data.is_none().then(|| ADDRESS_ALONE.to_owned());
+    let alone = args.data.is_none().then(|| LOCAL_ADDRESS.to_owned());
     let Some(listen) = args.listen.clone().or(in_cluster).or(alone) else {
         return Err(NodeError::Settings {
             what: "say where to listen: --listen HOST:PORT, such as --listen 127.0.0.1:9001".into(),
         });
     };
-    let data = args.data.clone().unwrap_or_else(|| DATA_ALONE.into());
+    let data = args.data.clone().unwrap_or_else(|| DEFAULT_DATA.into());
     if args.stop_with_parent {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
             .map_err(|error| NodeError::Settings {
@@ -442,7 +459,7 @@ pub(crate) fn run(args: ServeArgs, tls: Option<TlsFiles>) -> Result<(), NodeErro
             }
         }
     });
-    user::apply_regain(&node, &data);
+    user::apply_admin_reset(&node, &data);
     node.wait()
 }
 

@@ -39,44 +39,48 @@ pub(super) const DEFAULT_DATABASE: &str = "main.db";
 /// The status of a program that the signal of a broken pipe ends.
 const BROKEN_PIPE_STATUS: i32 = 141;
 
-/// Type SQL at a cluster, or run it from an argument or a file
+/// Run SQL interactively, from arguments or from standard input
 ///
-/// The SQL comes from the arguments, from the standard input if that is no terminal, or is typed.
-/// Except when it is typed, the first error ends the run, with a status that is not zero. The
-/// commands are those of sqlite3: .help lists them.
+/// Without SQL arguments, the shell reads standard input, and is interactive if that is a terminal.
+/// A non-interactive run stops at the first error, with a non-zero exit status. The dot commands
+/// follow sqlite3; .help lists them.
 ///
-/// Results are tables on a terminal and JSON otherwise: one array of objects per statement. In
-/// JSON and CSV a BLOB is written as in SQL, x'0a0b', a second column of the same name gets the
-/// suffix _2, and in CSV a NULL is an empty field.
+/// Results are tables on a terminal, and otherwise JSON: one array of objects per statement. In
+/// JSON and CSV, a BLOB is written as x'0a0b', and a duplicate column name gets the suffix _2. In
+/// CSV, NULL is an empty field.
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_args(super::default_to_local_node))]
 pub(crate) struct ShellArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// The database; it is created on its first use
+    /// The database; created on first use
     #[arg(long, value_name = "NAME", default_value = DEFAULT_DATABASE)]
     pub(crate) db: String,
-    /// How fresh what is read has to be
+    /// The read consistency level
     ///
-    /// At `leader` and `local` statements can only read, without transactions. At `local` the first
-    /// address that answers is asked, whoever leads.
+    /// At `leader` and `local` the session is read-only and has no transactions. `local` reads from
+    /// the first address that responds, which need not be the leader.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) level: Level,
-    /// How to print results; a table on a terminal and JSON otherwise
+    /// The output format [default: table on a terminal, otherwise json]
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
-    /// In CSV and TSV, put an apostrophe before a text that a spreadsheet would take for a formula
+    /// In CSV and TSV, prefix an apostrophe to text that a spreadsheet would run as a formula
     #[arg(long)]
     pub(crate) escape_formulas: bool,
-    /// SQL statements, or commands of the shell (such as .tables), one after the other
+    /// SQL statements or dot commands (such as .tables) to run in order; requires ADDR
     pub(crate) sql: Vec<String>,
 }
 
 /// The levels of reads, as they are typed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Level {
+    /// Sees every acknowledged write
     #[default]
     Linearizable,
+    /// Reads on the leader without confirming its leadership; may be stale after a failover
     Leader,
+    /// Reads on any node; may be stale
     Local,
 }
 

@@ -1,4 +1,4 @@
-//! How all commands protect their connections.
+//! The TLS and authentication options of all commands.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -7,25 +7,27 @@ use super::secrets::{self, SecretError};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
 
-const TLS: &str = "TLS, for all commands";
+const TLS: &str = "TLS and authentication";
 
-/// The files of TLS, the same for nodes and for clients.
+/// TLS files and credentials, for both nodes and clients.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct TlsArgs {
-    /// Encrypt connections, and trust nodes whose certificates this authority has signed
+    /// Enable TLS, and trust certificates signed by this certificate authority (CA)
     #[arg(long, global = true, value_name = "FILE", env = "RINGLITE_TLS_CA", help_heading = TLS)]
     tls_ca: Option<PathBuf>,
-    /// The certificate to show: a node needs one, and a client where nodes ask for it
+    /// Certificate to present: required for nodes, and for clients under mutual TLS
     #[arg(long, global = true, value_name = "FILE", env = "RINGLITE_TLS_CERT", help_heading = TLS)]
     tls_cert: Option<PathBuf>,
-    /// The key of that certificate
+    /// Private key for --tls-cert
     #[arg(long, global = true, value_name = "FILE", env = "RINGLITE_TLS_KEY", help_heading = TLS)]
     tls_key: Option<PathBuf>,
-    /// Log in as this user. The password is that of RINGLITE_PASSWORD, or asked for
+    /// Authenticate as this user
+    ///
+    /// The password comes from --password-file, RINGLITE_PASSWORD or a prompt, in that order.
     #[arg(id = "log_in_as", long = "user", global = true, value_name = "NAME")]
     #[arg(env = "RINGLITE_USER", requires = "tls_ca", help_heading = TLS)]
     user: Option<String>,
-    /// Where the password of that user is read
+    /// File that contains the password for --user
     #[arg(
         long,
         global = true,

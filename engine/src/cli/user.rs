@@ -1,7 +1,7 @@
-//! `ringlite user`: who may do what.
+//! `ringlite user`: users and permissions.
 //!
-//! The users lie in a database of the cluster, whose triggers keep it whole. So each command is
-//! some SQL, in a transaction.
+//! Users are stored in a replicated database whose triggers keep it consistent, so each command is
+//! one SQL transaction.
 
 mod rqlite;
 
@@ -15,7 +15,7 @@ use ringlite_replica::{Error, request::SessionOptions, rows::Value};
 use super::output::Format;
 use super::results::{ResultPrinter, Style};
 use super::secrets::{self, SecretError};
-use super::{Nodes, tell, tls};
+use super::{Nodes, default_to_local_node, tell, tls};
 use crate::api::{Database, Node};
 use crate::client::{Client, ClientError};
 use crate::storage;
@@ -25,22 +25,22 @@ use crate::users::{ANYBODY, CREATE_TABLES, HashError, Rights, USERS_DATABASE, ha
 const NAME_BYTES_MAX: usize = 256;
 /// Stands for all rights.
 const ALL: &str = "all";
-/// In the data directory, until the node has started: who is to manage users again.
-const REGAIN_FILE: &str = "regain";
+/// The file in the data directory that holds a pending `user reset-admin` until the node starts.
+const ADMIN_RESET_FILE: &str = "regain";
 
 const LIST: &str = "\
 SELECT users.name AS user, iif(password IS NULL, 'certificate', 'password') AS known_by,
   iif(database = '', 'all', database) AS databases, group_concat(right, ', ') AS rights
 FROM users LEFT JOIN grants ON user = name GROUP BY name, database ORDER BY name, database";
 
-/// Say who may do what: add and remove users, and their rights
+/// Manage users and permissions
 ///
-/// The first user closes the door: from then on the cluster serves only its users. A user is known
-/// by the name in his certificate, or by a password (--user). Whoever is neither has the rights of
-/// the user "anybody", if there is one.
+/// Adding the first user turns authentication on. A user authenticates with the name in a client
+/// certificate, or with a password (--user). Unauthenticated clients have the permissions of the
+/// user "anybody", if it exists.
 #[derive(Debug, clap::Args)]
 pub(crate) struct UserArgs {
-    /// What to do
+    /// The subcommand
     #[command(subcommand)]
     command: UserCommand,
 }
@@ -49,7 +49,7 @@ pub(crate) struct UserArgs {
 enum UserCommand {
     /// Add a user
     ///
-    /// The first one has all rights.
+    /// The first user gets all permissions.
     Add {
         #[command(flatten)]
         nodes: Nodes,
@@ -60,10 +60,10 @@ enum UserCommand {
         #[command(flatten)]
         grant: NewRights,
     },
-    /// Change the password of a user; without an option it is asked for
+    /// Change a user's password; prompts for it by default
     ///
-    /// Connections that have logged in with the old one stay. To end them, remove the user and add
-    /// it again.
+    /// Connections that authenticated with the old password stay open. To close them, remove the
+    /// user and add it again.
     Password {
         #[command(flatten)]
         nodes: Nodes,
@@ -71,11 +71,11 @@ enum UserCommand {
         name: Name,
         #[command(flatten)]
         password: NewPassword,
-        /// From now on the user is known by a certificate alone
+        /// Remove the password, so that the user can authenticate only with a certificate
         #[arg(long, conflicts_with_all = ["password", "password_from", "token"])]
         none: bool,
     },
-    /// Give a user rights
+    /// Grant permissions to a user
     Grant {
         #[command(flatten)]
         nodes: Nodes,
@@ -84,7 +84,7 @@ enum UserCommand {
         #[command(flatten)]
         grant: RightsOfUser,
     },
-    /// Take rights back, which ends them at once; without --on in all databases
+    /// Revoke permissions immediately; without --on, in all databases
     Revoke {
         #[command(flatten)]
         nodes: Nodes,
@@ -93,37 +93,40 @@ enum UserCommand {
         #[command(flatten)]
         grant: RightsOfUser,
     },
-    /// Remove a user, whose connections are served no more
+    /// Remove a user; its open connections are denied further requests
     Remove {
         #[command(flatten)]
         nodes: Nodes,
         #[command(flatten)]
         name: Name,
     },
-    /// Show all users with their rights
+    /// List all users and their permissions
+    #[command(mut_args(default_to_local_node))]
     List {
         #[command(flatten)]
         nodes: Nodes,
-        /// Print JSON on a terminal too
+        /// Print JSON even on a terminal
         #[arg(long)]
         json: bool,
     },
-    /// Take over the users of rqlite, from the file that it was given with -auth
+    /// Import users from an rqlite authentication file (its -auth option)
     ///
     /// All users are added in one transaction. Existing users are not changed.
     Import {
         #[command(flatten)]
         nodes: Nodes,
-        /// The file
+        /// The JSON file with rqlite's users
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Get back in from the machine of a node, if nobody can manage users any more
+    /// Restore administrator access through a node's data directory
     ///
-    /// To be run while the node is stopped, as the user that it runs as. When it has started again,
-    /// and there is a leader, the user has all rights and this password.
-    Regain {
-        /// The data directory of the node
+    /// Stop the node, and run this as the system user that runs the node. After the node has
+    /// restarted and the cluster has a leader, USER has all permissions and the new password. The
+    /// user is created if necessary.
+    #[command(alias = "regain")]
+    ResetAdmin {
+        /// The node's data directory
         #[arg(value_name = "DIR")]
         directory: PathBuf,
         #[command(flatten)]
@@ -135,45 +138,45 @@ enum UserCommand {
 
 #[derive(Debug, clap::Args)]
 struct Name {
-    /// The name of the user
+    /// The user name
     #[arg(id = "user_name", value_name = "USER")]
     name: String,
 }
 
-/// How the password of a user gets here: never as an argument, which everybody on the machine sees.
+/// The source of a new password. It is never an argument, which other local users could see.
 #[derive(Debug, clap::Args)]
 struct NewPassword {
-    /// Ask for a password on the terminal
+    /// Prompt for the password
     #[arg(long, group = "new_password")]
     password: bool,
-    /// Read a password from a file
+    /// Read the password from a file
     #[arg(long, value_name = "FILE", group = "new_password")]
     password_from: Option<PathBuf>,
-    /// Make a password that nobody can guess, and print it
+    /// Generate a random password and print it
     #[arg(long, group = "new_password")]
     token: bool,
 }
 
 #[derive(Debug, clap::Args)]
 struct RightsOfUser {
-    /// read, write, schema and create, in databases; backup, operate and users, of the cluster; all
-    #[arg(
-        value_name = "RIGHT[,RIGHT...]",
-        value_delimiter = ',',
-        required = true
-    )]
+    /// Per database: read, write, schema, create. Cluster-wide: backup, operate, users. Or: all
+    ///
+    /// read and write cover rows. schema changes tables, indexes, views and triggers. create
+    /// creates databases. backup copies whole databases. operate changes the membership, and drops
+    /// and restores databases. users manages users and permissions.
+    #[arg(value_name = "PERMISSION,...", value_delimiter = ',', required = true)]
     rights: Vec<String>,
-    /// In this database alone [default: in all]
+    /// Only in this database [default: all databases]
     #[arg(long, value_name = "DB")]
     on: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
 struct NewRights {
-    /// With these rights: see `ringlite user grant --help`
-    #[arg(long, value_name = "RIGHT[,RIGHT...]", value_delimiter = ',')]
+    /// Permissions to grant: see `ringlite user grant --help`
+    #[arg(long, value_name = "PERMISSION,...", value_delimiter = ',')]
     grant: Vec<String>,
-    /// In this database alone [default: in all]
+    /// Only in this database [default: all databases]
     #[arg(long, value_name = "DB", requires = "grant")]
     on: Option<String>,
 }
@@ -292,11 +295,11 @@ pub(crate) fn run(args: UserArgs) -> Result<(), UserError> {
             Ok(())
         }
         UserCommand::List { nodes, json } => list(&nodes, json),
-        UserCommand::Regain {
+        UserCommand::ResetAdmin {
             directory,
             name: Name { name },
             password,
-        } => regain(&directory, &name, &password),
+        } => reset_admin(&directory, &name, &password),
     }
 }
 
@@ -574,8 +577,8 @@ fn check_name(name: &str) -> Result<(), UserError> {
     }
 }
 
-/// Leaves word for the node of a data directory.
-fn regain(directory: &Path, name: &str, password: &NewPassword) -> Result<(), UserError> {
+/// Records the new administrator in a data directory, for the node's next start.
+fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(), UserError> {
     check_name(name)?;
     if !directory.join("identity").is_file() {
         return Err(UserError::NoDirectory(directory.to_owned()));
@@ -587,7 +590,7 @@ fn regain(directory: &Path, name: &str, password: &NewPassword) -> Result<(), Us
         Some(password) => password,
         None => secrets::ask_twice(name)?,
     };
-    let path = directory.join(REGAIN_FILE);
+    let path = directory.join(ADMIN_RESET_FILE);
     let word = serde_json::json!({"user": name, "password": hash_password(&password)?});
     let file = OpenOptions::new()
         .write(true)
@@ -603,16 +606,16 @@ fn regain(directory: &Path, name: &str, password: &NewPassword) -> Result<(), Us
     Ok(())
 }
 
-/// Does what `ringlite user regain` has left word of.
-pub(super) fn apply_regain(node: &Node, directory: &Path) {
-    let path = directory.join(REGAIN_FILE);
+/// Applies a pending `ringlite user reset-admin`.
+pub(super) fn apply_admin_reset(node: &Node, directory: &Path) {
+    let path = directory.join(ADMIN_RESET_FILE);
     let Ok(word) = fs::read_to_string(&path) else {
         return;
     };
     let word: serde_json::Value = serde_json::from_str(&word).unwrap_or_default();
     let (Some(name), Some(password)) = (word["user"].as_str(), word["password"].as_str()) else {
         error!(
-            "{} is damaged: run `ringlite user regain` again",
+            "{} is damaged: run `ringlite user reset-admin` again",
             path.display()
         );
         return;

@@ -321,6 +321,7 @@ fn name_timeout(batch: &Batch, results: &mut Results) {
     if let [(BatchAnswer::Failed(Error::Sqlite { code, message }), _)] = &mut results[..]
         && *code == ffi::SQLITE_INTERRUPT
         && batch.time_max.is_some()
+        // Matches both `--statement-timeout` and the former name, which an older leader reports.
         && message.contains("--statement-time")
     {
         let is_query = batch.usage == BatchUse::Query

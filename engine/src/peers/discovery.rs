@@ -237,7 +237,8 @@ impl Discovery<'_> {
             }
             Obstacle::Unlisted => "the name to lead to this node too".into(),
             Obstacle::Twins(one, other) if one.address == other.address => format!(
-                "each node to have an address of its own: two say that they are {} (--address)",
+                "each node to have an address of its own: two say that they are {} \
+                 (--advertise-address)",
                 one.address
             ),
             Obstacle::Twins(one, other) => format!(

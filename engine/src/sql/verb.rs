@@ -38,7 +38,7 @@ macro_rules! verbs {
     (@holds $name:literal) => {
         concat!(
             "a long ", $name, " has held the database's write lock all the time (`ringlite ",
-            "cluster status` shows its progress, `ringlite cluster stop` ends it)"
+            "cluster status` shows its progress, `ringlite cluster cancel` ends it)"
         )
     };
 }

@@ -36,7 +36,7 @@ fn error_of(reason: StopReason, statement_time: Duration) -> Error {
     match reason {
         StopReason::Interrupted => Error::interrupted(),
         StopReason::StatementTime => interrupted(format!(
-            "the statement ran for longer than {} ms, the limit that --statement-time or the \
+            "the statement ran for longer than {} ms, the limit that --statement-timeout or the \
              request sets, and was stopped",
             statement_time.as_millis()
         )),

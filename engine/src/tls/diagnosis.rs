@@ -86,6 +86,6 @@ fn explain_name(subject: Option<&Subject>, host: &str) -> String {
     };
     format!(
         "the certificate is not valid for this node's address {host}: {detail}; add the name to \
-         the certificate, or change --address"
+         the certificate, or change --advertise-address"
     )
 }

@@ -169,7 +169,7 @@ fn the_pods_of_the_manifest_become_a_cluster() {
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- "));
     let options: Vec<_> = lines.filter(|line| line.starts_with("--")).collect();
-    let address = options[0].strip_prefix("--address=").unwrap();
+    let address = options[0].strip_prefix("--advertise-address=").unwrap();
     let keys = scene.directory.path().join("keys");
     let mut records = Vec::new();
     for number in 0..3 {

@@ -20,7 +20,8 @@ fn a_node_without_arguments_serves_this_machine() {
     machine::require_namespaces();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let script = "ip link set lo up && \"$0\" serve & node=$!
-        until echo 'SELECT 6 * 7 AS n;' | \"$0\" shell 127.0.0.1:9001; do sleep 0.1; done
+        until echo 'SELECT 6 * 7 AS n;' | \"$0\" shell; do sleep 0.1; done
+        \"$0\" cluster status && \"$0\" cluster databases
         kill $node; wait $node; ls";
     let mut command = Command::new("unshare");
     command
@@ -29,7 +30,10 @@ fn a_node_without_arguments_serves_this_machine() {
     let finished = process::run(&mut command, b"", LIMIT);
     let told = &finished.stdout;
     assert!(
-        told.contains("42") && told.ends_with("ringlite-data\n"),
+        told.contains("main.db")
+            && told.contains("losses_survived")
+            && told.contains("42")
+            && told.ends_with("ringlite-data\n"),
         "{finished:?}"
     );
 }

@@ -1,5 +1,6 @@
 //! The settings of a node, by the names and in the notation of `ringlite serve`.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,16 @@ const WAL_SIZES: RangeInclusive<ByteSize> = ByteSize::kib(16)..=ByteSize::gib(64
 const SNAPSHOT_RATES: RangeInclusive<ByteSize> = ByteSize::mib(1)..=ByteSize::tib(1);
 const SPIN_MAX: Duration = Duration::from_millis(10);
 
+/// Former names that are still accepted, each with the documented name.
+const ALIASES: [(&str, &str); 6] = [
+    ("address", "advertise-address"),
+    ("statement-time", "statement-timeout"),
+    ("read-time", "read-timeout"),
+    ("idle-time", "idle-transaction-timeout"),
+    ("write-wait", "busy-timeout"),
+    ("tls-ask-clients", "tls-require-client-cert"),
+];
+
 /// A value, or what is wrong with its text.
 type Parsed<T> = std::result::Result<T, String>;
 
@@ -23,6 +34,8 @@ type Parsed<T> = std::result::Result<T, String>;
 pub struct Settings {
     builder: NodeBuilder,
     together: Together,
+    /// The names that were set, as the caller spelled them.
+    names: BTreeSet<String>,
 }
 
 /// Settings that take effect only together with others.
@@ -59,6 +72,7 @@ impl Settings {
                 tls_cert: None,
                 tls_key: None,
             },
+            names: BTreeSet::new(),
         }
     }
 
@@ -67,11 +81,13 @@ impl Settings {
     /// theirs.
     ///
     /// # Errors
-    /// If there is no such setting, or the value is not of its kind. Nothing is changed then.
+    /// If there is no such setting, the value is invalid, or the setting was already set under its
+    /// other name. Nothing is changed then.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         let wrong = |why| Error::misuse(format!("{name} cannot be {value:?}: {why}"));
-        if !self.together.set(name, value).map_err(wrong)? {
-            let changed = with(self.builder.clone(), name, value).map_err(wrong)?;
+        let documented = self.documented_name(name)?;
+        if !self.together.set(documented, value).map_err(wrong)? {
+            let changed = with(self.builder.clone(), documented, value).map_err(wrong)?;
             self.builder = changed.ok_or_else(|| {
                 Error::misuse(format!(
                     "there is no setting {name:?}: the names are those of `ringlite serve --help`, \
@@ -79,7 +95,24 @@ impl Settings {
                 ))
             })?;
         }
+        self.names.insert(name.to_owned());
         Ok(())
+    }
+
+    /// Resolves an alias. Using both names is an error, as on the command line.
+    fn documented_name<'a>(&self, name: &'a str) -> Result<&'a str> {
+        let mut aliases = ALIASES.into_iter();
+        let alias = aliases.find(|(former, documented)| name == *former || name == *documented);
+        let Some((former, documented)) = alias else {
+            return Ok(name);
+        };
+        let other = if name == former { documented } else { former };
+        match self.names.contains(other) {
+            true => Err(Error::misuse(format!(
+                "{former} is the former name of {documented}: set only one of them"
+            ))),
+            false => Ok(documented),
+        }
     }
 
     /// Starts a node. If it has a port, it serves all that `ringlite serve` does there.
@@ -148,7 +181,7 @@ impl Together {
 /// The builder with a setting that stands alone; `None` if there is none of this name.
 fn with(builder: NodeBuilder, name: &str, value: &str) -> Parsed<Option<NodeBuilder>> {
     Ok(Some(match name {
-        "address" => builder.address(value),
+        "advertise-address" => builder.advertise_address(value),
         "http-allow-host" => {
             let names = list(value, parse::<String>)?.into_iter();
             names.fold(builder, NodeBuilder::http_allow_host)
@@ -167,11 +200,11 @@ fn with(builder: NodeBuilder, name: &str, value: &str) -> Parsed<Option<NodeBuil
         "lease" => builder.lease(parse(value)?),
         "transaction-size" => builder.transaction_bytes(bytes(value)?),
         "page-cache" => builder.page_cache_bytes(bytes(value)?),
-        "statement-time" => builder.statement_time(time(value)?),
+        "statement-timeout" => builder.statement_timeout(time(value)?),
         "slow-statement" => builder.slow_statement_time(time(value)?),
-        "write-wait" => builder.write_wait(time(value)?),
-        "idle-time" => builder.idle_time(time(value)?),
-        "read-time" => builder.read_time(time(value)?),
+        "busy-timeout" => builder.busy_timeout(time(value)?),
+        "idle-transaction-timeout" => builder.idle_transaction_timeout(time(value)?),
+        "read-timeout" => builder.read_timeout(time(value)?),
         "wal-size" => builder.wal_bytes(bytes_within(value, &WAL_SIZES)?),
         "log-window" => builder.log_window_bytes(bytes(value)?),
         "snapshot-rate" => builder.snapshot_rate(bytes_within(value, &SNAPSHOT_RATES)?),
@@ -182,7 +215,7 @@ fn with(builder: NodeBuilder, name: &str, value: &str) -> Parsed<Option<NodeBuil
         "save-power" => builder.save_power(parse(value)?),
         "spin" => builder.spin(spin_time(value)?),
         "tls-allow-plain" => builder.tls_allow_plain(parse(value)?),
-        "tls-ask-clients" => builder.tls_ask_clients(parse(value)?),
+        "tls-require-client-cert" => builder.tls_require_client_cert(parse(value)?),
         "vacuum-into" => builder.vacuum_into(value),
         "extension" => {
             let (path, entry_point) = extension(value);
@@ -307,6 +340,25 @@ mod tests {
             ("extension", "b.so:init"),
         ];
         assert_eq!(described(&values), Ok(format!("{expected:?}")));
+    }
+
+    #[test]
+    fn former_names_have_the_effect_of_the_documented_ones() {
+        for (former, documented, value) in [
+            ("address", "advertise-address", "a:1"),
+            ("statement-time", "statement-timeout", "7s"),
+            ("read-time", "read-timeout", "7s"),
+            ("idle-time", "idle-transaction-timeout", "7s"),
+            ("write-wait", "busy-timeout", "7s"),
+            ("tls-ask-clients", "tls-require-client-cert", "true"),
+        ] {
+            let expected = described(&[(documented, value)]).unwrap();
+            assert_ne!(expected, described(&[]).unwrap(), "{documented}");
+            assert_eq!(described(&[(former, value)]).unwrap(), expected);
+            assert!(described(&[(former, value), (former, value)]).is_ok());
+            let both = described(&[(former, value), (documented, value)]).unwrap_err();
+            assert!(both.message.contains("only one"), "{}", both.message);
+        }
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Settings of a node.
 
+mod aliases;
 mod start;
 
 use std::path::{Path, PathBuf};
@@ -110,7 +111,7 @@ impl NodeBuilder {
     /// Where clients and the other nodes reach it, `HOST:PORT`, if that is not where it listens, as
     /// with `0.0.0.0:PORT`.
     #[must_use]
-    pub fn address(mut self, address: impl Into<String>) -> Self {
+    pub fn advertise_address(mut self, address: impl Into<String>) -> Self {
         self.address = Some(address.into());
         self
     }
@@ -391,7 +392,7 @@ impl NodeBuilder {
     /// With [`NodeBuilder::tls`]: serves only clients that show a certificate which the authority
     /// has signed.
     #[must_use]
-    pub fn tls_ask_clients(mut self, ask: bool) -> Self {
+    pub fn tls_require_client_cert(mut self, ask: bool) -> Self {
         self.tls_ask_clients = ask;
         self
     }
@@ -399,7 +400,7 @@ impl NodeBuilder {
     /// How long a statement may run, and one that writes go without progress: 30 s unless told;
     /// zero for no limit.
     #[must_use]
-    pub fn statement_time(mut self, limit: Duration) -> Self {
+    pub fn statement_timeout(mut self, limit: Duration) -> Self {
         self.settings.limits.statement_time = limit;
         self
     }
@@ -414,7 +415,7 @@ impl NodeBuilder {
 
     /// How long a write waits for its turn before it fails, 5 s unless told.
     #[must_use]
-    pub fn write_wait(mut self, limit: Duration) -> Self {
+    pub fn busy_timeout(mut self, limit: Duration) -> Self {
         self.settings.write_wait = limit;
         self
     }
@@ -422,7 +423,7 @@ impl NodeBuilder {
     /// How long a transaction that has its turn to write may do nothing while others wait, 10 s
     /// unless told. It is then rolled back, and told so.
     #[must_use]
-    pub fn idle_time(mut self, limit: Duration) -> Self {
+    pub fn idle_transaction_timeout(mut self, limit: Duration) -> Self {
         self.settings.idle_time = limit;
         self
     }
@@ -432,7 +433,7 @@ impl NodeBuilder {
     /// that the pages that only it needs can be let go. A client that
     /// takes as long for a MiB of an answer, or of a backup, loses its connection.
     #[must_use]
-    pub fn read_time(mut self, limit: Duration) -> Self {
+    pub fn read_timeout(mut self, limit: Duration) -> Self {
         self.settings.read_time = limit;
         self
     }

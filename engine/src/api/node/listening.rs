@@ -80,7 +80,7 @@ pub(super) fn warn_of_open_doors(listeners: &Listeners) {
     for address in addresses.filter(|at| !at.ip().is_loopback()) {
         warn!(
             "everybody who reaches {address} can read and change all databases: protect it by a \
-             firewall, or with TLS (--tls-cert, --tls-key, --tls-ca, --tls-ask-clients)"
+             firewall, or with TLS (--tls-cert, --tls-key, --tls-ca, --tls-require-client-cert)"
         );
     }
 }

@@ -35,10 +35,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Settings of the demo.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
-    /// Where the nodes keep their data while it runs [default: a new directory here]
+    /// Directory for the nodes' data [default: a new one in the current directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Leave the data and the nodes' logs behind
+    /// Keep the data and the nodes' logs afterwards
     #[arg(long)]
     keep: bool,
 }

@@ -45,20 +45,20 @@ const COLUMNS_MAX: usize = 2000;
 /// byte, and a margin.
 const ROW_BYTES_MAX: usize = 130 << 20;
 
-/// Read CSV, TSV or JSON Lines into a table, all of it or nothing
+/// Import CSV, TSV or JSON Lines into a table, in one transaction by default
 ///
-/// The separator, the encoding of Unicode, the header and the types of the columns are found out.
-/// Where a file can be meant in two ways, nothing is written, and the message names the option that
-/// decides. A table that does not exist is created.
+/// The separator, Unicode encoding, header and column types are detected automatically. If the file
+/// is ambiguous, nothing is written, and the error names the option that resolves it. The table is
+/// created if it does not exist.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ImportArgs {
     #[command(flatten)]
     nodes: Nodes,
-    /// The file; - is the standard input, which is kept in TMPDIR meanwhile
+    /// The input file; - for standard input, which is buffered in TMPDIR
     file: PathBuf,
-    /// The table; without it, the name of the file up to its ending
+    /// The table [default: the file name without its extension]
     table: Option<String>,
-    /// The database; it is created on its first use
+    /// The database; created on first use
     #[arg(long, value_name = "NAME", default_value = shell::DEFAULT_DATABASE)]
     db: String,
     #[command(flatten)]

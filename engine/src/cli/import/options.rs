@@ -11,61 +11,61 @@ use super::number::Mark;
 use super::target::is_same_name;
 use crate::cli::shell::words::unescaped;
 
-/// What is not given is found out.
+/// Options that are omitted are detected from the file.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Options {
-    /// It is CSV or TSV, whatever it begins with
+    /// Read the file as CSV or TSV
     #[arg(long, conflicts_with_all = ["json", "ascii"])]
     pub(super) csv: bool,
-    /// It is JSON Lines
+    /// Read the file as JSON Lines
     #[arg(long, conflicts_with = "ascii")]
     pub(super) json: bool,
-    /// Fields end with 0x1F and rows with 0x1E, as for sqlite3
+    /// Read fields separated by 0x1F and rows by 0x1E, as sqlite3 does
     #[arg(long)]
     pub(super) ascii: bool,
-    /// What stands between fields: one character, or tab
+    /// The field separator: one character, or tab
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     pub(super) separator: Option<u8>,
-    /// The encoding of a file without a byte-order mark, as windows-1252 or shift_jis
+    /// The encoding of a file without a byte-order mark, such as windows-1252 or shift_jis
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
-    /// Leave out so many lines at the top
+    /// Skip this many lines at the start of the file
     #[arg(long, value_name = "LINES", default_value_t, hide_default_value = true)]
     pub(super) skip: u64,
-    /// Leave out the rows that begin in these lines, as 2,90-95
+    /// Skip the rows that start on these lines, such as 2,90-95
     #[arg(long, value_name = "LINES", value_delimiter = ',', value_parser = lines)]
     pub(super) omit: Vec<RangeInclusive<u64>>,
-    /// The first row names the columns, and all others are data
+    /// Treat the first row as column names, and all others as data
     #[arg(long, conflicts_with = "no_header")]
     pub(super) header: bool,
-    /// All rows are data
+    /// Treat all rows as data
     #[arg(long)]
     pub(super) no_header: bool,
-    /// A quote is a character as any other
+    /// Treat quotes as ordinary characters
     #[arg(long)]
     pub(super) no_quotes: bool,
-    /// Rows may end early, and have NULL for the rest
+    /// Allow short rows, and fill the missing columns with NULL
     #[arg(long)]
     pub(super) ragged: bool,
-    /// A cell with this text is NULL, as an empty one is; may be repeated
+    /// Import cells with this text as NULL, like empty cells; may be repeated
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub(super) null: Vec<String>,
-    /// The decimal mark; the other one stands between thousands
+    /// The decimal mark; the other character is the thousands separator
     #[arg(long, value_enum, value_name = "MARK")]
     pub(super) decimal: Option<Mark>,
-    /// The order of dates that do not begin with a whole year
+    /// The field order of dates that do not start with a four-digit year
     #[arg(long, value_enum, value_name = "ORDER")]
     pub(super) dates: Option<Order>,
-    /// What a column is: text, integer, real, date, blob, or skip to leave it out; may be repeated
+    /// A column's type: text, integer, real, date, blob, or skip to omit it; may be repeated
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type)]
     pub(super) types: Vec<(String, Type)>,
-    /// Every cell is a text just as it stands, as sqlite3 takes it
+    /// Import every cell unchanged as TEXT, as sqlite3 does
     #[arg(long, conflicts_with_all = ["json", "decimal", "dates"])]
     pub(super) text: bool,
-    /// Commit after so many rows, so that other writers get their turns
+    /// Commit after every ROWS rows, so that other writers are not blocked
     #[arg(long, value_name = "ROWS")]
     pub(super) batch: Option<NonZeroU64>,
-    /// Go on behind the row that begins in this line, after a failure with --batch
+    /// Resume after the row that starts on this line, following a failure with --batch
     #[arg(long, value_name = "LINE", default_value_t, hide_default_value = true)]
     pub(super) after: u64,
 }

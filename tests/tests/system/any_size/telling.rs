@@ -41,7 +41,7 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
     let directory = directory();
     let nodes = three(
         directory.path(),
-        &["--statement-time", "2s", "--write-wait", "1200ms"],
+        &["--statement-timeout", "2s", "--busy-timeout", "1200ms"],
     );
     let [mut worker, mut other] = [(); 2].map(|()| open(&nodes, "app"));
     let told = nodes.cluster(&["stop", "app"]);
@@ -65,7 +65,7 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
             "{held}"
         );
         assert_eq!(rows(&mut other), 0, "readers do not wait");
-        nodes.cluster(&["stop", "app"]).succeeded();
+        nodes.cluster(&["cancel", "app"]).succeeded();
         let stopped = working.join().unwrap();
         assert!(stopped.contains("an operator has stopped"), "{stopped}");
     });

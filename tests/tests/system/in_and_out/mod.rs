@@ -4,6 +4,7 @@ mod dumps;
 mod first_steps;
 mod imports;
 mod pages;
+mod status;
 mod terminal;
 mod values;
 

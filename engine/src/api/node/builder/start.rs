@@ -200,7 +200,7 @@ impl NodeBuilder {
         }
         if self.settings.read_time.is_zero() {
             return Err(settings(
-                "a read needs some time: --read-time is more than 0",
+                "a read needs some time: --read-timeout is more than 0",
             ));
         }
         self.settings.timeouts.check(self.settings.lease)?;
@@ -376,8 +376,9 @@ impl NodeBuilder {
         let Some(address) = address else {
             return Ok(String::new());
         };
-        check_address(address)
-            .map_err(|reason| settings(format!("{reason} (see --listen and --address)")))?;
+        check_address(address).map_err(|reason| {
+            settings(format!("{reason} (see --listen and --advertise-address)"))
+        })?;
         Ok(address.clone())
     }
 }

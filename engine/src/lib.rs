@@ -1,8 +1,8 @@
-//! Ringlite: replicated SQLite at the speed of the disk.
+//! Ringlite is an embeddable SQLite, replicated with Raft.
 //!
-//! Unmodified SQLite runs over a VFS that keeps the WAL in memory; what a transaction changed
-//! travels as page images through Raft, whose log is written with direct io_uring writes on a
-//! pinned core. An acknowledged commit is on the stable storage of a majority.
+//! Unmodified SQLite runs on a VFS that keeps the write-ahead log (WAL) in memory. Raft replicates
+//! the pages that each transaction changes. A commit is acknowledged only when it is durable on a
+//! quorum, which is a majority of the voters.
 //!
 //! ```no_run
 //! use ringlite::{Node, params};
@@ -16,6 +16,22 @@
 //! }
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! # Where to start
+//!
+//! | task | API |
+//! |---|---|
+//! | run a node in this process | [`Node`], configured with [`NodeBuilder`] |
+//! | run SQL on it | [`Database`], [`Rows`] |
+//! | run a transaction | [`Database::write`], [`Database::read`], [`Database::begin`] |
+//! | choose the consistency of a read | [`ReadLevel`] |
+//! | handle errors and retries | [`Error`] |
+//! | connect to a cluster over the network | [`Client`] |
+//! | enable TLS and authentication | [`TlsFiles`] |
+//! | serve the HTTP API | [`http::serve`] |
+//!
+//! Blocking methods of [`Node`], [`Database`] and the transaction types have `_async` variants,
+//! which work with any async runtime.
 
 /// Whether a bug is switched on: never, except in builds that test the tests.
 #[cfg(not(feature = "mutations"))]
@@ -72,7 +88,7 @@ pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{
     CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, Result, ShardPlace, shard_of,
 };
-/// SQLite itself, as [`Row::get`] takes what implements [`rusqlite::types::FromSql`].
+/// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
 pub use stages::{Stage, StageTimes};
 pub use storage::StorageError;
@@ -80,16 +96,16 @@ pub use tls::{TlsError, TlsFiles};
 pub use wire::backup_head::BackupHead;
 pub use wire::read_level::ReadLevel;
 
-/// What nodes, and errors, tell of a cluster.
+/// Types that describe a cluster, as found in a node's status and in errors.
 pub mod replica {
     pub use ringlite_replica::{MemberStatus, NodeAddress, Status};
 
-    /// A member of a cluster.
+    /// Cluster members.
     pub mod member {
         pub use ringlite_replica::member::Member;
     }
 
-    /// The answer to a statement.
+    /// Results of statements.
     pub mod request {
         pub use ringlite_replica::request::Executed;
     }

@@ -1,4 +1,4 @@
-//! A cluster of node processes on this machine, as the demo, the tests and the benchmarks use it.
+//! A cluster of node processes on this machine, for demos, tests and benchmarks.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
@@ -12,17 +12,16 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::net;
 
-/// How the nodes of a [`LocalCluster`] are run.
+/// The command line for the nodes of a [`LocalCluster`].
 #[derive(Clone, Debug)]
 pub struct Launch {
-    /// The program and its first arguments, up to and including `serve`.
+    /// The binary and its first arguments, up to and including `serve`.
     pub command: Vec<String>,
     /// Further arguments for `serve`, such as `--election-timeout 1s`.
     pub arguments: Vec<String>,
-    /// For each node the words that come before the program, such as `ip netns exec NAME`;
-    /// empty for none.
+    /// A command prefix for each node, such as `ip netns exec NAME`; empty for none.
     pub wrappers: Vec<Vec<String>>,
-    /// The address of each node; free ports of the loopback interface if it is empty.
+    /// The address of each node. If empty, free loopback ports are used.
     pub addresses: Vec<String>,
 }
 
@@ -54,7 +53,17 @@ struct Process {
     child: Option<Child>,
 }
 
-/// Nodes 1 to n, each a process with a data directory of its own. Dropping it kills them.
+/// Nodes 1 to n, each a process with its own data directory. Dropping the cluster kills them.
+///
+/// ```no_run
+/// use ringlite::local_cluster::{Launch, LocalCluster};
+///
+/// let mut cluster = LocalCluster::start("data".as_ref(), 3, Launch::program("ringlite"))?;
+/// let client = ringlite::Client::connect(&cluster.addresses(), Default::default())?;
+/// cluster.kill(1);
+/// cluster.start_node(1)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct LocalCluster {
     directory: PathBuf,
     launch: Launch,
@@ -63,10 +72,10 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Starts `count` nodes with their data below `directory`.
+    /// Starts `count` nodes with their data under `directory`.
     ///
     /// # Errors
-    /// If no ports can be had or a process cannot be started.
+    /// Fails if there are no free ports, or a process cannot be started.
     pub fn start(directory: &Path, count: usize, launch: Launch) -> io::Result<Self> {
         let addresses = if launch.addresses.is_empty() {
             free_addresses(count)?
@@ -95,10 +104,10 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Starts a node, for the first time or again.
+    /// Starts or restarts a node.
     ///
     /// # Errors
-    /// If its process cannot be started.
+    /// Fails if its process cannot be started.
     pub fn start_node(&mut self, id: usize) -> io::Result<()> {
         let log = File::options()
             .create(true)
@@ -136,18 +145,18 @@ impl LocalCluster {
         self.directory.join(format!("node-{id}"))
     }
 
-    /// The file that a node's own words go to.
+    /// The path of a node's log output.
     pub fn log_of(&self, id: usize) -> PathBuf {
         self.directory.join(format!("node-{id}.log"))
     }
 
-    /// The last line that a node has said.
+    /// The last line of a node's log output.
     pub fn last_words_of(&self, id: usize) -> String {
         let log = std::fs::read_to_string(self.log_of(id)).unwrap_or_default();
         log.lines().last().unwrap_or("(none)").to_owned()
     }
 
-    /// Kills a node with SIGKILL: it has no chance to say goodbye.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: usize) {
         if let Some(mut child) = self.nodes[id - 1].child.take() {
             // It may have died by itself, which `dead_node` would have told.
@@ -156,7 +165,7 @@ impl LocalCluster {
         }
     }
 
-    /// Kills all nodes, none waiting for another.
+    /// Kills all nodes at the same time.
     pub fn kill_all(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
@@ -168,23 +177,23 @@ impl LocalCluster {
         }
     }
 
-    /// The process of a running node.
+    /// The process id of a running node.
     pub fn process_of(&self, id: usize) -> Option<u32> {
         self.nodes[id - 1].child.as_ref().map(Child::id)
     }
 
-    /// Where the nodes listen, in the order of their ids.
+    /// The nodes' addresses, in id order.
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.address.clone()).collect()
     }
 
-    /// The node at `address`.
+    /// The id of the node at `address`.
     pub fn id_at(&self, address: &str) -> Option<usize> {
         let at = self.nodes.iter().position(|node| node.address == address);
         at.map(|position| position + 1)
     }
 
-    /// A node that has died although nobody killed it.
+    /// The id of a node that has exited without being killed, if any.
     pub fn dead_node(&mut self) -> Option<usize> {
         let has_died = |node: &mut Process| {
             let child = node.child.as_mut();

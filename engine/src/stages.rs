@@ -1,6 +1,7 @@
-//! Where the time of a commit goes: a histogram for each stage on its way.
+//! Commit latency, with a histogram for each stage.
 //!
-//! It is always on: it takes a few readings of the clock per commit, and a fixed amount of memory.
+//! It is always recorded, at the cost of a few clock readings per commit and a fixed amount of
+//! memory.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -16,35 +17,34 @@ const TIME_MAX: u64 = 60_000_000_000;
 /// Significant decimal digits.
 const DIGITS: u8 = 2;
 
-/// A stage of a commit. The first four and the last two are those of single transactions, the
-/// others those of entries, which many transactions may share.
+/// A stage of a commit. The first four and the last two are measured per transaction. The others
+/// are measured per log entry, which many transactions may share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// From the request's arrival until SQLite begins, its turn to write included.
+    /// From the request's arrival until SQLite starts, including the wait for the write lock.
     Wait,
-    /// SQLite, up to its commit into the WAL in memory.
+    /// Execution in SQLite, up to its commit to the in-memory WAL.
     Execute,
-    /// Taking the changed pages out of the WAL.
+    /// Collecting the changed pages from the WAL.
     Capture,
-    /// From the end of that until the entry with them goes to the log and to the other nodes: the
-    /// log write before it is waited for, and the entry is made.
+    /// Waiting for the previous log write, and building the log entry.
     Encode,
-    /// From there until the log's write is given to the kernel.
+    /// From the finished entry until the log write is submitted to the kernel.
     Submit,
-    /// The log's write, until it is on this node's stable storage.
+    /// The log write, until it is durable on this node.
     LocalDurable,
-    /// From the making of the entry until it is on the stable storage of a majority, as far as this
-    /// node knows.
+    /// From the finished entry until this node knows that it is durable on a quorum.
     MajorityDurable,
-    /// From there until the answer goes to the client's connection, or the caller's thread.
+    /// From the commit until the response is passed to the client's connection or the calling
+    /// thread.
     Release,
-    /// From the request's arrival to its answer.
+    /// From the request's arrival to its response.
     Total,
 }
 
 impl Stage {
-    /// All stages, in their order.
+    /// All stages, in order.
     pub const ALL: [Self; 9] = [
         Self::Wait,
         Self::Execute,
@@ -74,21 +74,21 @@ impl fmt::Display for Stage {
     }
 }
 
-/// How long one stage has taken since the node was started. All times are in microseconds.
+/// The latency of one stage since the node started, in microseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StageTimes {
-    /// Which stage.
+    /// The stage.
     pub stage: Stage,
-    /// How often it was gone through.
+    /// The number of samples.
     pub count: u64,
     /// The mean.
     pub mean_us: f64,
     /// The median.
     pub p50_us: f64,
-    /// Longer than 99 % of all.
+    /// The 99th percentile.
     pub p99_us: f64,
-    /// The longest.
+    /// The maximum.
     pub max_us: f64,
 }
 

@@ -1,30 +1,30 @@
-//! What a call returns, and what it leaves to be asked when it has failed.
+//! Result codes, and the details of a thread's last error.
 
 use std::cell::RefCell;
 use std::ffi::{CString, c_char, c_int};
 
 use ringlite_common::{Error, ErrorKind};
 
-/// It is done.
+/// Success.
 pub const RINGLITE_OK: c_int = 0;
-/// The statement is wrong, or cannot be done. ringlite_error_sqlite_code tells more.
+/// The statement is invalid or failed. See ringlite_error_sqlite_code.
 pub const RINGLITE_ERROR: c_int = 1;
-/// A row breaks a constraint.
+/// A constraint was violated.
 pub const RINGLITE_CONSTRAINT: c_int = 2;
-/// Nothing was done, and the same may succeed later. Roll back the transaction, if there is one,
-/// and run all of it again.
+/// The call had no effect, and may succeed later. Roll back the transaction, if there is one, and
+/// retry all of it.
 pub const RINGLITE_RETRY: c_int = 3;
-/// It may be committed or not. Look at the data before you run it again.
+/// The write may or may not have been committed. Check the data before you retry.
 pub const RINGLITE_OUTCOME_UNKNOWN: c_int = 4;
-/// ringlite_interrupt has stopped it.
+/// The statement was cancelled by ringlite_interrupt.
 pub const RINGLITE_INTERRUPTED: c_int = 5;
-/// The node has stopped, or was removed from its cluster. Nothing was done.
+/// The node has stopped, or was removed from its cluster. The call had no effect.
 pub const RINGLITE_STOPPED: c_int = 6;
-/// The call is wrong: an argument, a setting, or the order of calls.
+/// Invalid use of the API: an argument, a setting, or the order of calls.
 pub const RINGLITE_MISUSE: c_int = 7;
-/// The node cannot start, or could not go on.
+/// The node failed to start, or stopped after a fatal error.
 pub const RINGLITE_NODE_FAILED: c_int = 8;
-/// The library has met a bug of its own. What the call has done is unknown.
+/// An internal error in the library. The outcome of the call is unknown.
 pub const RINGLITE_BUG: c_int = 9;
 
 thread_local! {
@@ -59,15 +59,15 @@ fn last<T>(read: impl FnOnce(&(c_int, CString)) -> T) -> Option<T> {
     read.ok().flatten()
 }
 
-/// Why the last call of this thread that failed has failed; empty if none has. The text belongs to
-/// the library, and lasts until the thread's next failure or its end.
+/// Returns the message of this thread's last error, or an empty string. The library owns the
+/// string, which is valid until the thread's next error or its exit.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_error_message() -> *const c_char {
     last(|(_, message)| message.as_ptr()).unwrap_or(c"".as_ptr())
 }
 
-/// SQLite's extended result code for that failure, such as 2067 for a value that has to be unique;
-/// 0 if there was none.
+/// Returns SQLite's extended result code for this thread's last error, such as 2067 for a UNIQUE
+/// violation, or 0 if there was none.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_error_sqlite_code() -> c_int {
     last(|(code, _)| *code).unwrap_or(0)

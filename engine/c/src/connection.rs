@@ -12,28 +12,29 @@ use crate::node::Node;
 use crate::rows::Rows;
 use crate::value::Value;
 
-/// A read sees all that was acknowledged before it began, on any node.
+/// Read level: sees every write that was acknowledged before the read started.
 pub const RINGLITE_READ_LINEARIZABLE: c_int = 0;
-/// A node that believes that it leads answers without asking the others.
+/// Read level: the leader responds without confirming its leadership. May be stale after a
+/// failover.
 pub const RINGLITE_READ_LEADER: c_int = 1;
-/// This node answers with what it has, however old, also without a leader.
+/// Read level: this node responds from its own copy, even without a leader. May be stale.
 pub const RINGLITE_READ_LOCAL: c_int = 2;
 
-/// A session in one database. It runs one call at a time, and the others wait. Threads that share
-/// one share its transaction, so that each usually has its own.
+/// A session in one database. Concurrent calls are serialised. Threads that share a connection also
+/// share its transaction, so each thread usually has its own.
 #[derive(Debug)]
 pub struct Connection {
     pub(crate) session: Arc<Session>,
     interrupter: OfProcess<Interrupter>,
 }
 
-/// What SQLite counts in a connection.
+/// SQLite's counters for a connection.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
 pub struct Changes {
-    /// How many rows its last INSERT, UPDATE or DELETE has changed.
+    /// The number of rows changed by the last INSERT, UPDATE or DELETE.
     pub count: u64,
-    /// The rowid that it has inserted last.
+    /// The last inserted rowid.
     pub last_insert_rowid: i64,
 }
 
@@ -100,9 +101,9 @@ unsafe fn read_statement(
     }
 }
 
-/// Opens the database of this name, which is created if there is none. The node need not lead:
-/// statements go to the leader by themselves, and wait up to 10 s for one. Free the connection with
-/// ringlite_close.
+/// Opens a database, and creates it if it does not exist. The node need not be the leader:
+/// statements are forwarded automatically, and wait up to 10 s for a leader. Free the connection
+/// with ringlite_close.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_open(
     node: Option<&Node>,
@@ -120,8 +121,8 @@ pub unsafe extern "C" fn ringlite_open(
     })
 }
 
-/// Rolls back its transaction, if it has one, and frees the connection. Its statements return
-/// RINGLITE_MISUSE from then on, and have still to be freed.
+/// Rolls back any open transaction and frees the connection. Its statements then return
+/// RINGLITE_MISUSE, and must still be freed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_close(connection: Option<Box<Connection>>) {
     call(|| {
@@ -132,9 +133,9 @@ pub extern "C" fn ringlite_close(connection: Option<Box<Connection>>) {
     });
 }
 
-/// Runs one statement that gives no rows, with one of the `count` values for each parameter.
-/// Outside of a transaction it is on the disks of a majority when this returns RINGLITE_OK.
-/// `values` may be NULL if there are none, and `changes` if it is not wanted.
+/// Runs one statement that returns no rows, binding `count` values, one per parameter. Outside a
+/// transaction, RINGLITE_OK means that the write is durable on a quorum. `values` may be NULL if
+/// `count` is 0, and `changes` may be NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_execute(
     connection: Option<&Connection>,
@@ -150,7 +151,7 @@ pub unsafe extern "C" fn ringlite_execute(
     })
 }
 
-/// Runs one statement of any kind, with values as ringlite_execute takes them, and gives all its
+/// Runs one statement of any kind, binding values as ringlite_execute does, and returns all its
 /// rows, up to 64 MiB. Free them with ringlite_rows_free.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_query(
@@ -167,8 +168,8 @@ pub unsafe extern "C" fn ringlite_query(
     })
 }
 
-/// Runs statements without parameters up to the first that fails, and drops their rows. What was
-/// committed before that one stays. A transaction that a failed script has begun is rolled back.
+/// Runs statements without parameters until one fails, and discards their rows. Earlier commits
+/// remain. If the script fails, a transaction that it started is rolled back.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_execute_script(
     connection: Option<&Connection>,
@@ -181,22 +182,22 @@ pub unsafe extern "C" fn ringlite_execute_script(
     })
 }
 
-/// Begins a transaction, and waits for its turn to write. Nobody else writes in the database until
-/// it ends. If an error takes it away, as the loss of the leader does, all its later statements and
-/// its commit return RINGLITE_RETRY, so that no part of it is committed alone.
+/// Waits for the database's write lock and starts a transaction. If an error aborts the
+/// transaction, as a leader change does, all its later statements and its commit return
+/// RINGLITE_RETRY, so that it is never partly committed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_begin(connection: Option<&Connection>) -> c_int {
     call(|| session(connection)?.with(|session, waiting| session.begin(waiting)))
 }
 
-/// Commits the transaction, which is on the disks of a majority when this returns RINGLITE_OK.
-/// After RINGLITE_CONSTRAINT, for a deferred foreign key, it is still open. Else it has ended.
+/// Commits the transaction. RINGLITE_OK means that it is durable on a quorum. After
+/// RINGLITE_CONSTRAINT, for a deferred foreign key, it is still open. Otherwise it has ended.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_commit(connection: Option<&Connection>) -> c_int {
     call(|| session(connection)?.with(|session, waiting| session.commit(waiting)))
 }
 
-/// Rolls back the transaction, and does nothing if there is none.
+/// Rolls back the transaction. Does nothing if there is none.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_rollback(connection: Option<&Connection>) -> c_int {
     call(|| {
@@ -207,7 +208,7 @@ pub extern "C" fn ringlite_rollback(connection: Option<&Connection>) -> c_int {
     })
 }
 
-/// Whether a transaction has begun that has still to be committed or rolled back; false for NULL.
+/// Returns whether a transaction still needs a commit or rollback; false for NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_in_transaction(connection: Option<&Connection>) -> bool {
     let mut is_open = false;
@@ -218,7 +219,7 @@ pub extern "C" fn ringlite_in_transaction(connection: Option<&Connection>) -> bo
     is_open
 }
 
-/// Sets how fresh the rows of a SELECT outside of a transaction have to be. At first the level is
+/// Sets the consistency level for SELECT statements outside a transaction. The default is
 /// RINGLITE_READ_LINEARIZABLE.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level: c_int) -> c_int {
@@ -238,9 +239,9 @@ pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level
     })
 }
 
-/// Stops the statement or script that another thread runs on the connection at this moment, if one
-/// does, and does not wait for it. One that writes takes its transaction with it. One that
-/// waits for a leader to be elected goes on waiting.
+/// Cancels the statement or script that another thread is running on the connection, if any, and
+/// returns immediately. Cancelling a write rolls back its transaction. A statement that is waiting
+/// for a leader election keeps waiting.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_interrupt(connection: Option<&Connection>) -> c_int {
     call(|| {
@@ -249,8 +250,8 @@ pub extern "C" fn ringlite_interrupt(connection: Option<&Connection>) -> c_int {
     })
 }
 
-/// Writes the database to `path` as a SQLite file, while others go on writing. It has all that was
-/// committed before the call, appears as a whole, and replaces a file that is there.
+/// Writes a backup to `path` as a SQLite file, without blocking writers. It includes everything
+/// committed before the call, and atomically replaces any existing file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_backup(
     connection: Option<&Connection>,

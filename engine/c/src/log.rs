@@ -1,4 +1,4 @@
-//! The lines that nodes log, and the version that they are of.
+//! Logging, and the library's version.
 
 use std::ffi::{c_char, c_int, c_void};
 
@@ -8,13 +8,13 @@ use ringlite_common::log::{self, Level, Sink};
 use crate::border::call;
 use crate::codes::c_text;
 
-/// The node cannot do something that it has to.
+/// Log level: a required operation failed.
 pub const RINGLITE_LOG_ERROR: c_int = 1;
-/// An operator should look at it.
+/// Log level: a condition that an operator should check.
 pub const RINGLITE_LOG_WARNING: c_int = 2;
-/// Elections, members, and other news.
+/// Log level: elections, membership changes and other events.
 pub const RINGLITE_LOG_INFO: c_int = 3;
-/// What helps to find a fault.
+/// Log level: details for debugging.
 pub const RINGLITE_LOG_DEBUG: c_int = 4;
 
 const LEVELS: [(c_int, Level); 4] = [
@@ -24,15 +24,15 @@ const LEVELS: [(c_int, Level); 4] = [
     (RINGLITE_LOG_DEBUG, Level::DEBUG),
 ];
 
-/// Takes a line of the log, which names its node, has no line end, and lasts for the call. Threads
-/// of the nodes call it, several at once, and wait for it: it has to be quick, and must not call
-/// this library.
+/// Receives a log line, which names its node, has no newline, and is valid only during the call.
+/// Node threads call it concurrently and wait for it, so it must be fast. It must not call this
+/// library.
 pub type LogFunction =
     Option<unsafe extern "C" fn(context: *mut c_void, level: c_int, line: *const c_char)>;
 
-/// From now on `function` gets the lines of all nodes of this process, of this level and of graver
-/// ones. With NULL nobody gets them, as at first. `context` is only passed on, and may be NULL.
-/// When this returns, the function before it runs no longer, so that its context may be freed.
+/// Sends log lines of this level or more severe, from all nodes in the process, to `function`. NULL
+/// disables logging, which is the default. `context` is passed through, and may be NULL. On return
+/// the previous function is no longer running, so its context may be freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_set_log(
     level: c_int,
@@ -57,7 +57,7 @@ pub unsafe extern "C" fn ringlite_set_log(
     })
 }
 
-/// The version of the library, such as "0.2.0". The text belongs to it, and lasts for ever.
+/// Returns the library's version as a static string, such as "0.2.0".
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()

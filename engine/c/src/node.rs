@@ -1,4 +1,4 @@
-//! A node, from its settings to its end.
+//! Configuring, starting and stopping a node.
 
 use std::ffi::{CString, c_char, c_int};
 use std::mem::MaybeUninit;
@@ -7,19 +7,19 @@ use std::time::Duration;
 use crate::border::{self, call, free, given, make, text};
 use crate::codes::c_text;
 
-/// The settings of a node that has still to start.
+/// The settings for starting a node.
 #[derive(Debug)]
 pub struct Settings(ringlite_common::Settings);
 
-/// A node that runs on threads of its own.
+/// A node, which runs on its own threads.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) node: ringlite_common::Node,
     address: Option<CString>,
 }
 
-/// Makes the settings of a node that has its data in `directory`, is alone and listens nowhere.
-/// Free them with ringlite_settings_free.
+/// Creates settings for a standalone node that stores its data in `directory` and does not listen
+/// on any port. Free them with ringlite_settings_free.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_settings_new(
     directory: *const c_char,
@@ -32,9 +32,11 @@ pub unsafe extern "C" fn ringlite_settings_new(
     })
 }
 
-/// Sets what `ringlite serve --NAME VALUE` sets, as "election-timeout" to "1s". A switch is "true"
-/// or "false". A later value replaces an earlier one, but each "extension" is one more. No other
-/// thread may use the settings meanwhile.
+/// Sets the equivalent of `ringlite serve --NAME VALUE`, such as "busy-timeout" to "1s". A flag is
+/// "true" or "false". Former names of options, such as "write-wait", are also accepted, but not
+/// together with the current name. A later value replaces an earlier one, except that "extension",
+/// "http-allow-host" and "http-allow-origin" accumulate. No other thread may use the settings
+/// during the call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_settings_set(
     settings: Option<&mut Settings>,
@@ -48,14 +50,14 @@ pub unsafe extern "C" fn ringlite_settings_set(
     })
 }
 
-/// Frees settings. Nodes that were started with them run on.
+/// Frees settings. Nodes that were started with them keep running.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_settings_free(settings: Option<Box<Settings>>) {
     free(settings);
 }
 
-/// Starts a node, and makes its directory if that is missing. One that is alone serves when this
-/// returns; a member of a cluster may still wait for the others. Free it with ringlite_node_free.
+/// Starts a node, and creates its directory if missing. A standalone node is ready on return; a
+/// cluster member may still be waiting for the others. Free it with ringlite_node_free.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_start(
     settings: Option<&Settings>,
@@ -68,16 +70,16 @@ pub extern "C" fn ringlite_node_start(
     })
 }
 
-/// Where the node listens, as "HOST:PORT", with the port that the system has chosen in place of 0.
-/// NULL if it does not listen, or is NULL. The text belongs to the node, and lasts as long.
+/// Returns the listen address as "HOST:PORT", with the actual port if 0 was requested. Returns NULL
+/// if the node does not listen, or is NULL. The string is valid until the node is freed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_address(node: Option<&Node>) -> *const c_char {
     let address = node.and_then(|node| node.address.as_ref());
     address.map_or(std::ptr::null(), |address| address.as_ptr())
 }
 
-/// Waits until the node knows a leader that serves, and puts that one's id into `leader`, which may
-/// be NULL. Returns RINGLITE_RETRY if there is none in time.
+/// Waits until the cluster has a leader that serves requests, and stores its id in `leader`, which
+/// may be NULL. Returns RINGLITE_RETRY on timeout.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_wait_for_leader(
     node: Option<&Node>,
@@ -94,8 +96,8 @@ pub extern "C" fn ringlite_node_wait_for_leader(
     })
 }
 
-/// Tells where the node stands, as a JSON object: its id and role, the leader, the members, the
-/// databases. Returns RINGLITE_RETRY until its cluster has formed. Free the text with
+/// Returns the node's status as a JSON object: its id and role, the leader, the members and the
+/// databases. Returns RINGLITE_RETRY until the cluster has formed. Free the string with
 /// ringlite_text_free.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_status(
@@ -109,7 +111,7 @@ pub extern "C" fn ringlite_node_status(
     })
 }
 
-/// Frees the text of ringlite_node_status, whose length has to be what it was.
+/// Frees a string from ringlite_node_status. Its length must be unchanged.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_text_free(text: *mut c_char) {
     if !text.is_null() {
@@ -118,15 +120,15 @@ pub unsafe extern "C" fn ringlite_text_free(text: *mut c_char) {
     }
 }
 
-/// Stops the node and waits for that: a leader hands over, and all data go into their files. From
-/// then on its connections return RINGLITE_STOPPED. If it had stopped by itself, this tells why.
-/// A second call does nothing.
+/// Shuts the node down and waits: it transfers leadership and checkpoints its databases. Its
+/// connections then return RINGLITE_STOPPED. If a fatal error had stopped the node, this returns
+/// that error. A second call does nothing.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_stop(node: Option<&Node>) -> c_int {
     call(|| given(node, "node")?.node.stop())
 }
 
-/// Stops the node, if it runs, and frees it. Its connections have still to be closed.
+/// Stops the node if it is running, and frees it. Its connections must still be closed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_free(node: Option<Box<Node>>) {
     call(|| node.map_or(Ok(()), |node| node.node.stop()));

@@ -12,7 +12,7 @@ use crate::value::{
     RINGLITE_TEXT, Value, ringlite_blob, ringlite_integer, ringlite_null, ringlite_real,
 };
 
-/// All rows of a query. They never change, and need neither their connection nor its node.
+/// All rows of a query. They are immutable, and may outlive their connection and node.
 #[derive(Debug, Default)]
 pub struct Rows {
     names: Vec<CString>,
@@ -35,28 +35,28 @@ impl From<ringlite::Rows> for Rows {
     }
 }
 
-/// How many rows there are; 0 for NULL.
+/// Returns the number of rows; 0 for NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_rows_count(rows: Option<&Rows>) -> usize {
     rows.map_or(0, |rows| rows.values.len())
 }
 
-/// How many columns they have; 0 for NULL.
+/// Returns the number of columns; 0 for NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_rows_column_count(rows: Option<&Rows>) -> usize {
     rows.map_or(0, |rows| rows.names.len())
 }
 
-/// The name of a column, counted from 0; NULL if there is no such one. The text belongs to the
-/// rows, and lasts as long.
+/// Returns the name of a column, counted from 0, or NULL if it does not exist. The string is valid
+/// until the rows are freed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_rows_column_name(rows: Option<&Rows>, column: usize) -> *const c_char {
     let name = rows.and_then(|rows| rows.names.get(column));
     name.map_or(std::ptr::null(), |name| name.as_ptr())
 }
 
-/// Puts what stands in a row and a column, both counted from 0, into `value`; after a failure that
-/// is the value NULL. Its bytes belong to the rows, and last as long.
+/// Stores the value at a row and column, both counted from 0, in `value`. On failure it stores a
+/// SQL NULL. The value's bytes are valid until the rows are freed.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_rows_get(
     rows: Option<&Rows>,
@@ -91,7 +91,7 @@ pub extern "C" fn ringlite_rows_get(
     })
 }
 
-/// Frees rows, with their names and the bytes of their values.
+/// Frees rows, including their column names and the bytes of their values.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_rows_free(rows: Option<Box<Rows>>) {
     free(rows);

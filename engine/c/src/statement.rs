@@ -1,4 +1,4 @@
-//! A statement that runs many times, with values that are bound one by one.
+//! Prepared statements and parameter binding.
 
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
@@ -12,8 +12,8 @@ use crate::connection::{Changes, Connection, Session};
 use crate::rows::Rows;
 use crate::value::Value;
 
-/// A prepared statement of a connection, with the values that are bound to it. It outlasts
-/// transactions and leaders: the node that runs it compiles it, and keeps that for the next run.
+/// A prepared statement of a connection, with its bound values. It remains valid across
+/// transactions and leader changes: the node that runs it compiles and caches it.
 #[derive(Debug)]
 pub struct Statement {
     session: Arc<Session>,
@@ -31,8 +31,8 @@ impl Statement {
     }
 }
 
-/// Prepares one statement. A SELECT, INSERT, UPDATE or DELETE that is wrong fails here, any other
-/// with its first run. Free it with ringlite_statement_free.
+/// Prepares one statement. An invalid SELECT, INSERT, UPDATE or DELETE fails here, and any other
+/// invalid statement on its first run. Free it with ringlite_statement_free.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_prepare(
     connection: Option<&Connection>,
@@ -57,14 +57,14 @@ pub unsafe extern "C" fn ringlite_prepare(
     })
 }
 
-/// How many parameters it has; 0 for NULL.
+/// Returns the number of parameters; 0 for NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_statement_parameter_count(statement: Option<&Statement>) -> usize {
     statement.map_or(0, |statement| statement.values.len())
 }
 
-/// The number of the parameter of this name, which has its prefix, as ":id" has. 0 if there is no
-/// such one, and for NULL.
+/// Returns the number of a named parameter. The name includes its prefix, as in ":id". Returns 0 if
+/// there is no such parameter, and for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_statement_parameter_number(
     statement: Option<&Statement>,
@@ -79,8 +79,8 @@ pub unsafe extern "C" fn ringlite_statement_parameter_number(
     place.map_or(0, |place| place + 1)
 }
 
-/// Copies a value for the parameter of this number, counted from 1. It stays for all later runs,
-/// until another one is bound. No other thread may use the statement meanwhile.
+/// Binds a copy of `value` to a parameter, counted from 1. It stays bound until it is replaced. No
+/// other thread may use the statement during the call.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_statement_bind(
     statement: Option<&mut Statement>,
@@ -103,7 +103,7 @@ pub unsafe extern "C" fn ringlite_statement_bind(
     })
 }
 
-/// Runs it as ringlite_execute does. Each parameter needs a value. `changes` may be NULL.
+/// Runs the statement like ringlite_execute. Every parameter must be bound. `changes` may be NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_statement_execute(
     statement: Option<&Statement>,
@@ -116,7 +116,7 @@ pub extern "C" fn ringlite_statement_execute(
     })
 }
 
-/// Runs it as ringlite_query does. Each parameter needs a value. Free the rows with
+/// Runs the statement like ringlite_query. Every parameter must be bound. Free the rows with
 /// ringlite_rows_free.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_statement_query(
@@ -130,7 +130,7 @@ pub extern "C" fn ringlite_statement_query(
     })
 }
 
-/// Frees a statement, with its values.
+/// Frees a statement and its bound values.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_statement_free(statement: Option<Box<Statement>>) {
     free(statement);

@@ -1,4 +1,4 @@
-//! Values, on their way into a statement and out of a row.
+//! Values of parameters and results.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 
@@ -7,19 +7,19 @@ use ringlite_common::{Error, Result};
 
 use crate::border::items;
 
-/// The type of NULL, and so of a value that is all zeros.
+/// Value type: NULL. A zero-initialised value has this type.
 pub const RINGLITE_NULL: c_int = 0;
-/// The type of a value that is in `integer`.
+/// Value type: an integer in `integer`.
 pub const RINGLITE_INTEGER: c_int = 1;
-/// The type of a value that is in `real`.
+/// Value type: a floating-point number in `real`.
 pub const RINGLITE_REAL: c_int = 2;
-/// The type of UTF-8 in `bytes` and `size`.
+/// Value type: UTF-8 text in `bytes` and `size`.
 pub const RINGLITE_TEXT: c_int = 3;
-/// The type of any bytes in `bytes` and `size`.
+/// Value type: binary data in `bytes` and `size`.
 pub const RINGLITE_BLOB: c_int = 4;
 
-/// A value of SQLite. It owns nothing, and needs no freeing. In one that the library makes, the
-/// fields of other types are 0.
+/// A SQLite value. It owns no memory, and is not freed. In values from the library, the fields for
+/// other types are 0.
 #[repr(C)]
 #[derive(Clone, Copy, Debug)]
 pub struct Value {
@@ -29,9 +29,9 @@ pub struct Value {
     pub integer: i64,
     /// A floating-point number.
     pub real: f64,
-    /// A text or a blob. Behind a text from a row stands a NUL; a parameter needs none.
+    /// TEXT or BLOB data. TEXT from a row is NUL-terminated; a parameter need not be.
     pub bytes: *const c_char,
-    /// Its length in bytes, without that NUL.
+    /// The length of `bytes`, excluding any terminating NUL.
     pub size: usize,
 }
 
@@ -59,7 +59,7 @@ impl Value {
     }
 }
 
-/// The value NULL.
+/// Returns a NULL value.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_null() -> Value {
     Value {
@@ -71,7 +71,7 @@ pub extern "C" fn ringlite_null() -> Value {
     }
 }
 
-/// An integer as a value.
+/// Returns an INTEGER value.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_integer(integer: i64) -> Value {
     Value {
@@ -81,7 +81,7 @@ pub extern "C" fn ringlite_integer(integer: i64) -> Value {
     }
 }
 
-/// A floating-point number as a value.
+/// Returns a REAL value.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_real(real: f64) -> Value {
     Value {
@@ -91,7 +91,8 @@ pub extern "C" fn ringlite_real(real: f64) -> Value {
     }
 }
 
-/// A text as a value, or NULL for NULL. It is not copied, and has to last until the value is used.
+/// Returns a TEXT value, or a NULL value for NULL. The string is not copied, and must stay valid
+/// until the value is used.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_text(text: *const c_char) -> Value {
     if text.is_null() {
@@ -105,8 +106,8 @@ pub unsafe extern "C" fn ringlite_text(text: *const c_char) -> Value {
     }
 }
 
-/// Bytes as a value. They are not copied, and have to last until the value is used. Where there are
-/// none, `bytes` may be NULL.
+/// Returns a BLOB value. The bytes are not copied, and must stay valid until the value is used.
+/// `bytes` may be NULL if `size` is 0.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_blob(bytes: *const c_void, size: usize) -> Value {
     Value {

@@ -1,6 +1,12 @@
-"""Replicated SQLite within a Python program, with the interface of PEP 249.
+"""Embeds Ringlite, a replicated SQLite, with the DB-API 2.0 interface (PEP 249).
 
-connect() starts a node and opens a database. Node and Cluster give more say over the nodes.
+connect() starts a node and opens a database. Node and Cluster give more control over the nodes.
+
+Example:
+    connection = ringlite.connect("data")
+    with connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS pets (name TEXT)")
+        connection.execute("INSERT INTO pets VALUES (?)", ("Rex",))
 """
 
 from . import _native

@@ -1,4 +1,4 @@
-"""Several nodes within this process."""
+"""A cluster of several nodes in this process."""
 
 import contextlib
 import pathlib
@@ -12,10 +12,15 @@ _LOOK_AGAIN_SECONDS = 0.01
 
 
 class Cluster:
-    """Starts nodes 1 to size on the loopback interface, for tests and for trying things out.
+    """Starts nodes 1 to size on the loopback interface, for tests and experiments.
 
-    Each has its data in a folder of the directory, and gets the settings. A later start in the same
-    directory finds its data and its ports again. They all stop at the end of a with block.
+    Each node has its own subdirectory and receives the settings. A later start in the same
+    directory reuses the data and ports. All nodes stop at the end of a with block.
+
+    Example:
+        with ringlite.Cluster("data") as cluster:
+            cluster.leader().stop()
+            cluster.leader().connect().execute("SELECT 1")
     """
 
     def __init__(self, directory: Path, size: int = 3, **settings: object) -> None:
@@ -32,7 +37,7 @@ class Cluster:
             started.pop_all()
 
     def restart(self, node_id: int) -> Node:
-        """Stops a node if it runs, and starts it again. Its connections have to be made anew."""
+        """Starts a node again, stopping it first if necessary. Reopen its connections."""
         if node_id not in self._members:
             raise ProgrammingError(f"there is no node {node_id}, only {list(self._members)}")
         if node_id in self.nodes:
@@ -42,7 +47,7 @@ class Cluster:
         return self.nodes[node_id]
 
     def leader(self, timeout: float = 10.0) -> Node:
-        """The node that leads. RetryableError if none does within so many seconds."""
+        """Returns the leader. Raises RetryableError if there is none within timeout seconds."""
         deadline = time.monotonic() + timeout
         while True:
             for node_id, node in self.nodes.items():
@@ -67,7 +72,7 @@ class Cluster:
 
 
 def _addresses(directory: pathlib.Path, size: int) -> list[str]:
-    """Those of an earlier start, at which the nodes look for each other, or else free ones."""
+    """Returns the addresses of an earlier start, which the nodes have stored, or free ones."""
     if size < 1:
         raise ProgrammingError(f"a cluster has at least one node, and not {size}")
     file = directory / "addresses"

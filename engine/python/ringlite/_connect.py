@@ -30,10 +30,10 @@ def connect(
     read_level: ReadLevel = "linearizable",
     **settings: object,
 ) -> Connection:
-    """Starts a Node in a directory, and returns what its connect gives.
+    """Starts a Node in a directory, and returns a connection to one of its databases.
 
-    Further calls for the directory use the same node, and name the same settings or none. It stops
-    when the last of their connections is closed.
+    Later calls for the same directory share the node, and must pass the same settings or none. The
+    node stops when the last of these connections is closed.
     """
     path = path_of(directory)
     node = _take(path, settings)

@@ -1,4 +1,4 @@
-"""Connections and their cursors, as PEP 249 has them."""
+"""Connections and cursors, as specified by PEP 249."""
 
 import functools
 import itertools
@@ -23,10 +23,14 @@ def _hears_signals() -> bool:
 
 
 class Connection:
-    """A session in one database. ringlite.connect and Node.connect make one.
+    """A session in one database, from ringlite.connect or Node.connect.
 
-    Threads may share it, and then share its transaction. As a context manager it commits, or after
-    an exception rolls back, and stays open.
+    Threads may share a connection, and then share its transaction. As a context manager it commits,
+    or rolls back after an exception, and stays open.
+
+    Example:
+        with connection:
+            connection.execute("UPDATE pets SET name = ? WHERE id = ?", ("Rex", 1))
     """
 
     # So an attribute of sqlite3 that means nothing here, as isolation_level, cannot be set.
@@ -63,7 +67,7 @@ class Connection:
         self._lock = threading.RLock()
 
     def _turn(self) -> threading.RLock:
-        """The lock that a call holds. In the child of a fork nobody may ever release it."""
+        """Returns the lock that a call holds. After a fork it may never be released."""
         _native.check_process()
         if self._node is None:
             raise ProgrammingError("the connection is closed: open another one")
@@ -71,34 +75,34 @@ class Connection:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether a transaction has begun that has still to be committed or rolled back."""
+        """Whether a transaction still needs a commit or rollback."""
         with self._turn():
             return self._session.in_transaction()
 
     def cursor(self) -> "Cursor":
-        """Makes a cursor."""
+        """Returns a new cursor."""
         with self._turn():
             return Cursor(self)
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> "Cursor":
-        """Cursor.execute, on a new cursor."""
+        """Calls Cursor.execute on a new cursor."""
         return Cursor(self).execute(sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> "Cursor":
-        """Cursor.executemany, on a new cursor."""
+        """Calls Cursor.executemany on a new cursor."""
         return Cursor(self).executemany(sql, parameters)
 
     def executescript(self, script: str, /) -> "Cursor":
-        """Cursor.executescript, on a new cursor."""
+        """Calls Cursor.executescript on a new cursor."""
         return Cursor(self).executescript(script)
 
     def begin(self) -> None:
-        """Begins a transaction now, so that what it reads cannot change before it writes."""
+        """Starts a write transaction now, so that its reads cannot change before it writes."""
         with self._turn():
             self._session.begin(_hears_signals())
 
     def commit(self) -> None:
-        """Commits the transaction, if there is one. It is then on the disks of a majority."""
+        """Commits the transaction, if there is one. On return it is durable on a quorum."""
         with self._turn():
             if self._session.in_transaction():
                 self._session.commit(_hears_signals())
@@ -109,16 +113,16 @@ class Connection:
             self._session.rollback(_hears_signals())
 
     def interrupt(self) -> None:
-        """Stops the statement that another thread runs on this connection, if one does."""
+        """Cancels the statement that another thread is running on this connection, if any."""
         self._session.interrupt()
 
     def backup(self, path: str | os.PathLike[str]) -> None:
-        """Writes all that is committed to a SQLite file, which appears as a whole."""
+        """Writes all committed data to a SQLite file, which is created atomically."""
         with self._turn():
             self._session.backup(path)
 
     def close(self) -> None:
-        """Rolls back what is not committed, and ends the session. A second call does nothing."""
+        """Rolls back any open transaction and closes the session. A second call does nothing."""
         try:
             turn = self._turn()
         except ProgrammingError:
@@ -144,7 +148,12 @@ class Connection:
 
 
 class Cursor:
-    """Runs statements and holds all rows of the last one. As a context manager it closes itself."""
+    """Runs statements, and holds all rows of the last one. A with block closes it.
+
+    Example:
+        for (name,) in connection.cursor().execute("SELECT name FROM pets"):
+            print(name)
+    """
 
     def __init__(self, connection: Connection) -> None:
         self.arraysize = 1
@@ -168,7 +177,7 @@ class Cursor:
 
     @property
     def connection(self) -> Connection:
-        """The connection that it is of."""
+        """The connection that this cursor belongs to."""
         return self._connection
 
     @property
@@ -178,16 +187,16 @@ class Cursor:
 
     @property
     def rowcount(self) -> int:
-        """How many rows the last call has inserted, updated or deleted; -1 after any other."""
+        """The number of rows that the last call inserted, updated or deleted; otherwise -1."""
         return self._rowcount
 
     @property
     def lastrowid(self) -> int | None:
-        """The rowid of the last INSERT or REPLACE of execute; None after one with RETURNING."""
+        """The rowid of execute's last INSERT or REPLACE; None after one with RETURNING."""
         return self._lastrowid
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> "Cursor":
-        """Runs one statement, with a sequence for its ? or a mapping for its :name."""
+        """Runs one statement, with a sequence for ? parameters or a mapping for :name."""
         with self._turn():
             self._forget()
             statement = _statement(sql)
@@ -206,9 +215,9 @@ class Cursor:
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> "Cursor":
-        """Runs an INSERT, REPLACE, UPDATE or DELETE once for each item, and drops its rows.
+        """Runs an INSERT, REPLACE, UPDATE or DELETE once for each item, and discards its rows.
 
-        With autocommit, and outside of a transaction, all runs are one transaction.
+        With autocommit and no open transaction, all runs form one transaction.
         """
         connection = self._connection
         with self._turn():
@@ -247,8 +256,10 @@ class Cursor:
         return session
 
     def executescript(self, script: str, /) -> "Cursor":
-        """Runs statements up to the first that fails, each in a transaction of its own unless the
-        script begins one. Without autocommit an open transaction is committed first.
+        """Runs statements until one fails.
+
+        Each commits separately unless the script starts a transaction. Without autocommit, an open
+        transaction is committed first.
         """
         with self._turn():
             self._forget()
@@ -258,16 +269,16 @@ class Cursor:
         return self
 
     def fetchone(self) -> Any:
-        """The next row; None behind the last one."""
+        """Returns the next row, or None after the last one."""
         return next(self, None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        """The next rows, up to size or else arraysize."""
+        """Returns up to size rows, or arraysize rows by default."""
         size = self.arraysize if size is None else size
         return list(itertools.islice(self._made_rows(), size))
 
     def fetchall(self) -> list[Any]:
-        """All rows that are left."""
+        """Returns all remaining rows."""
         return list(self._made_rows())
 
     def _made_rows(self) -> Iterator[Any]:
@@ -284,7 +295,7 @@ class Cursor:
         """Does nothing, as PEP 249 allows."""
 
     def close(self) -> None:
-        """Drops its rows. It is of no use afterwards."""
+        """Discards the rows. The cursor cannot be used afterwards."""
         self._is_closed = True
         self._rows = iter(())
 
@@ -302,7 +313,7 @@ class Cursor:
 
 
 def _describe(columns: list[str], rows: list[tuple[Any, ...]]) -> tuple[Column, ...] | None:
-    """A column of SQLite has no type. Its code is that of its first value that is not NULL."""
+    """SQLite columns are untyped, so the type code is that of the first non-NULL value."""
     described: list[Column] = []
     for place, name in enumerate(columns):
         codes = (TYPE_CODES[type(row[place])] for row in rows if row[place] is not None)

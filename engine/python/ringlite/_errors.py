@@ -2,22 +2,22 @@
 
 
 class Warning(Exception):  # noqa: A001, N818 - PEP 249 chooses the name
-    """PEP 249 asks for it. Nothing raises it."""
+    """Required by PEP 249, and never raised."""
 
 
 class Error(Exception):
-    """Any error of Ringlite."""
+    """The base class of all Ringlite errors."""
 
     sqlite_errorcode: int | None = None
     """SQLite's extended result code, where the node or SQLite has refused something."""
 
 
 class InterfaceError(Error):
-    """PEP 249 asks for it. A wrong use of this package is a ProgrammingError, as in sqlite3."""
+    """Required by PEP 249. As in sqlite3, misuse of this package raises ProgrammingError."""
 
 
 class DatabaseError(Error):
-    """An error of the database. One of no other class says that its file is damaged."""
+    """The base class of database errors. It is raised directly for a corrupt database."""
 
 
 class DataError(DatabaseError):
@@ -25,35 +25,35 @@ class DataError(DatabaseError):
 
 
 class OperationalError(DatabaseError):
-    """The statement cannot be done, or the node cannot start."""
+    """The statement failed, or the node cannot start."""
 
 
 class IntegrityError(DatabaseError):
-    """A row breaks a constraint."""
+    """A constraint was violated."""
 
 
 class InternalError(DatabaseError):
-    """Something is wrong within SQLite or the node."""
+    """An internal error in SQLite or the node."""
 
 
 class ProgrammingError(DatabaseError):
-    """The call is wrong: its parameters, a setting, or what it is called on is closed."""
+    """Invalid parameters or settings, or use of a closed object."""
 
 
 class NotSupportedError(DatabaseError):
-    """A node does not allow the statement, as it would not be replicated or would do harm."""
+    """The statement is not allowed, because it is unsafe or cannot be replicated."""
 
 
 class RetryableError(OperationalError):
-    """Nothing was done, and the same may succeed later: roll back, and run all of it again."""
+    """The call had no effect, and may succeed later: roll back and retry the transaction."""
 
 
 class OutcomeUnknownError(OperationalError):
-    """It may be committed or not. Look at the data before you run it again."""
+    """The write may or may not have been committed. Check the data before you retry."""
 
 
 class StoppedError(OperationalError):
-    """The node has stopped, or was removed from its cluster. Nothing was done."""
+    """The node has stopped, or was removed from its cluster. The call had no effect."""
 
 
 _BY_KIND: dict[str, type[Error]] = {
@@ -76,7 +76,7 @@ _BY_PRIMARY_CODE: dict[int, type[Error]] = {
 
 
 def exception_for(kind: str, code: int, message: str) -> Error:
-    """Makes the exception for an error of the native module."""
+    """Returns the exception for an error of the native module."""
     error = (_BY_KIND.get(kind) or _BY_PRIMARY_CODE.get(code & 0xFF, OperationalError))(message)
     error.sqlite_errorcode = code
     return error

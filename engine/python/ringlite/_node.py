@@ -1,4 +1,4 @@
-"""A node within this process."""
+"""A node in this process."""
 
 import datetime
 import json
@@ -15,11 +15,16 @@ Path = str | os.PathLike[str]
 
 
 class Node:
-    """Starts a node with its data in a directory, which is made if it is missing.
+    """Starts a node with a data directory, which is created if missing.
 
-    Settings are the options of `ringlite serve`, with _ in place of -. Without any the node is
-    alone and listens nowhere. It stops at the end of a with block, when neither a variable nor a
-    connection refers to it, or with the interpreter.
+    Settings are the options of `ringlite serve`, with _ in place of -. Former names, such as
+    write_wait for busy_timeout, are also accepted. By default the node is standalone and does not
+    listen on any port. It stops at the end of a with block, when no variable or connection refers
+    to it, or when the interpreter exits.
+
+    Example:
+        with ringlite.Node("data", listen="127.0.0.1:9001", busy_timeout="1s") as node:
+            connection = node.connect("app")
     """
 
     def __init__(self, directory: Path, **settings: object) -> None:
@@ -28,7 +33,7 @@ class Node:
 
     @property
     def address(self) -> str | None:
-        """Where it listens, if it does, with the port that the system has chosen in place of 0."""
+        """The listen address, if any, with the actual port if 0 was requested."""
         return self._native.address()
 
     def connect(
@@ -38,24 +43,24 @@ class Node:
         autocommit: bool = False,
         read_level: ReadLevel = "linearizable",
     ) -> Connection:
-        """Opens a database, which is created if there is none.
+        """Opens a database, and creates it if it does not exist.
 
-        The node need not lead: statements go to the leader by themselves. The read level says how
-        fresh the rows of a SELECT outside of a transaction have to be.
+        The node need not be the leader: statements are forwarded automatically. read_level is the
+        consistency level for SELECT statements outside a transaction.
         """
         return Connection(_native.Session(self._native, database, read_level), self, autocommit)
 
     def status(self) -> dict[str, Any]:
-        """Its id and role, the leader, the members and the databases, as it knows them now."""
+        """Returns the node's id and role, and its view of the leader, members and databases."""
         status: dict[str, Any] = json.loads(self._native.status())
         return status
 
     def wait_for_leader(self, timeout: float = 10.0) -> int:
-        """The id of a leader that serves. RetryableError if there is none in so many seconds."""
+        """Returns the leader's id. Raises RetryableError if there is none in timeout seconds."""
         return self._native.wait_for_leader(timeout)
 
     def stop(self) -> None:
-        """Stops it and waits for that. If it had stopped by itself, the exception tells why."""
+        """Shuts the node down and waits. Raises the error that stopped it earlier, if any."""
         _process.stop(self._native)
 
     def __enter__(self) -> "Node":
@@ -66,14 +71,14 @@ class Node:
 
 
 def path_of(directory: Path) -> str:
-    """The one name of a directory, which stays right when the process changes its own."""
+    """Returns a directory's canonical path, which stays valid after a change of directory."""
     if directory in ("", ":memory:"):
         raise NotSupportedError("a node keeps its data on disk: name a directory")
     return os.path.realpath(directory)
 
 
 def texts_of(settings: Mapping[str, object]) -> list[tuple[str, str]]:
-    """Settings as the command line has them."""
+    """Converts settings to their command-line notation."""
     if "isolation_level" in settings:
         raise ProgrammingError("there is no isolation_level: for None pass autocommit=True")
     texts = []

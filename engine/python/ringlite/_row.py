@@ -8,7 +8,12 @@ if TYPE_CHECKING:
 
 
 class Row(Sequence[Any]):
-    """A row_factory: its rows give values by position, or by name in capitals or not."""
+    """A row_factory whose rows are indexed by position or by case-insensitive column name.
+
+    Example:
+        connection.row_factory = ringlite.Row
+        name = connection.execute("SELECT name FROM pets").fetchone()["name"]
+    """
 
     __slots__ = ("_description", "_values")
 
@@ -17,7 +22,7 @@ class Row(Sequence[Any]):
         self._values = values
 
     def keys(self) -> list[str]:
-        """The names of the columns."""
+        """Returns the column names."""
         return [column[0] for column in self._description]
 
     def __getitem__(self, key: int | slice | str) -> Any:

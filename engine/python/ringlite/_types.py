@@ -1,4 +1,4 @@
-"""Values on their way into a statement, and the types of columns."""
+"""Conversion of parameters, and the type objects of PEP 249."""
 
 import datetime
 from collections.abc import Mapping, Sequence
@@ -15,22 +15,22 @@ Binary = bytes
 
 
 def DateFromTicks(ticks: float) -> datetime.date:  # noqa: N802 - PEP 249 chooses the names
-    """The local date so many seconds after the epoch."""
+    """Returns the local date for a Unix timestamp."""
     return TimestampFromTicks(ticks).date()
 
 
 def TimeFromTicks(ticks: float) -> datetime.time:  # noqa: N802
-    """The local time of day so many seconds after the epoch."""
+    """Returns the local time of day for a Unix timestamp."""
     return TimestampFromTicks(ticks).time()
 
 
 def TimestampFromTicks(ticks: float) -> datetime.datetime:  # noqa: N802
-    """The local date and time so many seconds after the epoch."""
+    """Returns the local date and time for a Unix timestamp."""
     return Timestamp.fromtimestamp(ticks)
 
 
 class TypeObject:
-    """Is equal to the type codes of some columns in a cursor's description."""
+    """Compares equal to a group of type codes in a cursor's description."""
 
     def __init__(self, *codes: str) -> None:
         self._codes = codes
@@ -55,7 +55,7 @@ TYPE_CODES: dict[type, str] = {str: "TEXT", bytes: "BLOB", int: "INTEGER", float
 
 
 def values_for(names: list[str | None], parameters: Parameters) -> list[object]:
-    """The values of parameters with these names, in their order, as SQLite can store them."""
+    """Returns the values for the named parameters, in order, converted to SQLite types."""
     if isinstance(parameters, Mapping):
         return [_stored(_named(name, parameters)) for name in names]
     if isinstance(parameters, str | bytes) or not hasattr(parameters, "__getitem__"):

@@ -1,94 +1,94 @@
-//! What can go wrong with a statement, as its caller sees it.
+//! The errors that callers receive.
 
 use crate::config::NodeAddress;
 
-/// Why a statement, or any other request to a node, did not succeed.
+/// The error of a statement or another request to a node.
 ///
-/// An error that says that nothing was done, such as [`Error::NotLeader`] or [`Error::Busy`], is
-/// right for the whole request, which may be repeated. If a script has committed something before
-/// its end, its client is told the error of the statement that failed, or [`Error::OutcomeUnknown`]
-/// if there is none.
+/// An error which means that nothing was executed, such as [`Error::NotLeader`] or [`Error::Busy`],
+/// applies to the whole request, so the request can be retried: see [`Error::is_retryable`]. A
+/// script that has already committed something returns the error of the failed statement instead,
+/// or [`Error::OutcomeUnknown`] if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// SQLite refused it. `code` is the extended result code.
+    /// SQLite returned an error.
     #[error("{message}")]
     Sqlite {
-        /// Extended result code, such as 1555 for a primary key that exists already.
+        /// The extended result code, such as 1555 for a duplicate primary key.
         code: i32,
-        /// SQLite's own text, or ours where SQLite's would mislead.
+        /// SQLite's message, or Ringlite's where SQLite's would mislead.
         message: String,
     },
-    /// This node does not lead. Nothing was committed, so that a retry at the leader is safe.
+    /// This node is not the leader. Nothing was committed, so it is safe to retry at the leader.
     #[error("not leader{}", named(leader.as_ref()))]
     NotLeader {
-        /// Who leads, where it is known.
+        /// The leader, if known.
         leader: Option<NodeAddress>,
     },
-    /// The node was removed from its cluster and serves no longer.
+    /// The node was removed from its cluster, and no longer serves requests.
     #[error(
         "not leader: this node was removed from the cluster; ask one of its members, or start it \
              with an empty data directory and --join to make it a new one"
     )]
     Removed,
-    /// The request was ended after something of it had been committed here: because leadership was
-    /// lost, and then the next leader may still commit it or not, or because the rest of a script
-    /// could not go on. Only a look at the data tells.
+    /// The request may or may not have been committed. Either leadership was lost during the
+    /// commit, or a script was aborted after part of it had committed. Check the data before
+    /// retrying.
     #[error(
         "the outcome is unknown: leadership was lost, or the request was ended, after something of \
              it had been committed"
     )]
     OutcomeUnknown,
-    /// A named bound was reached; the request did nothing and may be repeated.
+    /// A resource limit was reached. The request was not executed, and can be retried.
     #[error("busy: {what}{}", retry_advice(what))]
     Busy {
-        /// Which bound, in words.
+        /// A description of the limit.
         what: &'static str,
     },
-    /// A read at level `local` with a bound on its staleness: this node has not been up to date
-    /// with a leader for longer. A spare never is.
+    /// A read at the level `local` exceeded its staleness bound. On a spare, a bounded read always
+    /// does.
     #[error("this node has not been up to date with a leader {}, and at most {limit_ms} ms was \
              asked for: read at another node", stale(*age_ms))]
     TooStale {
-        /// For how long, in ms; `u64::MAX` for never.
+        /// The time since the node was up to date with a leader, in ms; `u64::MAX` if it never was.
         age_ms: u64,
-        /// How long was allowed, in ms.
+        /// The requested bound, in ms.
         limit_ms: u64,
     },
-    /// The session has no database open, because it never opened one or because this node has
-    /// lost its leadership since.
+    /// The session has no open database: it never opened one, or the node has lost leadership
+    /// since.
     #[error("no database opened")]
     NoDatabaseOpened,
-    /// The session's database has ended under it. Its open transaction is rolled back.
+    /// The session's database was dropped or replaced. Its open transaction is rolled back.
     #[error("the database {name:?} was {how}; open it again to go on")]
     DatabaseGone {
-        /// Its name.
+        /// The database name.
         name: String,
-        /// What became of it.
+        /// What happened to the database.
         how: &'static str,
     },
-    /// The session has a database open already.
+    /// The session already has an open database.
     #[error("a database for this connection is already open")]
     AlreadyOpen,
-    /// The request does not fit the session's state, for instance no database is open.
+    /// The request is invalid in the session's current state.
     #[error("{what}")]
     Misuse {
-        /// What does not fit and what to do.
+        /// The problem and its remedy.
         what: String,
-        /// The result code the client protocols report for it.
+        /// The result code that client protocols report.
         code: i32,
     },
-    /// The node stops or has stopped, and has done nothing of the request. (Only if it has
-    /// panicked, which is a bug, may something have been committed.)
+    /// The node is stopping or has stopped, and did not execute the request. The exception is a
+    /// panic in the node, after which the request may have been committed.
     #[error("the node has stopped")]
     Stopped,
 }
 
-/// dqlite's code for a request at a node that does not lead.
+/// dqlite's result code for a request to a node that is not the leader.
 pub const CODE_NOT_LEADER: i32 = 10 | (40 << 8);
-/// The code for a request whose outcome is unknown, an extended one of `SQLITE_ABORT`. After
-/// dqlite's own code for it (10506) Go's `database/sql` runs the request again, up to three times
-/// in all, whatever was committed.
+/// The result code for an unknown outcome, an extended code of `SQLITE_ABORT`. dqlite's own code
+/// (10506) is not used, because it makes Go's `database/sql` run the request up to three times,
+/// even if it was committed.
 pub const CODE_OUTCOME_UNKNOWN: i32 = 4 | (41 << 8);
 
 /// The part of an extended result code that is SQLite's plain one.
@@ -97,7 +97,7 @@ const RESULT_TOO_LARGE: &str = "the result is larger than may be given at once: 
                                 or columns in each query";
 
 impl Error {
-    /// The code that the client protocols carry for it.
+    /// The result code that client protocols report for this error.
     pub fn code(&self) -> i32 {
         match self {
             Self::Sqlite { code, .. } | Self::Misuse { code, .. } => *code,
@@ -112,10 +112,10 @@ impl Error {
         }
     }
 
-    /// Whether nothing was done, and the same may succeed at a later try. Of a transaction nothing
-    /// is left then, or what is left has to be rolled back: it is to be run again as a whole.
+    /// Whether the request had no effect, and may succeed if retried. Within a transaction, roll
+    /// back and retry the whole transaction.
     ///
-    /// [`Error::OutcomeUnknown`] is none of these: to repeat a write after it may do it twice.
+    /// [`Error::OutcomeUnknown`] is not retryable, because a retry could apply a write twice.
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::NotLeader { .. } | Self::TooStale { .. } => true,
@@ -128,7 +128,7 @@ impl Error {
         }
     }
 
-    /// Whether a row has a key, or values that have to be unique, which another row has already.
+    /// Whether a `PRIMARY KEY` or `UNIQUE` constraint was violated.
     pub fn is_unique_violation(&self) -> bool {
         matches!(
             self.code(),
@@ -138,14 +138,14 @@ impl Error {
         )
     }
 
-    /// Whether a row breaks a constraint of its table: `UNIQUE`, `NOT NULL`, `CHECK`, a foreign key
-    /// or the type of a column.
+    /// Whether any constraint was violated: `UNIQUE`, `NOT NULL`, `CHECK`, a foreign key or a
+    /// column type.
     pub fn is_constraint_violation(&self) -> bool {
         self.code() & PRIMARY_CODE == rusqlite::ffi::SQLITE_CONSTRAINT
     }
 }
 
-/// What a node's own code makes errors with, and asks of them. Programs hear errors and make none.
+/// Constructors and predicates for the node's own use. Applications do not need them.
 #[doc(hidden)]
 impl Error {
     /// A client has asked for it.

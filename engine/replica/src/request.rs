@@ -459,7 +459,7 @@ pub enum Reply {
     Done,
 }
 
-/// What SQLite counts of an executed statement.
+/// The counters that SQLite reports after a statement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Executed {
     /// The session's last inserted rowid.

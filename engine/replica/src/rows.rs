@@ -1,14 +1,14 @@
-//! Rows as they travel from SQLite to whoever asks: columns, values, batches.
+//! Query results: columns, values and batches of rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use rusqlite::types::{Value, ValueRef};
 
-/// What the declared type of a column means for a client protocol that has more types than SQLite.
+/// The meaning of a column's declared type, for client protocols with more types than SQLite.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ColumnKind {
-    /// A value is what its storage class says.
+    /// Values have the type of their storage class.
     #[default]
     Plain,
     /// Declared `DATETIME`, `DATE` or `TIMESTAMP`.
@@ -18,7 +18,8 @@ pub enum ColumnKind {
 }
 
 impl ColumnKind {
-    /// The kind of a column declared as `declared` (exact names, any case); an expression has none.
+    /// Returns the kind for a declared type, matched exactly but ignoring case. An expression has
+    /// no declared type.
     pub fn of_declared_type(declared: Option<&str>) -> Self {
         match declared {
             Some(name)
@@ -37,20 +38,20 @@ impl ColumnKind {
 /// One column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// The name SQLite gives it.
+    /// The column name, as SQLite reports it.
     pub name: String,
-    /// What its declared type means.
+    /// The meaning of its declared type.
     pub kind: ColumnKind,
 }
 
-/// A batch of rows; a large result is several of them.
+/// A batch of rows. A large result consists of several batches.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RowBatch {
     /// The columns, the same in each batch of a result.
     pub columns: Arc<[Column]>,
     /// The rows, each with one value per column.
     pub rows: Vec<Vec<Value>>,
-    /// Whether no batch follows.
+    /// Whether this is the last batch.
     pub complete: bool,
 }
 

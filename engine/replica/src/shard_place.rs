@@ -1,32 +1,32 @@
-//! Which of a node's shards a database is in.
+//! The assignment of databases to shards.
 
 use std::fmt;
 
 /// How many shards a node can have.
 pub const SHARDS_MAX: u32 = 64;
 
-/// Which shard of how many.
+/// A shard's number, and the total number of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardPlace {
     /// Its number, from 0.
     pub number: u32,
-    /// How many shards each node of the cluster has, at least 1.
+    /// The number of shards on each node, at least 1.
     pub count: u32,
 }
 
 impl ShardPlace {
-    /// The shard of a node that has one.
+    /// The only shard of an unsharded node.
     pub const LONE: Self = Self {
         number: 0,
         count: 1,
     };
 
-    /// Whether a database of this name is in this shard.
+    /// Whether the named database belongs to this shard.
     pub fn owns(self, database: &str) -> bool {
         shard_of(database, self.count) == self.number
     }
 
-    /// What the node's log says before what is about it: nothing where there is no other.
+    /// The prefix for this shard's log messages; empty if there is only one shard.
     pub fn prefix(self) -> String {
         match self.count {
             1 => String::new(),
@@ -34,7 +34,7 @@ impl ShardPlace {
         }
     }
 
-    /// Whether it is the one that keeps the members, which the others follow.
+    /// Whether this is the first shard, which decides the membership for all shards.
     pub fn is_first(self) -> bool {
         self.number == 0
     }
@@ -46,9 +46,9 @@ impl fmt::Display for ShardPlace {
     }
 }
 
-/// The number of the shard that a database of this name is in, on every node of a cluster with
-/// `shards` shards: the CRC-32 (IEEE) of its name up to the first dot, modulo their number. So
-/// databases whose names agree up to there are in one shard, and can be attached to each other.
+/// Returns the shard of a database in a cluster with `shards` shards: the CRC-32 (IEEE) of its name
+/// up to the first dot, modulo `shards`. Databases with the same prefix therefore share a shard,
+/// and can be attached to each other.
 pub fn shard_of(database: &str, shards: u32) -> u32 {
     let group = database.split('.').next().unwrap_or_default();
     crc32fast::hash(group.as_bytes()) % shards.max(1)

@@ -16,17 +16,18 @@ use crate::sql::settings::Settings;
 use crate::wire::read_level::ReadLevel;
 
 impl Database {
-    /// Runs `work` in a transaction that may write, and commits it unless `work` fails. When this
-    /// returns, the transaction is on stable storage of a majority.
+    /// Runs `work` in a write transaction, and commits if it returns `Ok`. On return, the
+    /// transaction is durable on a quorum. See [`Tx`] for an example.
     ///
-    /// If this node leads, the statements run on the thread that calls. Else each goes to the
-    /// leader. Calls on clones of this handle run side by side: each waits for its turn to write,
-    /// and for nothing else.
+    /// On the leader, the statements run on the calling thread. On a follower, each one is
+    /// forwarded to the leader. Concurrent calls on clones of this handle wait only for the write
+    /// lock.
     ///
-    /// `work` may run again on newer data, if leadership was lost before anything was committed.
-    /// What it gives, be it a value, an error or a panic, leaves this call when all that it has
-    /// seen is committed. While it runs nobody else writes in the database: it should do nothing
-    /// but SQL. If it does nothing for 10 s, its transaction is rolled back.
+    /// `work` is retried on newer data if leadership is lost before anything was committed. Its
+    /// result, error or panic reaches the caller only when all data that it read is committed. It
+    /// holds the database's write lock, so it should do nothing but SQL: a transaction that stays
+    /// idle for the [idle transaction timeout](crate::NodeBuilder::idle_transaction_timeout) is
+    /// rolled back.
     ///
     /// # Errors
     /// Those of `work` and of [`Database::execute`].
@@ -66,11 +67,11 @@ impl Database {
         transaction.commit().map(|()| value)
     }
 
-    /// [`Database::write`], without blocking the thread: `work` runs on one of the node's. If the
-    /// future is dropped, the transaction is rolled back, unless it was committed already.
+    /// Async version of [`Database::write`]. `work` runs on one of the node's threads. Dropping the
+    /// future rolls the transaction back, unless it has already committed.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::write`].
     pub async fn write_async<T: Send + 'static>(
         &self,
         mut work: impl FnMut(&Tx<'_>) -> Result<T> + Send + 'static,
@@ -117,12 +118,12 @@ impl Database {
         Ok((written, work))
     }
 
-    /// Runs `work` in a transaction that only reads, as fresh as `level` asks. All its statements
-    /// see the same state.
+    /// Runs `work` in a read-only transaction at the given consistency level. All its statements
+    /// see the same snapshot.
     ///
-    /// It runs on the thread that calls, beside others that read or write, for as long as a
-    /// snapshot may be held. On a node that does not lead, all levels but `local` ask the leader.
-    /// `work` may run again, on newer data.
+    /// `work` runs on the calling thread, concurrently with other reads and writes, subject to the
+    /// [read timeout](crate::NodeBuilder::read_timeout). On a follower, all levels except `local`
+    /// go to the leader. `work` may be retried on newer data.
     ///
     /// # Errors
     /// Those of `work` and of [`Database::query_with`].
@@ -144,10 +145,10 @@ impl Database {
         }
     }
 
-    /// [`Database::read`], without blocking the thread: `work` runs on one of the node's.
+    /// Async version of [`Database::read`]. `work` runs on one of the node's threads.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::read`].
     pub async fn read_async<T: Send + 'static>(
         &self,
         level: ReadLevel,

@@ -1,4 +1,4 @@
-//! The Rust face of a database: calls from any thread, blocking or not.
+//! The database handle, with blocking and async methods for any thread.
 
 use std::fmt;
 use std::path::Path;
@@ -37,21 +37,38 @@ const WHOLE: RowLimit = RowLimit::Whole {
 /// Pieces of a backup between the shard and the thread that writes them.
 const PIECES_IN_FLIGHT: usize = 2;
 
-/// A database of this process's node. Clones are cheap and may be used from any thread at once.
-/// They share a session: a statement that takes long holds up the others on it, but not those of
-/// another handle from [`Node::database`](crate::Node::database).
+/// A handle to a database, obtained from [`Node::database`](crate::Node::database).
 ///
-/// Each call returns when what it did is on stable storage of a majority, or, for a read, when
-/// the leader was confirmed to be the leader after the call began.
+/// ```no_run
+/// use ringlite::{Node, params};
 ///
-/// On a node that does not lead, calls go to the leader over the network, and are held for up to 10
-/// s while there is none. A handle has one session there, as here: when leadership moves, its next
-/// call opens another one, and a transaction that it had begun with `BEGIN` is rolled back, which
-/// one call is told by [`Error::NotLeader`] or [`Error::OutcomeUnknown`]. What fails there is the
-/// same [`Error`] as here.
+/// let node = Node::builder("data").start()?;
+/// let database = node.database("app")?;
+/// database.execute("CREATE TABLE IF NOT EXISTS pets (name TEXT)", ())?;
+/// let inserted = database.execute("INSERT INTO pets VALUES (?)", params!["Rex"])?;
+/// assert_eq!(inserted.changes, 1);
+/// let pets = database.query("SELECT name FROM pets", ())?;
+/// println!("{} pets", pets.len());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 ///
-/// PRAGMAs that are run on a handle, such as `foreign_keys`, hold for all its later calls and
-/// transactions, also after a change of leaders.
+/// A write returns when it is durable on a quorum. Reads are linearizable by default.
+///
+/// # Sessions and threads
+///
+/// Clones are cheap and may be used concurrently from any thread. They share one session, so a slow
+/// statement delays the others. For an independent session, use [`Database::new_session`] or call
+/// [`Node::database`](crate::Node::database) again.
+///
+/// PRAGMAs such as `foreign_keys` apply to all later calls and transactions of the handle, also
+/// after a leader change.
+///
+/// # Failover
+///
+/// On a follower, calls are forwarded to the leader, and return the same [`Error`]s as on the
+/// leader. Without a leader they wait for up to 10 s. When the leader changes, the handle opens a
+/// new session. A transaction that was started with `BEGIN` is then rolled back, and one call
+/// returns [`Error::NotLeader`] or [`Error::OutcomeUnknown`].
 #[derive(Clone)]
 pub struct Database {
     pub(super) session: Arc<CallerSession>,
@@ -106,8 +123,8 @@ impl Database {
         }
     }
 
-    /// Another handle of the same database, with a session of its own that starts with the PRAGMAs
-    /// of this one.
+    /// Returns a handle to the same database with its own session, which starts with this handle's
+    /// PRAGMAs.
     #[must_use]
     pub fn new_session(&self) -> Self {
         Self::with_settings(
@@ -125,13 +142,13 @@ impl Database {
         &self.session.database
     }
 
-    /// Whether a transaction that was begun with `BEGIN` or `SAVEPOINT` is open in the session of
-    /// this handle, as its last call has left it. That one was lost since, the next call is told.
+    /// Whether the last call left a `BEGIN` or `SAVEPOINT` transaction open in this handle's
+    /// session. If the transaction has been lost since, the next call reports that.
     pub fn in_transaction(&self) -> bool {
         self.session.in_transaction()
     }
 
-    /// Stops what this handle and its clones run.
+    /// Returns a handle that interrupts statements of this handle and its clones.
     pub fn interrupt_handle(&self) -> InterruptHandle {
         InterruptHandle {
             writes: Some(Arc::clone(&self.writes)),
@@ -139,38 +156,41 @@ impl Database {
         }
     }
 
-    /// Runs statements that give no rows; each is a transaction of its own. BEGIN makes several
-    /// one, also over several calls; a call that fails leaves no transaction open that it has begun
-    /// itself.
+    /// Runs one or more statements that return no rows. Each commits separately, unless `BEGIN` has
+    /// opened a transaction, which may span several calls. A call that fails rolls back any
+    /// transaction that it opened.
     ///
-    /// A parameter without a value is NULL, and a value without a parameter is ignored. In
-    /// [`Database::write`] both are errors.
+    /// A parameter without a value is NULL, and surplus values are ignored. In [`Database::write`]
+    /// both are errors.
     ///
     /// # Errors
-    /// Those of SQLite; [`Error::NotLeader`] if no leader is found in time, after which nothing was
-    /// committed; and [`Error::OutcomeUnknown`], if leadership or the connection to the leader was
-    /// lost, after which the statement may or may not be committed.
+    /// - SQLite's errors.
+    /// - [`Error::NotLeader`] if no leader is found in time. Nothing was committed.
+    /// - [`Error::OutcomeUnknown`] if leadership or the connection to the leader was lost. The
+    ///   statement may or may not have been committed.
     pub fn execute(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
         self.call(sql, &execute_request(sql, parameters))
             .and_then(executed)
     }
 
-    /// [`Database::execute`], without blocking the thread. To drop the future stops nothing: the
-    /// statement may run on and commit, and holds up its handle. [`Database::interrupt_handle`]
-    /// stops it. But a transaction that it has begun, and not ended, is rolled back.
+    /// Async version of [`Database::execute`].
+    ///
+    /// Dropping the future does not cancel the statement: it may still commit, and occupies the
+    /// session until it ends. Use [`Database::interrupt_handle`] to cancel it. A transaction that
+    /// the dropped call opened and left open is rolled back.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::execute`].
     pub async fn execute_async(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
         let request = execute_request(sql, parameters);
         self.call_async(sql, &request).await.and_then(executed)
     }
 
-    /// Runs one statement and gives its rows, at most 64 MiB of them. A parameter without a value
-    /// is NULL; in [`Database::read`] that is an error.
+    /// Runs one statement and returns its rows, up to 64 MiB. A parameter without a value is NULL;
+    /// in [`Database::read`] that is an error.
     ///
     /// # Errors
-    /// Those of [`Database::execute`], and [`Error::Busy`] for a larger result.
+    /// See [`Database::execute`]. A larger result returns [`Error::Busy`].
     pub fn query(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
         let parameters = parameters.into_values();
         if let Some(read) = self.query_here(sql, &parameters) {
@@ -197,26 +217,28 @@ impl Database {
         Some(read.map(|batch| Rows::new(batch.columns, batch.rows)))
     }
 
-    /// [`Database::query`], without blocking the thread. To drop the future stops nothing, as with
-    /// [`Database::execute_async`].
+    /// Async version of [`Database::query`]. As with [`Database::execute_async`], dropping the
+    /// future does not cancel the statement.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::query`].
     pub async fn query_async(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
         let request = query_request(sql, parameters, WHOLE);
         self.call_async(sql, &request).await.and_then(rows)
     }
 
-    /// Runs one statement and gives its rows as fresh as `level` asks, at most 64 MiB of them.
+    /// Runs one statement at the given consistency level and returns its rows, up to 64 MiB.
     ///
-    /// At the levels `leader` and `local` it runs on the thread that calls, beside the node's own
-    /// core and beside other such reads, for as long as a snapshot may be held. On a node that does
-    /// not lead, a read at the level `leader` is a linearizable one at the leader.
+    /// At the levels `leader` and `local`, the statement runs on the calling thread, concurrently
+    /// with other reads and writes, subject to the [read
+    /// timeout](crate::NodeBuilder::read_timeout). On a follower, a read at the level `leader` is
+    /// forwarded as a linearizable read.
     ///
     /// # Errors
-    /// Those of [`Database::query`]. For a statement that writes [`Error::NotLeader`] on a node
-    /// that does not lead; [`Error::Busy`] if the asked index is not applied in time, and
-    /// [`Error::TooStale`] if no leader was heard of for too long.
+    /// - Those of [`Database::query`].
+    /// - [`Error::NotLeader`] for a statement that writes, on a follower.
+    /// - [`Error::Busy`] if the requested index is not applied in time.
+    /// - [`Error::TooStale`] if the node exceeds the staleness bound.
     pub fn query_with(
         &self,
         level: ReadLevel,
@@ -279,11 +301,11 @@ impl Database {
         }
     }
 
-    /// [`Database::query_with`], without blocking the thread: at the levels `leader` and `local`
-    /// the read runs on a thread of the node's, and is stopped when the future is dropped.
+    /// Async version of [`Database::query_with`]. At the levels `leader` and `local`, the read runs
+    /// on one of the node's threads, and dropping the future cancels it.
     ///
     /// # Errors
-    /// The same, and [`Error::Busy`] if too many such reads wait.
+    /// See [`Database::query_with`]. Also [`Error::Busy`] if too many such reads are queued.
     pub async fn query_with_async(
         &self,
         level: ReadLevel,
@@ -344,20 +366,20 @@ impl Database {
         Ok(database)
     }
 
-    /// Begins a transaction, waiting for its turn to write. Dropping it rolls it back.
+    /// Waits for the write lock and starts a transaction. Dropping the transaction rolls it back.
     ///
     /// # Errors
-    /// Those of [`Database::execute`].
+    /// See [`Database::execute`].
     pub fn transaction(&self) -> Result<Transaction> {
         self.transaction_over(&[])
     }
 
-    /// Begins a transaction over this database and `others`, which commits in all of them or in
-    /// none. SQL calls each of the others by its name, as in `INSERT INTO other.t`, and this one
-    /// `main`.
+    /// Starts a transaction that commits atomically in this database and in `others`. In SQL this
+    /// database is `main`, and the others are attached under their names, as in `INSERT INTO
+    /// other.t`.
     ///
     /// # Errors
-    /// Those of [`Database::execute`], and if one of the others does not exist.
+    /// See [`Database::execute`]. Also fails if one of `others` does not exist.
     pub fn transaction_over(&self, others: &[&str]) -> Result<Transaction> {
         self.begin_with(self.session.settings.for_transaction(), others)
     }
@@ -375,18 +397,18 @@ impl Database {
         }
     }
 
-    /// [`Database::transaction`], without blocking the thread.
+    /// Async version of [`Database::transaction`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::transaction`].
     pub async fn transaction_async(&self) -> Result<Transaction> {
         self.transaction_over_async(&[]).await
     }
 
-    /// [`Database::transaction_over`], without blocking the thread.
+    /// Async version of [`Database::transaction_over`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::transaction_over`].
     pub async fn transaction_over_async(&self, others: &[&str]) -> Result<Transaction> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let settings = self.session.settings.for_transaction();
@@ -412,12 +434,14 @@ impl Database {
         ))
     }
 
-    /// Writes a copy of the database to `path`, while others go on writing: the state at one
-    /// applied index, which has everything that was committed before the call, as a SQLite file.
-    /// The file is written to `PATH.partial` and appears as a whole; one that is there is replaced.
+    /// Writes a backup to `path` as a SQLite file, without blocking writers.
+    ///
+    /// The backup is a consistent snapshot that includes everything committed before the call. It
+    /// is written to `PATH.partial` and then renamed, replacing any existing file.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] if no leader is found in time, and if the file cannot be written.
+    /// Fails if the file cannot be written, and with [`Error::NotLeader`] if no leader is found in
+    /// time.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<BackupHead> {
         let path = path.as_ref();
         match self.back_up_here(path) {
@@ -431,10 +455,10 @@ impl Database {
         }
     }
 
-    /// [`Database::backup`], without blocking the thread. It goes on if the future is dropped.
+    /// Async version of [`Database::backup`]. The backup continues if the future is dropped.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::backup`].
     pub async fn backup_async(&self, path: impl AsRef<Path>) -> Result<BackupHead> {
         let (database, path) = (self.clone(), path.as_ref().to_owned());
         on_thread(move || database.backup(path)).await?

@@ -1,4 +1,4 @@
-//! What programs see of a node in their own process.
+//! The public API for a node that is embedded in an application.
 
 mod closures;
 mod database;

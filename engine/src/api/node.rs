@@ -33,54 +33,54 @@ use crate::wire::DatabaseEntry;
 /// Sessions of callers in this process; those of connections count from 1.
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
 
-/// Why a node does not start, or has stopped.
+/// The reason why a node failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The settings do not make sense together.
+    /// The settings are invalid or conflict.
     #[error("{what}")]
     Settings {
-        /// What does not, and what to do.
+        /// The problem and its remedy.
         what: String,
     },
-    /// The address cannot be listened on.
+    /// The node cannot listen on its address.
     #[error("cannot listen on {address}: {source}")]
     Listen {
         /// The address.
         address: String,
-        /// Why not.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(Box<StorageError>),
-    /// The cluster does not take the node.
+    /// The cluster rejected the node.
     #[error("this node cannot join the cluster: {reason}")]
     Join {
-        /// What the leader says.
+        /// The leader's reason.
         reason: String,
     },
     /// The thread or the executor of a shard cannot be started.
     #[error("cannot start a shard on core {core}: {reason}")]
     Executor {
-        /// The core.
+        /// The shard's CPU core.
         core: usize,
-        /// What stands in the way.
+        /// The cause.
         reason: String,
     },
-    /// The node had to stop.
+    /// The node stopped after a fatal error.
     #[error("the node stopped: {reason}")]
     Halted {
-        /// Why.
+        /// The cause.
         reason: String,
     },
     /// No leader was found in time.
     #[error("no leader after {waited:?}: is a majority of the members running?")]
     NoLeader {
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited: Duration,
     },
-    /// The log is damaged, and the node may have been alone or not.
+    /// The log is corrupt, and there is no leader to repair it from.
     #[error(
         "the log in {} is damaged, and there is no leader to repair it from: start the other \
          members; if there are none, restore a backup, or go on with what is left for sure by \
@@ -109,8 +109,21 @@ fn stopped() -> NodeError {
     }
 }
 
-/// A running node. Dropping it stops it, and waits for that as [`Node::stop`] does: up to some ten
-/// seconds, since what is committed goes into the database files first.
+/// A running node, embedded in this process.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;
+/// let leader = node.wait_for_leader(Duration::from_secs(10))?;
+/// println!("the leader is at {}", leader.address);
+/// node.database("app")?.execute("CREATE TABLE IF NOT EXISTS pets (name TEXT)", ())?;
+/// node.stop()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Dropping a node stops it and blocks like [`Node::stop`]. This can take about ten seconds,
+/// because the node first checkpoints its databases.
 pub struct Node {
     thread: Option<life::ShardThread>,
     others: life::OtherShards,
@@ -121,16 +134,16 @@ pub struct Node {
 }
 
 impl Node {
-    /// Settings for a node with its data in `data`, which is created if it is missing.
+    /// Returns a builder for a node with the data directory `data`, which is created if missing.
     pub fn builder(data: impl AsRef<Path>) -> NodeBuilder {
         NodeBuilder::new(data.as_ref())
     }
 
-    /// The database of this name, created if there is none.
+    /// Opens a database, and creates it if it does not exist.
     ///
-    /// On a node that does not lead, its calls go to the leader by themselves, except for reads at
-    /// the level [`ReadLevel::Local`](crate::ReadLevel::Local). One that this node has a copy of
-    /// can also be had while there is no leader.
+    /// On a follower, the handle forwards calls to the leader automatically, except for reads at
+    /// the level [`ReadLevel::Local`](crate::ReadLevel::Local). A database of which this node has a
+    /// copy can be opened without a leader.
     ///
     /// # Errors
     /// [`Error::NotLeader`] if this node has no such database, and no leader is found within 10 s.
@@ -138,28 +151,27 @@ impl Node {
         self.remote.database(name)
     }
 
-    /// Creates a database with pages of a certain size, which stays what it is for ever.
-    /// [`Node::database`] creates them with pages of 4096 bytes.
+    /// Creates a database with the given page size. [`Node::database`] creates databases with pages
+    /// of 4096 bytes.
     ///
     /// # Errors
-    /// If there is one of this name, or `page_size_bytes` is no power of two from 512 to 65536;
-    /// [`Error::NotLeader`] if no leader is found within 10 s; after [`Error::OutcomeUnknown`] it
-    /// may be there or not.
+    /// Fails if the database exists, or `page_size_bytes` is not a power of two from 512 to 65536.
+    /// Returns [`Error::NotLeader`] if no leader is found within 10 s. After
+    /// [`Error::OutcomeUnknown`], the database may or may not exist.
     pub fn create_database(&self, name: &str, page_size_bytes: u32) -> Result<()> {
         self.remote.create_database(name, page_size_bytes)
     }
 
-    /// Drops a database: what is open on it is ended, its file is removed on every node, and its
-    /// name is free.
+    /// Drops a database. Its sessions end, every node deletes its file, and its name can be reused.
     ///
     /// # Errors
-    /// If there is none of this name; [`Error::NotLeader`] if no leader is found within 10 s; after
-    /// [`Error::OutcomeUnknown`] it may be there or not.
+    /// Fails if the database does not exist. Returns [`Error::NotLeader`] if no leader is found
+    /// within 10 s. After [`Error::OutcomeUnknown`], the database may or may not exist.
     pub fn drop_database(&self, name: &str) -> Result<()> {
         self.remote.drop_database(name)
     }
 
-    /// The databases as this node has applied them, by name.
+    /// Lists the databases that this node has applied, sorted by name.
     ///
     /// # Errors
     /// [`Error::Stopped`].
@@ -167,29 +179,28 @@ impl Node {
         block_on(self.databases_async())
     }
 
-    /// Where the node stands, as its first shard has it; `None` before it has started and after it
-    /// has stopped.
+    /// Returns the status of the node's first shard, or `None` if the node has not finished
+    /// starting or has stopped.
     pub fn status(&self) -> Option<Status> {
         self.remote.status()
     }
 
-    /// Whether it has stopped, because it was told to or could not go on. [`Node::wait`] tells
-    /// which.
+    /// Whether the node has stopped, on request or after a fatal error. [`Node::wait`] returns the
+    /// reason.
     pub fn has_stopped(&self) -> bool {
         self.remote.commands.is_closed()
     }
 
-    /// Where each of its shards stands, in order.
+    /// Returns the status of each shard, in shard order.
     ///
     /// # Errors
-    /// [`Error::Stopped`], also before it has started.
+    /// [`Error::Stopped`], also if the node has not finished starting.
     pub fn shard_statuses(&self) -> Result<Vec<Status>> {
         block_on(self.shard_statuses_async())
     }
 
-    /// How long each stage of the commits that this node led has taken, since it was started: those
-    /// of its shards one behind the other. On a node that does not lead only those of its own log
-    /// have been gone through.
+    /// Returns the latency of each commit stage since the node started, shard by shard. A follower
+    /// records only the stages of its own log writes.
     ///
     /// # Errors
     /// [`Error::Stopped`].
@@ -197,10 +208,10 @@ impl Node {
         block_on(self.stages_async())
     }
 
-    /// Waits until a leader serves.
+    /// Waits until the cluster has a leader that serves requests, and returns it.
     ///
     /// # Errors
-    /// If none does within `timeout`, or the node stops.
+    /// Fails if there is none within `timeout`, or the node stops.
     pub fn wait_for_leader(
         &self,
         timeout: Duration,
@@ -226,7 +237,7 @@ impl Node {
         }
     }
 
-    /// Where it listens, if it does; with the port that the system has chosen if it was told 0.
+    /// Returns the listen address, if any. If port 0 was requested, it has the actual port.
     pub fn listens_at(&self) -> Option<SocketAddr> {
         self.listens_at
     }
@@ -246,7 +257,7 @@ impl Node {
         self.remote.clone()
     }
 
-    /// A handle that stops the node from elsewhere.
+    /// Returns a function that stops the node from any thread.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
         let (stopping, commands) = (self.stopping.clone(), self.remote.commands.clone());
         move || stopping.begin(&commands)
@@ -255,15 +266,15 @@ impl Node {
     /// Waits until the node has stopped.
     ///
     /// # Errors
-    /// If it stopped because it could not go on.
+    /// Returns the fatal error that stopped the node, if any.
     pub fn wait(mut self) -> std::result::Result<(), NodeError> {
         self.join()
     }
 
-    /// Stops the node and waits for it.
+    /// Shuts the node down gracefully, and waits until it has stopped.
     ///
     /// # Errors
-    /// If it could not go on before.
+    /// Returns the fatal error that stopped the node earlier, if any.
     pub fn stop(mut self) -> std::result::Result<(), NodeError> {
         self.stopping.begin(&self.remote.commands);
         self.join()

@@ -1,4 +1,4 @@
-//! Twins of calls that are rare, and wait for long.
+//! Runs rare, long-blocking calls on a thread, for their async versions.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 

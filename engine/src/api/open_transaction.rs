@@ -1,4 +1,4 @@
-//! A transaction over any number of calls and awaits.
+//! A transaction that spans several calls and awaits.
 
 use ringlite_replica::{Result, request::Executed};
 use serde::de::DeserializeOwned;
@@ -11,93 +11,105 @@ use super::statements::{Prepared, Statements};
 use super::transaction::Transaction;
 use super::tx::Tx;
 
-/// A transaction over any number of calls and awaits: see [`Database::begin`]. Dropping it rolls it
-/// back.
+/// A write transaction that can span calls and awaits, from [`Database::begin`]. Dropping it rolls
+/// it back.
 ///
-/// It holds up all others who want to write in the database. If it does nothing for 10 s while
-/// others wait, it is rolled back. [`Database::write`] is faster, and repeats by itself what was
-/// lost with leadership.
+/// ```no_run
+/// use ringlite::Statements;
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// let transaction = database.begin()?;
+/// transaction.execute("UPDATE accounts SET balance = balance - ? WHERE id = ?", (10, 1))?;
+/// transaction.execute("UPDATE accounts SET balance = balance + ? WHERE id = ?", (10, 2))?;
+/// transaction.commit()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// It holds the database's write lock, and is rolled back if it stays idle for the [idle
+/// transaction timeout](crate::NodeBuilder::idle_transaction_timeout) while other writers wait.
+/// Prefer [`Database::write`], which is faster and retries automatically after a leader change.
 #[derive(Debug)]
 pub struct OpenTransaction(Transaction);
 
 impl Database {
-    /// Begins a transaction, waiting for its turn to write.
+    /// Waits for the write lock and starts a transaction.
     ///
     /// # Errors
-    /// Those of [`Database::execute`].
+    /// See [`Database::execute`].
     pub fn begin(&self) -> Result<OpenTransaction> {
         self.transaction().map(OpenTransaction)
     }
 
-    /// [`Database::begin`], without blocking the thread.
+    /// Async version of [`Database::begin`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Database::begin`].
     pub async fn begin_async(&self) -> Result<OpenTransaction> {
         self.transaction_async().await.map(OpenTransaction)
     }
 }
 
 impl OpenTransaction {
-    /// Commits. When it returns, the transaction is on stable storage of a majority.
+    /// Commits the transaction. On return, it is durable on a quorum.
     ///
     /// # Errors
-    /// Those of [`Database::execute`]; after
-    /// [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown) it may be committed.
+    /// See [`Database::execute`]. After [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown), it
+    /// may or may not have been committed.
     pub fn commit(self) -> Result<()> {
         self.0.commit()
     }
 
-    /// [`OpenTransaction::commit`], without blocking the thread.
+    /// Async version of [`OpenTransaction::commit`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`OpenTransaction::commit`].
     pub async fn commit_async(self) -> Result<()> {
         self.0.commit_async().await
     }
 
-    /// Rolls back, as dropping does, and waits for it.
+    /// Rolls the transaction back. Unlike dropping it, this waits for the rollback.
     ///
     /// # Errors
-    /// Those of [`Database::execute`].
+    /// See [`Database::execute`].
     pub fn rollback(self) -> Result<()> {
         self.0.rollback()
     }
 
-    /// [`OpenTransaction::rollback`], without blocking the thread.
+    /// Async version of [`OpenTransaction::rollback`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`OpenTransaction::rollback`].
     pub async fn rollback_async(self) -> Result<()> {
         self.0.rollback_async().await
     }
 
-    /// Stops what the transaction runs.
+    /// Returns a handle that interrupts the transaction's statements.
     pub fn interrupt_handle(&self) -> InterruptHandle {
         self.0.interrupt_handle()
     }
 
-    /// [`Statements::execute`], without blocking the thread.
+    /// Async version of [`Statements::execute`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::execute`].
     pub async fn execute_async(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
         let values = parameters.into_given()?.in_order_of(sql)?;
         self.0.execute_async(sql, values).await
     }
 
-    /// [`Statements::execute_batch`], without blocking the thread.
+    /// Async version of [`Statements::execute_batch`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::execute_batch`].
     pub async fn execute_batch_async(&self, sql: &str) -> Result<()> {
         self.0.execute_async(sql, ()).await.map(drop)
     }
 
-    /// [`Statements::query_map`], without blocking the thread.
+    /// Async version of [`Statements::query_map`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::query_map`].
     pub async fn query_map_async<T>(
         &self,
         sql: &str,
@@ -109,10 +121,10 @@ impl OpenTransaction {
         rows.iter().map(|row| read(&row)).collect()
     }
 
-    /// [`Statements::query_row`], without blocking the thread.
+    /// Async version of [`Statements::query_row`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::query_row`].
     pub async fn query_row_async<T>(
         &self,
         sql: &str,
@@ -124,10 +136,10 @@ impl OpenTransaction {
         rows.first().map(|row| read(&row)).transpose()
     }
 
-    /// [`Statements::query_as`], without blocking the thread.
+    /// Async version of [`Statements::query_as`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::query_as`].
     pub async fn query_as_async<T: DeserializeOwned>(
         &self,
         sql: &str,

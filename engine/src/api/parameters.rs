@@ -2,9 +2,9 @@
 
 use ringlite_replica::rows::Value;
 
-/// What can be the value of a parameter.
+/// A type that can be bound to a statement parameter.
 pub trait ToValue {
-    /// The value as SQLite stores it.
+    /// Converts it to a SQLite value.
     fn to_value(&self) -> Value;
 }
 
@@ -80,9 +80,9 @@ impl<T: ToValue + ?Sized> ToValue for &T {
     }
 }
 
-/// The parameters of one call: `()`, [`params!`](crate::params), or values at hand.
+/// Positional parameters for one call: `()`, [`params!`](crate::params), or a list of values.
 pub trait Parameters {
-    /// The values, from the first parameter on.
+    /// Returns the values in parameter order.
     fn into_values(self) -> Vec<Value>;
 }
 
@@ -110,7 +110,7 @@ impl<T: ToValue, const N: usize> Parameters for [T; N] {
     }
 }
 
-/// The parameters of a statement, each of any type that SQLite can store.
+/// Builds positional parameters from values of any types that implement [`ToValue`].
 ///
 /// ```
 /// let values = ringlite::params![1, "two", 3.0, None::<i64>, vec![5u8]];

@@ -1,4 +1,4 @@
-//! Parameters as rusqlite takes them, for statements of [`Statements`](super::Statements).
+//! Parameters in the style of rusqlite, for [`Statements`](super::Statements).
 
 pub(super) mod placeholders;
 
@@ -10,7 +10,7 @@ use rusqlite::types::{ToSql, ToSqlOutput};
 use crate::client::script::Script;
 
 /// The parameters of one statement: `()`, a tuple, an array, a slice of [`ToSql`],
-/// [`rusqlite::named_params!`], [`params!`](crate::params) or values at hand.
+/// [`rusqlite::named_params!`], [`params!`](crate::params) or a list of values.
 ///
 /// ```
 /// use ringlite::{Params, rusqlite::named_params};
@@ -19,14 +19,14 @@ use crate::client::script::Script;
 /// assert!(named_params! { ":id": 1 }.into_given().is_ok());
 /// ```
 pub trait Params {
-    /// The values, as SQLite stores them.
+    /// Converts the parameters to SQLite values.
     ///
     /// # Errors
-    /// A value that SQLite cannot store.
+    /// Fails if SQLite cannot store one of them.
     fn into_given(self) -> Result<Given>;
 }
 
-/// The values of one call: those without a name in their order, and those with one.
+/// The converted parameters of one call, both positional and named.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Given {
     pub(crate) positional: Vec<Value>,

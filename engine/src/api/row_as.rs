@@ -1,7 +1,7 @@
-//! Rows as structs, tuples and values, by serde.
+//! Deserializing rows into structs, tuples and single values with serde.
 //!
-//! serde says which type it wants, and this hands it the columns. What SQLite has no type for is
-//! made of what it stores: a bool of 0 or 1, a unit variant of its name, a list of bytes of a blob.
+//! Types that SQLite lacks are converted: a bool from 0 or 1, a unit variant from its name, and a
+//! list of bytes from a BLOB.
 
 use ringlite_replica::{Error, rows::Value};
 use rusqlite::types::FromSql;
@@ -13,11 +13,11 @@ use serde::forward_to_deserialize_any;
 use super::rows::Row;
 
 impl<'a> Row<'a> {
-    /// The row as a struct or a map, by the names of its columns; as a tuple, by their order; or,
-    /// of a single column, as its value.
+    /// Deserializes the row: into a struct or map by column name, into a tuple by position, or from
+    /// a single column into its value.
     ///
-    /// Columns that a struct has no field for are left out. A field without a column is an error,
-    /// unless it is an `Option` or has a default.
+    /// Columns without a matching field are ignored. A field without a column is an error, unless
+    /// it is an `Option` or has a default.
     ///
     /// ```
     /// #[derive(serde::Deserialize)]
@@ -33,7 +33,7 @@ impl<'a> Row<'a> {
     /// ```
     ///
     /// # Errors
-    /// If it is not of that type. The text names the column.
+    /// Fails if the row does not match the type. The message names the column.
     pub fn to<T: Deserialize<'a>>(&self) -> Result<T, Error> {
         T::deserialize(Columns::of(self)).map_err(|mismatch| {
             let mismatch = match self.columns() {
@@ -45,8 +45,8 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Reads a field of a struct as [`Row::get`] reads a column: for types that serde reads from
-/// another text than rusqlite writes, such as `chrono::NaiveDateTime` and `serde_json::Value`.
+/// Deserializes a field with [`FromSql`], as [`Row::get`] does. Use it for types whose serde format
+/// differs from rusqlite's, such as `chrono::NaiveDateTime` and `serde_json::Value`.
 ///
 /// ```
 /// use ringlite::Value;
@@ -60,7 +60,7 @@ impl<'a> Row<'a> {
 /// ```
 ///
 /// # Errors
-/// If the value is not of that type.
+/// Fails if the value does not match the type.
 pub fn from_sql<'de, D: Deserializer<'de>, T: FromSql>(column: D) -> Result<T, D::Error> {
     let value = column.deserialize_any(Stored)?;
     T::column_result((&value).into()).map_err(D::Error::custom)

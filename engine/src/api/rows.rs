@@ -1,4 +1,4 @@
-//! The result of a query, as programs read it.
+//! Query results.
 
 use std::sync::Arc;
 
@@ -7,7 +7,19 @@ use ringlite_replica::{
     rows::{Column, Value},
 };
 
-/// The whole result of a query.
+/// The complete result of a query, held in memory.
+///
+/// ```no_run
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// let rows = database.query("SELECT id, name FROM pets", ())?;
+/// for row in rows.iter() {
+///     let id: i64 = row.get(0)?;
+///     let name: Option<String> = row.get("name")?;
+///     println!("{id}: {name:?}");
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rows {
     columns: Arc<[Column]>,
@@ -24,12 +36,12 @@ impl Rows {
         &self.columns
     }
 
-    /// How many rows there are.
+    /// The number of rows.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether there are none.
+    /// Whether the result has no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
@@ -47,7 +59,7 @@ impl Rows {
         self.iter().next()
     }
 
-    /// The values themselves.
+    /// Converts the result into its values, row by row.
     pub fn into_values(self) -> Vec<Vec<Value>> {
         self.rows
     }
@@ -65,11 +77,11 @@ impl<'a> Row<'a> {
         Self { columns, values }
     }
 
-    /// The value of a column, by position (from 0) or by name, as a type that rusqlite can make
-    /// of it.
+    /// Returns a column's value, by position (from 0) or by name, converted with rusqlite's
+    /// `FromSql`.
     ///
     /// # Errors
-    /// If there is no such column, or its value is of another type.
+    /// Fails if the column does not exist, or its value cannot be converted.
     pub fn get<T: rusqlite::types::FromSql>(&self, column: impl ColumnIndex) -> Result<T> {
         let bad = |what: String| Error::misuse(rusqlite::ffi::SQLITE_MISMATCH, what);
         let position = column
@@ -91,9 +103,9 @@ impl<'a> Row<'a> {
     }
 }
 
-/// What names a column: its position or its name.
+/// Identifies a column, by position or by name.
 pub trait ColumnIndex: std::fmt::Debug + Copy {
-    /// Its position among `columns`.
+    /// Returns the column's position in `columns`, if it exists.
     fn position(&self, columns: &[Column]) -> Option<usize>;
 }
 

@@ -22,8 +22,19 @@ use crate::shard::readers::Readers;
 use crate::shard::waiting::{Asker, SessionNotes};
 use crate::sql::settings::Settings;
 
-/// Stops what a [`Database`](super::Database) or a [`Transaction`](super::Transaction) runs, from
-/// any thread.
+/// Cancels the running statement of a [`Database`](super::Database) or
+/// [`Transaction`](super::Transaction), from any thread.
+///
+/// ```no_run
+/// # fn example(database: &ringlite::Database) {
+/// let handle = database.interrupt_handle();
+/// std::thread::spawn(move || {
+///     std::thread::sleep(std::time::Duration::from_secs(1));
+///     handle.interrupt();
+/// });
+/// let result = database.query("SELECT count(*) FROM events a, events b", ());
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct InterruptHandle {
     pub(super) commands: Commands,
@@ -35,8 +46,8 @@ pub struct InterruptHandle {
 }
 
 impl InterruptHandle {
-    /// Stops the statement that runs, or waits for its turn to write, at this moment, and reads at
-    /// any level: they fail with SQLite's code `SQLITE_INTERRUPT`. Does nothing if there is none.
+    /// Cancels the statement that is running or waiting for the write lock, and reads at any level.
+    /// They fail with `SQLITE_INTERRUPT`. Does nothing if no statement is running.
     pub fn interrupt(&self) {
         self.interrupter.interrupt();
         self.readers.interrupt(self.session);

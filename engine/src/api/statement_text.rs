@@ -1,4 +1,4 @@
-//! What the text of a statement tells before any node has compiled it.
+//! Classifying a statement from its text, without compiling it.
 
 use ringlite_replica::{Error, Result};
 
@@ -6,7 +6,8 @@ use super::params::placeholders::names;
 use crate::client::script::Script;
 use crate::client::tokens::tokens;
 
-/// One statement, for drivers that take any SQL and have to choose how to run it.
+/// The text of one statement, classified without compiling it. This is for drivers that accept
+/// arbitrary SQL and must choose how to run it.
 ///
 /// ```
 /// use ringlite::{StatementKind, StatementText};
@@ -24,7 +25,7 @@ pub struct StatementText {
     parameters: Vec<Option<String>>,
 }
 
-/// What a statement is for.
+/// The kind of a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StatementKind {
@@ -43,10 +44,10 @@ pub enum StatementKind {
 }
 
 impl StatementText {
-    /// Reads a text of exactly one statement. Whether that is right SQL is not looked at.
+    /// Classifies exactly one statement. Its syntax is not validated.
     ///
     /// # Errors
-    /// If it has none or several, or more parameters than SQLite allows.
+    /// Fails if `sql` has no statement or several, or more parameters than SQLite allows.
     pub fn new(sql: &str) -> Result<Self> {
         let refused = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what));
         let mut all = Self::all(sql);
@@ -57,7 +58,7 @@ impl StatementText {
         }
     }
 
-    /// Reads the statements of a script, one after the other.
+    /// Splits a script into its statements.
     pub fn all(sql: &str) -> impl Iterator<Item = Result<Self>> {
         let mut script = Script::default();
         // Piece by piece, so that the rest of a long script is not copied for each statement.
@@ -81,22 +82,22 @@ impl StatementText {
         })
     }
 
-    /// The text, without the blanks around it.
+    /// The SQL, without surrounding whitespace.
     pub fn sql(&self) -> &str {
         &self.sql
     }
 
-    /// What it is for. A `WITH` before it makes no difference.
+    /// The statement's kind, ignoring a leading `WITH` clause.
     pub fn kind(&self) -> StatementKind {
         self.kind
     }
 
-    /// Whether it writes rows and gives them, by `RETURNING`.
+    /// Whether the statement is a write with a `RETURNING` clause.
     pub fn has_returning(&self) -> bool {
         self.has_returning
     }
 
-    /// The names of its parameters with their prefixes, from the first on. `?` has none.
+    /// The parameter names in order, with their prefixes. An anonymous `?` is `None`.
     pub fn parameters(&self) -> &[Option<String>] {
         &self.parameters
     }

@@ -1,4 +1,4 @@
-//! What runs in a transaction, of whichever kind.
+//! The methods that all kinds of transaction share.
 
 use ringlite_replica::{Result, request::Executed};
 use serde::de::DeserializeOwned;
@@ -6,34 +6,45 @@ use serde::de::DeserializeOwned;
 use super::params::Params;
 use super::rows::Row;
 
-/// Runs statements in a transaction: that of [`Database::write`](super::Database::write),
+/// Runs statements in a transaction of [`Database::write`](super::Database::write),
 /// [`Database::read`](super::Database::read) or [`Database::begin`](super::Database::begin).
 ///
-/// A statement takes as many parameters as it is given, else it is an error. Compiled statements
-/// are kept by their texts, so that values belong into parameters.
+/// ```no_run
+/// use ringlite::{ReadLevel, Statements};
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// let pets: Vec<(i64, String)> = database.read(ReadLevel::Linearizable, |tx| {
+///     tx.query_as("SELECT id, name FROM pets WHERE age > ?", (3,))
+/// })?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The number of values must match the number of parameters. Compiled statements are cached by
+/// their SQL, so pass values as parameters instead of formatting them into the text.
 pub trait Statements {
-    /// Runs one statement that gives no rows.
+    /// Runs one statement that returns no rows.
     ///
     /// # Errors
-    /// Those of SQLite.
+    /// SQLite's errors.
     fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed>;
 
-    /// Runs any number of statements that give no rows and take no parameters.
+    /// Runs any number of statements that return no rows and take no parameters.
     ///
     /// # Errors
-    /// That of the first one that fails.
+    /// The error of the first statement that fails.
     fn execute_batch(&self, sql: &str) -> Result<()>;
 
-    /// A statement that runs several times. Its text is compiled now, if the transaction runs on
-    /// this node, and else with its first run.
+    /// Prepares a statement for repeated use. It is compiled immediately if the transaction runs on
+    /// this node, and otherwise on first use.
     ///
     /// # Errors
-    /// Those of SQLite.
+    /// SQLite's errors.
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>>
     where
         Self: Sized;
 
-    /// Runs one statement and hands each of its rows to `each`, until that fails.
+    /// Runs one statement and calls `each` for every row, stopping at the first error.
     ///
     /// # Errors
     /// Those of SQLite and of `each`.
@@ -44,7 +55,7 @@ pub trait Statements {
         each: impl FnMut(&Row<'_>) -> Result<()>,
     ) -> Result<()>;
 
-    /// Runs one statement and gives what `read` makes of its first row; `None` if it has none.
+    /// Runs one statement and maps its first row with `read`. Returns `None` if there are no rows.
     ///
     /// # Errors
     /// Those of SQLite and of `read`.
@@ -55,7 +66,7 @@ pub trait Statements {
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>>;
 
-    /// Runs one statement and gives what `read` makes of each row.
+    /// Runs one statement and maps every row with `read`.
     ///
     /// # Errors
     /// Those of SQLite and of `read`.
@@ -73,17 +84,31 @@ pub trait Statements {
         Ok(all)
     }
 
-    /// Runs one statement and gives its rows as structs with the names of its columns, as tuples,
-    /// or, of a single column, as its values.
+    /// Runs one statement and deserializes every row, as [`Row::to`] does.
     ///
     /// # Errors
-    /// Those of SQLite, and if a row is not of that type.
+    /// SQLite's errors. Also fails if a row does not match the type.
     fn query_as<T: DeserializeOwned>(&self, sql: &str, parameters: impl Params) -> Result<Vec<T>> {
         self.query_map(sql, parameters, |row| row.to())
     }
 }
 
-/// A statement that runs several times in one transaction: see [`Statements::prepare`].
+/// A prepared statement within one transaction, from [`Statements::prepare`].
+///
+/// ```no_run
+/// use ringlite::Statements;
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// database.write(|tx| {
+///     let insert = tx.prepare("INSERT INTO pets (name) VALUES (?)")?;
+///     for name in ["Rex", "Tom"] {
+///         insert.execute((name,))?;
+///     }
+///     Ok(())
+/// })?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Prepared<'a, S> {
     pub(super) within: &'a S,
@@ -91,18 +116,18 @@ pub struct Prepared<'a, S> {
 }
 
 impl<S: Statements> Prepared<'_, S> {
-    /// [`Statements::execute`].
+    /// Runs the statement like [`Statements::execute`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::execute`].
     pub fn execute(&self, parameters: impl Params) -> Result<Executed> {
         self.within.execute(&self.sql, parameters)
     }
 
-    /// [`Statements::query_row`].
+    /// Runs the statement like [`Statements::query_row`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::query_row`].
     pub fn query_row<T>(
         &self,
         parameters: impl Params,
@@ -111,10 +136,10 @@ impl<S: Statements> Prepared<'_, S> {
         self.within.query_row(&self.sql, parameters, read)
     }
 
-    /// [`Statements::query_map`].
+    /// Runs the statement like [`Statements::query_map`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::query_map`].
     pub fn query_map<T>(
         &self,
         parameters: impl Params,
@@ -123,10 +148,10 @@ impl<S: Statements> Prepared<'_, S> {
         self.within.query_map(&self.sql, parameters, read)
     }
 
-    /// [`Statements::query_as`].
+    /// Runs the statement like [`Statements::query_as`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Statements::query_as`].
     pub fn query_as<T: DeserializeOwned>(&self, parameters: impl Params) -> Result<Vec<T>> {
         self.within.query_as(&self.sql, parameters)
     }

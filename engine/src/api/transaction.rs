@@ -1,4 +1,4 @@
-//! A transaction over several calls.
+//! A transaction that spans several calls.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,8 +19,23 @@ const UNBOUNDED: RowLimit = RowLimit::Whole {
     bytes_max: usize::MAX,
 };
 
-/// A transaction over any number of calls. Its session is its own, so that it sees its writes and
-/// nobody else does before it commits. Once it has ended, in whatever way, every later call fails.
+/// A write transaction from [`Database::transaction`](super::Database::transaction). Dropping it
+/// rolls it back.
+///
+/// ```no_run
+/// use ringlite::params;
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// let transaction = database.transaction()?;
+/// transaction.execute("INSERT INTO pets (name) VALUES (?)", params!["Rex"])?;
+/// let pets = transaction.query("SELECT name FROM pets", ())?;
+/// transaction.commit()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// It has its own session, so its writes are invisible to others until it commits. Once it has
+/// ended for any reason, all further calls fail.
 pub struct Transaction {
     /// Its connection, while its statements run on the threads that call. It goes back before the
     /// session ends.
@@ -111,81 +126,82 @@ impl Transaction {
         }
     }
 
-    /// Stops what the transaction runs. A statement that writes takes the whole transaction with
-    /// it, as SQLite has it.
+    /// Returns a handle that interrupts the transaction's statements. As in SQLite, interrupting a
+    /// write rolls back the whole transaction.
     pub fn interrupt_handle(&self) -> InterruptHandle {
         self.session.interrupt_handle()
     }
 
-    /// Runs statements that give no rows. A parameter without a value is NULL, and a value without
-    /// a parameter is ignored.
+    /// Runs statements that return no rows. A parameter without a value is NULL, and surplus values
+    /// are ignored.
     ///
     /// # Errors
-    /// Those of [`Database::execute`](super::Database::execute). If one has rolled the transaction
-    /// back, as SQLite does when the disk is full or a statement that writes is interrupted, every
-    /// later call fails with `SQLITE_ABORT_ROLLBACK`.
+    /// See [`Database::execute`](super::Database::execute). Some errors roll the transaction back,
+    /// such as a full disk or an interrupted write. All later calls then fail with
+    /// `SQLITE_ABORT_ROLLBACK`.
     pub fn execute(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
         self.call(execute_request(sql, parameters))
             .and_then(executed)
     }
 
-    /// [`Transaction::execute`], without blocking the thread. After the future was dropped the
-    /// statement may be a part of the transaction or not.
+    /// Async version of [`Transaction::execute`]. If the future is dropped, the statement may or
+    /// may not be part of the transaction.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Transaction::execute`].
     pub async fn execute_async(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
         let request = execute_request(sql, parameters);
         self.call_async(request).await.and_then(executed)
     }
 
-    /// Runs one statement and gives all its rows. A parameter without a value is NULL.
+    /// Runs one statement and returns all its rows. A parameter without a value is NULL.
     ///
     /// # Errors
-    /// Those of [`Database::execute`](super::Database::execute).
+    /// See [`Database::execute`](super::Database::execute).
     pub fn query(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
         self.call(query_request(sql, parameters, UNBOUNDED))
             .and_then(rows)
     }
 
-    /// [`Transaction::query`], without blocking the thread.
+    /// Async version of [`Transaction::query`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Transaction::query`].
     pub async fn query_async(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
         let request = query_request(sql, parameters, UNBOUNDED);
         self.call_async(request).await.and_then(rows)
     }
 
-    /// Commits. When it returns, the transaction is on stable storage of a majority.
+    /// Commits the transaction. On return, it is durable on a quorum.
     ///
     /// # Errors
-    /// Those of [`Database::execute`](super::Database::execute); after [`Error::OutcomeUnknown`] it
-    /// may be committed.
+    /// See [`Database::execute`](super::Database::execute). After [`Error::OutcomeUnknown`], it may
+    /// or may not have been committed.
     pub fn commit(self) -> Result<()> {
         self.execute("COMMIT", ()).map(|_| ())
     }
 
-    /// [`Transaction::commit`], without blocking the thread.
+    /// Async version of [`Transaction::commit`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Transaction::commit`].
     pub async fn commit_async(self) -> Result<()> {
         self.execute_async("COMMIT", ()).await.map(|_| ())
     }
 
-    /// Rolls back, as dropping does, and waits for it. One that was rolled back before is so, too.
+    /// Rolls the transaction back. Unlike dropping it, this waits for the rollback. It also
+    /// succeeds if the transaction was already rolled back.
     ///
     /// # Errors
-    /// Those of [`Database::execute`](super::Database::execute).
+    /// See [`Database::execute`](super::Database::execute).
     pub fn rollback(self) -> Result<()> {
         rolled_back(self.execute("ROLLBACK", ()))
     }
 
-    /// [`Transaction::rollback`], without blocking the thread.
+    /// Async version of [`Transaction::rollback`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Transaction::rollback`].
     pub async fn rollback_async(self) -> Result<()> {
         rolled_back(self.execute_async("ROLLBACK", ()).await)
     }

@@ -1,4 +1,4 @@
-//! The transaction of one call, wherever its statements run.
+//! The transaction that a closure receives, whether it runs locally or on the leader.
 
 use std::fmt;
 
@@ -12,8 +12,22 @@ use crate::client::statement_text::ends_transaction;
 use crate::sql::direct::{Direct, DirectRows, only_reads};
 use crate::sql::{Wanted, ends_with_its_call};
 
-/// The transaction of one call of [`Database::write`](super::Database::write) or
-/// [`Database::read`](super::Database::read).
+/// The transaction that [`Database::write`](super::Database::write) and
+/// [`Database::read`](super::Database::read) pass to their closure. Its methods are those of
+/// [`Statements`].
+///
+/// ```no_run
+/// use ringlite::Statements;
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// database.write(|tx| {
+///     tx.execute("UPDATE accounts SET balance = balance - ? WHERE id = ?", (10, 1))?;
+///     tx.execute("UPDATE accounts SET balance = balance + ? WHERE id = ?", (10, 2))?;
+///     Ok(())
+/// })?;
+/// # Ok(())
+/// # }
+/// ```
 pub struct Tx<'a>(Place<'a>);
 
 /// Where its statements run.

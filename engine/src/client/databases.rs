@@ -1,4 +1,4 @@
-//! A client's requests about databases as a whole.
+//! Client requests that create, drop, back up and restore databases. They are Ringlite only.
 
 use std::path::Path;
 
@@ -19,10 +19,10 @@ const BACKUP_BYTES: &str = "as many bytes as BACKUP said";
 
 impl Client {
     /// Creates a database with pages of `page_size` bytes, a power of two from 512 to 65536.
-    /// [`Client::open`] creates them with pages of 4096 bytes. Ringlite only, as are the following.
+    /// [`Client::open`] creates databases with pages of 4096 bytes. Ringlite only.
     ///
     /// # Errors
-    /// A failure if there is one of this name; otherwise as [`Client::execute`].
+    /// Fails if the database exists. See also [`Client::execute`].
     pub fn create_database(&mut self, name: &str, page_size: u32) -> Result<(), ClientError> {
         let create = Request::CreateDatabase {
             name: name.to_owned(),
@@ -43,10 +43,11 @@ impl Client {
         }
     }
 
-    /// Drops a database on all nodes. Whoever has it open is told so by the next answer.
+    /// Drops a database on all nodes. Sessions that have it open get an error on their next
+    /// request. Ringlite only.
     ///
     /// # Errors
-    /// A failure if there is none of this name; otherwise as [`Client::execute`].
+    /// Fails if the database does not exist. See also [`Client::execute`].
     pub fn drop_database(&mut self, name: &str) -> Result<(), ClientError> {
         let drop = Request::DropDatabase {
             name: name.to_owned(),
@@ -54,11 +55,11 @@ impl Client {
         self.change_database(name, &drop)
     }
 
-    /// Stops what writes in a database now, whoever's it is, and has its transaction rolled back.
-    /// [`Client::status`] tells of long work.
+    /// Cancels and rolls back a database's current write transaction, whichever client owns it.
+    /// [`Client::status`] lists long-running transactions. Ringlite only.
     ///
     /// # Errors
-    /// A failure if nothing writes there; otherwise as [`Client::execute`].
+    /// Fails if there is no write transaction. See also [`Client::execute`].
     pub fn stop_writer(&mut self, name: &str) -> Result<(), ClientError> {
         let stop = Request::StopWriter {
             name: name.to_owned(),
@@ -73,10 +74,10 @@ impl Client {
         }
     }
 
-    /// The databases of the node, as far as it has applied the log.
+    /// Lists the databases that the node has applied. Ringlite only.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     pub fn databases(&mut self) -> Result<Vec<DatabaseEntry>, ClientError> {
         match self.request(&Request::Databases)? {
             Response::Databases(databases) => Ok(databases),
@@ -84,17 +85,18 @@ impl Client {
         }
     }
 
-    /// Writes a copy of a database to `path`, a SQLite file, while others go on writing: the state
-    /// at one index of the log. The file appears as a whole; until then it is `PATH.partial`.
+    /// Writes a consistent backup of a database to `path` as a SQLite file, without blocking
+    /// writers. The file is named `PATH.partial` until it is complete. Ringlite only.
     ///
-    /// With `local` it is of what this node has applied. Otherwise the node has to be the leader,
-    /// and the copy has everything that was acknowledged before the call.
+    /// With `local`, the backup contains what this node has applied. Otherwise the node must be the
+    /// leader, and the backup includes every write acknowledged before the call.
     ///
-    /// `progress` is told how many bytes of how many have come.
+    /// `progress` receives the bytes transferred and the total.
     ///
     /// # Errors
-    /// [`ClientError::File`]; a failure if there is no such database, or if its state was given up
-    /// while it was being sent, as when the node lost its leadership: begin anew.
+    /// [`ClientError::File`] if the file cannot be written. Fails if the database does not exist.
+    /// Also fails if the snapshot is aborted, for example by a leader change; start again in that
+    /// case.
     pub fn backup(
         &mut self,
         database: &str,
@@ -157,14 +159,14 @@ impl Client {
         Ok(head)
     }
 
-    /// Sends a database file to the leader, where nothing of it is visible before
-    /// [`Client::finish_restore`]. Unless `replace`, there must be no database of the name.
+    /// Uploads a database file to the leader. It is invisible until [`Client::finish_restore`].
+    /// Unless `replace` is set, the database must not exist. Ringlite only.
     ///
-    /// `progress` is told how many bytes of how many are on stable storage of a majority.
+    /// `progress` receives the bytes that are durable on a quorum, and the total.
     ///
     /// # Errors
-    /// As every request. Nothing has happened then, and nothing of it is left once the connection
-    /// is closed: begin anew.
+    /// Connection and server errors. The database is then unchanged, and the upload is discarded
+    /// when the connection closes.
     pub fn send_restore(
         &mut self,
         database: &str,
@@ -187,12 +189,12 @@ impl Client {
         file.check_is_unchanged()
     }
 
-    /// Makes the file that was sent the database. When it returns, it is so on a majority, and
-    /// every session on the database that it replaces has ended.
+    /// Installs the uploaded file as the database. On return, the restore is durable on a quorum,
+    /// and all sessions on the replaced database have ended.
     ///
     /// # Errors
-    /// As [`Client::execute`]: on [`ClientError::is_outcome_unknown`] and on a lost connection it
-    /// may have happened or not; otherwise nothing has.
+    /// See [`Client::execute`]. After [`ClientError::is_outcome_unknown`] or a lost connection, the
+    /// restore may or may not have happened. After other errors it has not.
     pub fn finish_restore(&mut self) -> Result<(), ClientError> {
         self.request_empty(&Request::FinishRestore)
     }

@@ -1,4 +1,4 @@
-//! What can go wrong for a client.
+//! Client errors.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -10,12 +10,12 @@ const NOT_LEADER_LEGACY: u64 = 8202;
 /// LEADERSHIP_LOST of nodes from before dqlite 1.0.
 const LEADERSHIP_LOST_LEGACY: u64 = 8458;
 
-/// An address where the leader was looked for, and why it was not found there.
+/// An address that was tried in the search for the leader, and the outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TriedAddress {
     /// The address.
     pub address: String,
-    /// What happened, as a phrase.
+    /// A description of the outcome.
     pub outcome: String,
 }
 
@@ -26,10 +26,23 @@ impl fmt::Display for TriedAddress {
 }
 
 /// An error of a [`Client`](super::Client).
+///
+/// ```no_run
+/// # fn example(client: &mut ringlite::Client) -> Result<(), ringlite::ClientError> {
+/// while let Err(error) = client.execute("UPDATE counters SET n = n + 1", &[]) {
+///     if !error.is_not_leader() {
+///         return Err(error);
+///     }
+///     // Nothing was executed, so a retry is safe.
+///     client.reconnect()?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The server refused the request, or SQLite did.
+    /// The server or SQLite rejected the request.
     #[error("{message} (code {code})")]
     Failure {
         /// SQLite's extended result code, or a [`FailureCode`].
@@ -37,102 +50,102 @@ pub enum ClientError {
         /// SQLite's message, or the server's.
         message: String,
     },
-    /// The connection failed. What the request under way has done is not known.
+    /// The connection failed. The outcome of the request in flight is unknown.
     #[error("cannot {action} {address}: {source}")]
     Io {
         /// The node's address.
         address: String,
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// The error of the system.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A node does not serve who asks.
+    /// The node denied access to this client.
     #[error("{address} refuses: {reason}")]
     Refused {
         /// The node's address.
         address: String,
-        /// Why, in its words.
+        /// The node's reason.
         reason: String,
     },
-    /// No address led to the leader within the time.
+    /// No leader was found before the timeout.
     #[error(
         "no leader found ({}); check that a majority of the nodes is up",
         join(tried)
     )]
     NoLeader {
-        /// What each address said last.
+        /// The last outcome for each address.
         tried: Vec<TriedAddress>,
     },
-    /// The server has ended the session in which the database was open: it has not led for a while
-    /// since, or the database was replaced or dropped. Nothing has happened.
+    /// The server has closed the session, because it lost leadership or the database was replaced
+    /// or dropped. The request was not executed.
     #[error("the database is not open any more; reconnect")]
     SessionEnded,
-    /// A file with certificates or a key is of no use.
+    /// A certificate or key file cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A file of this machine cannot be read or written.
+    /// A local file cannot be read or written.
     #[error("cannot {action} {}: {source}", path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// What was being done.
+        /// The operation that failed.
         action: &'static str,
-        /// The error of the system.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A file is no database that can be restored. Nothing has happened.
+    /// The file is not a database that can be restored. Nothing was changed.
     #[error("{} cannot be restored: {reason}", path.display())]
     NotRestorable {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// The problem and its remedy.
         reason: String,
     },
-    /// The server's bytes are not the protocol.
+    /// The server's response violates the protocol.
     #[error("{address} does not speak the protocol ({source}); check the address and its version")]
     Protocol {
         /// The node's address.
         address: String,
-        /// What is wrong with them.
+        /// The violation.
         source: WireError,
     },
-    /// The server's response is not one to the request.
+    /// The response has the wrong type for the request.
     #[error("{address} answered {found} where {expected} was due; check its version")]
     UnexpectedResponse {
         /// The node's address.
         address: String,
-        /// The response that was due.
+        /// The expected type.
         expected: &'static str,
-        /// The one that came.
+        /// The received type.
         found: &'static str,
     },
-    /// The status of a node is no JSON.
+    /// A node's status is not valid JSON.
     #[error("the status of {address} is no JSON ({source}); check its version")]
     StatusJson {
         /// The node's address.
         address: String,
-        /// What is wrong with it.
+        /// The parser's error.
         source: serde_json::Error,
     },
-    /// The request cannot be sent. Nothing has happened.
+    /// The request cannot be encoded, and was not sent.
     #[error("the request was not sent: {0}")]
     Request(#[source] WireError),
-    /// An earlier request has lost the connection. Nothing has happened since.
+    /// The connection was lost during an earlier request. This request was not sent.
     #[error("the connection to {address} was lost before; reconnect")]
     NotConnected {
         /// The node's address.
         address: String,
     },
-    /// The prepared statement is of an earlier connection. Nothing has happened.
+    /// The prepared statement belongs to an earlier connection. It was not executed.
     #[error("the statement was prepared on an earlier connection; prepare it again")]
     StaleStatement,
 }
 
 impl ClientError {
-    /// Whether the node does not lead, or has ended the session ([`ClientError::SessionEnded`]).
-    /// Nothing was done, and a transaction that was open is rolled back; it is safe to reconnect
-    /// and try again.
+    /// Whether the node is not the leader, or has closed the session
+    /// ([`ClientError::SessionEnded`]). The request was not executed, and any open transaction is
+    /// rolled back. It is safe to reconnect and retry.
     pub fn is_not_leader(&self) -> bool {
         let codes = [FailureCode::NotLeader as u64, NOT_LEADER_LEGACY];
         match self {
@@ -141,8 +154,8 @@ impl ClientError {
         }
     }
 
-    /// Whether the request was ended when something of it may have been committed, as when the node
-    /// stops leading while a commit is under way.
+    /// Whether the request may or may not have been committed, as when the node loses leadership
+    /// during a commit.
     pub fn is_outcome_unknown(&self) -> bool {
         let codes = [
             FailureCode::OutcomeUnknown as u64,
@@ -152,9 +165,8 @@ impl ClientError {
         matches!(self, Self::Failure { code, .. } if codes.contains(code))
     }
 
-    /// Whether the connection is gone; [`Client::reconnect`](super::Client::reconnect) makes a new
-    /// one. Unless it was [`ClientError::NotConnected`] before the request was sent, what the
-    /// request has done is not known.
+    /// Whether the connection is lost; [`Client::reconnect`](super::Client::reconnect) opens a new
+    /// one. The request's outcome is unknown, unless the error is [`ClientError::NotConnected`].
     pub fn is_connection_lost(&self) -> bool {
         matches!(
             self,

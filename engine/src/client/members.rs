@@ -1,4 +1,4 @@
-//! A client's requests about the members of the cluster.
+//! Client requests that change the cluster's membership.
 
 use super::{Client, ClientError};
 use crate::wire::{MemberEntry, Request, Response, Role};
@@ -13,24 +13,23 @@ pub(crate) struct Joined {
 }
 
 impl Client {
-    /// Makes a place for a node, as a spare. The node takes it when it is started with `--join` and
-    /// this id or address. An id of 0 lets the leader choose one.
+    /// Adds a member as a spare, before its node is started with `--join` and this id or address.
+    /// With an id of 0, the leader assigns one.
     ///
     /// # Errors
-    /// A failure if there is such a member already; otherwise as every request to the leader. After
-    /// a lost connection it may have happened or not; asking again does no harm.
+    /// Fails if the member exists or this node is not the leader. After a lost connection the
+    /// outcome is unknown, and it is safe to retry.
     pub fn add_member(&mut self, id: u64, address: &str) -> Result<(), ClientError> {
         let address = address.to_owned();
         self.request_empty(&Request::Add { id, address })
     }
 
-    /// Gives a member a role, which it keeps under every leader; with `None` its role is the
-    /// leader's choice again. One that lacks too much of the log to vote catches up first, which is
-    /// waited for.
+    /// Assigns a role that persists across leader changes. `None` lets the leader choose the role
+    /// again. The call waits for a lagging member to catch up before it becomes a voter.
     ///
     /// # Errors
-    /// A failure if there is no such member, if no voter would be left, or if it does not catch up
-    /// in time; otherwise as [`Client::add_member`].
+    /// Fails if the member does not exist, no voter would remain, or the member does not catch up
+    /// in time. See also [`Client::add_member`].
     pub fn assign_role(
         &mut self,
         id: u64,
@@ -40,28 +39,28 @@ impl Client {
         self.request_empty(&Request::Assign { id, role })
     }
 
-    /// Removes a member for ever. Its node is told, and serves no longer.
+    /// Removes a member permanently. Its node is notified and stops serving requests.
     ///
     /// # Errors
-    /// A failure if there is no such member or no voter would be left; otherwise as
+    /// Fails if the member does not exist or no voter would remain. See also
     /// [`Client::add_member`].
     pub fn remove_member(&mut self, id: u64) -> Result<(), ClientError> {
         self.request_empty(&Request::Remove { id })
     }
 
-    /// Hands leadership over to a voter, or to the best one if `to` is 0.
+    /// Transfers leadership to the voter `to`, or to the most up-to-date voter if `to` is 0.
     ///
     /// # Errors
-    /// A failure if that node cannot lead, or does not within an election timeout: then this leader
-    /// goes on. Otherwise as every request to the leader.
+    /// Fails if this node is not the leader. Also fails if the target cannot lead or does not take
+    /// over within an election timeout; the current leader then continues.
     pub fn transfer_leadership(&mut self, to: u64) -> Result<(), ClientError> {
         self.request_empty(&Request::Transfer { id: to })
     }
 
-    /// The failure domain and the weight of the node.
+    /// Returns the node's failure domain and weight.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     pub fn describe(&mut self) -> Result<(u64, u64), ClientError> {
         match self.request(&Request::Describe)? {
             Response::Metadata {
@@ -72,10 +71,10 @@ impl Client {
         }
     }
 
-    /// Sets the weight of the node: among equals the one with the lower weight becomes a voter.
+    /// Sets the node's weight. Nodes with a lower weight are preferred as voters.
     ///
     /// # Errors
-    /// As [`Client::add_member`].
+    /// See [`Client::add_member`].
     pub fn set_weight(&mut self, weight: u64) -> Result<(), ClientError> {
         self.request_empty(&Request::Weight { weight })
     }

@@ -1,8 +1,8 @@
-//! A blocking client of a Ringlite (or dqlite) cluster, over one TCP connection.
+//! A blocking client for a Ringlite or dqlite cluster, over one TCP connection.
 //!
-//! It keeps one request in flight, as the protocol wants it, sends each with one system call, and
-//! reuses its buffers. It never repeats a request by itself: only the caller knows whether that is
-//! right. After [`ClientError::is_not_leader`] or a lost connection call [`Client::reconnect`].
+//! As the protocol requires, it has one request in flight at a time. It never retries a request,
+//! because only the caller knows whether that is safe. After [`ClientError::is_not_leader`] or a
+//! lost connection, call [`Client::reconnect`].
 
 mod connection;
 mod databases;
@@ -50,7 +50,7 @@ pub use source_file::SourceFile;
 /// The one database of a connection has this id.
 const DATABASE_ID: u32 = 0;
 
-/// The leader of a cluster, as a node names it.
+/// The cluster's leader, as reported by a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
     /// Its node id.
@@ -59,22 +59,23 @@ pub struct Leader {
     pub address: String,
 }
 
-/// The state of one node's copy of a database.
+/// A checksum of one node's copy of a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseDigest {
-    /// The index of the log that the copy is at.
+    /// The log index at which the digest was computed.
     pub applied: u64,
-    /// Its length in pages.
+    /// The number of pages.
     pub page_count: u64,
-    /// The length of a page, in bytes.
+    /// The page size in bytes.
     pub page_size: u64,
-    /// The digest, in hexadecimal. Copies at the same index have the same one.
+    /// The digest in hexadecimal. It is equal on all nodes at the same index.
     pub digest: String,
 }
 
-/// A statement that the server has prepared for one connection of one [`Client`].
+/// A statement that is prepared on the server, for one connection of one [`Client`].
 ///
-/// It ends with that connection. Dropping it does not tell the server: see [`Client::finalize`].
+/// It is valid until that connection closes. Dropping it does not free it on the server: see
+/// [`Client::finalize`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct PreparedStatement {
     id: u32,
@@ -83,25 +84,24 @@ pub struct PreparedStatement {
 }
 
 impl PreparedStatement {
-    /// How many parameters it takes.
+    /// The number of parameters.
     pub fn parameter_count(&self) -> u64 {
         self.parameters
     }
 }
 
-/// A connection to a cluster, or to one node. See the module's documentation.
+/// A blocking network connection to a cluster's leader, or to one node. It does not retry requests:
+/// see [the module's documentation](crate::client).
 ///
 /// ```no_run
 /// use ringlite::{Client, ClientOptions, Value};
 ///
-/// # fn main() -> Result<(), ringlite::ClientError> {
 /// let addresses = ["127.0.0.1:9001".to_owned(), "127.0.0.1:9002".to_owned()];
 /// let mut client = Client::connect(&addresses, ClientOptions::default())?;
 /// client.open("main.db")?;
 /// client.execute("INSERT INTO pets(name) VALUES (?)", &[Value::Text("Rex".into())])?;
 /// let pets = client.query("SELECT name FROM pets", &[])?;
-/// # Ok(())
-/// # }
+/// # Ok::<(), ringlite::ClientError>(())
 /// ```
 #[derive(Debug)]
 pub struct Client {
@@ -121,19 +121,19 @@ pub struct Client {
 }
 
 impl Client {
-    /// Finds the leader through any of `addresses` and stays connected to it.
+    /// Finds the leader through any of `addresses` and connects to it.
     ///
     /// # Errors
-    /// [`ClientError::NoLeader`] tells what each address said, once
-    /// [`ClientOptions::find_leader_timeout`] has passed.
+    /// [`ClientError::NoLeader`], with the outcome for each address, after
+    /// [`ClientOptions::find_leader_timeout`].
     pub fn connect(addresses: &[String], options: ClientOptions) -> Result<Self, ClientError> {
         Self::dial(addresses, options, None)
     }
 
-    /// [`Client::connect`] to nodes that have TLS.
+    /// Like [`Client::connect`], with TLS.
     ///
     /// # Errors
-    /// As [`Client::connect`], and [`ClientError::Tls`] for files that are of no use.
+    /// See [`Client::connect`]. Also [`ClientError::Tls`] if the files cannot be used.
     pub fn connect_with_tls(
         addresses: &[String],
         options: ClientOptions,
@@ -183,26 +183,26 @@ impl Client {
         Ok(client)
     }
 
-    /// Connects to the node at `address`, whether it leads or not, with the default options.
+    /// Connects to the node at `address`, which need not be the leader, with default options.
     ///
     /// # Errors
-    /// [`ClientError::Io`] if nobody answers there.
+    /// [`ClientError::Io`] if the node is unreachable.
     pub fn connect_to(address: &str) -> Result<Self, ClientError> {
         Self::connect_to_with(address, ClientOptions::default())
     }
 
-    /// Connects to the node at `address`, whether it leads or not.
+    /// Connects to the node at `address`, which need not be the leader.
     ///
     /// # Errors
-    /// [`ClientError::Io`] if nobody answers there.
+    /// [`ClientError::Io`] if the node is unreachable.
     pub fn connect_to_with(address: &str, options: ClientOptions) -> Result<Self, ClientError> {
         Self::dial_to(address, options, None)
     }
 
-    /// [`Client::connect_to_with`] to a node that has TLS.
+    /// Like [`Client::connect_to_with`], with TLS.
     ///
     /// # Errors
-    /// As [`Client::connect_with_tls`].
+    /// See [`Client::connect_with_tls`].
     pub fn connect_to_with_tls(
         address: &str,
         options: ClientOptions,
@@ -215,14 +215,14 @@ impl Client {
         )
     }
 
-    /// Drops the connection, finds the leader again (unless this client is of one node), and opens
-    /// the same database again.
+    /// Reconnects to the current leader, or to the same node for a client from
+    /// [`Client::connect_to`], and reopens the database.
     ///
-    /// A transaction that was open is rolled back by the server, and prepared statements are gone.
+    /// The server rolls back any open transaction, and prepared statements become invalid.
     ///
     /// # Errors
-    /// As [`Client::connect`], and a failure if the database was dropped meanwhile: only
-    /// [`Client::open`] makes a new one. The client stays usable: call it again.
+    /// See [`Client::connect`]. Also fails if the database has been dropped: only [`Client::open`]
+    /// creates one. The call can be retried.
     pub fn reconnect(&mut self) -> Result<(), ClientError> {
         self.connection = None;
         let connection = if self.leader_only {
@@ -247,21 +247,21 @@ impl Client {
         }
     }
 
-    /// The address this client is, or was last, connected to.
+    /// The address of the current or most recent connection.
     pub fn address(&self) -> &str {
         self.addresses.first().map_or("", String::as_str)
     }
 
-    /// Whether the connection is up, as far as one can know without asking the server: false once
-    /// a request has failed on it, or the server has closed it.
+    /// Whether the connection appears to be open, without sending a request. It is false after a
+    /// connection error, or once the server has closed it.
     pub fn is_connected(&self) -> bool {
         self.connection.as_ref().is_some_and(Connection::is_open)
     }
 
-    /// Opens a database, which is created on its first use. A connection has one.
+    /// Opens a database, and creates it if it does not exist. A connection has one open database.
     ///
     /// # Errors
-    /// A failure with code 5 if one is open already.
+    /// A failure with code 5 if a database is already open.
     pub fn open(&mut self, database: &str) -> Result<(), ClientError> {
         self.open_with(database, 0)
     }
@@ -302,12 +302,13 @@ impl Client {
         }
     }
 
-    /// Runs statements without rows, one after the other, each in a transaction of its own unless
-    /// one is open. `parameters` are for all of them, left to right.
+    /// Runs one or more statements that return no rows. Each commits separately unless a
+    /// transaction is open. `parameters` are bound left to right across all statements.
     ///
     /// # Errors
-    /// [`ClientError::Failure`] of the first statement that fails; those before it stay done. On
-    /// [`ClientError::is_outcome_unknown`] and on a lost connection nobody knows.
+    /// [`ClientError::Failure`] for the first statement that fails; earlier ones remain in effect.
+    /// After [`ClientError::is_outcome_unknown`] or a lost connection, the statements may or may
+    /// not have been committed.
     pub fn execute(&mut self, sql: &str, parameters: &[Value]) -> Result<Executed, ClientError> {
         let response = self.exchange_with(parameters, |out| {
             wire::encode_execute_sql(out, u64::from(DATABASE_ID), sql, parameters)
@@ -318,7 +319,7 @@ impl Client {
     /// Runs one statement and collects its rows in one batch.
     ///
     /// # Errors
-    /// As [`Client::execute`].
+    /// See [`Client::execute`].
     pub fn query(&mut self, sql: &str, parameters: &[Value]) -> Result<RowBatch, ClientError> {
         let response = self.exchange_with(parameters, |out| {
             wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
@@ -326,12 +327,12 @@ impl Client {
         self.collect(response)
     }
 
-    /// Runs one statement and hands its batches to `each` as they arrive, at least one.
+    /// Runs one statement and streams its rows to `each`, in one or more batches.
     ///
-    /// When `each` breaks, the rest of the result is cancelled, and the client can go on.
+    /// If `each` breaks, the rest of the result is cancelled, and the client remains usable.
     ///
     /// # Errors
-    /// As [`Client::execute`]. Batches may have been handed over before.
+    /// See [`Client::execute`]. An error may follow batches that were already delivered.
     pub fn query_each(
         &mut self,
         sql: &str,
@@ -347,12 +348,12 @@ impl Client {
         }
     }
 
-    /// Runs one statement that reads `database` as fresh as `level` asks, and collects its rows. At
-    /// the levels `leader` and `local` no database has to be open, and at `local` any node answers.
+    /// Runs one read-only statement in `database` at the given consistency level, and collects its
+    /// rows. The levels `leader` and `local` need no open database, and any node serves `local`.
     /// Ringlite only.
     ///
     /// # Errors
-    /// As [`Client::execute`].
+    /// See [`Client::execute`].
     pub fn query_at(
         &mut self,
         level: ReadLevel,
@@ -378,7 +379,7 @@ impl Client {
     /// Prepares one statement.
     ///
     /// # Errors
-    /// [`ClientError::Failure`] with the error of SQLite.
+    /// [`ClientError::Failure`] with SQLite's error.
     pub fn prepare(&mut self, sql: &str) -> Result<PreparedStatement, ClientError> {
         let database = u64::from(DATABASE_ID);
         let request = Request::Prepare {
@@ -396,10 +397,10 @@ impl Client {
         }
     }
 
-    /// Runs a prepared statement without rows.
+    /// Runs a prepared statement that returns no rows.
     ///
     /// # Errors
-    /// As [`Client::execute`]; [`ClientError::StaleStatement`] if the client has reconnected.
+    /// See [`Client::execute`]. Also [`ClientError::StaleStatement`] if the client has reconnected.
     pub fn execute_prepared(
         &mut self,
         statement: &PreparedStatement,
@@ -415,7 +416,7 @@ impl Client {
     /// Runs a prepared statement and collects its rows in one batch.
     ///
     /// # Errors
-    /// As [`Client::execute_prepared`].
+    /// See [`Client::execute_prepared`].
     pub fn query_prepared(
         &mut self,
         statement: &PreparedStatement,
@@ -428,10 +429,10 @@ impl Client {
         self.collect(response)
     }
 
-    /// Makes the server forget a prepared statement. One of an earlier connection is forgotten.
+    /// Frees a prepared statement on the server. Does nothing for one of an earlier connection.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "what is finalized cannot be used again"
@@ -447,10 +448,10 @@ impl Client {
         })
     }
 
-    /// Asks the node who leads; None if it does not know.
+    /// Returns the leader, or `None` if the node knows none.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     pub fn leader(&mut self) -> Result<Option<Leader>, ClientError> {
         match self.request(&Request::Leader)? {
             Response::Server { address, .. } if address.is_empty() => Ok(None),
@@ -459,10 +460,10 @@ impl Client {
         }
     }
 
-    /// The members of the cluster. [`Client::reconnect`] will look for the leader at them, too.
+    /// Returns the cluster's members. [`Client::reconnect`] then also tries their addresses.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     pub fn cluster(&mut self) -> Result<Vec<ServerEntry>, ClientError> {
         match self.request(&Request::Cluster {
             format: ClusterFormat::WithRoles,
@@ -481,11 +482,11 @@ impl Client {
         }
     }
 
-    /// The digest of the node's copy of `database`, once it has applied the log up to `index_min`.
-    /// Ringlite only.
+    /// Returns the digest of the node's copy of `database`, once the node has applied the log up to
+    /// `index_min`. Ringlite only.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     pub fn digest(
         &mut self,
         database: &str,
@@ -515,10 +516,10 @@ impl Client {
         }
     }
 
-    /// The state of the node, an object. Ringlite only.
+    /// Returns the node's status as a JSON object. Ringlite only.
     ///
     /// # Errors
-    /// As every request.
+    /// Connection and server errors.
     pub fn status(&mut self) -> Result<serde_json::Value, ClientError> {
         match self.request(&Request::Status)? {
             Response::Status { json } => {
@@ -531,11 +532,12 @@ impl Client {
         }
     }
 
-    /// Cancels what runs on this connection. Between two requests that is nothing, and it only
-    /// proves that the server answers.
+    /// Cancels the statement that is running on this connection. Between requests there is none, so
+    /// the call only checks that the server responds.
     ///
     /// # Errors
-    /// As every request, and that of the statement if it has failed before it was cancelled.
+    /// Connection and server errors, and the statement's error if it failed before the
+    /// cancellation.
     pub fn interrupt(&mut self) -> Result<(), ClientError> {
         let database = u64::from(DATABASE_ID);
         let mut response = self.exchange_any(|out| Request::Interrupt { database }.encode(out))?;

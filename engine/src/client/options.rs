@@ -1,18 +1,29 @@
-//! How long a client waits.
+//! Client timeouts.
 
 use std::time::Duration;
 
 /// Timeouts of a [`Client`](super::Client).
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// let options = ringlite::ClientOptions {
+///     request_timeout: Duration::from_secs(120),
+///     ..Default::default()
+/// };
+/// let client = ringlite::Client::connect(&["127.0.0.1:9001".into()], options)?;
+/// # Ok::<(), ringlite::ClientError>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// How long to look for the leader in all. An election takes less than a second.
+    /// The total time to search for the leader. An election takes less than a second.
     pub find_leader_timeout: Duration,
-    /// How long one node may take to accept a connection and to name the leader, so that a
-    /// machine that is switched off does not use up the time for all.
+    /// The time for one node to accept a connection and report the leader, so that an unreachable
+    /// machine does not use up the whole search.
     pub connect_timeout: Duration,
-    /// How long the server may be silent during a request. A statement that runs for longer
-    /// without a row loses its connection, and a write then has an unknown outcome. From 10 s on
-    /// this is not so while the server has long work in the database, such as a VACUUM.
+    /// The time that the server may be silent during a request. After it the connection is closed,
+    /// and a write has an unknown outcome. A timeout of 10 s or more is extended while the server
+    /// reports a long-running transaction in the database, such as a VACUUM.
     pub request_timeout: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! A SQLite database file that is about to be restored: checked, and watched while it is read.
+//! A SQLite file to restore. It is validated, and checked for changes while it is read.
 
 use std::fs::{File, Metadata};
 use std::io::Read as _;
@@ -12,7 +12,8 @@ use rusqlite::{Connection, OpenFlags};
 use super::ClientError;
 use crate::whole_file::refuse_companions;
 
-/// A database file that plain SQLite can read, and that holds all of the database by itself.
+/// A self-contained SQLite database file, for
+/// [`Client::send_restore`](super::Client::send_restore).
 #[derive(Debug)]
 pub struct SourceFile {
     path: PathBuf,
@@ -25,12 +26,12 @@ pub struct SourceFile {
 }
 
 impl SourceFile {
-    /// Opens a database file in rollback-journal or WAL mode. With `check` the whole of it is
-    /// examined by SQLite (`PRAGMA quick_check`), which reads all of it once.
+    /// Opens a database file in rollback-journal or WAL mode. With `check`, it runs `PRAGMA
+    /// quick_check`, which reads the whole file.
     ///
     /// # Errors
-    /// [`ClientError::File`] if it cannot be read, [`ClientError::NotRestorable`] if it is no whole
-    /// database: it is damaged, or a part of it is still in its journal or its WAL.
+    /// [`ClientError::File`] if the file cannot be read. [`ClientError::NotRestorable`] if it is
+    /// corrupt, or part of the database is still in its journal or WAL.
     pub fn open(path: &Path, check: bool) -> Result<Self, ClientError> {
         let cannot = |action| move |source| file_error(path, action, source);
         let file = File::open(path).map_err(cannot("open"))?;
@@ -55,7 +56,7 @@ impl SourceFile {
         })
     }
 
-    /// Its length in bytes.
+    /// The file size in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -1,36 +1,36 @@
-//! rqlite's API: SQL as JSON over HTTP, on threads of its own.
+//! The rqlite-compatible HTTP API, with metrics and health checks. See [`serve`].
 //!
-//! | file | owns |
-//! |---|---|
-//! | `connection.rs` | a caller's connection, and what holds for each request: its time, who asks |
-//! | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
-//! | `origins.rs` | accepted host names and origins, CORS |
-//! | `request_body.rs` | reading and decompressing a request's body |
-//! | `routes.rs` | which path does what |
-//! | `queries.rs` | the endpoints that run SQL statements |
-//! | `requests.rs` | what a caller asks, and who answers it: this node or the leader |
-//! | `replies.rs` | answers |
-//! | `bodies.rs` | bodies in memory |
-//! | `parameters.rs` | what stands behind the `?` |
-//! | `statements.rs` | the statements of a body |
-//! | `answers.rs` | their results as JSON, streamed |
-//! | `sessions.rs` | sessions of the node that run them |
-//! | `queues.rs` | queued writes, their delivery and their losses |
-//! | `merging.rs` | several of them in one transaction |
-//! | `operations.rs` | what backups, loads and membership changes share |
-//! | `backups.rs`, `dumps.rs` | backups; converting them to SQL, vacuuming and compressing them |
-//! | `uploads.rs`, `scripts.rs` | loading files; running SQL scripts |
-//! | `scratch.rs`, `slots.rs` | temporary files for these; bounds on concurrent requests |
-//! | `membership.rs` | removing members and transferring leadership |
-//! | `readiness.rs`, `probes.rs` | `/readyz`; asking other nodes for their status |
-//! | `metrics.rs` | what the node tells of itself in numbers |
-//! | `exposition.rs` | in which forms |
-//! | `io.rs` | a connection and a clock, as hyper needs them |
-//! | `forwarding.rs` | requests that another node has to answer |
-//! | `shutdown.rs` | draining queues and connections at a clean stop |
-//! | `cluster.rs` | the cluster, as rqlite's clients want to know it |
-//!
-//! It uses the node as any other part of the program does.
+//! It runs on its own threads, and uses the node as an embedding application does.
+
+// | file | owns |
+// |---|---|
+// | `connection.rs` | a client's connection, and each request's deadline and identity |
+// | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
+// | `origins.rs` | accepted host names and origins, CORS |
+// | `request_body.rs` | reading and decompressing a request's body |
+// | `routes.rs` | routing |
+// | `queries.rs` | the endpoints that run SQL statements |
+// | `requests.rs` | requests, and whether this node or the leader serves them |
+// | `replies.rs` | responses |
+// | `bodies.rs` | bodies in memory |
+// | `parameters.rs` | query string parsing |
+// | `statements.rs` | the statements of a body |
+// | `answers.rs` | their results as JSON, streamed |
+// | `sessions.rs` | sessions of the node that run them |
+// | `queues.rs` | queued writes, their delivery and their losses |
+// | `merging.rs` | several of them in one transaction |
+// | `operations.rs` | what backups, loads and membership changes share |
+// | `backups.rs`, `dumps.rs` | backups; converting them to SQL, vacuuming and compressing them |
+// | `uploads.rs`, `scripts.rs` | loading files; running SQL scripts |
+// | `scratch.rs`, `slots.rs` | temporary files for these; bounds on concurrent requests |
+// | `membership.rs` | removing members and transferring leadership |
+// | `readiness.rs`, `probes.rs` | `/readyz`; asking other nodes for their status |
+// | `metrics.rs` | the node's metrics |
+// | `exposition.rs` | their output formats |
+// | `io.rs` | a connection and a clock, as hyper needs them |
+// | `forwarding.rs` | requests that another node must serve |
+// | `shutdown.rs` | draining queues and connections at a clean stop |
+// | `cluster.rs` | cluster status in rqlite's format |
 
 mod answers;
 mod backups;
@@ -99,11 +99,18 @@ struct Http {
     answered: RefCell<BTreeMap<u16, u64>>,
 }
 
-/// Serves callers of HTTP at the node's port on a thread of its own, until the node has stopped. To
-/// be called once.
+/// Starts serving the HTTP API on the node's ports, on its own thread, until the node stops. Call
+/// it once per node.
+///
+/// ```no_run
+/// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;
+/// ringlite::http::serve(&node)?;
+/// node.wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 ///
 /// # Errors
-/// If there is no thread for it.
+/// Fails if the thread cannot be started.
 pub fn serve(node: &Node) -> std::io::Result<()> {
     let (node, callers, steps) = (node.remote(), node.open_http(), node.stop_steps());
     let thread = std::thread::Builder::new().name("ringlite-http".into());

@@ -1,4 +1,4 @@
-//! The cores of the machine, in the order in which a node takes them.
+//! The order in which a node uses the machine's CPU cores.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -7,11 +7,11 @@ use std::path::Path;
 use rustix::thread::CpuSet;
 use tracing::span::{EnteredSpan, Span};
 
-/// The cores that this process may use, as a node whose data lie in `directory` takes them unless
-/// it is told: first the one that the disk interrupts, if only one is. What waits for a write there
-/// is awake with its end, and does not have to be woken by another core.
+/// Returns the CPU cores available to this process, in the order in which a node with its data in
+/// `directory` uses them by default. If a single core handles the disk's interrupts, it comes
+/// first, so that a completed write needs no wake-up from another core.
 ///
-/// A program that embeds a node may keep its own threads off the first ones.
+/// An application that embeds a node can keep its own threads off the first cores.
 #[must_use]
 pub fn cores(directory: &Path) -> Vec<usize> {
     let mut cores = allowed();

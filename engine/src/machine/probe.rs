@@ -1,9 +1,8 @@
-//! What the machine itself can do: one durable write, one loopback round trip.
+//! Baseline measurements of the machine: a durable write and a loopback round trip.
 //!
-//! A commit cannot be faster than the one, nor a commit over the network faster than both, so the
-//! benchmarks and `ringlite demo` measure them in the same run, with plain blocking calls and
-//! nothing of the engine in between. A node keeps the machine's cores awake while it works, which a
-//! program that measures can do, too.
+//! They are lower bounds for commit latency. The benchmarks and `ringlite demo` measure them with
+//! plain blocking calls that bypass the engine. Use [`keep_awake`] to measure under the same
+//! conditions as a busy node.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -35,29 +34,28 @@ const RECORDED_MAX: u64 = 60_000_000_000;
 const _: () = assert!(FILE_BYTES.is_multiple_of(FILL_BYTES));
 const _: () = assert!(FILL_BYTES.is_multiple_of(ALIGN));
 
-/// The machine's cores are kept awake as long as this lives, as a node does while it has work.
+/// Keeps the machine's CPU cores awake until it is dropped, as a node does under load.
 #[derive(Debug)]
 pub struct AwakeCores {
     _request: Awake,
 }
 
-/// Keeps the machine's cores awake. `None` if this process may not.
+/// Keeps the machine's CPU cores awake. Returns `None` if this process lacks the permission.
 pub fn keep_awake() -> Option<AwakeCores> {
     let request = Awake::new(Some(awake::device()?));
     request.hold();
     Some(AwakeCores { _request: request })
 }
 
-/// Measures durable writes of `bytes` in `directory`, one after the other for `duration`, in
+/// Measures the latency of sequential durable writes of `bytes` in `directory` for `duration`, in
 /// nanoseconds.
 ///
-/// Each write goes to the next place of a file of 16 MiB that was filled with zeros, past the page
-/// cache and flushed before it returns (`O_DIRECT | O_DSYNC`): what a log does that is as good as
-/// the disk. The file is removed afterwards.
+/// The writes use `O_DIRECT | O_DSYNC` on a zero-filled file of 16 MiB, like an ideal log. The file
+/// is removed afterwards.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidInput`] if `bytes` is no multiple of 4096 between 4096 and 16 MiB; and
-/// those of the file system, such as one without direct writes.
+/// [`io::ErrorKind::InvalidInput`] unless `bytes` is a multiple of 4096 between 4096 and 16 MiB.
+/// Also file system errors, such as missing support for direct IO.
 pub fn raw_write(directory: &Path, bytes: usize, duration: Duration) -> io::Result<Histogram<u64>> {
     let mut writer = RawWriter::new(directory, bytes)?;
     record(duration, || writer.write())
@@ -129,14 +127,14 @@ fn aligned(memory: &mut [u8], bytes: usize) -> &mut [u8] {
     &mut memory[start..start + bytes]
 }
 
-/// Measures round trips of 64 bytes over a TCP connection on the loopback interface, one after the
-/// other for `duration`, in nanoseconds.
+/// Measures the latency of sequential 64-byte round trips over loopback TCP for `duration`, in
+/// nanoseconds.
 ///
-/// Both ends are threads that block in `read`, each pinned to a core of its own if this process is
-/// allowed two, without Nagle's delay.
+/// Both ends are threads that block in `read`, with `TCP_NODELAY`. They are pinned to different
+/// cores if this process may use two.
 ///
 /// # Errors
-/// Those of the network and of pinning.
+/// Network errors, and failures to pin a thread.
 pub fn round_trip(duration: Duration) -> io::Result<Histogram<u64>> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;

@@ -56,18 +56,18 @@ pub use staging::Position;
 pub(crate) use staging::{KEPT_FOR, StagedFile, Staging, StagingArea};
 pub(crate) use writer::{LogWriter, WriteDone, start};
 
-/// Why a data directory cannot be used, or not any more.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// An operation failed.
+    /// A file operation failed.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         operation: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// Another process uses the directory.
@@ -79,7 +79,7 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// The file system cannot write past the page cache.
+    /// The file system does not support direct IO.
     #[error(
         "{} does not support direct IO (O_DIRECT): {source}; put the data on ext4 or XFS",
         path.display()
@@ -87,10 +87,10 @@ pub enum StorageError {
     NoDirectIo {
         /// The directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The identity file is damaged or missing.
+    /// The identity file is corrupt or missing.
     #[error(
         "{} does not say any more whose directory this is: {what}; if the node was alone, or a \
          majority of its cluster is lost, go on by `ringlite recover {}`; if not, start it with an \
@@ -100,20 +100,20 @@ pub enum StorageError {
     IdentityLost {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem.
         what: &'static str,
         /// The data directory.
         data: PathBuf,
     },
-    /// The identity file cannot be read, or is of a node that holds nothing.
+    /// The identity file is unreadable, or belongs to a node without data.
     #[error("{} does not say whose directory this is: {what}", path.display())]
     Identity {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem.
         what: String,
     },
-    /// A newer version has written the file.
+    /// The file was written by a newer version.
     #[error(
         "{} has format {found}, and this version of Ringlite reads formats up to {known}: start \
          the newer version that has written it (nothing is damaged, and nothing was changed)",
@@ -122,22 +122,22 @@ pub enum StorageError {
     Newer {
         /// The file.
         path: PathBuf,
-        /// The version of its format.
+        /// The file's format version.
         found: u32,
-        /// The newest one that this version reads.
+        /// The newest format version that this release supports.
         known: u32,
     },
-    /// The directory is another node's.
+    /// The directory belongs to another node.
     #[error("{} belongs to {found}, but {wanted} is to be started", path.display())]
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The node that owns it.
         found: String,
-        /// Who wants it.
+        /// The node that tried to open it.
         wanted: String,
     },
-    /// The directory has another number of shards.
+    /// The directory has a different number of shards.
     #[error(
         "{} was made for {found} shard(s), but --shards {wanted} is asked for: the number is fixed \
          when a cluster forms; leave --shards out, or start a new cluster and copy the databases \
@@ -147,12 +147,12 @@ pub enum StorageError {
     OtherShards {
         /// The directory.
         path: PathBuf,
-        /// How many it has.
+        /// The directory's number of shards.
         found: u32,
-        /// How many are asked for.
+        /// The requested number of shards.
         wanted: u32,
     },
-    /// The node has given way to members of another cluster.
+    /// The node abandoned its own new cluster when a member of another cluster contacted it.
     #[error(
         "the node of {} began a cluster of its own, and gave way when {member} called, whose \
          cluster has a member at this address. If it is that member, start it with --join {member} \
@@ -168,7 +168,7 @@ pub enum StorageError {
         /// A member of the other cluster.
         member: String,
     },
-    /// An operator's decree was interrupted.
+    /// `ringlite recover` was interrupted.
     #[error(
         "`ringlite recover` was interrupted in {}, and the node has forgotten what it has promised \
          to others: run it again",
@@ -178,7 +178,7 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// Both copies of the hard state are bad.
+    /// Both copies of the hard state are corrupt.
     #[error(
         "both copies in {} are damaged: the node cannot know whom it has voted for, and must not \
          start",
@@ -188,17 +188,17 @@ pub enum StorageError {
         /// The file.
         path: PathBuf,
     },
-    /// Both copies of the manifest are bad.
+    /// Both copies of the manifest are corrupt or unsupported.
     #[error(
         "both copies of {} are damaged or of another version: the node cannot know what the files \
          of its databases hold, and must not start",
         path.display()
     )]
     ManifestLost {
-        /// The files, without the ends of their names.
+        /// The path of the files, without their suffixes.
         path: PathBuf,
     },
-    /// The log ends before an entry that the manifest knows as durable.
+    /// The log ends before an entry that the manifest records as durable.
     #[error(
         "the log in {} ends at {last}, but the file of database {database:?} may hold what was \
          committed up to {target}: the end of the log is lost, and nobody else has it; restore a \
@@ -212,12 +212,12 @@ pub enum StorageError {
         last: LogIndex,
         /// The database.
         database: String,
-        /// An entry that was there.
+        /// An entry that the log must have contained.
         target: LogIndex,
         /// The data directory.
         data: PathBuf,
     },
-    /// Something that was durable in the log is damaged, and the node is alone.
+    /// A durable part of the log is corrupt, and there is no other member to repair it from.
     #[error(
         "the log is damaged in {} at offset {}: {fault}; nobody else has it: restore a backup, or \
          go on with what is left for sure, which is everything up to {last}, by `ringlite recover \
@@ -225,17 +225,17 @@ pub enum StorageError {
         path.display(), fault.offset, data.display()
     )]
     LogCorrupt {
-        /// The file of the segment.
+        /// The segment file.
         path: PathBuf,
-        /// The last entry before the damage; of a log of which another epoch may be gone, the last
-        /// of which it is known that it was committed.
+        /// The last entry before the corruption. If a whole epoch of the log may be missing, the
+        /// last entry known to be committed.
         last: LogIndex,
-        /// What is wrong, and how that is known.
+        /// The corruption and the evidence for it.
         fault: Box<Fault>,
         /// The data directory.
         data: PathBuf,
     },
-    /// The log was damaged earlier and not repaired, and the node is alone.
+    /// Earlier log corruption was never repaired, and there is no other member to repair it from.
     #[error(
         "the log in {} was damaged and ends at {last}, but this node may have acknowledged entries \
          up to {debt}, and nobody else has them: restore a backup, or go on without them by \
@@ -247,20 +247,20 @@ pub enum StorageError {
         path: PathBuf,
         /// The last entry that was found.
         last: LogIndex,
-        /// What may have been acknowledged.
+        /// The last entry that may have been acknowledged.
         debt: EntryId,
         /// The data directory.
         data: PathBuf,
     },
-    /// The log is damaged.
+    /// The log is corrupt.
     #[error("the log in {} cannot be used: {source}", path.display())]
     Log {
         /// Its directory.
         path: PathBuf,
-        /// What is wrong, and where.
+        /// The corruption and its position.
         source: Box<RecoveryError>,
     },
-    /// A write was cut short.
+    /// A write was incomplete.
     #[error(
         "{} took {written} of {expected} bytes; is there no space left on its file system?",
         path.display()
@@ -268,9 +268,9 @@ pub enum StorageError {
     ShortWrite {
         /// The file.
         path: PathBuf,
-        /// How many bytes it took.
+        /// The number of bytes written.
         written: usize,
-        /// How many it was given.
+        /// The number of bytes requested.
         expected: usize,
     },
 }

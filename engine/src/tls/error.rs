@@ -1,11 +1,11 @@
-//! What goes wrong with TLS, in words for whoever has to mend it.
+//! TLS errors, with messages that name the remedy.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use rustls::{AlertDescription, CertificateError};
 
-/// Files that are of no use for TLS.
+/// A certificate or key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {reason}", path.display())]
 pub struct TlsError {

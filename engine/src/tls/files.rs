@@ -1,4 +1,4 @@
-//! Certificates and keys, as they lie in files. Files that change are read again.
+//! Certificate and key files, which are reloaded when they change.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -18,8 +18,18 @@ use super::{diagnosis, host_of};
 /// How long files are taken to be as they were.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// Where the certificates of a node or a client lie, in PEM, and by which password a client is
-/// known besides.
+/// The PEM files for TLS on a node or client, and optionally a client's user name and password.
+///
+/// ```no_run
+/// use ringlite::{Client, Node, TlsFiles};
+///
+/// let files = TlsFiles::trusting("ca.crt").with_certificate("db1.crt", "db1.key");
+/// let node = Node::builder("data").listen("db1:9001").tls(files).start()?;
+///
+/// let login = TlsFiles::trusting("ca.crt").with_password("alice", "secret");
+/// let client = Client::connect_with_tls(&["db1:9001".into()], Default::default(), &login)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct TlsFiles {
     authority: PathBuf,
@@ -49,7 +59,7 @@ struct OwnFiles {
 }
 
 impl TlsFiles {
-    /// The certificates of the authorities that have to have signed those of everybody else.
+    /// Trusts certificates signed by the certificate authorities (CAs) in this file.
     pub fn trusting(authority: impl Into<PathBuf>) -> Self {
         Self {
             authority: authority.into(),
@@ -58,8 +68,8 @@ impl TlsFiles {
         }
     }
 
-    /// Has a client log in as `user` with each connection. Nodes that have users serve nobody else,
-    /// but for those whose certificates have the name of one.
+    /// Makes a client authenticate as `user` on every connection. A client whose certificate names
+    /// a user needs no password.
     #[must_use]
     pub fn with_password(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
         self.login = Some(Login {
@@ -69,7 +79,7 @@ impl TlsFiles {
         self
     }
 
-    /// The certificate of this side, with those between it and the authority, and its key.
+    /// Sets this side's certificate, including any intermediate certificates, and its private key.
     #[must_use]
     pub fn with_certificate(
         mut self,

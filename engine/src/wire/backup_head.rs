@@ -1,20 +1,20 @@
-//! What a copy of a database begins with.
+//! The metadata of a backup.
 
 use ringlite_raft::LogIndex;
 
-/// What a copy is of.
+/// The position and size of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackupHead {
-    /// The applied index of the node that it is the state at.
+    /// The log index at which the backup was taken.
     pub applied: LogIndex,
-    /// The size of a page in bytes.
+    /// The page size in bytes.
     pub page_size: u32,
-    /// Its length in pages.
+    /// The number of pages.
     pub page_count: u32,
 }
 
 impl BackupHead {
-    /// The length of the copy in bytes.
+    /// The size of the backup in bytes.
     pub fn bytes(&self) -> u64 {
         u64::from(self.page_size) * u64::from(self.page_count)
     }

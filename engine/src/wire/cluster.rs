@@ -2,21 +2,21 @@
 
 use super::error::WireError;
 
-/// What a member of the cluster does.
+/// The role of a cluster member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Role {
-    /// Replicates and votes.
+    /// Stores all data and votes.
     #[default]
     Voter = 0,
-    /// Replicates, does not vote.
+    /// Stores all data, and does not vote.
     Standby = 1,
-    /// Neither.
+    /// Stores no data, and does not vote.
     Spare = 2,
 }
 
 impl Role {
-    /// The role as it is called, in lower case.
+    /// The role's name in lower case.
     pub fn name(self) -> &'static str {
         match self {
             Self::Voter => "voter",
@@ -35,13 +35,13 @@ impl Role {
     }
 }
 
-/// How the answer to CLUSTER is laid out.
+/// The layout of the response to CLUSTER.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u64)]
 pub enum ClusterFormat {
     /// Ids and addresses.
     WithoutRoles = 0,
-    /// Ids, addresses and roles. What every current client asks for.
+    /// Ids, addresses and roles. All current clients request this.
     #[default]
     WithRoles = 1,
 }
@@ -51,19 +51,19 @@ pub enum ClusterFormat {
 pub struct ServerEntry {
     /// Its id.
     pub id: u64,
-    /// The address that clients dial.
+    /// Its advertised address.
     pub address: String,
-    /// What it does. A voter, if the format has no roles.
+    /// Its role; a voter if the format has no roles.
     pub role: Role,
 }
 
-/// A member of the cluster, as a node that joins is told of it.
+/// A cluster member, as reported to a joining node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberEntry {
     /// Its id.
     pub id: u64,
-    /// The incarnation of its data directory; 0 while no node has taken its place.
+    /// The incarnation of its data directory; 0 until the node has joined.
     pub incarnation: u64,
-    /// The address that it is reached at.
+    /// Its advertised address.
     pub address: String,
 }

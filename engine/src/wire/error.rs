@@ -1,8 +1,8 @@
-//! What can be wrong with a message, and what the server says about it.
+//! Protocol errors, and the FAILURE responses that report them.
 
-/// The codes of a FAILURE that are not SQLite's own.
+/// The codes that a server itself reports in a FAILURE.
 ///
-/// SQLite's (extended) result codes travel as they are.
+/// SQLite's extended result codes are passed through unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
 #[non_exhaustive]
@@ -15,29 +15,29 @@ pub enum FailureCode {
     IoError = 10,
     /// SQLITE_NOTFOUND: no such statement, or no database opened on this connection.
     NotFound = 12,
-    /// SQLITE_PROTOCOL: a format of DESCRIBE that is not known.
+    /// SQLITE_PROTOCOL: an unknown DESCRIBE format.
     Format = 15,
-    /// SQLITE_TOOBIG: a message or a value that does not fit.
+    /// SQLITE_TOOBIG: a message or value is too large.
     TooBig = 18,
     /// SQLITE_AUTH.
     Auth = 23,
-    /// The message breaks the protocol.
+    /// The message violates the protocol.
     Protocol = 1001,
     /// DUMP of a database that does not exist.
     NoDatabase = 1002,
-    /// The message is well framed, but of a type, schema or format that is not known.
+    /// The message is correctly framed, but has an unknown type, schema or format.
     Parse = 1005,
-    /// This node does not lead: nothing was done, ask the leader.
+    /// This node is not the leader. Nothing was executed; retry at the leader.
     NotLeader = 10_250,
-    /// Something of the request may be committed: only a look at the data tells.
+    /// The request may or may not have been committed.
     OutcomeUnknown = 10_500,
-    /// What dqlite's nodes say when leadership was lost while a write was under way.
+    /// dqlite's code for a loss of leadership during a write.
     LeadershipLost = 10_506,
 }
 
-/// What is wrong with a message.
+/// An invalid message.
 ///
-/// The text is what the client gets; it begins with the peer's own words where it has some.
+/// The client receives the error's text, which starts with dqlite's wording where dqlite has one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
@@ -49,12 +49,12 @@ pub enum WireError {
     Truncated {
         /// The field.
         field: &'static str,
-        /// How many bytes it says it has.
+        /// The field's declared length in bytes.
         needed: u64,
-        /// How many there are.
+        /// The bytes that remain in the body.
         left: u64,
     },
-    /// A text has no NUL at its end.
+    /// A string lacks its terminating NUL.
     #[error(
         "malformed message: {field} is a text without a terminating NUL; \
          the connection is closed, check the client's encoding"
@@ -63,7 +63,7 @@ pub enum WireError {
         /// The field.
         field: &'static str,
     },
-    /// A value has a type code that rows cannot have, or the row header is none.
+    /// A row has an invalid type code or header.
     #[error("malformed message: column {column} has the unknown value type {code}")]
     UnknownColumnType {
         /// The column, from 0.
@@ -71,27 +71,27 @@ pub enum WireError {
         /// The type code.
         code: u8,
     },
-    /// A message is longer than what is accepted.
+    /// A message exceeds the size limit.
     #[error(
         "message too large: {bytes} bytes where {bytes_max} are accepted; \
          send the data in several statements"
     )]
     TooLarge {
-        /// Its body, in bytes.
+        /// The body's size in bytes.
         bytes: u64,
-        /// The bound.
+        /// The limit.
         bytes_max: u64,
     },
-    /// A text is not UTF-8.
+    /// A string is not valid UTF-8.
     #[error("{field} is not valid UTF-8 at byte {valid_up_to}; pass such bytes as a BLOB")]
     NotUtf8 {
         /// The field.
         field: &'static str,
-        /// The bytes before it are valid.
+        /// The length of the valid prefix.
         valid_up_to: usize,
     },
-    /// There are bytes behind the last parameter: some client counts those behind a NUL in a text,
-    /// and every parameter after that is read wrong.
+    /// Bytes follow the last parameter. This happens when a client sends a TEXT value that contains
+    /// a NUL, which misaligns all later parameters.
     #[error("a text has a NUL in it, which would end it here; pass such bytes as a BLOB")]
     NulInText,
     /// SQL or a name contains a NUL, which would truncate it.
@@ -106,29 +106,30 @@ pub enum WireError {
          receive; upgrade it, or pass a BLOB and use CAST(? AS TEXT)"
     )]
     NulUnsupported,
-    /// A request of a type that does not exist.
+    /// An unknown request type.
     #[error("unrecognized request type {kind}")]
     UnknownRequest {
         /// The type in the frame header.
         kind: u8,
     },
-    /// A response of a type that does not exist.
+    /// An unknown response type.
     #[error("unrecognized response type {kind}; the server may be of a newer version")]
     UnknownResponse {
         /// The type in the frame header.
         kind: u8,
     },
-    /// A schema that this type of request does not have.
+    /// An unknown schema for this request type.
     #[error("unrecognized schema version {schema} of request type {kind}")]
     UnknownSchema {
         /// The request's type.
         kind: u8,
         /// The schema in the frame header.
         schema: u8,
-        /// Whether the request has more than one schema (the peer answers these differently).
+        /// Whether the request type has several schemas, in which case dqlite reports another
+        /// error.
         several: bool,
     },
-    /// A parameter has a type code that does not exist, or one that is only for results.
+    /// A parameter's type code is unknown, or valid only in results.
     #[error(
         "bind parameters: parameter {index} has the value type {code}, \
          which is not accepted for a parameter"
@@ -142,30 +143,30 @@ pub enum WireError {
     /// More parameters than a message can carry.
     #[error("{count} parameters where a statement may have {count_max}")]
     TooManyParameters {
-        /// How many.
+        /// The number of parameters.
         count: usize,
-        /// The bound.
+        /// The limit.
         count_max: usize,
     },
-    /// CLUSTER asks for a format that does not exist.
+    /// CLUSTER requests an unknown format.
     #[error("unrecognized cluster format {format}; 0 and 1 are known")]
     UnknownClusterFormat {
         /// The format.
         format: u64,
     },
-    /// DESCRIBE asks for a format that does not exist.
+    /// DESCRIBE requests an unknown format.
     #[error("unrecognized format {format} of DESCRIBE; 0 is known")]
     UnknownDescribeFormat {
         /// The format.
         format: u64,
     },
-    /// A role that does not exist.
+    /// An unknown role.
     #[error("unrecognized role {role}; 0 is a voter, 1 a standby, 2 a spare")]
     UnknownRole {
         /// The role on the wire.
         role: u64,
     },
-    /// A file in a dump whose length is no multiple of a word, which the format cannot express.
+    /// A file in a dump is not a whole number of words, which the format cannot represent.
     #[error("cannot dump {name}: its {bytes} bytes are no multiple of 8")]
     UnalignedFile {
         /// The file's name.
@@ -176,7 +177,7 @@ pub enum WireError {
 }
 
 impl WireError {
-    /// The code of the FAILURE that answers such a request.
+    /// The code of the FAILURE response for this error.
     pub fn failure_code(&self) -> u64 {
         let code = match self {
             Self::Truncated { .. }
@@ -200,15 +201,15 @@ impl WireError {
         code as u64
     }
 
-    /// The text of the FAILURE that answers such a request.
+    /// The message of the FAILURE response for this error.
     pub fn failure_message(&self) -> String {
         self.to_string()
     }
 
-    /// Whether the connection must be closed after that FAILURE.
+    /// Whether the connection must be closed after the FAILURE.
     ///
-    /// It must be where the sender's idea of the layout differs from ours, because what follows
-    /// could be anything. A request that is well formed but not accepted leaves it open.
+    /// It must be closed if the two sides disagree about the layout, because later bytes cannot be
+    /// interpreted. A well-formed request that is rejected leaves it open.
     pub fn closes_connection(&self) -> bool {
         self.failure_code() == FailureCode::Protocol as u64
     }

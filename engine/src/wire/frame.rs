@@ -1,4 +1,4 @@
-//! The frame around each message: 8 bytes that tell its length, type and schema.
+//! Message framing: an 8-byte header with the length, type and schema.
 
 use ringlite_replica::request::TransactionState;
 
@@ -7,28 +7,27 @@ use super::{WORD_BYTES, error::WireError};
 /// The length of a frame header.
 pub const FRAME_HEADER_BYTES: usize = 8;
 
-/// The longest request body a server accepts.
+/// The largest request body that a server accepts, which bounds the memory of one connection.
 ///
-/// A longer one is answered by FAILURE 1001, and the connection is closed, because the rest of
-/// the body is not worth reading. It bounds the memory that one connection can claim; a dump, the
-/// one long message, goes the other way.
+/// The server responds to a larger one with FAILURE 1001, and closes the connection without reading
+/// it.
 pub const BODY_BYTES_MAX: u64 = 256 << 20;
 
-/// The longest body that a frame can announce: 32 bits of length, in bytes, as the peer counts.
+/// The largest body of any frame. dqlite stores the length in bytes in 32 bits.
 pub const FRAME_BYTES_MAX: u64 = u32::MAX as u64 & !7;
 
 const _: () = assert!(FRAME_HEADER_BYTES == WORD_BYTES);
 const _: () = assert!(BODY_BYTES_MAX <= FRAME_BYTES_MAX);
 const _: () = assert!(BODY_BYTES_MAX.is_multiple_of(WORD_BYTES as u64));
 
-/// What stands before each body.
+/// The header that precedes each message body.
 ///
 /// ```text
 /// byte 0..4  u32  length of the body in words of 8 bytes
 /// byte 4     u8   type
 /// byte 5     u8   schema of that type
-/// byte 6     u8   unused, 0; in a response, for a client that has asked: the transaction
-/// byte 7     u8   unused, 0; in a response, for a client that has asked: the dialect
+/// byte 6     u8   0; in a response, if the client requested it: the transaction state
+/// byte 7     u8   0; in a response, if the client requested it: the dialect
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
@@ -41,7 +40,7 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Reads a header. Every 8 bytes are one; the unused bytes are ignored.
+    /// Parses a header. Any 8 bytes are valid; unused bytes are ignored.
     pub fn parse(bytes: [u8; FRAME_HEADER_BYTES]) -> Self {
         let [b0, b1, b2, b3, kind, schema, _, _] = bytes;
         Self {
@@ -51,16 +50,17 @@ impl FrameHeader {
         }
     }
 
-    /// The bytes of the header.
+    /// Encodes the header.
     pub fn encode(self) -> [u8; FRAME_HEADER_BYTES] {
         let [b0, b1, b2, b3] = self.words.to_le_bytes();
         [b0, b1, b2, b3, self.kind, self.schema, 0, 0]
     }
 
-    /// The length of the body that follows, in bytes.
+    /// The length of the body in bytes.
     ///
     /// # Errors
-    /// [`WireError::TooLarge`] above `bytes_max`: answer with the FAILURE and close.
+    /// [`WireError::TooLarge`] above `bytes_max`. Respond with its FAILURE and close the
+    /// connection.
     pub fn body_bytes(self, bytes_max: u64) -> Result<usize, WireError> {
         let bytes = u64::from(self.words) * WORD_BYTES as u64;
         match usize::try_from(bytes) {

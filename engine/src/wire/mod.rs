@@ -1,15 +1,13 @@
-//! The dqlite wire protocol, version 1, as a codec: bytes to requests and responses, and back.
+//! A codec for version 1 of the dqlite wire protocol, for both clients and servers. It does no IO.
 //!
-//! Nothing here reads a socket, keeps a session or knows a database. A connection starts with one
-//! little-endian word, the [`PROTOCOL_VERSION`], to which the server answers nothing; then come
-//! messages, each a [`FrameHeader`] and a body of whole 8-byte words. Both sides of the codec are
-//! here, because the same tests then prove that they agree.
+//! A connection starts with one little-endian word, the [`PROTOCOL_VERSION`], which gets no
+//! response. Each message is then a [`FrameHeader`] and a body of 8-byte words.
 //!
-//! What a peer sends is never trusted: a count is compared with the bytes that are really there
-//! before anything is allocated for it, and every defect is a [`WireError`] that says whether the
-//! connection can go on.
+//! Input is untrusted. Every count is checked against the available bytes before memory is
+//! allocated, and every defect is a [`WireError`], which says whether the connection remains
+//! usable.
 //!
-//! Request and response codes of our own (from 0x80) carry what dqlite has no message for.
+//! Request and response types from 0x80 are Ringlite's extensions.
 
 pub(crate) mod backup_head;
 mod body;
@@ -49,8 +47,8 @@ pub(crate) use value::is_text_with_nul;
 /// The word a client sends first.
 pub const PROTOCOL_VERSION: u64 = 1;
 
-/// The first word of clients from before dqlite 1.0. The one difference: the answer to LEADER is
-/// [`Response::LegacyServer`].
+/// The first word of clients older than dqlite 1.0. The only difference is that the response to
+/// LEADER is [`Response::LegacyServer`].
 pub const PROTOCOL_LEGACY: u64 = 0x8610_4dd7_6043_3fe5;
 
 /// The unit of the protocol, in bytes: every body is a multiple of it.

@@ -1,9 +1,9 @@
-//! Who asks, and by what he is known.
+//! Client identities and credentials.
 
 use super::body::{BodyReader, put_text, put_u64};
 use super::error::WireError;
 
-/// A password, which no log and no error shows.
+/// A password, which is redacted in logs and errors.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(pub String);
 
@@ -13,24 +13,24 @@ impl std::fmt::Debug for Password {
     }
 }
 
-/// For whom a node asks another one. The number is the word in its message.
+/// The identity on whose behalf a node forwards requests. The numbers are the wire encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Principal {
-    /// 0: for itself.
+    /// 0: the node itself.
     Node,
-    /// 1: for somebody who has not said who he is.
+    /// 1: an unauthenticated client.
     Stranger,
-    /// 2: for somebody with a certificate of this name.
+    /// 2: a client that presented a certificate.
     Certificate {
-        /// The name.
+        /// The name in the certificate.
         name: String,
     },
-    /// 3: for a user who has logged in.
+    /// 3: a user who authenticated with a password.
     User {
-        /// His name.
+        /// The user name.
         name: String,
-        /// His id among the users of the cluster.
+        /// The user's id in the cluster.
         id: i64,
     },
 }

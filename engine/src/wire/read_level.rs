@@ -1,32 +1,47 @@
-//! How fresh a read has to be, as a request says it.
+//! Read consistency levels.
 
 use std::time::Duration;
 
-/// How fresh the answer to a read has to be.
+/// The consistency level of a read.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use ringlite::ReadLevel;
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// // Read from this node's copy, unless it is more than a second out of date.
+/// let level = ReadLevel::Local {
+///     index_min: 0,
+///     staleness_max: Some(Duration::from_secs(1)),
+/// };
+/// let pets = database.query_with(level, "SELECT name FROM pets", ())?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReadLevel {
-    /// As if there were one SQLite that runs one transaction at a time: leadership is confirmed by
-    /// a majority after the read was asked for.
+    /// Sees every write that was acknowledged before the read started. The leader first confirms
+    /// its leadership with a quorum, unless it holds a lease.
     #[default]
     Linearizable,
-    /// What is committed as far as this node knows, if it believes that it leads. While another
-    /// leader was elected and this node has not heard of it, the answer may be old by about an
-    /// election timeout.
+    /// Reads committed data on a node that believes it is the leader. If another leader was elected
+    /// unnoticed, the result can be stale by about an election timeout.
     Leader,
-    /// What this node has applied, whoever leads.
+    /// Reads what this node has applied, even without a leader. The result can be stale.
     Local {
-        /// Not before this index of the log is applied; 0 for any. After a write,
-        /// [`Status::commit`](crate::replica::Status::commit) is one at which it can be read.
+        /// Waits until this log index is applied; 0 does not wait. To read your own write, use
+        /// [`Status::commit`](crate::replica::Status::commit) from after the write.
         index_min: u64,
-        /// Rejected if this node has not been up to date with a leader for longer than this. A
-        /// spare never is. A leader sends a heartbeat every 50 ms if nothing is written.
+        /// Rejects the read if this node has not been up to date with a leader for this long. A
+        /// spare is never up to date. An idle leader sends a heartbeat every 50 ms by default.
         staleness_max: Option<Duration>,
     },
 }
 
 impl ReadLevel {
-    /// What this node has applied, however old.
+    /// The level `local`, without a minimum index or a staleness bound.
     pub const LOCAL: Self = Self::Local {
         index_min: 0,
         staleness_max: None,

@@ -1,4 +1,4 @@
-//! What a client asks.
+//! Client requests.
 
 use ringlite_replica::rows::Value;
 
@@ -12,7 +12,7 @@ use super::{
     tuple::{parameters, put_parameters},
 };
 
-/// The name of the VFS that clients send with OPEN. It means nothing any more.
+/// The VFS name that clients send with OPEN. Servers ignore it.
 pub const VFS_NAME: &str = "volatile";
 
 /// In the place of the role in ASSIGN: none.
@@ -71,13 +71,13 @@ impl super::FrameHeader {
     }
 }
 
-/// A request. The numbers are the types of the frames.
+/// A request. The numbers are the frame types.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Request {
-    /// 0: who leads?
+    /// 0: get the leader.
     Leader,
-    /// 1: a client introduces itself.
+    /// 1: register a client.
     Client {
         /// Its id; clients send 0.
         id: u64,
@@ -87,7 +87,7 @@ pub enum Request {
     Open {
         /// Its name.
         name: String,
-        /// Those of Ringlite (`open_flags.rs`); all others are ignored.
+        /// Ringlite's flags (`open_flags.rs`); all others are ignored.
         flags: u64,
         /// Ignored.
         vfs: String,
@@ -96,12 +96,12 @@ pub enum Request {
     Prepare {
         /// The database's id, 0.
         database: u64,
-        /// The text.
+        /// The SQL.
         sql: String,
-        /// Schema 1: a second statement may follow, and the answer says where it starts.
+        /// Schema 1: another statement may follow, and the response gives its offset.
         with_tail: bool,
     },
-    /// 5: run a prepared statement that yields no rows.
+    /// 5: run a prepared statement that returns no rows.
     Execute {
         /// The database's id, 0.
         database: u32,
@@ -119,18 +119,18 @@ pub enum Request {
         /// Its parameters, left to right.
         parameters: Vec<Value>,
     },
-    /// 7: forget a prepared statement.
+    /// 7: free a prepared statement.
     Finalize {
         /// The database's id, 0.
         database: u32,
         /// The statement's id.
         statement: u32,
     },
-    /// 8: run one or more statements that yield no rows.
+    /// 8: run one or more statements that return no rows.
     ExecuteSql {
         /// The database's id, 0.
         database: u64,
-        /// The text.
+        /// The SQL.
         sql: String,
         /// The parameters of all statements, left to right.
         parameters: Vec<Value>,
@@ -139,7 +139,7 @@ pub enum Request {
     QuerySql {
         /// The database's id, 0.
         database: u64,
-        /// The text.
+        /// The SQL.
         sql: String,
         /// Its parameters.
         parameters: Vec<Value>,
@@ -163,12 +163,12 @@ pub enum Request {
         /// Its address.
         address: String,
     },
-    /// 13: give a node a role.
+    /// 13: assign a role to a node.
     Assign {
         /// Its id.
         id: u64,
-        /// The role; a request without one means a voter. `None`, which is 3, is Ringlite's: what
-        /// was assigned before is taken back.
+        /// The role; a request without one means a voter. `None`, encoded as 3, is a Ringlite
+        /// extension that clears the assignment.
         role: Option<Role>,
     },
     /// 14: remove a node.
@@ -181,142 +181,144 @@ pub enum Request {
         /// Its name.
         name: String,
     },
-    /// 16: who are the members?
+    /// 16: list the members.
     Cluster {
-        /// The layout of the answer.
+        /// The layout of the response.
         format: ClusterFormat,
     },
-    /// 17: hand leadership over.
+    /// 17: transfer leadership.
     Transfer {
         /// To this node, or to any voter if 0.
         id: u64,
     },
-    /// 18: failure domain and weight of this node.
+    /// 18: get this node's failure domain and weight.
     Describe,
     /// 19: set the weight of this node.
     Weight {
         /// The weight.
         weight: u64,
     },
-    /// 0x80, ours: the digest of this node's copy of a database.
+    /// 0x80, Ringlite: the digest of this node's copy of a database.
     Digest {
         /// Its name.
         database: String,
         /// Wait until this index is applied.
         index_min: u64,
     },
-    /// 0x81, ours: the state of this node, as JSON.
+    /// 0x81, Ringlite: the state of this node, as JSON.
     Status,
-    /// 0x90, ours: send a copy of a database as of one moment. The answer is a BACKUP and then as
-    /// many BACKUP_CHUNK as make up the file.
+    /// 0x90, Ringlite: back up a database. The response is a BACKUP, followed by the file in
+    /// BACKUP_CHUNK messages.
     Backup {
         /// Its name.
         database: String,
-        /// Whatever this node has applied will do; otherwise it has to be the leader, and the copy
-        /// has everything that was acknowledged before the request.
+        /// Whether to back up what this node has applied. Otherwise it must be the leader, and the
+        /// backup includes every write acknowledged before the request.
         local: bool,
     },
-    /// 0x91, ours: a database file will follow in chunks, one request each.
+    /// 0x91, Ringlite: start a restore. The file follows in chunks, one per request.
     BeginRestore {
-        /// The name of the database that it will be.
+        /// The name of the database to restore.
         database: String,
         /// The length of the file, in bytes.
         file_bytes: u64,
-        /// Whether it may take the place of a database of that name.
+        /// Whether to replace an existing database of that name.
         replace: bool,
     },
-    /// 0x92, ours: the next bytes of the file, 1 MiB at most. Answered when they are committed.
+    /// 0x92, Ringlite: the next chunk of the file, at most 1 MiB. The response is sent when it is
+    /// committed.
     RestoreChunk {
         /// The bytes.
         bytes: Vec<u8>,
     },
-    /// 0x93, ours: the file is whole; make it the database.
+    /// 0x93, Ringlite: install the uploaded file as the database.
     FinishRestore,
-    /// 0x94, ours: create a database.
+    /// 0x94, Ringlite: create a database.
     CreateDatabase {
         /// Its name.
         name: String,
         /// The size of its pages, in bytes.
         page_size: u32,
     },
-    /// 0x95, ours: drop a database on all nodes.
+    /// 0x95, Ringlite: drop a database on all nodes.
     DropDatabase {
         /// Its name.
         name: String,
     },
-    /// 0x9b, ours: stop what writes in a database now.
+    /// 0x9b, Ringlite: cancel a database's current write transaction.
     StopWriter {
         /// Its name.
         name: String,
     },
-    /// 0x96, ours: the databases of this node.
+    /// 0x96, Ringlite: the databases of this node.
     Databases,
-    /// 0x97, ours: a node asks to become a member, or tells what has changed about it.
+    /// 0x97, Ringlite: join the cluster, or update a member's details.
     Join {
-        /// The id that it wants, or 0 if the leader shall choose one.
+        /// The requested id, or 0 to let the leader assign one.
         id: u64,
         /// The incarnation of its data directory.
         incarnation: u64,
-        /// Its failure domain; `u64::MAX` for the one that the cluster knows, or 0.
+        /// Its failure domain; `u64::MAX` keeps the stored value, or 0.
         failure_domain: u64,
-        /// Its weight; `u64::MAX` for the one that the cluster knows, or 0.
+        /// Its weight; `u64::MAX` keeps the stored value, or 0.
         weight: u64,
-        /// How many shards it has; 0 for as many as the cluster.
+        /// Its number of shards; 0 adopts the cluster's.
         shards: u64,
         /// Its address.
         address: String,
-        /// Whether it has been a member: then it is not made one again, should it have been
-        /// removed. An older node does not tell.
+        /// Whether it was a member before, in which case it is not added again after a removal.
+        /// Older nodes omit this.
         was_member: bool,
-        /// For how many databases it has file descriptors, 65,535 for more; 0 for what the cluster
-        /// knows, as of an older node.
+        /// The number of databases for which it has file descriptors, saturating at 65,535. Older
+        /// nodes send 0, which keeps the stored value.
         databases_max: u64,
-        /// The highest format level that it understands; 0 for an older node, which does not tell.
+        /// The highest format level that it supports; 0 from older nodes.
         format_level_max: u64,
         /// Encoded cluster-wide settings to record; empty for none. An older leader ignores them.
         settings: Vec<u8>,
     },
-    /// 0x98, ours: who leads the shard of a database; answered as [`Request::Leader`] is.
+    /// 0x98, Ringlite: get the leader of a database's shard. The response is that of
+    /// [`Request::Leader`].
     LeaderOf {
         /// The name of the database.
         database: String,
     },
-    /// 0x99, ours: a user of the cluster logs in. From then on the connection has his rights.
+    /// 0x99, Ringlite: authenticate. The connection then has the user's permissions.
     LogIn {
-        /// His name.
+        /// The user name.
         user: String,
-        /// His password.
+        /// The password.
         password: Password,
     },
-    /// 0x9A, ours: a node of the cluster, which has shown its certificate, says for whom it asks
-    /// from now on.
+    /// 0x9A, Ringlite: set the identity for later requests. Only a node that has presented its
+    /// certificate may send this.
     ActFor {
-        /// Whom it vouches for.
+        /// The identity that the node vouches for.
         principal: Principal,
     },
-    /// 0x82, ours: run one statement that reads, at a level below `linearizable`, on any node.
+    /// 0x82, Ringlite: run one statement that reads, at a level below `linearizable`, on any node.
     Read {
         /// 1 for `leader`, 2 for `local`. The upper 32 bits are flags, as in OPEN.
         level: u64,
         /// At `local`: wait until this index is applied.
         index_min: u64,
-        /// At `local`: refuse if no leader was heard of for longer; `u64::MAX` for no bound.
+        /// At `local`: the staleness bound; `u64::MAX` for none.
         staleness_max_ms: u64,
         /// The name of the database.
         database: String,
-        /// The text.
+        /// The SQL.
         sql: String,
     },
 }
 
 impl Request {
-    /// Reads the body of a request whose frame has this type and schema.
+    /// Decodes the body of a request with this type and schema.
     ///
-    /// What a body has behind its last field is ignored, so that a field can be added later.
+    /// Bytes after the last field are ignored, so that fields can be added later.
     ///
     /// # Errors
-    /// A [`WireError`] says which FAILURE to send and whether to close the connection then.
-    /// HEARTBEAT (2) is an unknown request: the peer does not implement it either.
+    /// The [`WireError`] determines which FAILURE to send and whether to close the connection.
+    /// HEARTBEAT (2) is an unknown request, as in dqlite.
     pub fn decode(kind: u8, schema: u8, body: &[u8]) -> Result<Self, WireError> {
         check_schema(kind, schema)?;
         let reader = &mut BodyReader::new(body);
@@ -333,13 +335,13 @@ impl Request {
         }
     }
 
-    /// Appends the whole message, frame and body, to `out`.
+    /// Appends the message's header and body to `out`.
     ///
-    /// Parameters use schema 0 up to 255 of them, and schema 1 above.
+    /// Up to 255 parameters use schema 0, and more use schema 1.
     ///
     /// # Errors
-    /// If the request is longer than a server accepts, has more parameters than SQLite allows, or
-    /// has a NUL in its SQL or in a database name; `out` is then as it was.
+    /// Fails if the request exceeds the size limit, has more parameters than SQLite allows, or has
+    /// a NUL in its SQL or a database name. `out` is then unchanged.
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         match self {
             Self::Execute {
@@ -628,7 +630,7 @@ fn decode_admin(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, WireErro
     })
 }
 
-/// Appends an [`Request::Execute`] without needing an owned one. Errors as [`Request::encode`].
+/// Appends an [`Request::Execute`] from borrowed data. Fails like [`Request::encode`].
 pub fn encode_execute(
     out: &mut Vec<u8>,
     database: u32,
@@ -638,7 +640,7 @@ pub fn encode_execute(
     put_prepared(out, kind::EXEC, database, statement, parameters)
 }
 
-/// Appends a [`Request::Query`] without needing an owned one. Errors as [`Request::encode`].
+/// Appends a [`Request::Query`] from borrowed data. Fails like [`Request::encode`].
 pub fn encode_query(
     out: &mut Vec<u8>,
     database: u32,
@@ -648,7 +650,7 @@ pub fn encode_query(
     put_prepared(out, kind::QUERY, database, statement, parameters)
 }
 
-/// Appends a [`Request::ExecuteSql`] without needing an owned one. Errors as [`Request::encode`].
+/// Appends a [`Request::ExecuteSql`] from borrowed data. Fails like [`Request::encode`].
 pub fn encode_execute_sql(
     out: &mut Vec<u8>,
     database: u64,
@@ -658,7 +660,7 @@ pub fn encode_execute_sql(
     put_sql(out, kind::EXEC_SQL, database, sql, parameters)
 }
 
-/// Appends a [`Request::QuerySql`] without needing an owned one. Errors as [`Request::encode`].
+/// Appends a [`Request::QuerySql`] from borrowed data. Fails like [`Request::encode`].
 pub fn encode_query_sql(
     out: &mut Vec<u8>,
     database: u64,

@@ -1,4 +1,4 @@
-//! What a server answers.
+//! Server responses.
 
 use ringlite_replica::rows::{Column, ColumnKind, RowBatch};
 
@@ -52,7 +52,7 @@ pub struct DumpFile {
 pub struct DatabaseEntry {
     /// Its name.
     pub name: String,
-    /// Its id: the index of the log at which it came into being.
+    /// Its id, which is the log index at which it was created.
     pub id: u64,
     /// The size of its pages, in bytes.
     pub page_size: u64,
@@ -60,7 +60,7 @@ pub struct DatabaseEntry {
     pub page_count: u64,
 }
 
-/// A response. The numbers are the types of the frames.
+/// A response. The numbers are the frame types.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Response {
@@ -68,7 +68,7 @@ pub enum Response {
     Failure {
         /// An extended SQLite result code, or a [`FailureCode`].
         code: u64,
-        /// What happened.
+        /// The error message.
         message: String,
     },
     /// 1: the leader.
@@ -78,21 +78,21 @@ pub enum Response {
         /// Its address, empty if not known.
         address: String,
     },
-    /// 1, for a client that greeted with [`super::PROTOCOL_LEGACY`]: the leader's address.
+    /// 1, for a client that sent [`super::PROTOCOL_LEGACY`]: the leader's address.
     ///
-    /// It cannot be told apart from [`Response::Server`] on the wire: decoding never yields it.
+    /// On the wire it is indistinguishable from [`Response::Server`], so decoding never returns it.
     LegacyServer {
         /// Its address, empty if not known.
         address: String,
     },
-    /// 2: the answer to CLIENT.
+    /// 2: the response to CLIENT.
     Welcome {
-        /// How often a client should send a sign of life. Nothing enforces it.
+        /// The suggested heartbeat interval for clients. It is not enforced.
         heartbeat_timeout_ms: u64,
     },
     /// 3: the members of the cluster.
     Servers {
-        /// The layout that was asked for.
+        /// The requested layout.
         format: ClusterFormat,
         /// The members.
         servers: Vec<ServerEntry>,
@@ -113,27 +113,27 @@ pub enum Response {
         /// Where the next statement starts, as an offset in the text. Only in schema 1.
         tail: Option<u64>,
     },
-    /// 6: statements without rows have run.
+    /// 6: the result of statements that return no rows.
     Result {
         /// The rowid that was inserted last on this connection.
         last_insert_rowid: i64,
-        /// How many rows the last statement that changes rows has changed.
+        /// The number of rows changed by the last INSERT, UPDATE or DELETE.
         changes: u64,
     },
-    /// 7: rows. The server sends the following batches on its own accord.
+    /// 7: a batch of rows. The server sends further batches without another request.
     Rows(RowBatch),
-    /// 8: done.
+    /// 8: success.
     Empty,
     /// 9: a database, as files.
     Files(Vec<DumpFile>),
-    /// 10: what DESCRIBE asks for.
+    /// 10: the response to DESCRIBE.
     Metadata {
         /// The failure domain of the node.
         failure_domain: u64,
         /// Its weight.
         weight: u64,
     },
-    /// 0x80, ours: the digest of this node's copy of a database.
+    /// 0x80, Ringlite: the digest of this node's copy of a database.
     Digest {
         /// The index that the copy is at.
         applied: u64,
@@ -144,12 +144,12 @@ pub enum Response {
         /// The digest, in hexadecimal. Equal copies have equal digests.
         digest: String,
     },
-    /// 0x81, ours: the state of this node.
+    /// 0x81, Ringlite: the state of this node.
     Status {
         /// A JSON object.
         json: String,
     },
-    /// 0x90, ours: the copy of a database that follows in BACKUP_CHUNK messages.
+    /// 0x90, Ringlite: the header of a backup, whose content follows in BACKUP_CHUNK messages.
     Backup {
         /// The index that the copy is at.
         applied: u64,
@@ -158,22 +158,22 @@ pub enum Response {
         /// Its length in pages.
         page_count: u64,
     },
-    /// 0x91, ours: the next bytes of the copy.
+    /// 0x91, Ringlite: the next chunk of a backup.
     BackupChunk {
         /// Whole pages.
         bytes: Vec<u8>,
     },
-    /// 0x96, ours: the databases of this node.
+    /// 0x96, Ringlite: the databases of this node.
     Databases(Vec<DatabaseEntry>),
-    /// 0x97, ours: the node that asked is a member.
+    /// 0x97, Ringlite: the requesting node is a member.
     Joined {
         /// The id of the cluster.
         cluster: u128,
         /// The id of the node.
         id: u64,
-        /// How many shards each node has.
+        /// The number of shards on each node.
         shards: u64,
-        /// All members, itself included.
+        /// All members, including the requesting node.
         members: Vec<MemberEntry>,
     },
 }
@@ -196,11 +196,11 @@ impl Response {
         }
     }
 
-    /// Appends the whole message, frame and body, to `out`.
+    /// Appends the message's header and body to `out`.
     ///
     /// # Errors
-    /// [`WireError::TooLarge`] above [`FRAME_BYTES_MAX`] and [`WireError::UnalignedFile`]; `out` is
-    /// then as it was, and [`Response::from`] the error can be sent instead.
+    /// [`WireError::TooLarge`] above [`FRAME_BYTES_MAX`], and [`WireError::UnalignedFile`]. `out`
+    /// is then unchanged, and the error can be sent instead with [`Response::from`].
     pub fn encode(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         self.encode_in(Dialect::Dqlite, out)
     }
@@ -215,7 +215,7 @@ impl Response {
         Ok(())
     }
 
-    /// The name of its type, as the protocol's description calls it.
+    /// The name of the response type in the protocol's specification.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Failure { .. } => "FAILURE",
@@ -368,15 +368,15 @@ impl Response {
         }
     }
 
-    /// Reads the body of a response whose frame has this type and schema.
+    /// Decodes the body of a response with this type and schema.
     ///
-    /// SERVERS is read with roles, as [`Request::Cluster`](super::Request::Cluster) asks for them
-    /// by default; for the other layout see [`decode_servers`]. Columns of rows have the kind
-    /// [`ColumnKind::Plain`] unless a Ringlite node lists their kinds, and values the storage class
-    /// that their type stands for.
+    /// SERVERS is decoded with roles, the default of [`Request::Cluster`](super::Request::Cluster);
+    /// for the other layout see [`decode_servers`]. Columns have the kind [`ColumnKind::Plain`]
+    /// unless a Ringlite node lists their kinds. Values are decoded to the storage class of their
+    /// type code.
     ///
     /// # Errors
-    /// The body breaks the protocol: the connection is of no use any more.
+    /// Fails if the body violates the protocol. The connection is then unusable.
     pub fn decode(kind: u8, schema: u8, body: &[u8]) -> Result<Self, WireError> {
         let reader = &mut BodyReader::new(body);
         Ok(match kind {
@@ -466,10 +466,10 @@ impl Response {
     }
 }
 
-/// Appends a ROWS message straight from a batch, without needing an owned [`Response`].
+/// Appends a ROWS message from a borrowed batch.
 ///
 /// # Errors
-/// As [`Response::encode`].
+/// See [`Response::encode`].
 pub fn encode_rows(batch: &RowBatch, out: &mut Vec<u8>) -> Result<(), WireError> {
     put_message(out, kind::ROWS, FRAME_BYTES_MAX, |out| {
         put_rows(out, batch, Dialect::Dqlite);
@@ -477,12 +477,12 @@ pub fn encode_rows(batch: &RowBatch, out: &mut Vec<u8>) -> Result<(), WireError>
     })
 }
 
-/// What stands before and behind the content of a database in the FILES response to DUMP, for a
-/// content of `file_bytes` bytes, a multiple of 8, that is sent without ever being in memory as a
-/// whole. The file of its WAL, which follows, is empty.
+/// Returns the bytes before and after a database's content in the FILES response to DUMP, so that
+/// the content can be streamed. `file_bytes` must be a multiple of 8. The WAL file that follows is
+/// empty.
 ///
 /// # Errors
-/// [`WireError::TooLarge`] if a frame cannot hold it.
+/// [`WireError::TooLarge`] if the response does not fit in a frame.
 pub fn dump_around(name: &str, file_bytes: u64) -> Result<(Vec<u8>, Vec<u8>), WireError> {
     let mut before = vec![0; FRAME_HEADER_BYTES];
     put_u64(&mut before, 2);
@@ -507,10 +507,10 @@ pub fn dump_around(name: &str, file_bytes: u64) -> Result<(Vec<u8>, Vec<u8>), Wi
     Ok((before, after))
 }
 
-/// Reads the body of a SERVERS response in the layout that was asked for.
+/// Decodes the body of a SERVERS response in the requested layout.
 ///
 /// # Errors
-/// As [`Response::decode`].
+/// See [`Response::decode`].
 pub fn decode_servers(format: ClusterFormat, body: &[u8]) -> Result<Vec<ServerEntry>, WireError> {
     let reader = &mut BodyReader::new(body);
     // An id and the shortest address.

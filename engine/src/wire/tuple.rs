@@ -10,7 +10,7 @@ use super::{
     value::{column_value, parameter, put_value},
 };
 
-/// The most parameters one statement may have: what SQLite itself allows at most.
+/// The maximum number of parameters in a statement, which is SQLite's limit.
 pub const PARAMETERS_MAX: usize = 32_766;
 
 /// The bytes of the count in a parameter tuple of schema 0 and of schema 1.

@@ -1,4 +1,4 @@
-//! Values and the codes of their types.
+//! Values and their type codes.
 
 use ringlite_replica::rows::{ColumnKind, Value};
 
@@ -23,11 +23,11 @@ pub enum TypeCode {
     Integer = 1,
     /// An IEEE-754 double.
     Float = 2,
-    /// UTF-8 up to a NUL.
+    /// NUL-terminated UTF-8.
     Text = 3,
     /// A length and bytes.
     Blob = 4,
-    /// One word that means nothing.
+    /// One word, which is ignored.
     Null = 5,
     /// An INTEGER in a column declared as a time: seconds since 1970.
     UnixTime = 9,
@@ -53,12 +53,12 @@ impl TypeCode {
         })
     }
 
-    /// How a server sends `value` in a column of `kind`.
+    /// Returns the type with which a server sends `value` in a column of `kind`.
     ///
-    /// The storage class decides, except for what the declared type gives a meaning to. A value
-    /// that does not suit its column (a REAL in a DATETIME column, or a text that is no time)
-    /// travels as what it is, and a NULL is always a NULL. The peer aborts at the former, and older
-    /// ones of it send "" or 0 for the latter.
+    /// The storage class decides, unless the declared type gives the value a meaning. A value that
+    /// does not suit its column, such as a REAL or an invalid time string in a DATETIME column,
+    /// keeps its storage class, and NULL is always NULL. dqlite aborts on the former, and its older
+    /// versions send "" or 0 for the latter.
     pub fn of(value: &Value, kind: ColumnKind) -> Self {
         match (value, kind) {
             (Value::Integer(seconds), ColumnKind::DateTime) if *seconds <= UNIX_TIME_MAX => {

@@ -47,23 +47,22 @@ pub fn check_address(address: &str) -> Result<(), String> {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id, which no other node will ever have.
+    /// The node id, which is never reused.
     pub id: NodeId,
-    /// What it does.
+    /// The current role.
     pub role: MemberRole,
-    /// What an operator wants it to do; `None`: what the leader chooses.
+    /// The role that an operator has assigned; `None` if the leader chooses.
     pub assigned: Option<MemberRole>,
-    /// Where it is reached, `HOST:PORT`.
+    /// The advertised address, as `HOST:PORT`.
     pub address: String,
-    /// The incarnation of its data directory; 0 while no node has taken the place that was made for
-    /// it.
+    /// The incarnation of its data directory; 0 until the node has joined.
     pub incarnation: u64,
-    /// Nodes that can fail together share one.
+    /// A number shared by nodes that can fail together.
     pub failure_domain: u64,
-    /// Among equals the member with the lower weight becomes a voter.
+    /// The tie-breaker for choosing voters: a lower weight is preferred.
     pub weight: u64,
-    /// For how many databases, in all shards, its process has file descriptors; `u16::MAX` for that
-    /// many or more, and 0 as long as it has not said.
+    /// The number of databases, across all shards, for which its process has file descriptors. It
+    /// saturates at `u16::MAX`, and is 0 until the node has reported it.
     pub databases_max: u16,
 }
 
@@ -76,7 +75,7 @@ impl Member {
         }
     }
 
-    /// What consensus keeps of it without a look.
+    /// The encoded form that Raft stores without interpreting it.
     pub fn context(&self) -> Bytes {
         assert!(
             self.address.len() <= ADDRESS_BYTES_MAX,
@@ -94,7 +93,7 @@ impl Member {
         out.freeze()
     }
 
-    /// Reads a member of a configuration; `None` if its context is none of ours.
+    /// Decodes a member of a Raft configuration; `None` if its context is invalid.
     pub fn of(member: &ringlite_raft::Member) -> Option<Self> {
         let mut context = member.context.clone();
         if context.len() < HEADER_BYTES || context.get_u16_le() != VERSION {

@@ -1,4 +1,4 @@
-//! Settings of a node.
+//! The configuration of a node.
 
 mod aliases;
 mod start;
@@ -16,7 +16,22 @@ use crate::server::http::HttpAccess;
 use crate::shard;
 use crate::tls::TlsFiles;
 
-/// Settings of a node, for [`Node::builder`](crate::Node::builder).
+/// Configures and starts a node. Create one with [`Node::builder`](crate::Node::builder).
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// // The second node of a cluster, which joins through the first.
+/// let node = ringlite::Node::builder("data")
+///     .listen("0.0.0.0:9001")
+///     .advertise_address("10.0.0.2:9001")
+///     .join(["10.0.0.1:9001".to_owned()])
+///     .statement_timeout(Duration::from_secs(5))
+///     .start()?;
+/// # Ok::<(), ringlite::NodeError>(())
+/// ```
+///
+/// The settings correspond to the options of `ringlite serve`.
 #[derive(Clone, Debug)]
 pub struct NodeBuilder {
     data: PathBuf,
@@ -73,16 +88,16 @@ impl NodeBuilder {
         }
     }
 
-    /// Where to listen for clients and the other nodes, `HOST:PORT`. Without it a node is reached
-    /// only from its own process.
+    /// Sets the address to listen on for clients and other nodes, as `HOST:PORT`. Without it, only
+    /// this process can use the node.
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen = Some(address.into());
         self
     }
 
-    /// Where to listen for callers of HTTP alone, `HOST:PORT`. They are served at the other port,
-    /// too, once [`http::serve`](crate::http::serve) was called.
+    /// Sets an additional address to listen on for HTTP only, as `HOST:PORT`. Both this port and
+    /// the main one serve HTTP once [`http::serve`](crate::http::serve) has been called.
     #[must_use]
     pub fn http(mut self, address: impl Into<String>) -> Self {
         self.http = Some(address.into());
@@ -108,24 +123,24 @@ impl NodeBuilder {
         self
     }
 
-    /// Where clients and the other nodes reach it, `HOST:PORT`, if that is not where it listens, as
-    /// with `0.0.0.0:PORT`.
+    /// Sets the address at which clients and other nodes reach this node, as `HOST:PORT`. It is
+    /// needed if that differs from the listen address, as with `0.0.0.0:PORT`.
     #[must_use]
     pub fn advertise_address(mut self, address: impl Into<String>) -> Self {
         self.address = Some(address.into());
         self
     }
 
-    /// The node's id in its cluster, which no other node may ever have had. Unless told it is 1, or
-    /// what the leader chooses for a node that joins.
+    /// Sets the node's id, which must never be reused for another node. The default is 1, or an id
+    /// that the leader assigns when the node joins.
     #[must_use]
     pub fn id(mut self, id: u64) -> Self {
         self.id = Some(id);
         self
     }
 
-    /// All members of a fixed cluster, this node included, by id and `HOST:PORT`. Without it the
-    /// node is a cluster of one.
+    /// Bootstraps a cluster from a fixed list of ids and `HOST:PORT` addresses, including this
+    /// node. By default a new node forms a single-node cluster.
     #[must_use]
     pub fn cluster(mut self, members: impl IntoIterator<Item = (u64, String)>) -> Self {
         self.members = members
@@ -138,79 +153,84 @@ impl NodeBuilder {
         self
     }
 
-    /// Makes the node a member of the running cluster that these nodes, any of its members, belong
-    /// to. Once it has joined, its data directory knows the cluster, and this is not needed any
-    /// more.
+    /// Joins a running cluster through any of these members. After the node has joined, its data
+    /// directory records the cluster, and the addresses serve only to find the other members.
     #[must_use]
     pub fn join(mut self, addresses: impl IntoIterator<Item = String>) -> Self {
         self.seeds = addresses.into_iter().collect();
         self
     }
 
-    /// Has the node find the others by itself: at each address of a name (`dns:NAME:PORT`), or at
-    /// each of its SRV records (`dns-srv:NAME`). It joins the cluster that it finds there. If there
-    /// is none, `expect` nodes begin one, as soon as at least so many are found, and all that are
-    /// found answer and agree. All nodes get the same, and may start in any order.
+    /// Discovers the other nodes through DNS, from a name's addresses (`dns:NAME:PORT`) or SRV
+    /// records (`dns-srv:NAME`).
+    ///
+    /// The node joins the cluster that it finds. If there is none, the nodes bootstrap one when at
+    /// least `expect` nodes are found and all of them respond and agree. Use the same arguments on
+    /// all nodes, and start them in any order.
     #[must_use]
     pub fn discover(mut self, expect: usize, source: impl Into<String>) -> Self {
         self.discovery = Some((expect, source.into()));
         self
     }
 
-    /// A number that it shares with the nodes that can fail together with it; 0 unless told. Voters
-    /// are spread over failure domains.
+    /// Sets the node's failure domain, a number shared by nodes that can fail together. Voters are
+    /// spread across domains. The default is the value that the cluster has stored, or 0.
     #[must_use]
     pub fn failure_domain(mut self, failure_domain: u64) -> Self {
         self.failure_domain = Some(failure_domain);
         self
     }
 
-    /// Among equals the node with the lower weight becomes a voter; 0 unless told.
+    /// Sets the tie-breaker for choosing voters: nodes with a lower weight are preferred. The
+    /// default is the value that the cluster has stored, or 0.
     #[must_use]
     pub fn weight(mut self, weight: u64) -> Self {
         self.weight = Some(weight);
         self
     }
 
-    /// The highest format level that the node understands, as if it were of an older version; the
-    /// newest one unless told. While one member has a lower one, the cluster stays there, and older
-    /// versions can still take the place of this one (`docs/guides/operations.md`). The node does
-    /// not start on a log that has reached a higher level.
+    /// Sets the highest format level to use. The default is the newest supported level.
+    ///
+    /// The cluster does not rise above the lowest limit of its members, so a downgrade remains
+    /// possible (`docs/guides/operations.md`). The node does not start if its log has already
+    /// passed this level.
     #[must_use]
     pub fn format_level_max(mut self, level: u16) -> Self {
         self.format_level_max = FormatLevel(level);
         self
     }
 
-    /// How many voters the cluster keeps; by default 3, or as many as it began with.
+    /// Sets the target number of voters. The default is 3, or the number at bootstrap if that is
+    /// higher.
     ///
-    /// This is a cluster-wide setting: the cluster stores it, and it holds under every leader until
-    /// any node is started with another value. A node that is started without it changes nothing.
+    /// This is a cluster-wide setting: the cluster stores it until any node is started with another
+    /// value. Starting a node without it changes nothing.
     #[must_use]
     pub fn voters(mut self, voters: usize) -> Self {
         self.settings.cluster.voters = Some(voters);
         self
     }
 
-    /// How many standbys it keeps, which have all data and take the place of voters; 3 unless told.
-    /// A cluster-wide setting, like [`voters`](Self::voters).
+    /// Sets the target number of standbys, which store all data and can replace voters. The default
+    /// is 3. A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn standbys(mut self, standbys: usize) -> Self {
         self.settings.cluster.standbys = Some(standbys);
         self
     }
 
-    /// How long a voter may be silent before a standby takes its place; 60 s unless told. A
-    /// cluster-wide setting, like [`voters`](Self::voters).
+    /// Sets how long a voter may be unreachable before a standby replaces it. The default is 60 s.
+    /// A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn voter_gone_after(mut self, limit: Duration) -> Self {
         self.settings.cluster.voter_gone_ticks = Some(shard::ticks(limit));
         self
     }
 
-    /// How often a leader gives a sign of life, and after how long a silence another one is
-    /// elected, at the earliest; at the latest after twice as long. 50 and 250 ms unless told;
-    /// whole ticks of 10 ms. Each is the same on all nodes.
+    /// Sets the heartbeat interval and the election timeout. The defaults are 50 ms and 250 ms.
+    ///
+    /// A follower starts an election after a random time between `election` and twice that. Both
+    /// values must be multiples of 10 ms, and the same on all nodes.
     #[must_use]
     pub fn timeouts(mut self, heartbeat: Duration, election: Duration) -> Self {
         self.settings.timeouts = Timeouts {
@@ -220,88 +240,87 @@ impl NodeBuilder {
         self
     }
 
-    /// Lets the leader answer linearizable reads without asking the others, while it has a
-    /// *lease*: for 4/5 of the election timeout less one tick after a majority has heard of it,
-    /// 190 ms of 250. Off unless told; all nodes need the same, with the same election timeout,
-    /// and those that differ do not talk to each other.
+    /// Serves linearizable reads under a leader lease, without a round of heartbeats. Off by
+    /// default.
     ///
-    /// It costs two things. A leader that was killed is replaced only after the election timeout,
-    /// since the others have promised to wait. And reads are then right only as long as clocks run
-    /// at their rate, within 5 %, and go on while a node stands still
-    /// (`docs/concepts/fault-model.md`): so not in a virtual machine that is paused, saved or moved
-    /// while it runs.
+    /// A lease lasts 4/5 of (election timeout - 10 ms) from a heartbeat that a quorum acknowledged:
+    /// 190 ms by default. All nodes need the same setting and election timeout, and reject
+    /// connections from nodes that differ.
+    ///
+    /// Leases have two costs. Failover after a crash takes a full election timeout. And reads are
+    /// correct only if clocks drift by less than 5 % and keep running while a node is paused
+    /// (`docs/concepts/fault-model.md`), which rules out virtual machines that are paused, saved or
+    /// migrated.
     #[must_use]
     pub fn lease(mut self, lease: bool) -> Self {
         self.settings.lease = lease;
         self
     }
 
-    /// Lets idle cores of the machine sleep while the node has work, too. By default it asks the
-    /// kernel to keep them awake (`/dev/cpu_dma_latency`, if it may open that for writing): from a
-    /// request or an entry on until nothing has happened for 10 to 60 ms. A commit then takes about
-    /// half as long in a virtual machine; the price is power, and the host's time, as long as there
-    /// is work.
+    /// Allows idle CPU cores to sleep while the node is under load.
+    ///
+    /// By default the node keeps them awake until 10 to 60 ms after the last request or log entry,
+    /// if it can write to `/dev/cpu_dma_latency`. That about halves commit latency in a virtual
+    /// machine, but costs power and host CPU time.
     #[must_use]
     pub fn save_power(mut self, save: bool) -> Self {
         self.save_power = save;
         self
     }
 
-    /// For how long the node's thread looks for what happens next before it sleeps. While a file is
-    /// read or written it sleeps at once. Unless told 0 where cores are kept awake, as the kernel
-    /// then does the same without standing in anybody's way, and else 50 µs: a wake-up costs more
-    /// than that, so that a node with much to do serves more; one with nothing to do takes so much
-    /// of its core each time that it wakes. Also 50 µs where the kernel is asked to keep cores
-    /// awake and cannot, while all that is waited for is that other nodes confirm a read. 0 is for
-    /// a core that others need.
+    /// Sets how long the node's threads busy-poll for work before they sleep. They do not poll
+    /// while file IO is in flight.
+    ///
+    /// Polling raises throughput under load, and costs an idle node this much CPU time per wake-up.
+    /// Use 0 on a shared core. The default is 0 if cores are kept awake (see
+    /// [`save_power`](Self::save_power)), and otherwise 50 µs. Waiting for a read's confirmation
+    /// also uses 50 µs if the kernel has no driver to keep cores awake.
     #[must_use]
     pub fn spin(mut self, time: Duration) -> Self {
         self.spin = Some(time);
         self
     }
 
-    /// The core that the node is pinned to, if it has one shard: [`NodeBuilder::cores`] of one.
+    /// Pins the node to one CPU core. This is [`NodeBuilder::cores`] with a single element.
     #[must_use]
     pub fn core(self, core: usize) -> Self {
         self.cores([core])
     }
 
-    /// The cores that its shards are pinned to, taken in turn; by default those of
-    /// [`cores`](crate::cores), where several nodes on one machine begin with different ones. Long
-    /// statements and reads on other threads keep to the others, where there are any.
+    /// Sets the CPU cores to pin the shards to, assigned round-robin. The default is
+    /// [`cores`](crate::cores), where several nodes on one machine start with different cores.
+    /// Long-running statements and reader threads use the remaining cores, if there are any.
     #[must_use]
     pub fn cores(mut self, cores: impl IntoIterator<Item = usize>) -> Self {
         self.cores = cores.into_iter().collect();
         self
     }
 
-    /// How many shards the node has, at most 64: each on a core of its own as far as these go, with
-    /// a Raft group, a log and databases of its own. The same on all nodes of a cluster, and for
-    /// ever. Unless told it is 1 for a new cluster, and what the cluster or the directory has for
-    /// any other.
+    /// Sets the number of shards, at most 64. Each has its own Raft group, log and databases, and
+    /// its own core if there are enough. The number is fixed at bootstrap and the same on all
+    /// nodes. The default is that of the data directory or cluster, or 1 for a new cluster.
     ///
-    /// Which shard a database is in follows from its name up to the first dot: `shop.orders` and
-    /// `shop.users` are in one, and only databases of one shard can be attached to each other.
+    /// A database's name, up to the first dot, determines its shard: `shop.orders` and `shop.users`
+    /// share one. Only databases in the same shard can be attached to each other.
     #[must_use]
     pub fn shards(mut self, shards: u32) -> Self {
         self.shards = Some(shards);
         self
     }
 
-    /// Spreads the leaders of the shards over the voters: that of shard `k` is the `k`-th voter
-    /// behind the one that leads the first shard, in the order of ids. Otherwise one node leads all
-    /// of them, as clients of dqlite want it, who know one leader. A cluster-wide setting, like
-    /// [`voters`](Self::voters).
+    /// Spreads shard leaders across the voters: shard `k` is led by the `k`-th voter, in id order,
+    /// after the leader of the first shard. By default one node leads all shards, which suits
+    /// dqlite clients. A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn spread(mut self, spread: bool) -> Self {
         self.settings.cluster.spread = Some(spread);
         self
     }
 
-    /// Whether sessions enforce foreign keys unless they choose otherwise with `PRAGMA
-    /// foreign_keys`; on by default. A cluster-wide setting, like [`voters`](Self::voters).
+    /// Sets whether sessions enforce foreign keys unless they override it with `PRAGMA
+    /// foreign_keys`. On by default. A cluster-wide setting, like [`voters`](Self::voters).
     ///
-    /// Turning it off needs format level 4. The node stops with an error if its cluster has not
+    /// Turning it off requires format level 4. The node stops with an error if its cluster has not
     /// reached that level.
     #[must_use]
     pub fn foreign_keys(mut self, enforce: bool) -> Self {
@@ -309,60 +328,66 @@ impl NodeBuilder {
         self
     }
 
-    /// How many bytes of pages one transaction may write, VACUUM and CREATE INDEX included; 1 TiB
-    /// unless told. A larger one fails and is rolled back, as does one that a disk has no room for.
+    /// Sets the maximum size of the pages that one transaction writes, including VACUUM and CREATE
+    /// INDEX. The default is 1 TiB. A transaction that exceeds it, or a disk's free space, fails
+    /// and is rolled back.
     #[must_use]
     pub fn transaction_bytes(mut self, bytes: u64) -> Self {
         self.settings.transaction_bytes = bytes;
         self
     }
 
-    /// How many bytes of pages the WAL in memory of a database may hold before it is begun anew, 32
-    /// MiB unless told. A quarter of it is moved into the file at once; readers that stand in the
-    /// way are ended at four times as much. Less takes less memory, more writes less to the disk.
+    /// Sets the memory for each database's write-ahead log (WAL). The default is 32 MiB. A larger
+    /// value means fewer checkpoints and disk writes, but a longer crash recovery.
+    ///
+    /// The WAL is checkpointed and restarted when its pages take this much memory. Superseded
+    /// versions of a page are dropped and do not count, up to eight times this size, which also
+    /// bounds the log that is replayed after a crash. Readers that block a restart are aborted when
+    /// the WAL takes four times this much memory.
     #[must_use]
     pub fn wal_bytes(mut self, bytes: u64) -> Self {
         self.settings.wal_bytes = bytes;
         self
     }
 
-    /// How many bytes of pages that were read from database files each shard keeps for all its
-    /// connections; 16 MiB unless told, 0 for none.
+    /// Sets the size of each shard's page cache, which its connections share. The default is 16
+    /// MiB; 0 disables it.
     #[must_use]
     pub fn page_cache_bytes(mut self, bytes: u64) -> Self {
         self.settings.page_cache_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self
     }
 
-    /// How many bytes at the end of the log are kept for members that lack them, 256 MiB unless
-    /// told. A member that was down, or slow, for longer gets a snapshot of all databases instead.
+    /// Sets how much of the Raft log compaction retains for lagging members. The default is 256
+    /// MiB. A member that is further behind receives a snapshot.
     #[must_use]
     pub fn log_window_bytes(mut self, bytes: u64) -> Self {
         self.settings.log_window_bytes = bytes;
         self
     }
 
-    /// How many bytes a second leave at the most for a member that gets a snapshot, 64 MiB unless
-    /// told. More has it there sooner, less leaves more of the disks and the network to commits.
+    /// Limits the rate at which a snapshot is sent to a member. The default is 64 MiB per second. A
+    /// lower rate leaves more disk and network bandwidth for commits.
     #[must_use]
     pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Self {
         self.settings.snapshot_bytes_per_second = bytes_per_second;
         self
     }
 
-    /// Lets SQL write copies of a database into `directory` with `VACUUM INTO 'FILE'`; without it
-    /// that statement is refused.
+    /// Allows `VACUUM INTO 'FILE'` to create files in `directory`. By default that statement is
+    /// rejected.
     #[must_use]
     pub fn vacuum_into(mut self, directory: impl AsRef<Path>) -> Self {
         self.vacuum_directory = Some(directory.as_ref().to_owned());
         self
     }
 
-    /// Loads an extension of SQLite into every session, behind those that were named before. All
-    /// nodes of a cluster need the same list: equal file names, entry points and contents, in the
-    /// same order. Nodes whose lists differ do not talk to each other. SQL cannot load any.
+    /// Loads a SQLite extension into every session, after those added earlier. SQL itself cannot
+    /// load extensions. Without `entry_point`, SQLite derives the name of the initialisation
+    /// function.
     ///
-    /// Without `entry_point` SQLite derives the name of the function that sets it up.
+    /// All nodes must have the same file names, entry points and file contents, in the same order.
+    /// Nodes that differ reject each other's connections.
     #[must_use]
     pub fn extension(mut self, path: impl AsRef<Path>, entry_point: Option<&str>) -> Self {
         self.extensions.push(Extension {
@@ -372,66 +397,68 @@ impl NodeBuilder {
         self
     }
 
-    /// Encrypts all connections, with clients and with other nodes. `files` name the certificate of
-    /// this node, which has to be valid for the host of its address, and the authority that has
-    /// signed those of the others. Plain connections are refused.
+    /// Enables TLS for connections with clients and other nodes, and rejects plaintext connections.
+    /// `files` must include this node's certificate, which must be valid for the host of its
+    /// advertised address.
     #[must_use]
     pub fn tls(mut self, files: TlsFiles) -> Self {
         self.tls = Some(files);
         self
     }
 
-    /// With [`NodeBuilder::tls`]: also takes connections without it, and makes them where the other
-    /// node has none. So a running cluster gets TLS node by node (`docs/guides/security.md`).
+    /// With [`NodeBuilder::tls`]: also accepts plaintext connections, and opens them to nodes
+    /// without TLS. Use it to enable TLS in a running cluster, one node at a time
+    /// (`docs/guides/security.md`).
     #[must_use]
     pub fn tls_allow_plain(mut self, allow: bool) -> Self {
         self.tls_allow_plain = allow;
         self
     }
 
-    /// With [`NodeBuilder::tls`]: serves only clients that show a certificate which the authority
-    /// has signed.
+    /// With [`NodeBuilder::tls`]: requires clients to present a certificate signed by the CA
+    /// (mutual TLS).
     #[must_use]
     pub fn tls_require_client_cert(mut self, ask: bool) -> Self {
         self.tls_ask_clients = ask;
         self
     }
 
-    /// How long a statement may run, and one that writes go without progress: 30 s unless told;
-    /// zero for no limit.
+    /// Sets the maximum run time of a statement. A write may run longer while it makes progress.
+    /// The default is 30 s; zero means no limit.
     #[must_use]
     pub fn statement_timeout(mut self, limit: Duration) -> Self {
         self.settings.limits.statement_time = limit;
         self
     }
 
-    /// The log tells of each statement that has run for longer than this, 1 s unless told; zero for
-    /// none.
+    /// Logs statements that run longer than this. The default is 1 s; zero disables the slow query
+    /// log.
     #[must_use]
     pub fn slow_statement_time(mut self, time: Duration) -> Self {
         self.settings.limits.slow_time = time;
         self
     }
 
-    /// How long a write waits for its turn before it fails, 5 s unless told.
+    /// Sets how long a write waits for the database's write lock before it fails. The default is 5
+    /// s.
     #[must_use]
     pub fn busy_timeout(mut self, limit: Duration) -> Self {
         self.settings.write_wait = limit;
         self
     }
 
-    /// How long a transaction that has its turn to write may do nothing while others wait, 10 s
-    /// unless told. It is then rolled back, and told so.
+    /// Sets how long a write transaction may be idle while other writers wait. It is then rolled
+    /// back, and its next call fails. The default is 10 s.
     #[must_use]
     pub fn idle_transaction_timeout(mut self, limit: Duration) -> Self {
         self.settings.idle_time = limit;
         self
     }
 
-    /// How long a session that does not write may hold a snapshot, 30 s unless told, once the WAL
-    /// has grown to its limit ([`NodeBuilder::wal_bytes`]). It is then ended with a clear error, so
-    /// that the pages that only it needs can be let go. A client that
-    /// takes as long for a MiB of an answer, or of a backup, loses its connection.
+    /// Sets how long a read transaction may block a checkpoint once the WAL has outgrown
+    /// [`NodeBuilder::wal_bytes`]. It then fails with "snapshot too old". The default is 30 s.
+    ///
+    /// A client that takes this long to receive one MiB of a response or backup is disconnected.
     #[must_use]
     pub fn read_timeout(mut self, limit: Duration) -> Self {
         self.settings.read_time = limit;

@@ -1,4 +1,4 @@
-//! The calls of a node for those who must not block. What has begun goes on if its future is
+//! Async versions of a node's methods. An operation that has started continues if its future is
 //! dropped.
 
 use std::time::Duration;
@@ -29,78 +29,78 @@ impl<Stop: Fn()> Drop for Stops<Stop> {
 }
 
 impl NodeBuilder {
-    /// [`NodeBuilder::start`], without blocking the thread.
+    /// Async version of [`NodeBuilder::start`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`NodeBuilder::start`].
     pub async fn start_async(self) -> std::result::Result<Node, NodeError> {
         on_thread(move || self.start()).await?
     }
 }
 
 impl Node {
-    /// [`Node::database`], without blocking the thread.
+    /// Async version of [`Node::database`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::database`].
     pub async fn database_async(&self, name: &str) -> Result<Database> {
         let (node, name) = (self.remote(), name.to_owned());
         on_thread(move || node.database(&name)).await?
     }
 
-    /// [`Node::create_database`], without blocking the thread.
+    /// Async version of [`Node::create_database`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::create_database`].
     pub async fn create_database_async(&self, name: &str, page_size_bytes: u32) -> Result<()> {
         let (node, name) = (self.remote(), name.to_owned());
         on_thread(move || node.create_database(&name, page_size_bytes)).await?
     }
 
-    /// [`Node::drop_database`], without blocking the thread.
+    /// Async version of [`Node::drop_database`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::drop_database`].
     pub async fn drop_database_async(&self, name: &str) -> Result<()> {
         let (node, name) = (self.remote(), name.to_owned());
         on_thread(move || node.drop_database(&name)).await?
     }
 
-    /// [`Node::databases`], without blocking the thread.
+    /// Async version of [`Node::databases`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::databases`].
     pub async fn databases_async(&self) -> Result<Vec<DatabaseEntry>> {
         let mut databases = self.remote.ask_all(ShardCommand::Databases).await?.concat();
         databases.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(databases)
     }
 
-    /// [`Node::status`], without blocking the thread.
+    /// Async version of [`Node::status`].
     pub async fn status_async(&self) -> Option<Status> {
         ask(&self.remote.commands, ShardCommand::Status).await.ok()
     }
 
-    /// [`Node::shard_statuses`], without blocking the thread.
+    /// Async version of [`Node::shard_statuses`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::shard_statuses`].
     pub async fn shard_statuses_async(&self) -> Result<Vec<Status>> {
         self.remote.ask_all(ShardCommand::Status).await
     }
 
-    /// [`Node::stages`], without blocking the thread.
+    /// Async version of [`Node::stages`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::stages`].
     pub async fn stages_async(&self) -> Result<Vec<StageTimes>> {
         Ok(self.remote.ask_all(ShardCommand::Stages).await?.concat())
     }
 
-    /// [`Node::wait_for_leader`], without blocking the thread.
+    /// Async version of [`Node::wait_for_leader`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::wait_for_leader`].
     pub async fn wait_for_leader_async(
         &self,
         timeout: Duration,
@@ -110,19 +110,19 @@ impl Node {
         on_thread(move || node.wait_for_leader(timeout, || !waiting.is_disconnected())).await?
     }
 
-    /// [`Node::wait`], without blocking the thread. To drop the future stops the node.
+    /// Async version of [`Node::wait`]. Dropping the future stops the node.
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::wait`].
     pub async fn wait_async(self) -> std::result::Result<(), NodeError> {
         let _stops = Stops(self.stopper());
         on_thread(move || self.wait()).await?
     }
 
-    /// [`Node::stop`], without blocking the thread.
+    /// Async version of [`Node::stop`].
     ///
     /// # Errors
-    /// The same.
+    /// See [`Node::stop`].
     pub async fn stop_async(self) -> std::result::Result<(), NodeError> {
         on_thread(move || self.stop()).await?
     }

@@ -1,4 +1,4 @@
-//! What it takes to start a node.
+//! Validating the settings and starting a node.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,11 +33,12 @@ const SPIN_ASLEEP: Duration = Duration::from_micros(50);
 const SERVES_WITHIN: Duration = Duration::from_secs(10);
 
 impl NodeBuilder {
-    /// Starts the node on a thread of its own. A cluster of one serves when this returns; a
-    /// member of a larger one may still be waiting for the others.
+    /// Starts the node on its own threads. A single-node cluster is ready when this returns. A
+    /// member of a larger cluster may still be waiting for the others: see
+    /// [`Node::wait_for_leader`].
     ///
     /// # Errors
-    /// If the settings, the address or the data directory cannot be used.
+    /// Fails if the settings are invalid, or the address or the data directory cannot be used.
     pub fn start(mut self) -> std::result::Result<Node, NodeError> {
         self.check()?;
         let discovered = self.discovered()?;

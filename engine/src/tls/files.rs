@@ -23,10 +23,10 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// ```no_run
 /// use ringlite::{Client, Node, TlsFiles};
 ///
-/// let files = TlsFiles::trusting("ca.crt").with_certificate("db1.crt", "db1.key");
+/// let files = TlsFiles::trusting("ca.pem").with_certificate("db1.pem", "db1.key");
 /// let node = Node::builder("data").listen("db1:9001").tls(files).start()?;
 ///
-/// let login = TlsFiles::trusting("ca.crt").with_password("alice", "secret");
+/// let login = TlsFiles::trusting("ca.pem").with_password("alice", "secret");
 /// let client = Client::connect_with_tls(&["db1:9001".into()], Default::default(), &login)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

@@ -101,7 +101,7 @@ fn an_address_where_others_cannot_reach_the_node_is_not_told_to_them() {
     let directory = directory();
     for address in ["0.0.0.0:9001", "[::]:9001", "node2"] {
         let finished = serve_in(directory.path(), address);
-        assert_says(&finished, &[address, "--address"]);
+        assert_says(&finished, &[address, "--advertise-address"]);
         let members = format!("1=127.0.0.1:9001,2={address}");
         let data = directory.path().to_string_lossy();
         let finished = serve(&[&data, "--cluster", &members]);

@@ -128,6 +128,34 @@ impl Network {
         self.set_port(host, "up");
     }
 
+    /// Limits what `host` sends to `mbit` Mbit/s.
+    ///
+    /// # Panics
+    /// If that cannot be done.
+    pub fn limit_uplink(&self, host: usize, mbit: u32) {
+        limit(&self.name(host), "lan", mbit);
+    }
+
+    /// Limits what `host` receives to `mbit` Mbit/s.
+    ///
+    /// # Panics
+    /// If that cannot be done.
+    pub fn limit_downlink(&self, host: usize, mbit: u32) {
+        limit(&self.switch(), &port(host), mbit);
+    }
+
+    /// How many bytes `host` has received.
+    ///
+    /// # Panics
+    /// If the counter cannot be read.
+    pub fn received_bytes(&self, host: usize) -> u64 {
+        let read = || std::fs::read_to_string("/proc/thread-self/net/dev");
+        let table = self.on(host, read).expect("the counters can be read");
+        let row = table.split_once("lan:").map(|(_, row)| row);
+        let bytes = row.and_then(|row| row.split_whitespace().next()?.parse().ok());
+        bytes.expect("the interface has a counter")
+    }
+
     fn set_port(&self, host: usize, state: &str) {
         ip(&["-n", &self.switch(), "link", "set", &port(host), state])
             .expect("the switch takes orders");
@@ -141,6 +169,17 @@ impl Drop for Network {
             let _ = ip(&["netns", "delete", &self.name(host)]);
         }
         let _ = ip(&["netns", "delete", &self.switch()]);
+    }
+}
+
+fn limit(namespace: &str, device: &str, mbit: u32) {
+    machine::require_programs(&["tc"]);
+    let command = format!(
+        "netns exec {namespace} tc qdisc replace dev {device} root tbf rate {mbit}mbit burst 3100 \
+         latency 100ms"
+    );
+    if let Err(error) = ip(&command.split(' ').collect::<Vec<_>>()) {
+        machine::lacks(format_args!("traffic shaping ({error})"));
     }
 }
 

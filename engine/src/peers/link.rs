@@ -5,19 +5,22 @@
 //! sends a keepalive every second, and the peer acknowledges with a byte that data arrives.
 
 use std::cell::{Cell, RefCell};
+use std::os::fd::AsFd as _;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, BytesMut};
 use futures_lite::AsyncReadExt as _;
-use ringlite_raft::{FRAME_HEADER_BYTES, FormatLevel, Message, NodeId};
+use ringlite_raft::{FormatLevel, Message, NodeId};
 use ringlite_replica::NodeAddress;
 use rustix::net::sockopt;
 
 use super::handshake::{HELLO_BYTES, Hello, Purpose, Verdict};
+use super::inbox::{Inbox, KEEPALIVE, Measurements};
+use super::outbox::Outbox;
+use super::pacer::{Pacer, SocketState};
+use super::priority::Priority;
 use super::seeds::Seed;
-use super::speed::Speed;
 use super::{Incoming, Peers};
 use crate::executor::{self, Signal};
 use crate::tls::{self, Stream, Tls};
@@ -32,16 +35,14 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_000);
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(3);
 /// Peers that understand this format level understand keepalives.
 const KEEPALIVE_LEVEL: FormatLevel = FormatLevel(4);
-/// Sent in place of a frame. No frame has this header, as none has version 0.
-const KEEPALIVE: [u8; FRAME_HEADER_BYTES] = [0; FRAME_HEADER_BYTES];
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 /// So many keepalives in a row without an acknowledgement end the connection. They are counted
 /// instead of the time, so that a stall of this node is not blamed on the link.
 const UNANSWERED_KEEPALIVES_MAX: u32 = 4;
 /// Any data is acknowledged this often, as a keepalive may be queued behind megabytes.
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(500);
-/// A peer that lets this much pile up is cut off; consensus sends again what it has missed.
-const OUTGOING_BYTES_MAX: usize = 64 << 20;
+/// A standby that yields to the quorum still gets one allowance this often.
+const STANDBY_PAUSE_MAX: Duration = Duration::from_millis(250);
 const READ_BYTES: usize = 64 << 10;
 /// A peer that only restarts, or misses one handshake, is back before that.
 const OUTAGE_TOLD_AFTER: Duration = Duration::from_secs(2);
@@ -67,7 +68,8 @@ pub(crate) struct PeerLink {
     peer: NodeAddress,
     /// The shard that its messages are of.
     shard: u32,
-    outgoing: RefCell<Vec<u8>>,
+    outbox: RefCell<Outbox>,
+    priority: Cell<Priority>,
     written: Signal,
     connected: Cell<bool>,
     /// Raised when the peer connects to this node.
@@ -80,7 +82,8 @@ impl PeerLink {
         Rc::new(Self {
             peer,
             shard,
-            outgoing: RefCell::default(),
+            outbox: RefCell::default(),
+            priority: Cell::new(Priority::Normal),
             written: Signal::default(),
             connected: Cell::new(false),
             called: Signal::default(),
@@ -109,15 +112,29 @@ impl PeerLink {
     /// Queues a message for the next flush. While there is no connection it is lost, as messages
     /// may be.
     pub(crate) fn send(&self, message: &Message) {
-        let mut outgoing = self.outgoing.borrow_mut();
-        if self.connected.get() && outgoing.len() < OUTGOING_BYTES_MAX {
-            ringlite_raft::encode(self.shard, message, &mut outgoing);
+        if self.connected.get() {
+            self.outbox.borrow_mut().push(self.shard, message);
         }
+    }
+
+    /// Drops the appends that are queued.
+    pub(super) fn discard_appends(&self) {
+        self.outbox.borrow_mut().discard_bulk();
+    }
+
+    pub(super) fn set_priority(&self, priority: Priority) {
+        self.priority.set(priority);
+    }
+
+    /// Whether appends wait for the network; `None` unless commits may depend on this link.
+    pub(super) fn delays_commits(&self) -> Option<bool> {
+        let counts = self.connected.get() && self.priority.get() == Priority::Normal;
+        counts.then(|| self.outbox.borrow().has_bulk())
     }
 
     /// Hands what was queued to the socket.
     pub(crate) fn flush(&self) {
-        if !self.outgoing.borrow().is_empty() {
+        if !self.outbox.borrow().is_empty() {
             self.written.raise();
         }
     }
@@ -139,11 +156,17 @@ impl PeerLink {
                     if outage.is_told {
                         info!("{} is reached again", self.peer);
                     }
+                    let understood = answer.format_level_max();
+                    self.outbox
+                        .replace(Outbox::new(understood >= FormatLevel::COMPRESSION));
                     self.connected.set(true);
-                    let watched = self.watch(&stream, answer.format_level_max());
-                    let ended = futures_lite::future::or(self.write_all(&stream), watched).await;
+                    let (written, watched) = (
+                        self.write_all(&stream, peers),
+                        self.watch(&stream, understood),
+                    );
+                    let ended = futures_lite::future::or(written, watched).await;
                     self.connected.set(false);
-                    self.outgoing.borrow_mut().clear();
+                    self.outbox.take();
                     outage = Outage::begin();
                     debug!("the link to {} ended: {ended:?}", self.peer);
                 }
@@ -173,14 +196,57 @@ impl PeerLink {
 
     /// Sends what is queued, in the same system call as the log's write. So other nodes on the same
     /// machine, which are woken by it, do not take the core before that write.
-    async fn write_all(&self, stream: &Stream) -> std::io::Result<()> {
-        let mut spare = Vec::new();
+    async fn write_all(&self, stream: &Stream, peers: &Peers) -> std::io::Result<()> {
+        let mut buffer = Vec::new();
+        let mut released_at = Instant::now();
+        let mut pacer = Pacer::new(released_at);
         loop {
-            self.written.wait().await;
-            let writing = self.outgoing.replace(spare);
-            spare = stream.send(writing).await?;
-            spare.clear();
+            if self.outbox.borrow().has_bulk() {
+                self.release_bulk(stream, peers, &mut pacer, &mut released_at)?;
+            }
+            buffer = self.outbox.borrow_mut().take_ready(buffer);
+            if !buffer.is_empty() {
+                buffer = stream.send(buffer).await?;
+                buffer.clear();
+                if !self.outbox.borrow().is_empty() {
+                    continue;
+                }
+            }
+            if self.outbox.borrow().has_bulk() {
+                // The kernel has no event for the acknowledgement of data.
+                let pause = executor::sleep(pacer.pause());
+                futures_lite::future::or(self.written.wait(), pause).await;
+            } else {
+                self.written.wait().await;
+            }
         }
+    }
+
+    /// Adds as much bulk data to the next write as the socket and the priority allow.
+    fn release_bulk(
+        &self,
+        stream: &Stream,
+        peers: &Peers,
+        pacer: &mut Pacer,
+        released_at: &mut Instant,
+    ) -> std::io::Result<()> {
+        let (socket, now) = (SocketState::of(stream.as_fd())?, Instant::now());
+        let (is_background, yields) = match self.priority.get() {
+            Priority::Normal => (false, false),
+            Priority::CatchingUp => (!peers.quorum_has_backlog(), false),
+            Priority::Standby => (true, peers.quorum_has_backlog()),
+        };
+        let allowance = pacer.allowance(&socket, is_background, now);
+        if allowance == 0 || (yields && now - *released_at < STANDBY_PAUSE_MAX) {
+            return Ok(());
+        }
+        *released_at = now;
+        let mut outbox = self.outbox.borrow_mut();
+        outbox.release(allowance, socket.is_slow(), now);
+        if outbox.has_bulk() {
+            pacer.filled(now);
+        }
+        Ok(())
     }
 
     /// Waits until the peer has ended the connection, or it is dead. Without this, a node that has
@@ -199,7 +265,7 @@ impl PeerLink {
         }
         let dead = async {
             while unanswered.replace(unanswered.get() + 1) < UNANSWERED_KEEPALIVES_MAX {
-                self.outgoing.borrow_mut().extend_from_slice(&KEEPALIVE);
+                self.outbox.borrow_mut().push_raw(&KEEPALIVE);
                 self.flush();
                 executor::sleep(KEEPALIVE_EVERY).await;
             }
@@ -253,32 +319,30 @@ pub(crate) async fn receive(
     incoming: &Incoming,
     take: impl FnMut(Message),
 ) {
-    let received = receive_all(&mut stream, from, &incoming.speed, take);
+    let received = receive_all(&mut stream, from, &incoming.measured, take);
     futures_lite::future::or(received, incoming.wait_until_cut()).await;
 }
 
 async fn receive_all(
     stream: &mut Stream,
     from: NodeId,
-    speed: &Speed,
+    measured: &Measurements,
     mut take: impl FnMut(Message),
 ) {
-    let mut buffer = BytesMut::with_capacity(READ_BYTES);
+    let mut inbox = Inbox::new(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
     let mut acknowledge_at = None;
     loop {
-        match stream.read(&mut chunk).await {
-            Ok(0) | Err(_) => break,
-            Ok(bytes) => buffer.extend_from_slice(&chunk[..bytes]),
+        let Ok(bytes @ 1..) = stream.read(&mut chunk).await else {
+            break;
+        };
+        if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut take) {
+            warn!("node {from} sent what is no message, so the link is cut: {error}");
+            break;
         }
-        match take_messages(&mut buffer, speed, &mut take) {
-            // An older dialler sends none, and would take an acknowledgement for the end.
-            Ok(true) => acknowledge_at = acknowledge_at.or_else(|| Some(Instant::now())),
-            Ok(false) => {}
-            Err(error) => {
-                warn!("node {from} sent what is no message, so the link is cut: {error}");
-                break;
-            }
+        // An older dialler sends no keepalive, and would take an acknowledgement for the end.
+        if acknowledge_at.is_none() && inbox.has_keepalive() {
+            acknowledge_at = Some(Instant::now());
         }
         if acknowledge_at.is_some_and(|at| at <= Instant::now()) {
             acknowledge_at = Some(Instant::now() + ACKNOWLEDGE_EVERY);
@@ -286,36 +350,6 @@ async fn receive_all(
             drop(stream.write_all(&[0]).await);
         }
     }
-}
-
-/// Takes every whole message out of `buffer`. Returns whether there was a keepalive.
-fn take_messages(
-    buffer: &mut BytesMut,
-    speed: &Speed,
-    mut each: impl FnMut(Message),
-) -> Result<bool, ringlite_raft::DecodeError> {
-    let mut has_keepalive = false;
-    while let Some(header) = buffer.first_chunk::<FRAME_HEADER_BYTES>() {
-        let header = *header;
-        if header == KEEPALIVE {
-            has_keepalive = true;
-            buffer.advance(FRAME_HEADER_BYTES);
-            continue;
-        }
-        let body_bytes = ringlite_raft::frame_body_len(&header)?;
-        if buffer.len() < FRAME_HEADER_BYTES + body_bytes {
-            // Grows once to the frame's size, which `frame_body_len` has bounded.
-            buffer.reserve(FRAME_HEADER_BYTES + body_bytes - buffer.len());
-            speed.frame_incomplete(body_bytes);
-            break;
-        }
-        speed.frame_complete(body_bytes);
-        let mut frame = buffer.split_to(FRAME_HEADER_BYTES + body_bytes);
-        let body = frame.split_off(FRAME_HEADER_BYTES).freeze();
-        let (_, message) = ringlite_raft::decode(&header, body)?;
-        each(message);
-    }
-    Ok(has_keepalive)
 }
 
 #[cfg(test)]

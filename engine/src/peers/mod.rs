@@ -5,13 +5,19 @@
 //! is called by a leader that it does not know yet, and one that was removed asks what has become
 //! of it. Whether a node belongs to the cluster is for consensus to say, not for the handshake.
 
+pub(crate) mod compression;
 pub(crate) mod discovery;
 pub(crate) mod formation;
+mod fragment;
 pub(crate) mod frame;
 pub(crate) mod giving_way;
 pub(crate) mod handshake;
+pub(crate) mod inbox;
 pub(crate) mod joining;
 pub(crate) mod link;
+mod outbox;
+pub(crate) mod pacer;
+mod priority;
 pub(crate) mod seeds;
 mod speed;
 mod srv;
@@ -21,19 +27,20 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ringlite_raft::{FormatLevel, Message, NodeId};
-use ringlite_replica::{NodeAddress, ShardPlace, member::check_address};
+use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
+use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::check_address};
 
 use crate::executor::{self, Signal};
 use crate::storage::{Claim, Identity, KnownMember};
 use crate::tls::{Stream, Tls};
 use giving_way::Recognition;
 use handshake::{Hello, Purpose, Verdict, version_at};
+use inbox::Measurements;
 use link::PeerLink;
+use priority::Ranking;
 use seeds::Seed;
-use speed::Speed;
 
 /// Another node.
 struct Peer {
@@ -67,7 +74,7 @@ pub(crate) struct Incoming {
     address: Option<String>,
     /// Raised when the connection must end.
     cut: Signal,
-    speed: Speed,
+    measured: Measurements,
 }
 
 impl Incoming {
@@ -94,6 +101,7 @@ pub(crate) struct Peers {
     homes: RefCell<BTreeMap<u64, u32>>,
     homes_changed: Signal,
     recognition: RefCell<Recognition>,
+    ranking: RefCell<Ranking>,
 }
 
 impl Peers {
@@ -111,6 +119,7 @@ impl Peers {
             homes: RefCell::default(),
             homes_changed: Signal::default(),
             recognition: RefCell::default(),
+            ranking: RefCell::default(),
             identity,
             shard,
             address,
@@ -283,11 +292,52 @@ impl Peers {
         }
     }
 
+    /// Looks at a message before Raft gets it. After a rejection a leader sends the log again,
+    /// which the appends that are still queued would only delay.
+    pub(crate) fn received(&self, from: NodeId, message: &Message) {
+        if let Message::AppendReply { result, .. } = message
+            && !matches!(result, AppendResult::Accepted { .. })
+        {
+            self.discard_appends(from);
+        }
+    }
+
+    /// Drops the appends that are queued for a peer.
+    pub(crate) fn discard_appends(&self, to: NodeId) {
+        if let Some(peer) = self.peers.borrow().get(&to) {
+            peer.link.discard_appends();
+        }
+    }
+
+    /// Keeps the priorities of the links up to date.
+    pub(crate) fn rank(&self, replica: &Replica, now: Instant) {
+        if let Some(priority) = self.ranking.borrow_mut().update(replica, now) {
+            for (id, peer) in self.peers.borrow().iter() {
+                peer.link.set_priority(priority(*id));
+            }
+        }
+    }
+
+    /// Whether all links on which commits depend have a backlog, and not just a slow voter's.
+    fn quorum_has_backlog(&self) -> bool {
+        let peers = self.peers.borrow();
+        let links = peers.values().filter_map(|peer| peer.link.delays_commits());
+        links.reduce(|all, one| all && one).unwrap_or(false)
+    }
+
+    /// While a peer has a backlog of appends for this node: when it queued those that arrived last.
+    pub(crate) fn backlog_since(&self, from: NodeId) -> Option<Instant> {
+        let incoming = self.incoming.borrow();
+        incoming.get(&from)?.measured.backlog_since.get()
+    }
+
     /// Estimates how long `bytes` take on the incoming link from a peer; zero while unknown.
     pub(crate) fn transfer_time(&self, from: NodeId, bytes: usize) -> Duration {
         let incoming = self.incoming.borrow();
         let link = incoming.get(&from);
-        link.map_or(Duration::ZERO, |link| link.speed.transfer_time(bytes))
+        link.map_or(Duration::ZERO, |link| {
+            link.measured.speed.transfer_time(bytes)
+        })
     }
 
     /// What this node says to `target`.
@@ -386,7 +436,7 @@ impl Peers {
         let incoming = Rc::new(Incoming {
             address: address.clone(),
             cut: Signal::default(),
-            speed: Speed::default(),
+            measured: Measurements::default(),
         });
         let before = self
             .incoming

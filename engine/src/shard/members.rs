@@ -149,10 +149,15 @@ impl Shard {
 
     /// Takes the messages of a peer that was accepted, until its connection ends.
     pub(crate) async fn hear_peer(&self, stream: Stream, from: NodeId, incoming: &Rc<Incoming>) {
-        let take = |message| self.push(Input::Receive { from, message });
+        let take = |message| {
+            self.peers.received(from, &message);
+            self.push(Input::Receive { from, message });
+        };
         link::receive(stream, from, incoming, take).await;
         // The peer may have dialled another connection meanwhile.
         if self.peers.ended(from, incoming) {
+            // Raft starts over with a probe.
+            self.peers.discard_appends(from);
             self.push(Input::PeerLost { peer: from });
         }
     }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use ringlite_replica::{DatabaseEffect, Effect, Input, Step};
+use ringlite_replica::{DatabaseEffect, Effect, Input, Replica, Step};
 
 use super::Shard;
 use crate::executor;
@@ -41,10 +41,14 @@ impl Shard {
                     executor::note("handing over to disk and network");
                     // Before anything leaves by which another node may come to lead.
                     self.publish_lead();
+                    self.with_replica(|replica| self.peers.rank(replica, begun));
                     self.peers.flush_all();
                     self.writer.flush();
                     if let Some(commit) = heard_leader {
-                        self.readers.leader_reported(begun, commit);
+                        // Messages from a backlog describe the past.
+                        let leader = self.with_replica(Replica::leader_id);
+                        let since = leader.and_then(|leader| self.peers.backlog_since(leader));
+                        self.readers.leader_reported(since.unwrap_or(begun), commit);
                     }
                     if goes_on {
                         self.work.raise();

@@ -49,6 +49,7 @@ mod shard_members;
 mod shards;
 mod simulator;
 mod slow_disk;
+mod slow_links;
 mod snapshot;
 mod snapshot_deltas;
 mod sql;

@@ -86,6 +86,11 @@ impl Replica {
         self.members().into_iter().map(status).collect()
     }
 
+    /// What a leader knows about the other members; nothing on other nodes.
+    pub fn peer_statuses(&self) -> impl Iterator<Item = ringlite_raft::PeerStatus> + '_ {
+        self.raft.peers()
+    }
+
     /// This node as the configuration has it.
     pub fn own_member(&self) -> Option<Member> {
         let configuration = self.raft.configuration();

@@ -1,0 +1,163 @@
+//! The messages that wait to be sent on a connection.
+//!
+//! Appends are *bulk data*, and enter the socket only as fast as the [pacer](super::pacer) allows.
+//! All other messages overtake them.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use ringlite_raft::{Message, Term};
+
+use super::compression::Compressor;
+use super::fragment::{self, DATA_BYTES_MAX};
+
+/// The bound of each queue. Further messages are dropped; Raft sends again what the peer missed.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// So much bulk data at most is sent without another look at the socket.
+const CREDIT_BYTES_MAX: usize = 32 << 10;
+/// Smaller frames are not compressed.
+const COMPRESSED_BYTES_MIN: usize = 2 << 10;
+/// Smaller fragments would waste bytes on headers, and compress badly.
+const FRAGMENT_BYTES_MIN: usize = 4 << 10;
+/// A frame that has waited longer is sent in fragments, which report the delay.
+const UNREPORTED_DELAY_MAX: Duration = Duration::from_millis(10);
+
+struct Queued {
+    frame: Vec<u8>,
+    since: Instant,
+}
+
+/// The queues of one connection.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// Whether the peer understands fragments. Otherwise only whole frames can be overtaken.
+    has_fragments: bool,
+    /// What the next write sends.
+    ready: Vec<u8>,
+    bulk: VecDeque<Queued>,
+    bulk_bytes: usize,
+    /// The last term in which this node has sent as the leader.
+    leader_term: Term,
+    /// How much of the first frame in `bulk` has been sent.
+    sent_bytes: usize,
+    /// So much bulk data may go straight to `ready`. Zero while `bulk` is not empty.
+    credit_bytes: usize,
+    compresses: bool,
+    compressor: Compressor,
+}
+
+impl Outbox {
+    pub(super) fn new(has_fragments: bool) -> Self {
+        Self {
+            has_fragments,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn push(&mut self, shard: u32, message: &Message) {
+        if message.term() > self.leader_term {
+            // These are the appends of a former leader, which would only delay the election.
+            self.discard_bulk();
+        }
+        if let Message::Append { term, .. } | Message::Heartbeat { term, .. } = message {
+            self.leader_term = *term;
+        }
+        let is_bulk = fragment::is_bulk(message) && message.term() == self.leader_term;
+        let start = self.ready.len();
+        if start >= QUEUED_BYTES_MAX || (is_bulk && self.bulk_bytes >= QUEUED_BYTES_MAX) {
+            return;
+        }
+        ringlite_raft::encode(shard, message, &mut self.ready);
+        if !is_bulk {
+            return;
+        }
+        let bytes = self.ready.len() - start;
+        if bytes <= self.credit_bytes && !self.should_compress(bytes) {
+            self.credit_bytes -= bytes;
+            return;
+        }
+        self.credit_bytes = 0;
+        self.bulk_bytes += bytes;
+        self.bulk.push_back(Queued {
+            frame: self.ready[start..].to_vec(),
+            since: Instant::now(),
+        });
+        self.ready.truncate(start);
+    }
+
+    /// Adds bytes to the next write.
+    pub(super) fn push_raw(&mut self, bytes: &[u8]) {
+        self.ready.extend_from_slice(bytes);
+    }
+
+    /// Drops the queued bulk data, except for a frame that is partly sent.
+    pub(super) fn discard_bulk(&mut self) {
+        self.bulk.truncate(usize::from(self.sent_bytes > 0));
+        self.bulk_bytes = self.bulk.front().map_or(0, |first| first.frame.len());
+    }
+
+    pub(super) fn has_bulk(&self) -> bool {
+        !self.bulk.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.bulk.is_empty()
+    }
+
+    /// Adds about `allowance` bytes of bulk data to the next write. What is left of the allowance
+    /// serves later messages.
+    pub(super) fn release(&mut self, allowance: usize, is_slow: bool, now: Instant) {
+        self.compresses = is_slow && self.has_fragments;
+        let end = self.ready.len() + allowance;
+        while self.ready.len() < end
+            && let Some(first) = self.bulk.pop_front()
+        {
+            let room = end - self.ready.len();
+            let bytes = first.frame.len();
+            let is_whole = self.sent_bytes == 0
+                && bytes <= room
+                && !self.should_compress(bytes)
+                && now - first.since <= UNREPORTED_DELAY_MAX;
+            if is_whole || !self.has_fragments {
+                self.ready.extend_from_slice(&first.frame);
+            } else if !self.release_fragment(&first, room, now) {
+                self.bulk.push_front(first);
+                continue;
+            }
+            self.sent_bytes = 0;
+            self.bulk_bytes -= bytes;
+        }
+        self.credit_bytes = end.saturating_sub(self.ready.len()).min(CREDIT_BYTES_MAX);
+    }
+
+    /// Returns whether this was the last fragment of the frame.
+    fn release_fragment(&mut self, queued: &Queued, room: usize, now: Instant) -> bool {
+        let rest = &queued.frame[self.sent_bytes..];
+        let bytes = room.clamp(FRAGMENT_BYTES_MIN, DATA_BYTES_MAX);
+        let data = &rest[..rest.len().min(bytes)];
+        let is_last = data.len() == rest.len();
+        let delay = match is_last && self.bulk.is_empty() {
+            true => Duration::ZERO,
+            false => now - queued.since,
+        };
+        let compressed = match self.should_compress(data.len()) {
+            true => self.compressor.compress(data),
+            false => None,
+        };
+        fragment::encode(data, compressed, delay, &mut self.ready);
+        self.sent_bytes += data.len();
+        is_last
+    }
+
+    fn should_compress(&self, bytes: usize) -> bool {
+        self.compresses && bytes >= COMPRESSED_BYTES_MIN
+    }
+
+    /// Exchanges the bytes of the next write for an empty buffer.
+    pub(super) fn take_ready(&mut self, empty: Vec<u8>) -> Vec<u8> {
+        std::mem::replace(&mut self.ready, empty)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,208 @@
+//! Clusters on links of 1 and 10 Mbit/s, in network namespaces.
+//!
+//! `SLOW_LINK_SECONDS` sets how long each transfer takes (3 by default).
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ringlite::local_cluster::{Launch, LocalCluster};
+use ringlite::wire::Role;
+use ringlite::{Client, ClientOptions, ReadLevel};
+use ringlite_tests::netns::Network;
+use ringlite_tests::{process, scene};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const DATABASE: &str = "written";
+const LEADER: usize = 1;
+const STANDBY: usize = 4;
+
+/// Three voters, and perhaps a standby. Node 1 leads.
+struct Cluster {
+    nodes: LocalCluster,
+    network: Network,
+    term: u64,
+    _directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start(count: usize) -> Self {
+        let network = Network::new(count);
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        // Twice the default, so that a busy machine does not change the leader.
+        let mut launch = Launch::program(PROGRAM).with_arguments(["--election-timeout", "500ms"]);
+        launch.addresses = (1..=count).map(|host| network.address(host)).collect();
+        launch.wrappers = (1..=count).map(|host| network.wrapper(host)).collect();
+        let nodes = LocalCluster::start(directory.path(), count, launch).unwrap();
+        let mut cluster = Self {
+            nodes,
+            network,
+            term: 0,
+            _directory: directory,
+        };
+        cluster.prepare(count);
+        cluster.term = cluster.status(LEADER, "term");
+        cluster
+    }
+
+    fn prepare(&mut self, count: usize) {
+        self.network.on(0, || {
+            scene::persist(&self.nodes.addresses(), DATABASE, |client| {
+                client.execute("CREATE TABLE IF NOT EXISTS t (b)", &[])
+            });
+            for id in 1..=count {
+                let role = if id == STANDBY {
+                    Role::Standby
+                } else {
+                    Role::Voter
+                };
+                scene::persist(&self.nodes.addresses(), DATABASE, |client| {
+                    client.assign_role(id as u64, role)
+                });
+            }
+            scene::make_leader(&mut self.nodes, LEADER);
+        });
+    }
+
+    /// A client on the node's own host, whose traffic is not limited.
+    fn connect(&self, host: usize) -> Client {
+        let options = ClientOptions {
+            request_timeout: Duration::from_secs(60 * seconds()),
+            ..ClientOptions::default()
+        };
+        let address = self.network.address(host);
+        let connect = || Client::connect_to_with(&address, options).unwrap();
+        self.network.on(host, connect)
+    }
+
+    fn open(&self, database: &str) -> Client {
+        let mut client = self.connect(LEADER);
+        client.open(database).unwrap();
+        client
+    }
+
+    fn status(&self, host: usize, field: &str) -> u64 {
+        let status = self.connect(host).status().unwrap();
+        status[field].as_u64().unwrap()
+    }
+
+    /// Commits rows of `value`. Returns how many bytes nodes 2 to `N + 1` receive meanwhile.
+    fn commit<const N: usize>(&self, rows: u64, value: &str) -> [u64; N] {
+        let before: [u64; N] = std::array::from_fn(|at| self.network.received_bytes(at + 2));
+        let sql = format!(
+            "WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows}) \
+             INSERT INTO t SELECT {value} FROM n"
+        );
+        self.open(DATABASE).execute(&sql, &[]).unwrap();
+        std::array::from_fn(|at| self.network.received_bytes(at + 2) - before[at])
+    }
+
+    fn assert_identical_without_election(&mut self) {
+        let nodes = &mut self.nodes;
+        self.network
+            .on(0, || scene::assert_identical(nodes, DATABASE));
+        assert_eq!(self.status(LEADER, "term"), self.term);
+    }
+}
+
+const RANDOM_KILOBYTE: &str = "randomblob(1000)";
+
+fn seconds() -> u64 {
+    process::size("SLOW_LINK_SECONDS", 3) as u64
+}
+
+/// How many kilobytes an uplink of `mbit` Mbit/s carries to each of two followers in a transfer.
+fn kilobytes(mbit: u32) -> u64 {
+    seconds() * u64::from(mbit) * 1_000 / 8 / 2
+}
+
+fn saturate(mbit: u32) {
+    let mut cluster = Cluster::start(3);
+    let mut reader = cluster.open("read");
+    (1..=3).for_each(|host| cluster.network.limit_uplink(host, mbit));
+    thread::scope(|scope| {
+        let before = cluster.network.received_bytes(2);
+        let writer = scope.spawn(|| cluster.commit::<0>(kilobytes(mbit), RANDOM_KILOBYTE));
+        // Each read needs a round of heartbeats, which has to overtake the transaction.
+        let mut reads = 0;
+        while !writer.is_finished() {
+            assert_eq!(scene::integer(&mut reader, "SELECT 1"), 1);
+            let received = (cluster.network.received_bytes(2) - before) / 1_000;
+            reads += u32::from((kilobytes(mbit) / 4..kilobytes(mbit)).contains(&received));
+        }
+        assert!(reads >= 5, "{reads} reads during the transaction");
+    });
+    thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                for _ in 0..4 {
+                    cluster.commit::<0>(kilobytes(mbit) / 32, RANDOM_KILOBYTE);
+                }
+            });
+        }
+    });
+    cluster.assert_identical_without_election();
+}
+
+#[test]
+fn heartbeats_overtake_transactions_at_10_mbit() {
+    saturate(10);
+}
+
+#[test]
+fn heartbeats_overtake_transactions_at_1_mbit() {
+    saturate(1);
+}
+
+#[test]
+fn pages_are_compressed_on_a_slow_link() {
+    let mut cluster = Cluster::start(3);
+    cluster.network.limit_uplink(LEADER, 10);
+    let received: [u64; 2] = cluster.commit(3_000, "replace(hex(zeroblob(50)), '0', 'some text ')");
+    assert!(
+        received.iter().all(|&bytes| bytes < 1_000_000),
+        "{received:?}"
+    );
+    cluster.assert_identical_without_election();
+}
+
+#[test]
+fn a_standby_leaves_the_uplink_to_the_quorum() {
+    let mut cluster = Cluster::start(4);
+    cluster.network.limit_uplink(LEADER, 10);
+    let [second, third, standby] = cluster.commit(kilobytes(10), RANDOM_KILOBYTE);
+    assert!(
+        standby < second.max(third) / 3,
+        "{second} {third} {standby}"
+    );
+    cluster.assert_identical_without_election();
+}
+
+#[test]
+fn a_slow_standby_holds_no_commit_back_and_knows_that_it_is_stale() {
+    let mut cluster = Cluster::start(4);
+    cluster.network.limit_downlink(STANDBY, 1);
+    let rows = 3 * kilobytes(1);
+    let [.., received]: [u64; 3] = cluster.commit(rows, RANDOM_KILOBYTE);
+    let committed = Instant::now();
+    assert!(received < rows * 1_000, "{received}");
+    let level = ReadLevel::Local {
+        index_min: 0,
+        staleness_max: Some(Duration::from_secs(1)),
+    };
+    let mut standby = cluster.connect(STANDBY);
+    loop {
+        let age = committed.elapsed();
+        assert!(
+            age.as_secs() < 60 * seconds(),
+            "the standby does not catch up"
+        );
+        match standby.query_at(level, DATABASE, "SELECT 1 FROM t LIMIT 1") {
+            Ok(read) if !read.rows.is_empty() => break,
+            // The bound does not cover the time in the network.
+            Ok(_) => assert!(age.as_secs() < 3, "stale data after {age:?}"),
+            Err(_) => {}
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    cluster.assert_identical_without_election();
+}

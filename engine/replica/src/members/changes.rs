@@ -44,14 +44,14 @@ enum Step {
     Wait(&'static str),
 }
 
-/// A member, and what this node knows of its progress.
+/// A member and its replication progress.
 #[derive(Clone, Debug)]
 pub struct MemberStatus {
     /// The member.
     pub member: Member,
-    /// What it is known to hold durably; `None` on a node that does not lead.
+    /// The last log index known to be durable on the member; `None` unless this node is the leader.
     pub matched: Option<LogIndex>,
-    /// For how many ticks the leader has not heard of it; `None` on a node that does not lead.
+    /// Ticks of 10 ms since the member last responded; `None` unless this node is the leader.
     pub silent_ticks: Option<u64>,
 }
 

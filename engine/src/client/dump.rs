@@ -28,6 +28,9 @@ const OTHERS: &str = "SELECT sql FROM sqlite_schema \
 /// The most columns of a result.
 const COLUMNS_MAX: usize = 2000;
 
+/// Ends each TEXT of a table with that many columns. The length is even, as UTF-16 requires.
+const TEXT_SUFFIX: &[u8; 8] = b"\x01\x02text\x02\x01";
+
 /// So many bytes of a BLOB are converted to digits at once.
 const HEX_CHUNK_BYTES: usize = 32 << 10;
 
@@ -314,14 +317,15 @@ fn is_named_as_shadow(name: &str, owner: &str) -> bool {
 /// The columns of a query that returns TEXT as its bytes, which no protocol changes.
 ///
 /// An additional column has a digit for each value, 1 for a BLOB. A table that is too wide for that
-/// returns its BLOBs as literals instead, which limits them to half the usual size.
+/// appends [`TEXT_SUFFIX`] to TEXT instead, and returns a BLOB that has this suffix as a literal.
 fn select_list(columns: &[impl AsRef<str>]) -> String {
     let has_digits = columns.len() < COLUMNS_MAX;
+    let (suffix, bytes) = (HEXUPPER.encode(TEXT_SUFFIX), TEXT_SUFFIX.len());
     let value = |name: &str| match has_digits {
         true => format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), {name})"),
         false => format!(
-            "CASE typeof({name}) WHEN 'text' THEN CAST({name} AS BLOB) \
-             WHEN 'blob' THEN quote({name}) ELSE {name} END"
+            "CASE typeof({name}) WHEN 'text' THEN CAST({name} || X'{suffix}' AS BLOB) \
+             ELSE iif(substr({name}, -{bytes}) = X'{suffix}', quote({name}), {name}) END"
         ),
     };
     let mut list: Vec<_> = columns.iter().map(|name| value(name.as_ref())).collect();
@@ -344,29 +348,39 @@ fn write_literals(
     count: usize,
     encoding: Encoding,
 ) -> io::Result<()> {
-    let digits = match row.get(count) {
-        Some(Value::Text(digits)) => digits.as_bytes(),
-        _ => &[],
-    };
     for (position, value) in row.iter().take(count).enumerate() {
         out.write_all(if position == 0 { b"" } else { b"," })?;
-        match (value, encoding) {
-            (Value::Null, _) => out.write_all(b"NULL"),
-            (Value::Integer(integer), _) => write!(out, "{integer}"),
-            (Value::Real(real), _) => out.write_all(real_literal(*real).as_bytes()),
-            (Value::Text(literal), _) => out.write_all(literal.as_bytes()),
-            (Value::Blob(bytes), _) if digits.get(position) == Some(&b'1') => {
-                write_blob(out, bytes)
-            }
-            (Value::Blob(text), Encoding::Utf8) => out.write_all(text_literal(text).as_bytes()),
-            (Value::Blob(text), Encoding::Utf16(unit)) => {
-                let units: Vec<_> = text.as_chunks().0.iter().copied().map(unit).collect();
-                let text = String::from_utf16_lossy(&units);
-                out.write_all(text_literal(text.as_bytes()).as_bytes())
+        match value {
+            Value::Null => out.write_all(b"NULL"),
+            Value::Integer(integer) => write!(out, "{integer}"),
+            Value::Real(real) => out.write_all(real_literal(*real).as_bytes()),
+            Value::Text(literal) => out.write_all(literal.as_bytes()),
+            Value::Blob(bytes) => {
+                let text = match row.get(count) {
+                    Some(Value::Text(digits)) => {
+                        (digits.as_bytes().get(position) != Some(&b'1')).then_some(&bytes[..])
+                    }
+                    _ => bytes.strip_suffix(TEXT_SUFFIX),
+                };
+                match text {
+                    Some(text) => write_text(out, text, encoding),
+                    None => write_blob(out, bytes),
+                }
             }
         }?;
     }
     Ok(())
+}
+
+fn write_text(out: &mut impl Write, bytes: &[u8], encoding: Encoding) -> io::Result<()> {
+    let literal = match encoding {
+        Encoding::Utf8 => text_literal(bytes),
+        Encoding::Utf16(unit) => {
+            let units: Vec<_> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+            text_literal(String::from_utf16_lossy(&units).as_bytes())
+        }
+    };
+    out.write_all(literal.as_bytes())
 }
 
 fn write_blob(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
@@ -381,13 +395,27 @@ fn write_blob(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn the_widest_row_may_have_a_blob_of_more_than_half_the_size_limit() {
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        let length = rusqlite::limits::Limit::SQLITE_LIMIT_LENGTH;
+        connection.set_limit(length, 100_000).unwrap();
+        let mut columns = vec!["NULL"; COLUMNS_MAX];
+        columns[0] = "zeroblob(90000)";
+        let select = format!("SELECT {}", select_list(&columns));
+        let first = connection.query_row(&select, [], |row| row.get(0));
+        assert_eq!(first, Ok(vec![0_u8; 90_000]));
+    }
+
     /// What SQLite makes of the literals is the value again, with its type.
     #[test]
     fn every_value_comes_back() {
         let again = rusqlite::Connection::open_in_memory().unwrap();
-        for (name, encoding) in [
-            ("UTF-8", Encoding::Utf8),
-            ("UTF-16be", Encoding::Utf16(u16::from_be_bytes)),
+        for (name, encoding, width) in [
+            ("UTF-8", Encoding::Utf8, 1),
+            ("UTF-8", Encoding::Utf8, COLUMNS_MAX),
+            ("UTF-16be", Encoding::Utf16(u16::from_be_bytes), 1),
+            ("UTF-16be", Encoding::Utf16(u16::from_be_bytes), COLUMNS_MAX),
         ] {
             let connection = rusqlite::Connection::open_in_memory().unwrap();
             connection.pragma_update(None, "encoding", name).unwrap();
@@ -405,12 +433,19 @@ mod tests {
                 Value::Text(String::new()),
                 Value::Blob(vec![0, 255]),
                 Value::Blob(Vec::new()),
+                Value::Blob(vec![1]),
+                Value::Blob([b"a", &TEXT_SUFFIX[..]].concat()),
+                Value::Text(String::from_utf8(TEXT_SUFFIX.to_vec()).unwrap()),
             ] {
-                let select = format!("SELECT {}", select_list(&["?1"]));
-                let given =
-                    connection.query_row(&select, [&value], |row| Ok([row.get(0)?, row.get(1)?]));
+                let mut columns = vec!["NULL"; width];
+                columns[0] = "?1";
+                let select = format!("SELECT {}", select_list(&columns));
+                let given = connection.query_row(&select, [&value], |row| {
+                    let values = (0..).map_while(|column| row.get(column).ok());
+                    Ok(values.collect::<Vec<Value>>())
+                });
                 let mut literal = b"SELECT ".to_vec();
-                write_literals(&mut literal, &given.unwrap(), 1, encoding).unwrap();
+                write_literals(&mut literal, &given.unwrap(), width, encoding).unwrap();
                 let literal = String::from_utf8(literal).unwrap();
                 assert!(!literal.contains("\r\n"), "{literal:?}");
                 let back: Value = again.query_row(&literal, [], |row| row.get(0)).unwrap();

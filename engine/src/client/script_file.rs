@@ -306,7 +306,7 @@ mod tests {
                 b"/* \xe4 */ SELECT'M\xfc''', 'a\0'/*\xe4*/;CREATE TABLE t(a DEFAULT '\xfc');\xfc"
             ),
             [
-                r#"1 Some("SELECT CAST(X'4DFC27' AS TEXT),  CAST(X'6100' AS TEXT) ;")"#,
+                r#"1 Some("SELECT CAST(X'4DFC27' AS TEXT),  replace('a^','^',char(0)) ;")"#,
                 "1 None",
                 "1 None"
             ]

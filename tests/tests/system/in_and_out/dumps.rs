@@ -115,8 +115,30 @@ fn a_database_of_utf16_is_dumped_as_utf8() {
          $R shell $A '.dump t'",
     );
     let expected = "PRAGMA foreign_keys=OFF;\nBEGIN TRANSACTION;\nCREATE TABLE t (a, b, c);\n\
-        INSERT INTO \"t\" VALUES('ä',CAST(X'61000D0A' AS TEXT),1);\nCOMMIT;\n";
+        INSERT INTO \"t\" VALUES('ä',replace(replace('a^~\n','^',char(0)),'~',char(13)),1);\n\
+        COMMIT;\n";
     assert_eq!(dump.succeeded(), expected);
+}
+
+#[test]
+fn text_with_nul_or_cr_lf_loads_into_a_database_of_any_encoding() {
+    let desk = Desk::new();
+    let rows = r"CREATE TABLE t (a); INSERT INTO t VALUES ('ä' || char(0) || 'b'),
+        ('a' || char(13, 10)), ('~^|`#$%&@ \r \0 \b \' || char(13, 10, 0))";
+    desk.script(rows).succeeded();
+    let dump = desk.run("$R shell $A .dump | tee dump.sql").succeeded();
+    desk.write("wide.sql", format!("PRAGMA encoding = 'UTF-16be';\n{dump}"));
+    desk.run(
+        "$R shell $A --db by-shell < wide.sql
+         sqlite3 -bail wide.db < wide.sql
+         $R restore $A by-sqlite3 wide.db",
+    )
+    .succeeded();
+    for name in ["by-shell", "by-sqlite3"] {
+        let shell = |line: &str| desk.run(&format!("$R shell $A --db {name} '{line}'"));
+        assert!(shell("PRAGMA encoding").succeeded().contains("UTF-16be"));
+        assert_eq!(shell(".dump").succeeded(), dump, "{name}");
+    }
 }
 
 #[test]

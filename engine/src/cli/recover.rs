@@ -7,19 +7,19 @@ use super::tell;
 use crate::storage::StorageError;
 use crate::storage::force::Forced;
 
-/// Let a node go on alone with what it has, when the others are lost for good or its log is damaged
+/// Force a node to continue alone, after the permanent loss of the quorum or log corruption
 ///
-/// The node becomes the only member of its cluster, and its log ends before the first damaged
-/// record. Whatever was acknowledged and is not in its log is lost. The command says what that may
-/// be, asks, and keeps a copy of what it changes. The other members must never be started again
-/// with their old directories: they could elect a leader of their own, and would be another
-/// cluster.
+/// The node becomes the only member of its cluster, and its log is truncated before the first
+/// corrupt record. Acknowledged writes that are not in its log are lost, and databases whose files
+/// are missing are dropped. The command reports what may be lost, asks for confirmation, and keeps
+/// a copy of the files that it changes. Never restart the other members with their old directories:
+/// they could form a second cluster (split brain).
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RecoverArgs {
-    /// The data directory of the node; no node may run on it
+    /// The node's data directory; the node must be stopped
     #[arg(value_name = "DIR")]
     directory: PathBuf,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -133,6 +133,7 @@ fn explain(forced: &Forced) -> Vec<String> {
              sound database any more: run PRAGMA integrity_check, or restore it from a backup."
         ));
     }
+    lines.extend(forced.missing_databases().map(explain_missing));
     if forced.votes_lost() {
         lines.push(
             "Both copies of its hard state are damaged: whom it has voted for is unknown."
@@ -140,6 +141,21 @@ fn explain(forced: &Forced) -> Vec<String> {
         );
     }
     lines
+}
+
+fn explain_missing((database, path): (&str, PathBuf)) -> String {
+    let cause = match path.exists() {
+        true => {
+            "belongs to a later database of that name, whose creation is lost. To keep that one, \
+             copy the file now, and load it afterwards with `ringlite restore`"
+        }
+        false => {
+            "is missing, perhaps because its drop is lost with the log. If the file was removed by \
+             mistake, put it back and run this command again"
+        }
+    };
+    let path = path.display();
+    format!("LOST: database {database:?} will be dropped. Its file {path} {cause}.")
 }
 
 fn confirms() -> io::Result<bool> {

@@ -26,7 +26,7 @@ pub(super) fn set(file: &File, id: DatabaseId) -> io::Result<()> {
 
 /// Whether a file is marked as that of another database. One without a mark, as a copy has none, is
 /// taken for what its name says.
-pub(super) fn is_of_another(path: &Path, id: DatabaseId) -> io::Result<bool> {
+pub(crate) fn is_of_another(path: &Path, id: DatabaseId) -> io::Result<bool> {
     let mut value = [0; 8];
     match rustix::fs::getxattr(path, ATTRIBUTE, &mut value) {
         Ok(8) => Ok(u64::from_le_bytes(value) != id.0.0),

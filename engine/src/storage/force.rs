@@ -16,7 +16,7 @@ use ringlite_raft::{
     RecordPlace, Term, encode_record, record_bytes,
 };
 use ringlite_replica::{
-    DatabaseId, ShardPlace, member,
+    DatabaseFile, DatabaseId, ShardPlace, member,
     payload::{self, DatabaseAct, Section, encode_act},
 };
 
@@ -26,6 +26,7 @@ use super::manifest;
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
 use super::{StorageError, directory, segment};
+use crate::sql::mark;
 
 /// A shard of a directory that is going to be a cluster of its own. Nothing is changed before
 /// [`Forced::carry_out_all`]; no node can use the directory meanwhile.
@@ -37,6 +38,8 @@ pub(crate) struct Forced {
     configuration: Configuration,
     /// Databases that what is left of the log would bring back.
     ended: Vec<DatabaseId>,
+    /// Databases that have no file, and that the remaining log does not drop.
+    missing: Vec<DatabaseFile>,
     /// Both copies of the hard state were bad.
     votes_lost: bool,
     /// Locked while it is open.
@@ -120,6 +123,7 @@ impl Forced {
         let recovered = directory.read(hard_state)?;
         Ok(Self {
             ended: ended_behind(&recovered)?,
+            missing: missing_files(&directory, &recovered)?,
             directory,
             identity: identity.clone(),
             configuration: recovered.configuration()?,
@@ -196,7 +200,14 @@ impl Forced {
         let databases = self.recovered.manifest.databases.iter();
         let torn = databases
             .filter(|database| database.target > self.last() && database.target > database.applied);
+        let torn = torn.filter(|database| self.missing.iter().all(|at| at.id != database.id));
         torn.map(|database| database.name.as_str()).collect()
+    }
+
+    /// The databases that will be dropped because they have no file, and where each file belongs.
+    pub(crate) fn missing_databases(&self) -> impl Iterator<Item = (&str, PathBuf)> {
+        let names = self.missing.iter().map(|database| database.name.as_str());
+        names.map(|name| (name, self.directory.databases().join(name)))
     }
 
     /// Whether the node would start, and lead, as it is.
@@ -205,7 +216,7 @@ impl Forced {
         let is_lost = self.votes_lost || self.identity_lost();
         let is_sound = !is_lost && self.recovered.refuse_damage().is_ok();
         let may_start = !self.identity.is_half_forced && self.identity.gave_way.is_none();
-        others.is_empty() && is_sound && may_start
+        others.is_empty() && is_sound && may_start && self.missing.is_empty()
     }
 
     /// Does it for all shards, and says in the node's identity that it is alone. Should it be
@@ -279,7 +290,7 @@ impl Forced {
             .iter()
             .map(|database| database.target);
         let ends_from = last.next().next().next();
-        let own = LogIndex(ends_from.prev().0 + self.ended.len() as u64);
+        let own = LogIndex(ends_from.prev().0 + (self.ended.len() + self.missing.len()) as u64);
         let end = targets.max().unwrap_or_default().max(own);
         // The next recovery takes what it finds up to there for committed: it must not be what
         // comes later.
@@ -305,7 +316,7 @@ impl Forced {
             commit: self.recovered.log().commit.min(first.prev()),
         };
         let mut bytes = Vec::new();
-        let mut ended = self.ended.iter();
+        let mut ended = (self.ended.iter()).chain(self.missing.iter().map(|at| &at.id));
         for index in first.0..=end.0 {
             let mut entry = Entry {
                 term: if index <= last.0 { base.term } else { term },
@@ -416,6 +427,32 @@ impl Forced {
         }
         Ok(())
     }
+}
+
+/// The databases of the manifest that a leader would stop for: their file is missing, or is that of
+/// a later database of the same name, and no remaining entry drops or replaces them.
+fn missing_files(
+    directory: &ShardDirectory,
+    recovered: &Recovered,
+) -> Result<Vec<DatabaseFile>, StorageError> {
+    let mut missing = Vec::new();
+    for database in &recovered.manifest.databases {
+        let path = directory.databases().join(&database.name);
+        let failed = |source| StorageError::io("examine", &path, source);
+        if !path.try_exists().map_err(failed)?
+            || mark::is_of_another(&path, database.id).map_err(failed)?
+        {
+            missing.push(database.clone());
+        }
+    }
+    for record in &recovered.log().records {
+        if record.kind == EntryKind::Data && !missing.is_empty() {
+            let ended = payload::ended_databases(&recovered.entry(record)?.payload);
+            let ended = ended.unwrap_or_default();
+            missing.retain(|database| !ended.contains(&database.id));
+        }
+    }
+    Ok(missing)
 }
 
 /// The databases that the log makes and does not end, although their end was applied here: a

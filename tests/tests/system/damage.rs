@@ -328,3 +328,46 @@ fn a_page_that_cannot_be_read_is_written_anew() {
         drop(mounted);
     }
 }
+
+/// The manifest of a node that was killed after a drop still names the database. Here the drop is
+/// missing from the log too, as if the log had been corrupt.
+#[test]
+fn recover_drops_databases_whose_files_are_gone() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let run = |nodes: &Nodes, name: &str, sql: &str| {
+        let mut client = nodes.leader();
+        client.open(name).unwrap();
+        client.execute(sql, &[]).unwrap();
+    };
+    let names = ["dropped", "replaced", SOUND];
+    for name in names {
+        run(&nodes, name, "CREATE TABLE t (a)");
+    }
+    nodes.stop(0);
+    nodes.restart(0);
+    for name in names {
+        run(&nodes, name, "INSERT INTO t VALUES (1)");
+    }
+    nodes.kill(0);
+    let files = nodes.nodes[0].data.join("shard-0/databases");
+    // The file system may have no extended attributes, which identify a file's database.
+    let is_marked = rustix::fs::listxattr(files.join(SOUND), &mut [0_u8; 256]).unwrap_or(0) > 0;
+    match is_marked {
+        true => std::fs::rename(files.join("dropped"), files.join("replaced")).unwrap(),
+        false => (names[..2].iter()).for_each(|at| std::fs::remove_file(files.join(at)).unwrap()),
+    }
+    let report = nodes.recover(0).stderr;
+    for name in names {
+        let is_reported = report.contains(&format!("LOST: database {name:?}"));
+        assert_eq!(is_reported, name != SOUND, "{report}");
+    }
+    for _ in 0..2 {
+        nodes.restart(0);
+        run(&nodes, SOUND, "INSERT INTO t VALUES (2)");
+        assert_eq!(nodes.leader().databases().unwrap().len(), 1);
+        nodes.kill(0);
+    }
+    nodes.restart(0);
+    run(&nodes, "replaced", "CREATE TABLE t (a)");
+}

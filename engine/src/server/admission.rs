@@ -126,17 +126,26 @@ impl Place {
     /// What to tell a client that is one too many.
     pub(super) fn becomes_client(&self) -> std::result::Result<(), String> {
         let admission = &self.admission;
-        // Only the executor that accepts connections comes here.
-        if admission.clients.load(Ordering::SeqCst) >= admission.clients_max {
+        let clients = admission.clients.fetch_add(1, Ordering::SeqCst);
+        if clients >= admission.clients_max {
+            admission.clients.fetch_sub(1, Ordering::SeqCst);
             return Err(format!(
                 "this node has {} clients, as many as its {} file descriptors allow: close some, \
                  or start it with a higher limit (ulimit -n)",
                 admission.clients_max, admission.descriptors
             ));
         }
-        admission.clients.fetch_add(1, Ordering::SeqCst);
         self.is_client.store(true, Ordering::SeqCst);
         Ok(())
+    }
+
+    /// A second place for the same client, for a connection to another node on its behalf.
+    ///
+    /// # Errors
+    /// Those of [`Place::becomes_client`].
+    pub(super) fn for_proxy(&self) -> std::result::Result<Self, String> {
+        let place = self.admission.accepted();
+        place.becomes_client().map(|()| place)
     }
 
     /// Keeps the reservation of a request until it is answered.

@@ -216,15 +216,8 @@ impl ClientConnection {
         if let Some(shard) = elsewhere {
             return Ok(Some(Ended::Elsewhere { shard, request }));
         }
-        if let Some(leader) = self.passes_to(&request) {
-            match self.pass_open(&leader, &request).await {
-                Ok(there) => {
-                    self.pass_bytes(there).await?;
-                    return Ok(Some(Ended::Left));
-                }
-                // The request is served here, which tells the client that this node does not lead.
-                Err(error) => debug!("{leader} cannot be reached for a client: {error}"),
-            }
+        if self.is_for_other_leader(&request) {
+            return Box::pin(self.proxy(request)).await;
         }
         self.handle(request).await?;
         Ok(None)

@@ -38,6 +38,7 @@ mod peers;
 mod permissions;
 mod power_loss;
 mod pragmas;
+mod proxies;
 mod read_levels;
 mod rebuilds;
 mod released_commands;

@@ -1,39 +1,105 @@
-//! How a client reaches a database whose shard another node leads.
+//! Proxies a client to the leader of another shard.
 //!
-//! A client of dqlite knows one leader. Where the shards' leaders are spread, the node that leads
-//! the first shard passes what such a client says on to the one that leads the database's, and what
-//! that answers back, byte by byte. Clients of ours go there themselves.
+//! A dqlite client knows one leader, that of the first shard. If another node leads the shard of
+//! its database, an OPEN and everything after it is relayed there byte by byte. A DUMP, which needs
+//! no OPEN, is relayed as a single request. Ringlite's own clients connect to that node themselves.
 
 use std::time::Duration;
 
 use futures_lite::{AsyncReadExt as _, future};
-use ringlite_replica::NodeAddress;
+use ringlite_replica::{Error, NodeAddress};
 
-use super::ClientConnection;
+use super::{ClientConnection, Ended, response_to};
 use crate::executor::in_time;
 use crate::server::admission;
 use crate::tls::{self, Stream};
-use crate::wire::{OPEN_HERE, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response};
+use crate::wire::{
+    FRAME_HEADER_BYTES, FailureCode, FrameHeader, OPEN_HERE, PROTOCOL_LEGACY, PROTOCOL_VERSION,
+    Request, Response,
+};
 
 /// How long the other node may take to accept the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// So much is passed on at once.
 const PASSED_BYTES: usize = 16 << 10;
+/// The same for a single response. The client's write timeout applies to each chunk.
+const RESPONSE_CHUNK_BYTES: usize = 256 << 10;
+/// How long the other node may take for one chunk of a response.
+const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 
 impl ClientConnection {
-    /// The node that is to serve an OPEN in place of this one.
-    pub(super) fn passes_to(&self, request: &Request) -> Option<NodeAddress> {
-        let Request::Open { flags, .. } = request else {
-            return None;
+    /// Whether a request is for a shard that this node does not lead, from a client that takes this
+    /// node for the leader. At any other node an OPEN fails and a DUMP returns the local copy.
+    pub(super) fn is_for_other_leader(&self, request: &Request) -> bool {
+        let leads_first = || {
+            let first = self.gateway.shards.all().and_then(<[_]>::first);
+            first.is_some_and(|first| first.readers.leadership().is_serving())
         };
-        if self.shard.place().count == 1 || self.is_open || flags & OPEN_HERE != 0 {
-            return None;
+        let node = || self.shard.peers().identity().node;
+        self.shard.place().count > 1
+            && match request {
+                Request::Open { flags, .. } => {
+                    !self.is_open && flags & OPEN_HERE == 0 && leads_first()
+                }
+                Request::Dump { .. } => self.home.is_some() || leads_first(),
+                _ => false,
+            }
+            && self.shard.leader().is_none_or(|at| at.id.0 != node())
+    }
+
+    /// Serves such a request through the leader of the shard.
+    pub(super) async fn proxy(&mut self, request: Request) -> std::io::Result<Option<Ended>> {
+        let _place = match self.place.for_proxy() {
+            Ok(place) => place,
+            Err(reason) => {
+                let rejection = Response::failure(FailureCode::Busy, reason);
+                return self.write(rejection).await.map(|()| None);
+            }
+        };
+        let mut there = None;
+        if let Some(leader) = self.shard.leader() {
+            match self.send_to_leader(&leader, &request).await {
+                Ok(stream) => there = Some(stream),
+                Err(error) => debug!("{leader} cannot be reached for a client: {error}"),
+            }
         }
-        // Whoever asks a node that leads nothing hears "not leader", as everywhere.
-        let first = self.gateway.shards.all()?.first()?;
-        let leader = self.shard.leader()?;
-        let is_other = leader.id.0 != self.shard.peers().identity().node;
-        (is_other && first.readers.leadership().is_serving()).then_some(leader)
+        match (there, &request) {
+            (Some(there), Request::Open { .. }) => {
+                future::or(copy(&self.stream, &there), copy(&there, &self.stream)).await?;
+                return Ok(Some(Ended::Left));
+            }
+            (Some(there), _) => self.relay_response(&there).await?,
+            // The replica tells the client that this node does not lead.
+            (None, Request::Open { .. }) => self.handle(request).await?,
+            (None, _) => self.write_not_leader().await?,
+        }
+        Ok(None)
+    }
+
+    async fn write_not_leader(&mut self) -> std::io::Result<()> {
+        let error = Error::NotLeader { leader: None };
+        self.write(response_to(Err(error))).await
+    }
+
+    /// Relays one response, which is never in memory as a whole.
+    async fn relay_response(&mut self, mut there: &Stream) -> std::io::Result<()> {
+        let mut header = [0; FRAME_HEADER_BYTES];
+        if in_time(STALL_TIME_MAX, there.read_exact(&mut header))
+            .await
+            .is_err()
+        {
+            return self.write_not_leader().await;
+        }
+        self.stream.write_all(&header).await?;
+        let left = FrameHeader::parse(header).body_bytes(u64::MAX);
+        let mut left = left.map_err(std::io::Error::other)?;
+        while left > 0 {
+            let mut chunk = vec![0; left.min(RESPONSE_CHUNK_BYTES)];
+            in_time(STALL_TIME_MAX, there.read_exact(&mut chunk)).await?;
+            left -= chunk.len();
+            self.stream.send(chunk).await?;
+        }
+        Ok(())
     }
 
     /// The word with which a connection like this one begins.
@@ -44,25 +110,26 @@ impl ClientConnection {
         }
     }
 
-    /// Connects to the node that leads, and hands it the OPEN and what has arrived behind it.
-    pub(super) async fn pass_open(
+    /// Connects to the leader and sends it a request; after an OPEN, also what has arrived since.
+    async fn send_to_leader(
         &self,
         leader: &NodeAddress,
         request: &Request,
     ) -> std::io::Result<Stream> {
-        let Request::Open { name, flags, vfs } = request else {
-            return Err(std::io::ErrorKind::InvalidInput.into());
-        };
-        // With this flag the other node answers itself, whoever leads by then.
-        let open = Request::Open {
-            name: name.clone(),
-            flags: flags | OPEN_HERE,
-            vfs: vfs.clone(),
-        };
         let version = self.version();
         let mut bytes = version.to_le_bytes().to_vec();
-        open.encode(&mut bytes).map_err(std::io::Error::other)?;
-        bytes.extend_from_slice(self.incoming.rest());
+        if let Request::Open { name, flags, vfs } = request {
+            // With this flag the other node answers itself, whoever leads by then.
+            let open = Request::Open {
+                name: name.clone(),
+                flags: flags | OPEN_HERE,
+                vfs: vfs.clone(),
+            };
+            open.encode(&mut bytes).map_err(std::io::Error::other)?;
+            bytes.extend_from_slice(self.incoming.rest());
+        } else {
+            request.encode(&mut bytes).map_err(std::io::Error::other)?;
+        }
         let tls = self.gateway.tls.as_ref();
         let mut there = Box::pin(tls::connect(&leader.address, CONNECT_TIMEOUT, tls)).await?;
         admission::notice_death(&there)?;
@@ -91,11 +158,6 @@ impl ClientConnection {
             true => Ok(()),
             false => Err(std::io::Error::other("it refuses to answer for this node")),
         }
-    }
-
-    /// Passes bytes between the client and `there` until one of the two ends.
-    pub(super) async fn pass_bytes(&mut self, there: Stream) -> std::io::Result<()> {
-        future::or(copy(&self.stream, &there), copy(&there, &self.stream)).await
     }
 }
 

@@ -165,6 +165,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
         account,
         is_forwarded: parts.headers.contains_key(FORWARDED),
         address: caller.address,
+        has_created: Cell::default(),
     })
 }
 

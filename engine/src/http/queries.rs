@@ -198,8 +198,11 @@ async fn run_here(http: &Http, asked: &Asked, batch: &Batch) -> Result<Results, 
     match local {
         Some(results) => Ok(results),
         None => {
-            let sessions = &http.sessions;
-            sessions.run(asked.account, database, batch.clone()).await
+            let (sessions, batch) = (&http.sessions, batch.clone());
+            let has_created = &asked.has_created;
+            sessions
+                .run(asked.account, database, batch, has_created)
+                .await
         }
     }
 }
@@ -296,6 +299,7 @@ async fn respond(
         let status = cluster::status_of(http, database_of(parameters)).await;
         index = Some(status.map_or(0, |status| status.commit.0));
     }
+    let notice = asked.notice();
     let (form, meter) = (Form::of(parameters, batch.usage), batch.meter.clone());
     let mut answer = answers::respond(parameters.has("pretty"), |mut out| async move {
         out.raw("{\"results\":");
@@ -306,6 +310,10 @@ async fn respond(
         }
         if let Some(index) = index {
             out.display(format_args!(",\"raft_index\":{index}"));
+        }
+        if let Some(notice) = notice {
+            out.raw(",\"notice\":");
+            out.string(notice.as_bytes()).await;
         }
         out.raw("}");
         out

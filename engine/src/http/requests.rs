@@ -1,5 +1,6 @@
 //! What a caller asks, and who answers it: this node or the leader.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -44,9 +45,19 @@ pub(super) struct Asked {
     pub(super) is_forwarded: bool,
     /// Where the connection comes from.
     pub(super) address: IpAddr,
+    /// Whether the request has created its database.
+    pub(super) has_created: Cell<bool>,
 }
 
 impl Asked {
+    /// Reports a database that was created under a name which may be mistyped. rqlite's clients use
+    /// the default database, and never get a notice.
+    pub(super) fn notice(&self) -> Option<String> {
+        let database = database_of(&self.parameters);
+        (self.has_created.get() && database != DATABASE)
+            .then(|| format!("created the new database {database}"))
+    }
+
     /// Logs and counts the error if it is a denied permission.
     pub(super) fn report_denial(&self, http: &Http, error: &Error) {
         let users = http.node.shards.users();

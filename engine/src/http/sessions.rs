@@ -149,12 +149,8 @@ pub(super) struct Dedicated<'a> {
 impl Dedicated<'_> {
     /// Opens the database, and creates it if the account may.
     pub(super) async fn open(&self) -> Result<()> {
-        let create = self
-            .busy
-            .sessions
-            .may_create(self.account, self.busy.database)?;
-        let database = self.busy.database.to_owned();
-        self.ask(Request::Open { database, create }).await.map(drop)
+        let owner = (self.account, self.busy.database);
+        self.busy.sessions.open(owner, self.id).await.map(drop)
     }
 
     pub(super) async fn ask(&self, request: Request) -> Result<Reply> {
@@ -216,12 +212,31 @@ impl Sessions {
         }
     }
 
-    /// Runs statements at this node, if it leads the shard of the database.
+    /// Opens a database in a new session. Returns whether that has created it.
+    async fn open(&self, owner @ (account, name): (Account, &str), id: SessionId) -> Result<bool> {
+        let may_create = self.may_create(account, name)?;
+        let open = |create| {
+            let database = name.to_owned();
+            self.ask(owner, id, Request::Open { database, create })
+        };
+        match open(false).await {
+            Err(error) if may_create && error.code() == ffi::SQLITE_NOTFOUND => {
+                open(true).await?;
+                info!("an HTTP request created the new database {name:?}");
+                Ok(true)
+            }
+            opened => opened.map(|_| false),
+        }
+    }
+
+    /// Runs statements at this node, if it leads the shard of the database. Sets `has_created` if
+    /// the database did not exist.
     pub(super) async fn run(
         &self,
         account: Account,
         database: &str,
         batch: Batch,
+        has_created: &Cell<bool>,
     ) -> Result<Results> {
         let key = (account, database.to_owned());
         let pool = Rc::clone(self.pools.borrow_mut().entry(key).or_default());
@@ -234,13 +249,8 @@ impl Sessions {
                 pool: Some(Rc::clone(&pool)),
                 id: Some(id),
             };
-            if known.is_none() {
-                let create = self.may_create(account, database)?;
-                let open = Request::Open {
-                    database: database.to_owned(),
-                    create,
-                };
-                self.ask((account, database), id, open).await?;
+            if known.is_none() && Box::pin(self.open((account, database), id)).await? {
+                has_created.set(true);
             }
             let work = Work::Batch(batch.clone());
             match self.ask((account, database), id, Request::Sql(work)).await {

@@ -137,6 +137,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
         account: write.client.0,
         address: write.client.1,
         is_forwarded: false,
+        has_created: false.into(),
     };
     let (parts, ()) = request.into_parts();
     let request = Forwardable { parts, body };

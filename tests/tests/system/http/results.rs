@@ -137,3 +137,27 @@ fn the_limit_counts_the_size_of_values_and_its_error_gives_usable_advice() {
         assert_eq!(values(&address, "SELECT count(*) FROM t"), json!([[rows]]));
     }
 }
+
+#[test]
+fn a_request_that_creates_a_named_database_gets_a_notice() {
+    let (_directory, nodes) = three_nodes();
+    let (leader, follower) = leader_and_follower(&nodes);
+    let notice = |path: &str| {
+        let answer = ask(&follower, "POST", path, r#"["SELECT 1"]"#);
+        assert_eq!(answer.status, 200, "{path}: {answer:?}");
+        answer.json()["notice"].clone()
+    };
+    for (path, name) in [("query?level=none&", "a"), ("execute?pretty&", "b")] {
+        let path = format!("/db/{path}database={name}");
+        let created = format!("created the new database {name}");
+        assert_eq!(notice(&path), created);
+        assert!(notice(&path).is_null());
+    }
+    assert!(
+        nodes
+            .words(leader)
+            .contains("created the new database \"a\"")
+    );
+    // rqlite's clients name no database, and get only rqlite's fields.
+    assert!(notice("/db/query").is_null());
+}

@@ -504,8 +504,7 @@ impl SqlSession {
         let defers_drops = self.apply_foreign_keys()?;
         self.admit(statement)?;
         if statement.special().is_some() {
-            statement.bind(parameters)?;
-            return Ok(Some(self.step_special(statement)?));
+            return Ok(Some(self.step_special(statement, parameters)?));
         }
         // Binding can move the run off the core, and so can the recompilation that some bindings
         // cause. Both have to be over before it returns there for the snapshots of a query.
@@ -529,7 +528,7 @@ impl SqlSession {
         }
         let times_renewed = statement.times_renewed();
         let (watch, is_costly) = (&self.stopper.watch, statement.is_costly());
-        let step = || self.step(statement);
+        let step = || self.step_past_drop_count(statement);
         let stepped = watch.first_step(&self.connection, is_costly, takes_snapshots, step);
         self.after_rebuild_step(statement, parent, was_open, stepped.is_ok());
         // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.

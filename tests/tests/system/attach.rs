@@ -291,3 +291,32 @@ fn a_long_transaction_over_two_databases_leaves_the_core_and_commits_as_a_whole(
     assert_eq!(scene::integer(&mut neighbour, count), 2);
     assert_whole_everywhere(&mut cluster);
 }
+
+/// The node could neither track a schema whose name is not UTF-8, nor check its permissions.
+#[test]
+fn a_schema_name_is_always_text() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let node = ringlite::Node::builder(directory.path()).start().unwrap();
+    let [database, _other] = DATABASES.map(|name| node.database(name).unwrap());
+    let attach = |alias: &str, values: &[Value]| {
+        database.execute(&format!("ATTACH 'right' AS {alias}"), values)
+    };
+    for (alias, values) in [
+        ("CAST(x'ff' AS TEXT)", vec![]),
+        ("x'ff'", vec![]),
+        (r#"'"\ud800"' ->> '$'"#, vec![]),
+        ("?", vec![Value::Blob(vec![0xff])]),
+    ] {
+        let error = attach(alias, &values).unwrap_err();
+        assert!(
+            error.to_string().contains("schema name"),
+            "{alias}: {error}"
+        );
+    }
+    for alias in ["o", "'o' KEY ''", "/* as */ [o]; -- as"] {
+        attach(alias, &[]).unwrap();
+        database.execute("DETACH o", ()).unwrap();
+    }
+    attach("?", &[Value::Text("ä".into())]).unwrap();
+    database.execute("DETACH ä", ()).unwrap();
+}

@@ -230,3 +230,16 @@ fn a_drop_keeps_the_count_of_deferred_violations() {
     assert!(error.is_constraint_violation(), "{error}");
     assert_eq!(children(&node.database("app").unwrap()), 2);
 }
+
+/// With `count_changes`, SQLite returns a row after it has emptied a parent and before it drops it.
+#[test]
+fn a_drop_that_counts_its_changes_is_completed() {
+    let (_directory, node) = start();
+    for script in ["BEGIN; DROP TABLE p; COMMIT", "DROP TABLE p"] {
+        let database = family(&node, "app", "ON DELETE CASCADE");
+        database.execute("PRAGMA count_changes = ON", ()).unwrap();
+        database.execute(script, ()).unwrap();
+        let tables = number(&database, "SELECT count(*) FROM sqlite_schema");
+        assert_eq!([tables, children(&database)], [1, 0], "{script}");
+    }
+}

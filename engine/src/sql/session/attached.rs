@@ -1,16 +1,22 @@
 //! What a session attaches and detaches, and snapshots of all that it has.
 
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, Error};
+use ringlite_replica::{DatabaseId, Error, rows::Value};
 use rusqlite::ffi;
 
 use super::super::joint_commit::{SessionDatabase, schemas};
 use super::super::statement::{Special, Statement, Step};
 use super::SqlSession;
+use crate::client::tokens::tokens;
 
 impl SqlSession {
     /// Attaches or detaches a database, or asks for the end of the session's own one.
-    pub(super) fn step_special(&self, statement: &mut Statement) -> Result<Step, Error> {
+    pub(super) fn step_special(
+        &self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Step, Error> {
+        statement.bind(parameters)?;
         let (what, name) = match statement.special() {
             Some(Special::DeleteDatabase) => return self.ask_deletion().map(|()| Step::Done),
             Some(Special::AdoptVirtualTable(value)) => {
@@ -33,6 +39,7 @@ impl SqlSession {
                 access.check_any(&name)?;
             }
             self.require_attachable(&name)?;
+            require_plain_schema_name(&statement.text().unwrap_or_default(), parameters)?;
         }
         let before = self.databases();
         // The answer depends on it as before.
@@ -128,4 +135,17 @@ impl SqlSession {
         }
         Ok(false)
     }
+}
+
+/// An expression or a BLOB could give an attached database a schema name that is not UTF-8. The
+/// session could not find it by that name, and would check neither its locks nor its permissions.
+fn require_plain_schema_name(attach: &str, parameters: &[Value]) -> Result<(), Error> {
+    let mut rest = tokens(attach).skip_while(|token| !token.eq_ignore_ascii_case("AS"));
+    let is_last = |next: &str| next == ";" || next.eq_ignore_ascii_case("KEY");
+    let is_one_token = rest.nth(2).is_none_or(is_last);
+    if is_one_token && !parameters.iter().any(|at| matches!(at, Value::Blob(_))) {
+        return Ok(());
+    }
+    let what = "the schema name of an ATTACH must be a name, a string or a TEXT parameter";
+    Err(Error::misuse(ffi::SQLITE_ERROR, what))
 }

@@ -36,8 +36,7 @@ impl SqlSession {
     /// Runs a statement of the node's own.
     pub(super) fn run_own(&self, sql: &str) -> Result<(), Error> {
         let (statement, _) = Statement::prepare_as(Call::Own, &self.connection, sql)?;
-        statement.ok_or_else(empty_statement)?.step()?;
-        Ok(())
+        run_to_end(statement)
     }
 
     /// The rows of a statement of the node's own. Values other than TEXT and INTEGER are empty.
@@ -55,4 +54,11 @@ impl SqlSession {
         }
         Ok(rows)
     }
+}
+
+/// Runs a statement and discards its rows. With `count_changes`, even a DROP returns one.
+pub(super) fn run_to_end(statement: Option<Statement>) -> Result<(), Error> {
+    let mut statement = statement.ok_or_else(empty_statement)?;
+    while statement.step()? == Step::Row {}
+    Ok(())
 }

@@ -19,10 +19,11 @@ use rusqlite::hooks::TransactionOperation;
 
 use super::super::access::Needs;
 use super::super::authorizer;
-use super::super::statement::{Control, Statement};
+use super::super::statement::{Control, Statement, Step};
 use super::super::subject::{Subject, TableName};
 use super::super::verb::Verb;
-use super::{SqlSession, empty_statement};
+use super::SqlSession;
+use super::own::run_to_end;
 use crate::users::Rights;
 
 const FOREIGN_KEYS: DbConfig = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
@@ -109,6 +110,17 @@ impl SqlSession {
                 Statement::prepare(&self.connection, sql)
             }
             compiled => compiled,
+        }
+    }
+
+    /// The first step of a statement. With `count_changes`, a DROP returns a row when it has
+    /// emptied a parent table. A reset then would commit the deletion and keep the table.
+    pub(super) fn step_past_drop_count(&self, statement: &mut Statement) -> Result<Step, Error> {
+        let step = self.step(statement)?;
+        let is_drop = matches!(statement.subject(), Some(Subject::DropTable(_)));
+        match step == Step::Row && is_drop && !statement.explains() {
+            true => self.step(statement),
+            false => Ok(step),
         }
     }
 
@@ -240,7 +252,7 @@ impl SqlSession {
     /// Runs a statement with the permissions of the session.
     fn run_checked(&self, sql: &str) -> Result<(), Error> {
         let (statement, _) = Statement::prepare(&self.connection, sql)?;
-        statement.ok_or_else(empty_statement)?.step().map(drop)
+        run_to_end(statement)
     }
 
     /// The table that has taken a former name of a parent that was renamed before it was dropped.

@@ -12,7 +12,7 @@ use std::io::Write as _;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::StorageError;
 use super::direct_file::DirectFile;
@@ -28,6 +28,11 @@ const ZERO_SLICE_BYTES: u64 = 256 << 10;
 /// Old segments kept for being used again; what exceeds them is removed. The log is cut behind
 /// several at a time.
 const OLD_SEGMENTS_MAX: usize = 16;
+/// The limit while the log is busy. A segment that is removed then has to be replaced soon, and
+/// zero-filling the new one writes as many bytes as its records.
+const BUSY_OLD_SEGMENTS_MAX: usize = 64;
+/// The log counts as busy for this long after it has taken a segment.
+const BUSY_FOR: Duration = Duration::from_secs(60);
 /// Between the removals of two segments. A disk that is told of many free blocks at once, as by a
 /// file system that is mounted with `discard`, lets the log wait for a tenth of a second.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(10);
@@ -169,6 +174,8 @@ struct Reserve {
     made: Signal,
     /// Raised when it was taken.
     taken: Signal,
+    /// When the last one was taken.
+    taken_at: Cell<Instant>,
     /// How much of the next one is zeroed, and should be by now.
     zeroed: Cell<u64>,
     due: Cell<u64>,
@@ -188,6 +195,7 @@ impl SegmentReserve {
             ready: RefCell::default(),
             made: Signal::default(),
             taken: Signal::default(),
+            taken_at: Cell::new(Instant::now()),
             zeroed: Cell::new(0),
             due: Cell::new(0),
             wanted: Signal::default(),
@@ -233,6 +241,7 @@ impl SegmentReserve {
                 Some(Err(error)) if is_ahead && error.is_lack() => self.0.taken.raise(),
                 Some(ready) => {
                     self.0.due.set(0);
+                    self.0.taken_at.set(Instant::now());
                     self.0.taken.raise();
                     return ready;
                 }
@@ -262,7 +271,12 @@ impl Reserve {
     async fn remove_for_ever(self: Rc<Self>) {
         loop {
             let Some(number) = self.next_to_remove() else {
-                self.removes.wait().await;
+                if self.old.borrow().len() > OLD_SEGMENTS_MAX {
+                    // The surplus is removed once the log is no longer busy.
+                    executor::sleep(10 * REMOVAL_PAUSE).await;
+                } else {
+                    self.removes.wait().await;
+                }
                 continue;
             };
             let path = path_in(&self.directory, number);
@@ -279,7 +293,13 @@ impl Reserve {
     fn next_to_remove(&self) -> Option<u64> {
         let useless = self.useless.borrow_mut().pop_front();
         let mut old = self.old.borrow_mut();
-        let has_many = old.len() > OLD_SEGMENTS_MAX;
+        let is_busy = self.taken_at.get().elapsed() < BUSY_FOR;
+        let has_many = old.len()
+            > if is_busy {
+                BUSY_OLD_SEGMENTS_MAX
+            } else {
+                OLD_SEGMENTS_MAX
+            };
         useless.or_else(|| has_many.then(|| old.pop_back())?)
     }
 
@@ -370,6 +390,23 @@ mod tests {
         for errno in [Errno::MFILE, Errno::NOSPC] {
             assert!(take_after(errno).is_ok(), "{errno}");
         }
+    }
+
+    #[test]
+    fn a_busy_log_keeps_more_old_segments() {
+        executor::run_here(async {
+            let reserve = SegmentReserve::start(PathBuf::new(), 1, SEGMENT_BYTES).0;
+            let now = Instant::now();
+            for (taken_at, kept) in [
+                (now, BUSY_OLD_SEGMENTS_MAX),
+                (now.checked_sub(BUSY_FOR).unwrap(), OLD_SEGMENTS_MAX),
+            ] {
+                reserve.taken_at.set(taken_at);
+                reserve.old.replace((1..=100).collect());
+                while reserve.next_to_remove().is_some() {}
+                assert_eq!(reserve.old.take().len(), kept);
+            }
+        });
     }
 
     /// Nobody knows what such a disk has, whatever it says next.

@@ -245,12 +245,12 @@ fn zeros_are_written_as_the_log_is_used() {
 #[test]
 fn of_many_segments_that_are_cut_at_once_some_are_kept() {
     hundred(async |life| {
-        append_up_to(life, &mut 100, 400).await;
-        life.cut(400).await;
+        append_up_to(life, &mut 100, 1168).await;
+        life.cut(1168).await;
         let directory = life.log.directory();
-        // The one with the base, which is the current one, two made ahead, and 16 old ones.
+        // The one with the base, which is the current one, two made ahead, and 64 old ones.
         for _ in 0..2000 {
-            if std::fs::read_dir(directory).unwrap().count() <= 19 {
+            if std::fs::read_dir(directory).unwrap().count() <= 67 {
                 return;
             }
             executor::sleep(Duration::from_millis(1)).await;

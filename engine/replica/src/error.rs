@@ -4,6 +4,18 @@ use crate::config::NodeAddress;
 
 /// The error of a statement or another request to a node.
 ///
+/// ```
+/// # use ringlite_replica as ringlite;
+/// fn advice(error: &ringlite::Error) -> &'static str {
+///     match error {
+///         ringlite::Error::OutcomeUnknown => "check whether the write was committed",
+///         _ if error.is_retryable() => "run the transaction again",
+///         _ if error.is_unique_violation() => "choose another key",
+///         _ => "report the error",
+///     }
+/// }
+/// ```
+///
 /// An error which means that nothing was executed, such as [`Error::NotLeader`] or [`Error::Busy`],
 /// applies to the whole request, so the request can be retried: see [`Error::is_retryable`]. A
 /// script that has already committed something returns the error of the failed statement instead,

@@ -171,7 +171,7 @@ impl Node {
         self.remote.drop_database(name)
     }
 
-    /// Lists the databases that this node has applied.
+    /// Lists the databases that this node has applied, sorted by name.
     ///
     /// # Errors
     /// [`Error::Stopped`].

@@ -183,8 +183,9 @@ pub(crate) struct ServeArgs {
     idle_transaction_timeout: humantime::Duration,
     /// Maximum time that a read transaction may block a checkpoint
     ///
-    /// Applies only when the WAL has outgrown --wal-size. Also the maximum time that a client may
-    /// take to receive each MiB of a response or backup.
+    /// Applies once the WAL has reached --wal-size; at four times that size, such reads are aborted
+    /// sooner. Also the maximum time that a client may take to receive each MiB of a response or
+    /// backup.
     #[arg(long, value_name = "TIME", default_value = "30s", help_heading = LIMITS)]
     #[arg(alias = "read-time")]
     read_timeout: humantime::Duration,

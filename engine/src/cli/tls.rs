@@ -21,9 +21,8 @@ pub(super) struct TlsArgs {
     /// Private key for --tls-cert
     #[arg(long, global = true, value_name = "FILE", env = "RINGLITE_TLS_KEY", help_heading = TLS)]
     tls_key: Option<PathBuf>,
-    /// Authenticate as this user
-    ///
-    /// The password comes from --password-file, RINGLITE_PASSWORD or a prompt, in that order.
+    /// Authenticate as this user, with the password from --password-file, RINGLITE_PASSWORD or a
+    /// prompt
     #[arg(id = "log_in_as", long = "user", global = true, value_name = "NAME")]
     #[arg(env = "RINGLITE_USER", requires = "tls_ca", help_heading = TLS)]
     user: Option<String>,

@@ -336,6 +336,7 @@ mod tests {
             (defaults.db.as_str(), defaults.format, defaults.sql),
             ("main.db", None, Vec::new())
         );
-        assert!(Arguments::try_parse_from(["shell"]).is_err());
+        let local = Arguments::parse_from(["shell"]).shell;
+        assert_eq!(local.nodes.addresses(), [crate::cli::LOCAL_ADDRESS]);
     }
 }

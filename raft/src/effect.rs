@@ -62,6 +62,14 @@ pub enum Input {
         /// Contiguous, from the requested index on.
         entries: Vec<Entry>,
     },
+    /// A follower could not use the entries that were sent to it from this index on. A leader sends
+    /// them again, without probing.
+    Resend {
+        /// The follower.
+        peer: NodeId,
+        /// The first entry that it has dropped.
+        from: LogIndex,
+    },
     /// The end of what [`Effect::SendSnapshot`] asked for.
     SnapshotSent {
         /// The peer.

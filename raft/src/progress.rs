@@ -103,6 +103,18 @@ impl Progress {
         self.in_flight_bytes = 0;
     }
 
+    /// The peer has dropped what was sent from `next` on. In probe mode its acceptance of the probe
+    /// has the same effect.
+    pub(crate) fn rewind(&mut self, next: LogIndex) {
+        if self.mode != Mode::Replicate || next <= self.match_index || next >= self.next {
+            return;
+        }
+        self.next = next;
+        self.staged.clear();
+        self.in_flight.retain(|sent| sent.last < next);
+        self.in_flight_bytes = self.in_flight.iter().map(|sent| sent.bytes).sum();
+    }
+
     /// The peer's log was damaged: it may hold nothing above `index`.
     pub(crate) fn forget_match_above(&mut self, index: LogIndex) {
         self.match_index = self.match_index.min(index);
@@ -251,6 +263,25 @@ mod tests {
             (progress.match_index, progress.next),
             (LogIndex(6), LogIndex(10))
         );
+        progress.check_invariants(LogIndex(10));
+    }
+
+    #[test]
+    fn a_rewind_frees_the_window_and_ignores_late_requests() {
+        let mut progress = Progress::new(MemberRole::Voter, LogIndex(10));
+        progress.accepted(LogIndex(4));
+        progress.sent(LogIndex(6), 100);
+        progress.sent(LogIndex(9), 50);
+        for ignored in [4, 10, 11] {
+            progress.rewind(LogIndex(ignored));
+            assert_eq!(progress.next, LogIndex(10));
+        }
+        progress.rewind(LogIndex(8));
+        assert_eq!(
+            (progress.mode, progress.next),
+            (Mode::Replicate, LogIndex(8))
+        );
+        assert!(progress.has_room(101) && !progress.has_room(100));
         progress.check_invariants(LogIndex(10));
     }
 

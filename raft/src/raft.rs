@@ -193,6 +193,11 @@ impl Raft {
             Input::Retire => self.retire(),
             Input::Cut { up_to } => self.cut(up_to),
             Input::EntriesRead { peer, entries } => self.entries_read(peer, entries),
+            Input::Resend { peer, from } => {
+                if let Some(progress) = self.peers.get_mut(&peer) {
+                    progress.rewind(from);
+                }
+            }
             Input::SnapshotSent { peer, result } => self.snapshot_sent(peer, result),
             Input::Installed {
                 base,

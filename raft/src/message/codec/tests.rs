@@ -32,10 +32,10 @@ fn append(term: Term) -> Message {
 /// One message of each kind, with numbers that show their byte order.
 fn one_of_each() -> Vec<Message> {
     let term = Term(0x0102);
-    let last = EntryId {
-        term: Term(0x0101),
-        index: LogIndex(0x0304),
-    };
+    let id = |term, index| EntryId { term, index };
+    let last = id(Term(0x0101), LogIndex(0x0304));
+    let commit = id(Term(0x07), LogIndex(0x0f));
+    let body = Bytes::from_static(b"opaque");
     let conflict = Conflict {
         index: LogIndex(9),
         term: Term(4),
@@ -89,17 +89,8 @@ fn one_of_each() -> Vec<Message> {
             },
         },
         Message::TimeoutNow { term },
-        Message::Removed {
-            term,
-            commit: EntryId {
-                term: Term(0x07),
-                index: LogIndex(0x0f),
-            },
-        },
-        Message::Application {
-            term,
-            body: Bytes::from_static(b"opaque"),
-        },
+        Message::Removed { term, commit },
+        Message::Application { term, body },
     ]
 }
 

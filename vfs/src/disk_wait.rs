@@ -103,6 +103,15 @@ pub(crate) fn read_here(file: &File, offset: u64, into: &mut [u8]) -> io::Result
     read_waiting(file, offset, into, 0)
 }
 
+/// Fills `into` from the page cache, without waiting. `None` if the file system cannot do that.
+pub(crate) fn read_if_cached(file: &File, offset: u64, into: &mut [u8]) -> Option<bool> {
+    match read_cached(file, offset, into, &mut 0) {
+        Ok(Cached::Whole) => Some(true),
+        Ok(Cached::Missing) | Err(_) => Some(false),
+        Ok(Cached::Unknown) => None,
+    }
+}
+
 /// What the page cache has given.
 enum Cached {
     /// Everything up to the end of the buffer or of the file.

@@ -66,6 +66,7 @@ macro_rules! mutation {
 mod apply;
 mod aside;
 mod backfill;
+mod base_page;
 mod capture;
 mod connection;
 mod creation;
@@ -108,6 +109,7 @@ mod wal_index;
 
 pub use aside::spawn_aside;
 pub use backfill::Backfill;
+pub use base_page::Reach;
 pub use capture::Capture;
 pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, read_position, schema_database,

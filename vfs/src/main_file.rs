@@ -6,11 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::base_page::Reach;
 use crate::creation::page_size_of;
 use crate::disk_wait;
 use crate::error::VfsError;
 use crate::lock;
-use crate::page::{PageNumber, PageSize};
+use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::{PagePool, PooledPage};
 use crate::page_sums::PageSums;
 use crate::sync::Mutex;
@@ -126,6 +127,29 @@ impl MainFile {
                 offset,
             }),
         }
+    }
+
+    /// A page that may be corrupt, if it is within reach.
+    pub(crate) fn unchecked_page(&self, number: PageNumber, reach: Reach) -> Option<Page> {
+        let key = (self.number, number);
+        if let Some(pooled) = self.pool.find(key, self.page_size) {
+            return Some(Page::from(pooled.content()));
+        }
+        if reach == Reach::RecentlyRead && !self.pool.was_read_recently(key) {
+            return None;
+        }
+        let (offset, mut is_read) = (self.offset_of(number), false);
+        let page = Page::build(self.page_size, |into| {
+            let cached = match reach {
+                Reach::Disk => None,
+                _ => disk_wait::read_if_cached(&self.file, offset, into),
+            };
+            // Where the file system cannot tell, a recently read page is taken to be cached.
+            is_read = cached.unwrap_or_else(|| {
+                reach != Reach::Cached && disk_wait::read_here(&self.file, offset, into).is_ok()
+            });
+        });
+        is_read.then_some(page)
     }
 
     /// Writes one page and its checksum into the page cache.

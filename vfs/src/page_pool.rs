@@ -9,6 +9,7 @@
 //! backfill replaced it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::lock;
 use crate::page::{PageNumber, PageSize};
@@ -16,6 +17,10 @@ use crate::sync::Mutex;
 
 /// SQLite may read so many bytes beyond a page whose content is damaged (`unixFetch`).
 const BEYOND: usize = 256;
+/// How many reads are remembered: 128 MiB of default pages.
+const RECENT_PAGES: usize = 1 << 15;
+/// The multiplier of Fibonacci hashing.
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A page as a file had it, and [`BEYOND`] zeros. While two have it, nobody changes it.
 #[derive(Clone)]
@@ -74,6 +79,8 @@ pub(crate) struct PagePool {
     /// What they take together, if all databases have pages of one size.
     bytes_max: usize,
     places: Box<[Mutex<Place>]>,
+    /// Hashes of the pages that were read last, which the kernel probably still caches.
+    recently_read: Box<[AtomicU32]>,
 }
 
 impl PagePool {
@@ -85,14 +92,35 @@ impl PagePool {
         PagePool {
             bytes_max,
             places: (0..places).map(|_| Mutex::default()).collect(),
+            recently_read: (0..RECENT_PAGES).map(|_| AtomicU32::new(0)).collect(),
         }
+    }
+
+    /// Where a read of a page is recorded, and as what.
+    fn recent_mark(&self, (file, number): (u64, PageNumber)) -> (&AtomicU32, u32) {
+        let hash = (file << 32 | u64::from(number.0)).wrapping_mul(GOLDEN_RATIO);
+        let slot = (hash >> (u64::BITS - RECENT_PAGES.ilog2())) as usize;
+        (&self.recently_read[slot], (hash >> 16) as u32 | 1)
+    }
+
+    /// Whether a page was among the last ones read, even if it has lost its place here.
+    pub(crate) fn was_read_recently(&self, page: (u64, PageNumber)) -> bool {
+        let (slot, mark) = self.recent_mark(page);
+        slot.load(Ordering::Relaxed) == mark
+    }
+
+    /// A page of a file, if it is here.
+    pub(crate) fn find(&self, page: (u64, PageNumber), size: PageSize) -> Option<PooledPage> {
+        let place = lock(self.place(page, size)?);
+        let (held, found) = place.holds.as_ref()?;
+        (*held == page).then(|| found.clone())
     }
 
     /// The place of a page; none if nothing is kept.
     fn place(&self, (file, number): (u64, PageNumber), size: PageSize) -> Option<&Mutex<Place>> {
         let places = (self.bytes_max / size.as_usize()).min(self.places.len());
         // Files begin at places that are far apart.
-        let begin = file.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let begin = file.wrapping_mul(GOLDEN_RATIO) >> 32;
         let place = (begin as usize).wrapping_add(number.0 as usize);
         self.places.get(place.checked_rem(places)?)
     }
@@ -120,6 +148,8 @@ impl PagePool {
         let reused = room.and_then(|mut room| room.is_free(size).then_some(room));
         let mut found = reused.unwrap_or_else(|| PooledPage::new(size));
         let count = read(found.unshared().unwrap_or_default())?;
+        let (slot, mark) = self.recent_mark(page);
+        slot.store(mark, Ordering::Relaxed);
         if let Some(place) = place.filter(|_| count == size.as_usize()) {
             let mut place = lock(place);
             if place.times_changed == times_changed {

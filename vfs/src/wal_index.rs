@@ -252,6 +252,29 @@ impl WalIndex {
         }
     }
 
+    /// The newest frame of a page up to the committed `max_frame`, as `walFindFrame` finds it.
+    pub(crate) fn find(&self, number: PageNumber, max_frame: u32) -> Option<u32> {
+        let mut last_frame = max_frame;
+        while last_frame > 0 {
+            let last = Place::of(last_frame);
+            last_frame -= last.index;
+            let region = self.region(last.region)?;
+            let numbers = page_numbers(last.region, &region);
+            let keys = (first_key(number)..).take(HASH_SLOTS);
+            let slots = keys.map(|key| region.slots[key % HASH_SLOTS].load(Ordering::Acquire));
+            let newest = slots
+                .map(u32::from)
+                .take_while(|index| *index != 0)
+                .filter(|index| *index <= last.index)
+                .filter(|index| numbers[*index as usize - 1].load(Ordering::Relaxed) == number.0)
+                .max();
+            if let Some(index) = newest {
+                return Some(last_frame + index);
+            }
+        }
+        None
+    }
+
     /// Forgets the frames above `frame`, which were committed and are taken back. The caller holds
     /// WRITE, and has published the header that ends there.
     pub(crate) fn forget_above(&self, frame: u32) {
@@ -269,6 +292,11 @@ impl WalIndex {
             clean_region(&region, place);
         }
     }
+}
+
+/// The slot at which the search for a page begins.
+fn first_key(number: PageNumber) -> usize {
+    number.0.wrapping_mul(HASH_FACTOR) as usize % HASH_SLOTS
 }
 
 /// `walIndexAppend` of SQLite.
@@ -292,7 +320,7 @@ fn append_one(region: &Region, place: Place, frame: u32, number: PageNumber) {
             },
         );
     }
-    let mut key = number.0.wrapping_mul(HASH_FACTOR) as usize % HASH_SLOTS;
+    let mut key = first_key(number);
     let mut probes = 0;
     while region.slots[key].load(Ordering::Relaxed) != 0 {
         key = (key + 1) % HASH_SLOTS;

@@ -2,6 +2,7 @@
 
 mod apply;
 mod backfill;
+mod base_page;
 mod callbacks;
 mod capture;
 mod committed_view;

@@ -1,0 +1,48 @@
+//! Single page images as of a commit, as bases for deltas.
+//!
+//! Whoever uses a base verifies the result, so this takes no locks against checkpoints and checks
+//! no page checksums. A base that is not at hand is simply missing.
+
+use crate::database::Database;
+use crate::frames::{Image, NewestFrame};
+use crate::header::CommitPoint;
+use crate::lock;
+use crate::page::{Page, PageNumber};
+
+/// Where a page that is not in memory is looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// In the kernel's page cache, if SQLite has read it recently. This never starts a disk read.
+    RecentlyRead,
+    /// In the kernel's page cache. A miss does not wait, but may start a read in the background.
+    Cached,
+    /// On the disk. This blocks.
+    Disk,
+}
+
+impl Database {
+    /// The image of a page as of the commit `at`, if it is within reach. It may be wrong if the
+    /// file is corrupt, or already holds later commits.
+    pub fn base_page(&self, at: &CommitPoint, number: PageNumber, reach: Reach) -> Option<Page> {
+        if !(1..=at.page_count()).contains(&number.0) {
+            return None;
+        }
+        let inner = &*self.inner;
+        // A commit from before a restart of the WAL is entirely in the file.
+        let resolved = lock(&inner.history).resolve(at);
+        let max_frame = resolved.map_or(0, |at| at.position.frame);
+        let epoch = inner.epoch();
+        if let Some(frame) = epoch.live.index.find(number, max_frame) {
+            let images = epoch.frames.images(&[NewestFrame { number, frame }]);
+            match images.ok().and_then(|mut images| images.pop()) {
+                Some((_, Image::InMemory(page))) => return Some(page),
+                _ if frame <= epoch.live.index.backfilled() => {}
+                Some((_, spilled)) if reach == Reach::Disk => {
+                    return spilled.load(inner.page_size).ok();
+                }
+                _ => return None,
+            }
+        }
+        inner.file.unchecked_page(number, reach)
+    }
+}

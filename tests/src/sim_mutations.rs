@@ -20,6 +20,24 @@ struct Mistake {
 
 const MISTAKES: &[Mistake] = &[
     Mistake {
+        what: "",
+        made_by: "",
+        bugs: &[
+            (
+                "DeltaNotVerified",
+                "an entry is rebuilt from a wrong base and logged",
+            ),
+            (
+                "DeltaOfAnotherTerm",
+                "the delta of a truncated entry is sent for its replacement",
+            ),
+            (
+                "WholePagesNeverSent",
+                "a follower that cannot expand a delta gets the same delta again",
+            ),
+        ],
+    },
+    Mistake {
         what: "a crash between two writes, of the term and of the vote, lets a node vote twice",
         made_by: "hashicorp/raft",
         bugs: &[

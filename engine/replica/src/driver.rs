@@ -42,7 +42,7 @@ use ringlite_raft::{Entry, IoId, Message, NodeId};
 use crate::databases::DatabaseId;
 use crate::interface::{Effect, Input};
 use crate::request::{Admin, BatchUse, Reply, Request, RequestId, Work};
-use crate::{Replica, Result};
+use crate::{Replica, Result, deltas};
 
 /// For how long a turn takes news, and for how long it takes requests, in µs; one of each at least.
 pub const STAGE_TIME_MAX_US: u64 = 5_000;
@@ -338,6 +338,7 @@ impl Driver {
 fn reported_commit(message: &Message) -> Option<u64> {
     match message {
         Message::Append { commit, .. } => Some(commit.0),
+        Message::Application { body, .. } => deltas::commit_of(body).map(|commit| commit.0),
         Message::Heartbeat { commit, .. } if commit.0 == 0 => Some(0),
         // Its commit index is capped at what this node has received.
         Message::Heartbeat {

@@ -14,6 +14,7 @@ use crate::config::NodeAddress;
 use crate::databases::DatabaseFile;
 use crate::databases::DatabaseId;
 use crate::databases::{Offer, SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::deltas::Bases;
 use crate::members::MemberStatus;
 use crate::members::member::Member;
 use crate::members::{ClusterSettings, Guidance};
@@ -116,6 +117,8 @@ pub enum Input {
         /// Their images, or why there are none, in words for its client.
         pages: Result<Vec<(PageNumber, Page)>, String>,
     },
+    /// [`Effect::ReadBases`] is done.
+    BasesRead(Bases),
     /// A database was opened by [`DatabaseEffect::Open`], [`DatabaseEffect::Create`] or
     /// [`DatabaseEffect::FinishRestore`].
     Opened {
@@ -262,6 +265,9 @@ pub enum Effect {
         /// Which, counted from 0.
         frames: Range<usize>,
     },
+    /// Fill in the missing base images of a delta, as far as their reader's reach goes; answered by
+    /// [`Input::BasesRead`], at the time that the reader needs.
+    ReadBases(Bases),
     /// Have SQL do something with its databases, before the next effect.
     Database(DatabaseEffect),
     /// Close a database and remove its file. No session is on it any more.
@@ -529,16 +535,16 @@ impl From<DatabaseEffect> for Effect {
     }
 }
 
-/// Where a replica stands.
+/// The status of one shard on a node.
 #[derive(Clone, Debug)]
 pub struct Status {
-    /// The node itself.
+    /// This node's id.
     pub id: NodeId,
-    /// Its role.
+    /// Its Raft role.
     pub role: Role,
     /// Its term.
     pub term: u64,
-    /// Who leads and serves, as far as this node knows.
+    /// The leader that serves requests, if this node knows one.
     pub leader: Option<NodeAddress>,
     /// The commit index.
     pub commit: LogIndex,
@@ -548,19 +554,19 @@ pub struct Status {
     pub last: LogIndex,
     /// The last index of its log that is on stable storage.
     pub durable: LogIndex,
-    /// What it may have acknowledged and does not hold, because its log was damaged: it is being
-    /// repaired from the leader, and until then it does not campaign and votes for no shorter log.
+    /// The last entry that it may have acknowledged and then lost to log corruption. Until the
+    /// leader has repaired it, the node neither campaigns nor votes for a shorter log.
     pub debt: Option<EntryId>,
-    /// This node leads and may answer linearizable reads without asking anybody, for now.
+    /// Whether this node is the leader and currently holds a lease for linearizable reads.
     pub lease: bool,
-    /// Whether the node was removed from the cluster: it serves nobody any more.
+    /// Whether the node was removed from the cluster, and no longer serves requests.
     pub removed: bool,
-    /// The members of the cluster by the newest configuration in the node's log.
+    /// The members in the newest configuration in the node's log.
     pub members: Vec<MemberStatus>,
     /// Whether that configuration is known to be committed.
     pub members_committed: bool,
-    /// The databases, by name.
+    /// The names of the databases.
     pub databases: Vec<String>,
-    /// Sessions with an open database.
+    /// The number of sessions with an open database.
     pub sessions: usize,
 }

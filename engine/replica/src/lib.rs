@@ -10,6 +10,7 @@
 //! | [`driver`] | what a turn takes, in which order and for how long; what waits for the disk |
 //! | `clients/` | sessions, who writes when, the gate, and how sessions end |
 //! | `databases/` | which databases there are, acts on them, restores, backfill, snapshots |
+//! | [`deltas`] | entries on the wire as differences to earlier page images |
 //! | `members/` | who is a member and in which role, who leads, whose disk has room |
 //! | `speculation.rs` | what this leader has committed by itself and Raft has not |
 //! | [`request`], [`payload`] | what clients ask; what is in an entry |
@@ -37,6 +38,7 @@ mod batch;
 mod clients;
 mod config;
 mod databases;
+pub mod deltas;
 pub mod driver;
 mod error;
 pub mod file_header;
@@ -68,6 +70,7 @@ pub use databases::{
     DIGESTS_WAITING_MAX, DatabaseFile, DatabaseId, DatabaseStatus, Offer, RESTORE_CHUNK_BYTES_MAX,
     SnapshotHead, SnapshotId, SnapshotOutcome,
 };
+use deltas::Deltas;
 pub use driver::{Driver, Step};
 pub use error::{CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, Result};
 pub use interface::{ClusterNews, DatabaseEffect, Effect, Input, Status};
@@ -101,6 +104,7 @@ pub struct Replica {
     speculation: Speculation,
     clients: Clients,
     databases: Databases,
+    deltas: Deltas,
     members: Members,
     log_window: LogWindow,
     effects: VecDeque<Effect>,
@@ -133,6 +137,7 @@ impl Replica {
             speculation: Speculation::default(),
             clients: Clients::default(),
             databases: Databases::new(base),
+            deltas: Deltas::default(),
             members: Members::default(),
             effects: VecDeque::new(),
         };
@@ -161,7 +166,7 @@ impl Replica {
     pub(crate) fn step(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),
-            Input::Receive { from, message } => self.raft.step(ToRaft::Receive { from, message }),
+            Input::Receive { from, message } => self.receive(from, message),
             Input::PeerConnected {
                 peer,
                 format_level_max,
@@ -183,6 +188,7 @@ impl Replica {
             Input::Captured { captures } => self.all_captured(captures),
             Input::Offered(offer) => self.offered(offer),
             Input::FramesRead { offer, pages } => self.frames_read(offer, pages),
+            Input::BasesRead(bases) => self.bases_read(bases),
             Input::RestoreFailed { restore } => self.restore_failed(restore),
             Input::RolledBack { database, to } => self.databases.rolled_back(database, to),
             Input::Opened {
@@ -201,6 +207,13 @@ impl Replica {
             Input::Flush => self.flush(),
             Input::Room { bytes } => self.raft.step(ToRaft::Room { bytes }),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
+            of_files => self.step_of_files(of_files),
+        }
+    }
+
+    /// Takes an input about checkpoints, snapshots or digests.
+    fn step_of_files(&mut self, input: Input) {
+        match input {
             Input::ManifestSaved => self.manifest_saved(),
             Input::WalPruned { database, pruned } => self.wal_pruned(database, pruned),
             Input::Backfilled {
@@ -226,6 +239,7 @@ impl Replica {
                 database,
                 index_min,
             } => self.ask_digest(id, database, index_min),
+            other => unreachable!("{other:?} is taken by `step`"),
         }
     }
 
@@ -235,7 +249,14 @@ impl Replica {
 
     /// The next thing to do, in order, and before the next input.
     pub(crate) fn next_effect(&mut self) -> Option<Effect> {
-        let mut effect = self.effects.pop_front()?;
+        let mut effect = match self.effects.pop_front()? {
+            // Not when it was queued: the bases of its entries have been read only since.
+            Effect::Send { to, message, after } => {
+                let message = self.with_deltas(to, message);
+                Effect::Send { to, message, after }
+            }
+            effect => effect,
+        };
         if let Effect::Run {
             request, may_write, ..
         } = &mut effect
@@ -403,6 +424,7 @@ impl Replica {
         self.expire_uploads();
         self.expire_snapshots();
         self.expire_digests();
+        self.expire_deltas();
         self.require_files();
         self.release_holds();
         self.drive_backfill();
@@ -457,6 +479,7 @@ impl Replica {
         let Some(last) = self.propose_all(parts) else {
             unreachable!("a leader takes proposals");
         };
+        self.request_bases(first, sealed.page_bytes);
         let mut ends = Positions::default();
         for (database, end) in &sealed.ends {
             self.databases.large.assert_no_pieces(*database);

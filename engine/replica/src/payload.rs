@@ -107,6 +107,16 @@ pub enum Section {
     DiscardAhead(DatabaseId),
 }
 
+impl Section {
+    /// Its pages, if it has any.
+    pub fn change(&self) -> Option<&DatabaseChange> {
+        match self {
+            Self::Pages(change) | Self::PagesAhead(change) => Some(change),
+            Self::Act(_) | Self::DiscardAhead(_) => None,
+        }
+    }
+}
+
 /// Why a payload cannot be read: a bug of ours or a newer version, as the checksums are right.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
@@ -206,10 +216,25 @@ pub fn encode_changes(changes: &[DatabaseChange], part_bytes: usize) -> Vec<(Ent
 /// Encodes pages that come ahead of the rest of their transactions, as the payload of an entry.
 /// From format level 2 on.
 pub fn encode_ahead(changes: &[DatabaseChange]) -> Bytes {
-    let mut out = BytesMut::with_capacity(first_part_capacity(changes, usize::MAX));
-    for change in changes {
+    encode_tagged(changes.iter().map(|change| (TAG_PAGES_AHEAD, change)))
+}
+
+/// Encodes the sections of pages that [`decode`] returned as the same bytes. Deltas rely on that,
+/// so a version that encodes a page differently receives only whole pages from this one.
+pub fn encode_pages(sections: &[Section]) -> Bytes {
+    encode_tagged(sections.iter().filter_map(|section| match section {
+        Section::Pages(change) => Some((TAG_PAGES, change)),
+        Section::PagesAhead(change) => Some((TAG_PAGES_AHEAD, change)),
+        Section::Act(_) | Section::DiscardAhead(_) => None,
+    }))
+}
+
+fn encode_tagged<'a>(changes: impl Iterator<Item = (u8, &'a DatabaseChange)> + Clone) -> Bytes {
+    let capacity = first_part_capacity(changes.clone().map(|(_, change)| change), usize::MAX);
+    let mut out = BytesMut::with_capacity(capacity);
+    for (tag, change) in changes {
         let mut section = open_pages(&mut out, change);
-        out[section.start] = TAG_PAGES_AHEAD;
+        out[section.start] = tag;
         for (number, page) in &change.pages {
             put_page(&mut out, *number, page);
             section.pages += 1;
@@ -228,13 +253,16 @@ pub fn encode_discard(database: DatabaseId) -> Bytes {
     out.freeze()
 }
 
-fn first_part_capacity(changes: &[DatabaseChange], part_bytes: usize) -> usize {
-    let pages: usize = changes
-        .iter()
-        .flat_map(|change| &change.pages)
-        .map(|(_, page)| page.len() + 16)
-        .sum();
-    (pages + changes.len() * 32).min(part_bytes.saturating_add(128 << 10))
+fn first_part_capacity<'a>(
+    changes: impl IntoIterator<Item = &'a DatabaseChange>,
+    part_bytes: usize,
+) -> usize {
+    let section_bytes = |change: &DatabaseChange| {
+        let pages = change.pages.iter().map(|(_, page)| page.len() + 16);
+        pages.sum::<usize>() + 32
+    };
+    let bytes: usize = changes.into_iter().map(section_bytes).sum();
+    bytes.min(part_bytes.saturating_add(128 << 10))
 }
 
 struct OpenSection {
@@ -420,10 +448,13 @@ fn decode_page(body: &mut &[u8]) -> Result<(PageNumber, Page), PayloadError> {
             if start > end || end > page_bytes {
                 return Err(PayloadError::BadField("zero run"));
             }
-            let mut page = vec![0; page_bytes];
-            page[..start].copy_from_slice(take(body, start, "a page")?);
-            page[end..].copy_from_slice(take(body, page_bytes - end, "a page")?);
-            Ok((number, Page::from(page.as_slice())))
+            let head = take(body, start, "a page")?;
+            let tail = take(body, page_bytes - end, "a page")?;
+            let page = Page::build(page_size, |page| {
+                page[..start].copy_from_slice(head);
+                page[end..].copy_from_slice(tail);
+            });
+            Ok((number, page))
         }
         _ => Err(PayloadError::BadField("image kind")),
     }

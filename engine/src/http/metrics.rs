@@ -3,6 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use ringlite_replica::Status;
+use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::Account;
 
 use super::Http;
@@ -46,10 +47,26 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     for (shard, hold) in (0..).zip(of_all(http, ShardCommand::LongestHold).await) {
         held.put(&[("shard", &of(shard))], hold.time().as_secs_f64());
     }
+    put_deltas(&mut metrics, &of_all(http, ShardCommand::DeltaCounts).await);
     put_databases(&mut metrics, http, account).await;
     put_process(&mut metrics, http).await;
     put_protection(&mut metrics, http).await;
     metrics
+}
+
+fn put_deltas(metrics: &mut Metrics, shards: &[DeltaCounts]) {
+    let mut put = |name, help, count: fn(&DeltaCounts) -> u64| {
+        let counter = metrics.begin(name, Kind::Counter, help);
+        for (shard, counts) in shards.iter().enumerate() {
+            counter.put(&[("shard", &of(shard))], count(counts) as f64);
+        }
+    };
+    let help = "Log entries that this node rebuilt from page deltas.";
+    put("ringlite_deltas_expanded_total", help, |it| it.expanded);
+    let help = "Page deltas that waited for a read from this node's disk.";
+    put("ringlite_deltas_cold_total", help, |it| it.cold);
+    let help = "Page deltas that the leader had to resend as whole pages.";
+    put("ringlite_deltas_failed_total", help, |it| it.failed);
 }
 
 /// Databases in which the account has no permission are added up, without their names.

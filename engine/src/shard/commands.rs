@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::{
     Error, FormatLevels, Input, Replica, Result, Status,
     request::{Request, RequestId, SessionId, SessionOptions},
@@ -39,6 +40,7 @@ pub(crate) enum ShardCommand {
     Stages(flume::Sender<Vec<StageTimes>>),
     LongWork(flume::Sender<Vec<LongWork>>),
     LongestHold(flume::Sender<Hold>),
+    DeltaCounts(flume::Sender<DeltaCounts>),
     FormatLevels(flume::Sender<FormatLevels>),
     Databases(flume::Sender<Vec<DatabaseEntry>>),
     /// Checks that a node which wants to join has file descriptors for this shard's databases.
@@ -94,6 +96,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::Stages(_)
             | ShardCommand::LongWork(_)
             | ShardCommand::LongestHold(_)
+            | ShardCommand::DeltaCounts(_)
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
             | ShardCommand::AwaitRestoreWrites(_)
@@ -124,6 +127,9 @@ impl Shard {
                 ShardCommand::Stages(reply) => drop(reply.send(self.stages())),
                 ShardCommand::LongWork(reply) => drop(reply.send(self.long_work())),
                 ShardCommand::LongestHold(reply) => drop(reply.send(executor::longest_hold())),
+                ShardCommand::DeltaCounts(reply) => {
+                    let _ = reply.send(self.with_replica(Replica::delta_counts));
+                }
                 ShardCommand::FormatLevels(reply) => {
                     drop(reply.send(self.with_replica(Replica::format_levels)));
                 }

@@ -6,6 +6,7 @@
 //! statement that runs long goes on on a worker thread.
 
 pub(crate) mod backup;
+mod bases;
 mod clock;
 pub(crate) mod commands;
 mod fetch;
@@ -541,6 +542,7 @@ impl Shard {
             } => self.run(request, work, may_write),
             Effect::StopRun { session, reason } => self.sql.borrow().stop(session, reason),
             Effect::ReadFrames { offer, frames } => self.read_frames(offer, frames),
+            Effect::ReadBases(bases) => self.read_bases(bases),
             Effect::Reply {
                 request,
                 reply,

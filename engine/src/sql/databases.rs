@@ -9,10 +9,13 @@ use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
     DatabaseEffect, DatabaseId, Error, Input,
+    deltas::Bases,
     payload::{DatabaseChange, RestoreId},
     request::Digest,
 };
-use ringlite_vfs::{Backfill, CommitPoint, Database, PageNumber, PageSize, PastState, VfsError};
+use ringlite_vfs::{
+    Backfill, CommitPoint, Database, PageNumber, PageSize, PastState, Reach, VfsError,
+};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::restore::RestoreFile;
@@ -310,6 +313,23 @@ impl Sql {
             .get(&change.database)
             .map(|database| database.apply_staged(staged, &change.pages, change.page_count))
             .transpose()
+    }
+
+    /// A function that fills in the missing bases of a delta, on this thread or another.
+    pub fn base_reader(&self, mut bases: Bases, reach: Reach) -> impl FnOnce() -> Bases + use<> {
+        let of_one = bases.pages.chunk_by(|a, b| a.database == b.database);
+        let databases = of_one.map(|pages| self.databases.get(&pages[0].database).cloned());
+        let databases: Vec<_> = databases.collect();
+        move || {
+            let of_one = bases.pages.chunk_by_mut(|a, b| a.database == b.database);
+            for (pages, database) in of_one.zip(databases) {
+                for page in pages.iter_mut().filter(|page| page.image.is_none()) {
+                    let database = database.as_ref();
+                    page.image = database.and_then(|it| it.base_page(&page.at, page.number, reach));
+                }
+            }
+            bases
+        }
     }
 
     /// Lets readers on other threads see what is committed, up to `to`.

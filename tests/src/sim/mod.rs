@@ -12,6 +12,7 @@
 
 mod adversary;
 mod atlas;
+mod bases;
 mod client;
 mod clock;
 mod cluster;

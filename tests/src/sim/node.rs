@@ -7,12 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringlite_raft::{Configuration, FormatLevel, HardState, LogIndex, MemberRole, Message, NodeId};
+use ringlite_replica::deltas::Bases;
 use ringlite_replica::member::Member;
 use ringlite_replica::request::{Reply, Request, RequestId, SessionId, SessionOptions};
 use ringlite_replica::{
     Config, Driver, Effect, Error, Input, NodeAddress, Replica, SnapshotHead, SnapshotOutcome, Step,
 };
 
+use super::bases::BaseFaults;
 use super::clock::Clock;
 use super::databases::Databases;
 use super::disk::{Disk, Held, SwitchEvent, Trouble};
@@ -46,7 +48,7 @@ pub(crate) struct Process {
     /// What has come in and was not read yet.
     pub(crate) inbox: VecDeque<Input>,
     readings: Vec<Reading>,
-    /// Frames of large transactions that are read by then.
+    /// Frames of large transactions and bases of deltas that are read by then.
     frames: Vec<(u64, Input)>,
     /// Then the files of a snapshot get their names.
     renames_at: Option<u64>,
@@ -174,6 +176,7 @@ pub(crate) struct Node {
     pub(crate) read_fails: bool,
     /// How many of a thousand reads fail of the file of a large transaction.
     pub(crate) frames_lost_per_mille: u64,
+    base_faults: BaseFaults,
     pub(crate) told: ToldLog,
     /// What the last start has found.
     pub(crate) found: HardState,
@@ -242,6 +245,7 @@ impl Node {
             file_fails: false,
             read_fails: false,
             frames_lost_per_mille: 0,
+            base_faults: BaseFaults::new(random.fork()),
             told: ToldLog::default(),
             found: HardState::default(),
             restarts_at: None,
@@ -337,6 +341,11 @@ impl Node {
         self.appended.clear();
         self.sent.clear();
         self.replies.clear();
+        if let Some(process) = &self.process {
+            let deltas = process.replica().delta_counts();
+            self.tally.add(Kind::DeltaExpanded, deltas.expanded);
+            self.tally.add(Kind::DeltaFailed, deltas.failed);
+        }
         self.process
             .take()
             .map(|process| process.pending)
@@ -594,6 +603,7 @@ impl Node {
     fn perform_on_files(&mut self, effect: Effect, now: u64) {
         let process = self.process.as_mut().expect("a running node");
         match effect {
+            Effect::ReadBases(bases) => self.read_bases(bases, now),
             Effect::InstallSnapshot { head } => {
                 assert!(!process.databases.is_filing(), "a file is being written");
                 self.disk.switch_to(&head);
@@ -637,6 +647,15 @@ impl Node {
                 }
             }
             _ => unreachable!("all others are performed above"),
+        }
+    }
+
+    fn read_bases(&mut self, bases: Bases, now: u64) {
+        let process = self.process.as_mut().expect("a running node");
+        let sql = &process.databases.sql;
+        match self.base_faults.read(sql, bases, &mut self.tally) {
+            (bases, None) => process.driver.answer(Input::BasesRead(bases)),
+            (bases, Some(delay)) => process.frames.push((now + delay, Input::BasesRead(bases))),
         }
     }
 

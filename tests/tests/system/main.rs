@@ -10,6 +10,7 @@ mod cluster_settings;
 mod concurrency;
 mod connections;
 mod damage;
+mod deltas;
 mod deployment;
 mod differential;
 mod discovery;

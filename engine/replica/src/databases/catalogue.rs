@@ -73,6 +73,19 @@ impl DatabaseState {
         }
     }
 
+    /// Its state after the applied entries.
+    pub(crate) fn applied(&self) -> Option<CommitPoint> {
+        self.committed
+    }
+
+    /// On a leader: its state after all entries of the log.
+    pub(crate) fn logged(&self) -> Option<CommitPoint> {
+        self.in_flight
+            .back()
+            .map(|(_, end)| *end)
+            .or(self.committed)
+    }
+
     pub(super) fn proposed(&mut self, index: LogIndex, end: CommitPoint) {
         self.in_flight.push_back((index, end));
     }

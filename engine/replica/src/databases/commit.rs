@@ -178,6 +178,12 @@ impl Replica {
         state.is_some_and(|state| !is_in_file(state)) && !self.databases.ended.contains(&database)
     }
 
+    /// The first applied entry of a transaction whose end is not applied yet.
+    pub(crate) fn first_unfinished(&self) -> Option<LogIndex> {
+        let ahead = self.databases.ahead.oldest();
+        ahead.into_iter().chain(self.databases.parts_first).min()
+    }
+
     /// Joins a part of a large transaction to the parts before it.
     fn add_part(&mut self, change: DatabaseChange) {
         match self.databases.parts.last_mut() {

@@ -44,7 +44,7 @@ impl Replica {
     }
 
     /// The highest level that a node understands; `None` if it is not connected.
-    fn format_level_max_of(&self, id: NodeId) -> Option<FormatLevel> {
+    pub(crate) fn format_level_max_of(&self, id: NodeId) -> Option<FormatLevel> {
         match id == self.raft.id() {
             true => Some(self.config.raft.format_level_max),
             false => self.members.format_levels_max.get(&id).copied(),

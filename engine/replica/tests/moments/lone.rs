@@ -9,11 +9,12 @@ use ringlite_raft::{
     AppendResult, Entry, EntryId, EntryKind, HardState, IoId, LogIndex, Message, NodeId,
     RestoredLog, Term,
 };
-use ringlite_vfs::{CommitPoint, PageSize, VfsOptions};
+use ringlite_vfs::{CommitPoint, Page, PageSize, Reach, VfsOptions};
 
 use ringlite::internals::sql::{
     Paused, Resumed, Returned, RunLimits, Sql, Started, TRANSACTION_BYTES_DEFAULT,
 };
+use ringlite_replica::deltas::{Bases, Reader};
 use ringlite_replica::driver::{STAGE_TIME_MAX_US, Step};
 use ringlite_replica::request::{
     MayWrite, Outcome, Ran, Reply, Request, RequestId, RowLimit, SessionId, SessionOptions, Source,
@@ -38,6 +39,13 @@ pub(super) struct Appended {
     pub(super) commit: LogIndex,
 }
 
+/// What goes wrong with the next bases that a follower reads.
+pub(super) enum BaseTrouble {
+    Corrupt,
+    /// They are not cached. The read from the disk ends up in [`Lone::cold_bases`].
+    Cold,
+}
+
 pub(super) struct Lone {
     driver: Driver,
     /// Whatever it takes takes so long that the rest is left for the next turn.
@@ -55,6 +63,10 @@ pub(super) struct Lone {
     pub(super) transactions: BTreeMap<RequestId, TransactionState>,
     pub(super) appends: Vec<Appended>,
     pub(super) sent: Vec<Message>,
+    /// The same with their receivers, until a test takes them.
+    outbox: Vec<(NodeId, Message)>,
+    pub(super) base_trouble: Option<BaseTrouble>,
+    pub(super) cold_bases: Option<Bases>,
     /// Connections to databases fail.
     pub(super) refuse_connections: bool,
     /// Snapshots that the replica sends, what it installs, and what it says of those that arrive.
@@ -132,6 +144,9 @@ impl Lone {
             syncs_slowly: false,
             synced: None,
             sent: Vec::new(),
+            outbox: Vec::new(),
+            base_trouble: None,
+            cold_bases: None,
             refuse_connections: false,
             newest_io: IoId(0),
             serial: 0,
@@ -221,7 +236,10 @@ impl Lone {
                 let before = self.replies.insert(request, reply);
                 assert!(before.is_none(), "a second answer");
             }
-            Effect::Send { message, .. } => self.sent.push(message),
+            Effect::Send { to, message, .. } => {
+                self.outbox.push((to, message.clone()));
+                self.sent.push(message);
+            }
             Effect::SaveHardState { io, .. } => self.newest_io = io,
             Effect::Append {
                 io,
@@ -290,6 +308,7 @@ impl Lone {
         match effect {
             Effect::Database(effect) => self.sql.perform(effect).unwrap(),
             Effect::ReadFrames { offer, frames } => Some(self.sql.read_frames(offer, frames)()),
+            Effect::ReadBases(bases) => self.read_bases(bases).map(Input::BasesRead),
             Effect::SaveManifest {
                 base, databases, ..
             } => {
@@ -334,6 +353,29 @@ impl Lone {
             }
             other => panic!("{other:?} is performed elsewhere"),
         }
+    }
+
+    fn read_bases(&mut self, bases: Bases) -> Option<Bases> {
+        let mut bases = self.sql.base_reader(bases, Reach::Disk)();
+        match (self.base_trouble.take(), bases.reader) {
+            (_, Reader::ColdFollower { .. }) => {
+                self.cold_bases = Some(bases);
+                return None;
+            }
+            (Some(BaseTrouble::Cold), _) => {
+                bases.pages.iter_mut().for_each(|page| page.image = None);
+            }
+            (Some(BaseTrouble::Corrupt), _) => {
+                bases.pages[0].image = Some(Page::build(PageSize::DEFAULT, |_| {}));
+            }
+            (None, _) => {}
+        }
+        Some(bases)
+    }
+
+    pub(super) fn take_sent_to(&mut self, node: u64) -> Vec<Message> {
+        let taken = self.outbox.extract_if(.., |(to, _)| to.0 == node);
+        taken.map(|(_, message)| message).collect()
     }
 
     /// From now on a run leaves the core at its first look at the clock.

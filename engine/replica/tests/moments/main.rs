@@ -2,6 +2,7 @@
 
 mod attach;
 mod databases;
+mod deltas;
 mod following;
 mod large;
 mod level;

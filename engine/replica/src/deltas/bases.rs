@@ -1,0 +1,80 @@
+//! Requests for base images, which the runtime fills in.
+
+use ringlite_raft::{EntryId, NodeId};
+use ringlite_vfs::{CommitPoint, Page, PageNumber, Reach};
+
+use crate::DatabaseId;
+
+/// The bases for the delta of one entry.
+#[derive(Clone, Debug)]
+pub struct Bases {
+    pub(super) entry: EntryId,
+    /// Who needs them.
+    pub reader: Reader,
+    /// By database and page number.
+    pub pages: Vec<BasePage>,
+    /// Set by the runtime after a disk read: whole pages would have arrived sooner.
+    pub is_link_faster: bool,
+}
+
+/// One page of a database as of a commit.
+#[derive(Clone, Debug)]
+pub struct BasePage {
+    /// The database.
+    pub database: DatabaseId,
+    /// The page.
+    pub number: PageNumber,
+    /// The commit.
+    pub at: CommitPoint,
+    /// Its image, once it has been found.
+    pub image: Option<Page>,
+}
+
+/// Who needs bases, which decides where the runtime looks for them and when it answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    /// A leader, to encode. Answered before the next effect.
+    Leader,
+    /// A follower, to expand. Answered before the next effect.
+    Follower,
+    /// A follower that lacks bases which are not cached. Answered when the disk has been read.
+    ColdFollower {
+        /// The sender of the delta.
+        leader: NodeId,
+        /// The length of the entry with whole pages.
+        whole_bytes: usize,
+    },
+}
+
+impl Reader {
+    /// How much effort a base is worth.
+    pub fn reach(self) -> Reach {
+        match self {
+            Self::Leader => Reach::RecentlyRead,
+            Self::Follower => Reach::Cached,
+            Self::ColdFollower { .. } => Reach::Disk,
+        }
+    }
+}
+
+impl Bases {
+    pub(super) fn new(entry: EntryId, reader: Reader, mut pages: Vec<BasePage>) -> Self {
+        pages.sort_unstable_by_key(|page| (page.database, page.number));
+        Self {
+            entry,
+            reader,
+            pages,
+            is_link_faster: false,
+        }
+    }
+
+    pub(super) fn image(&self, database: DatabaseId, number: PageNumber) -> Option<&Page> {
+        let key = |page: &BasePage| (page.database, page.number);
+        let place = self.pages.binary_search_by_key(&(database, number), key);
+        self.pages[place.ok()?].image.as_ref()
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.pages.iter().all(|page| page.image.is_some())
+    }
+}

@@ -1,0 +1,216 @@
+//! The delta of an entry: its payload, with each page described by [operations](super::operations).
+
+use bytes::Bytes;
+use ringlite_raft::LogIndex;
+use ringlite_vfs::{Page, PageNumber, PageSize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::fields::{DeltaError, put_number, require, take_bytes, take_number};
+use super::operations::{Dictionary, put_page, take_page};
+use crate::DatabaseId;
+use crate::payload::{self, DatabaseChange, Section};
+
+/// An entry with more bytes of pages has no delta, which bounds the work of one step.
+pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
+
+/// Encodes a payload against the images that `base` returns. `sections` must be the decoded
+/// payload. `None` unless it holds only pages, and some of them share bytes with a base.
+pub fn encode<'a>(
+    payload: &[u8],
+    sections: &[Section],
+    base: impl Fn(DatabaseId, PageNumber) -> Option<&'a Page>,
+) -> Option<Bytes> {
+    let mut out = Vec::with_capacity(512);
+    put_number(&mut out, payload.len() as u64);
+    out.extend_from_slice(&xxh3_64(payload).to_le_bytes());
+    put_number(&mut out, sections.len() as u64);
+    let mut operations = Vec::with_capacity(512);
+    let mut uses_any = false;
+    for section in sections {
+        let change = section.change()?;
+        let pages: Vec<&[u8]> = change.pages.iter().map(|(_, page)| &page[..]).collect();
+        let page_bytes = pages
+            .first()
+            .map_or(PageSize::MIN.as_usize(), |at| at.len());
+        let numbers = change.pages.iter().map(|(number, _)| *number);
+        let bases = sized(numbers.map(|at| base(change.database, at)), page_bytes);
+        let dictionary = Dictionary {
+            bases: &bases,
+            page_bytes,
+        };
+        let mut is_used = vec![false; pages.len()];
+        for (place, matches) in super::matching::find(&pages, dictionary).iter().enumerate() {
+            put_page(&mut operations, pages[place], matches);
+            for found in matches {
+                if let Some(shift) = found.shift {
+                    is_used[dictionary.locate(place, found.start, shift).0] = true;
+                    uses_any = true;
+                }
+            }
+        }
+        let is_ahead = matches!(section, Section::PagesAhead(_));
+        put_number(&mut out, change.database.0.0);
+        put_number(&mut out, change.page_count.into());
+        put_number(&mut out, flagged(page_bytes.ilog2().into(), is_ahead));
+        put_number(&mut out, pages.len() as u64);
+        let mut previous = 0;
+        for ((number, _), is_used) in change.pages.iter().zip(is_used) {
+            let gap = number.0.wrapping_sub(previous);
+            put_number(&mut out, flagged(gap.into(), is_used));
+            previous = number.0;
+        }
+    }
+    uses_any.then(|| [out, operations].concat().into())
+}
+
+/// The images of the right size. Any other is of no use as a base.
+fn sized<'a>(
+    images: impl Iterator<Item = Option<&'a Page>>,
+    page_bytes: usize,
+) -> Vec<Option<&'a [u8]>> {
+    let fitting = images.map(|image| image.filter(|image| image.len() == page_bytes));
+    fitting.map(|image| Some(&image?[..])).collect()
+}
+
+fn flagged(number: u64, flag: bool) -> u64 {
+    number << 1 | u64::from(flag)
+}
+
+fn take_flagged(from: &mut &[u8]) -> Result<(u32, bool), DeltaError> {
+    let both: u64 = take_number(from)?;
+    let number = u32::try_from(both >> 1).map_err(|_| DeltaError::Malformed)?;
+    Ok((number, both & 1 == 1))
+}
+
+/// The length of the payload that a delta expands to.
+pub(super) fn payload_bytes(mut delta: &[u8]) -> Result<usize, DeltaError> {
+    take_number::<u32>(&mut delta).map(|bytes| bytes as usize)
+}
+
+/// A delta that is parsed up to its operations.
+#[derive(Debug)]
+pub struct Delta<'a> {
+    payload_bytes: usize,
+    checksum: &'a [u8],
+    sections: Vec<SectionHeader>,
+    operations: &'a [u8],
+}
+
+#[derive(Debug)]
+struct SectionHeader {
+    database: DatabaseId,
+    page_count: u32,
+    page_size: PageSize,
+    is_ahead: bool,
+    /// Each with whether anything is copied from its base.
+    pages: Vec<(PageNumber, bool)>,
+}
+
+impl<'a> Delta<'a> {
+    /// # Errors
+    /// It is malformed, or would expand beyond the bound.
+    pub fn parse(mut delta: &'a [u8]) -> Result<Self, DeltaError> {
+        let from = &mut delta;
+        let payload_bytes = take_number(from)?;
+        let checksum = take_bytes(from, size_of::<u64>())?;
+        let mut bytes_left = PAGE_BYTES_MAX;
+        let mut sections = Vec::with_capacity(1);
+        for _ in 0..take_number::<u16>(from)? {
+            let database = DatabaseId(LogIndex(take_number(from)?));
+            let page_count = take_number(from)?;
+            let (size_bits, is_ahead) = take_flagged(from)?;
+            let page_size = PageSize::new(1_u32.checked_shl(size_bits).unwrap_or(0));
+            let page_size = page_size.map_err(|_| DeltaError::Malformed)?;
+            let count: usize = take_number(from)?;
+            require(count <= bytes_left / page_size.as_usize())?;
+            bytes_left -= count * page_size.as_usize();
+            let mut pages = Vec::with_capacity(count);
+            let mut number = 0_u32;
+            for _ in 0..count {
+                let (gap, is_used) = take_flagged(from)?;
+                number = number.wrapping_add(gap);
+                pages.push((PageNumber(number), is_used));
+            }
+            sections.push(SectionHeader {
+                database,
+                page_count,
+                page_size,
+                is_ahead,
+                pages,
+            });
+        }
+        Ok(Self {
+            payload_bytes,
+            checksum,
+            sections,
+            operations: delta,
+        })
+    }
+
+    /// The bases that [`Delta::expand`] needs.
+    pub fn bases(&self) -> impl Iterator<Item = (DatabaseId, PageNumber)> {
+        self.sections.iter().flat_map(|section| {
+            let used = section.pages.iter().filter(|(_, is_used)| *is_used);
+            used.map(|(number, _)| (section.database, *number))
+        })
+    }
+
+    /// Rebuilds the payload, and returns it with its sections.
+    ///
+    /// # Errors
+    /// The result would differ from the payload that was encoded.
+    pub fn expand<'b>(
+        &self,
+        base: impl Fn(DatabaseId, PageNumber) -> Option<&'b Page>,
+    ) -> Result<(Bytes, Vec<Section>), DeltaError> {
+        let mut operations = self.operations;
+        let sections = self.sections.iter();
+        let sections = sections.map(|section| section.expand(&mut operations, &base));
+        let sections = sections.collect::<Result<Vec<_>, _>>()?;
+        require(operations.is_empty())?;
+        let payload = payload::encode_pages(&sections);
+        let is_right =
+            payload.len() == self.payload_bytes && xxh3_64(&payload).to_le_bytes() == self.checksum;
+        match is_right || mutation!(DeltaNotVerified) {
+            true => Ok((payload, sections)),
+            false => Err(DeltaError::WrongBase),
+        }
+    }
+}
+
+impl SectionHeader {
+    fn expand<'b>(
+        &self,
+        operations: &mut &[u8],
+        base: impl Fn(DatabaseId, PageNumber) -> Option<&'b Page>,
+    ) -> Result<Section, DeltaError> {
+        let page_bytes = self.page_size.as_usize();
+        let wanted = self
+            .pages
+            .iter()
+            .map(|&(at, is_used)| is_used.then_some(at));
+        let bases = sized(wanted.map(|at| base(self.database, at?)), page_bytes);
+        let dictionary = Dictionary {
+            bases: &bases,
+            page_bytes,
+        };
+        let mut pages = Vec::with_capacity(self.pages.len());
+        for (place, (number, _)) in self.pages.iter().enumerate() {
+            let mut built = Ok(());
+            let page = Page::build(self.page_size, |page| {
+                built = take_page(operations, dictionary, place, page);
+            });
+            built?;
+            pages.push((*number, page));
+        }
+        let change = DatabaseChange {
+            database: self.database,
+            page_count: self.page_count,
+            pages,
+        };
+        Ok(match self.is_ahead {
+            true => Section::PagesAhead(change),
+            false => Section::Pages(change),
+        })
+    }
+}

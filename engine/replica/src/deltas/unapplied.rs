@@ -1,0 +1,77 @@
+//! The newest image of each page in the entries that a follower has logged but not yet applied.
+//! These take precedence over the databases as bases.
+
+use std::collections::BTreeMap;
+
+use ringlite_raft::{EntryId, EntryKind, LogIndex, Raft};
+use ringlite_vfs::{Page, PageNumber};
+
+use crate::DatabaseId;
+use crate::payload::{self, Section};
+
+/// Beyond so many bytes the older images are dropped, and their deltas fail.
+const BYTES_MAX: usize = 32 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Unapplied {
+    /// Each with the entry that it comes from.
+    pages: BTreeMap<(DatabaseId, PageNumber), (LogIndex, Page)>,
+    bytes: usize,
+    /// The last entry that was added.
+    last: Option<EntryId>,
+}
+
+impl Unapplied {
+    pub(super) fn image(&self, database: DatabaseId, number: PageNumber) -> Option<&Page> {
+        self.pages.get(&(database, number)).map(|(_, page)| page)
+    }
+
+    /// Brings the images to the state after the entry `up_to`, given that the databases hold
+    /// everything up to `visible`. Entries that arrived with whole pages are decoded only now.
+    pub(super) fn advance(&mut self, raft: &Raft, visible: LogIndex, up_to: LogIndex) {
+        let is_valid = |last: &EntryId| {
+            (visible..=up_to).contains(&last.index) && raft.entry_id(last.index) == Some(*last)
+        };
+        let done = match self.last.filter(is_valid) {
+            Some(last) => last.index,
+            // The log was truncated, or replaced by a snapshot, or all of this is applied.
+            None => {
+                *self = Self::default();
+                visible
+            }
+        };
+        let indexes = (done.0 + 1..=up_to.0).map(LogIndex);
+        for entry in indexes.filter_map(|index| raft.entry(index)) {
+            let sections = match entry.kind {
+                EntryKind::Data | EntryKind::DataPart => payload::decode(&entry.payload),
+                EntryKind::Noop | EntryKind::Configuration => Ok(Vec::new()),
+            };
+            self.add(entry.id(), sections.unwrap_or_default());
+        }
+    }
+
+    /// Adds the entry that follows the last one.
+    pub(super) fn add(&mut self, entry: EntryId, sections: Vec<Section>) {
+        if self.bytes > BYTES_MAX {
+            *self = Self::default();
+        }
+        self.last = Some(entry);
+        for section in sections {
+            let (Section::Pages(change) | Section::PagesAhead(change)) = section else {
+                continue;
+            };
+            for (number, page) in change.pages {
+                self.bytes += page.len();
+                let key = (change.database, number);
+                let replaced = self.pages.insert(key, (entry.index, page));
+                self.bytes -= replaced.map_or(0, |(_, page)| page.len());
+            }
+        }
+    }
+
+    /// Drops the images that the databases now hold.
+    pub(super) fn forget_up_to(&mut self, visible: LogIndex) {
+        let applied = self.pages.extract_if(.., |_, (index, _)| *index <= visible);
+        self.bytes -= applied.map(|(_, (_, page))| page.len()).sum::<usize>();
+    }
+}

@@ -1,0 +1,44 @@
+//! Page deltas: any bytes as a message and as a delta, and any pages through the codec and back.
+
+#![no_main]
+
+use bytes::Bytes;
+use libfuzzer_sys::fuzz_target;
+use ringlite_raft::{LogIndex, Message, Term};
+use ringlite_replica::DatabaseId;
+use ringlite_replica::deltas::{Delta, DeltaMessage, encode};
+use ringlite_replica::payload::{DatabaseChange, Section, encode_pages};
+use ringlite_vfs::{Page, PageNumber, PageSize};
+
+fuzz_target!(|data: &[u8]| {
+    let term = Term(1);
+    if let Ok(message) = DeltaMessage::decode(term, &Bytes::copy_from_slice(data))
+        && let Message::Application { body, .. } = message.encode(term)
+    {
+        assert_eq!(DeltaMessage::decode(term, &body), Ok(message));
+    }
+
+    // Page N of the input is the base of page N, and the new image of page N - 1.
+    let images: Vec<Page> = data.chunks(PageSize::MIN.as_usize()).map(padded).collect();
+    let base = |_, number: PageNumber| images.get(number.0 as usize);
+    if let Ok(delta) = Delta::parse(data) {
+        let _ = delta.expand(base);
+    }
+    let pages = (0..).map(PageNumber).zip(images.iter().skip(1).cloned());
+    let sections = [Section::Pages(DatabaseChange {
+        database: DatabaseId(LogIndex(1)),
+        page_count: 1,
+        pages: pages.take(1_000).collect(),
+    })];
+    let payload = encode_pages(&sections);
+    if let Some(delta) = encode(&payload, &sections, base) {
+        let expanded = Delta::parse(&delta).and_then(|delta| delta.expand(base));
+        assert_eq!(expanded, Ok((payload, sections.to_vec())));
+    }
+});
+
+fn padded(bytes: &[u8]) -> Page {
+    Page::build(PageSize::MIN, |page| {
+        page[..bytes.len()].copy_from_slice(bytes);
+    })
+}

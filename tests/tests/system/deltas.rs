@@ -1,0 +1,100 @@
+//! Page deltas between real nodes.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::process::Command;
+
+use ringlite::Client;
+use ringlite_tests::nodes::{Nodes, wait_until};
+use rustix::fs::{Advice, fadvise};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+
+/// Three nodes whose database has an indexed table, and the number of a follower.
+fn cluster(directory: &std::path::Path) -> (Nodes, Client, usize) {
+    let mut nodes = Nodes::start(PROGRAM, directory, &[]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    let mut client = nodes.leader();
+    client.open("main").unwrap();
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT UNIQUE, n INTEGER);
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000)
+        INSERT INTO t SELECT i, hex(randomblob(20)), 0 FROM n";
+    client.execute(schema, &[]).unwrap();
+    nodes.assert_identical("main");
+    let follower = (nodes.at(client.address()) + 1) % 3;
+    (nodes, client, follower)
+}
+
+fn metric(nodes: &Nodes, node: usize, name: &str) -> f64 {
+    let url = format!("http://{}/metrics", nodes.nodes[node].address);
+    wait_until(name, || {
+        let page = Command::new("curl").args(["-s", &url]).output().unwrap();
+        let page = String::from_utf8(page.stdout).unwrap();
+        let line = page.lines().find(|line| line.starts_with(name));
+        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+        value.ok_or(page)
+    })
+}
+
+/// Stops a node, which checkpoints, and restarts it after `change` had its database file.
+fn restart_with(nodes: &mut Nodes, node: usize, change: impl FnOnce(&File)) {
+    nodes.stop(node);
+    let path = nodes.nodes[node].data.join("shard-0/databases/main");
+    change(&File::options().read(true).write(true).open(path).unwrap());
+    nodes.restart(node);
+}
+
+#[test]
+fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (mut nodes, mut client, follower) = cluster(directory.path());
+    let insert = "INSERT INTO t (key, n) VALUES (hex(randomblob(20)), 0)";
+    let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
+    for _ in 0..300 {
+        client.execute(insert, &[]).unwrap();
+    }
+    nodes.assert_identical("main");
+    let after = metric(&nodes, follower, "ringlite_deltas_expanded_total");
+    assert_eq!(after - before, 300.0);
+    assert_eq!(
+        metric(&nodes, follower, "ringlite_deltas_failed_total"),
+        0.0
+    );
+
+    restart_with(&mut nodes, follower, |file| {
+        fadvise(file, 0, None, Advice::DontNeed).unwrap();
+    });
+    wait_until("a delta after the restart", || {
+        client.execute(insert, &[]).unwrap();
+        let expanded = metric(&nodes, follower, "ringlite_deltas_expanded_total");
+        (expanded > 20.0).then_some(()).ok_or(expanded.to_string())
+    });
+    nodes.assert_identical("main");
+}
+
+#[test]
+fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (mut nodes, mut client, follower) = cluster(directory.path());
+    let key = "f".repeat(40);
+    let mark = format!("UPDATE t SET key = '{key}', n = 2 WHERE id = 2500");
+    client.execute(&mark, &[]).unwrap();
+    nodes.assert_identical("main");
+    restart_with(&mut nodes, follower, |file| {
+        let mut bytes = vec![0; file.metadata().unwrap().len() as usize];
+        file.read_exact_at(&mut bytes, 0).unwrap();
+        let row = format!("{key}\x02");
+        let at = bytes.windows(row.len()).position(|it| it == row.as_bytes());
+        file.write_all_at(b"0", at.unwrap() as u64).unwrap();
+    });
+    client
+        .execute("UPDATE t SET n = 3 WHERE id = 2500", &[])
+        .unwrap();
+    wait_until("a failed delta", || {
+        let failed = metric(&nodes, follower, "ringlite_deltas_failed_total");
+        (failed == 1.0).then_some(()).ok_or(failed.to_string())
+    });
+    nodes.assert_identical("main");
+}

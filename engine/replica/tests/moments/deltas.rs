@@ -77,7 +77,7 @@ impl Pair {
                     whole += entries.len();
                 }
                 self.follower.turn([receive(1, message)]);
-                self.follower.turn([self.follower.persisted()]);
+                self.follower.persist();
             }
             for reply in replies {
                 self.leader.turn([receive(3, reply)]);
@@ -134,7 +134,7 @@ fn a_corrupt_base_costs_one_resend_with_appends_in_flight() {
     for message in pair.leader.take_sent_to(3) {
         pair.follower.turn([receive(1, message)]);
     }
-    pair.follower.turn([pair.follower.persisted()]);
+    pair.follower.persist();
     for reply in pair.follower.take_sent_to(1) {
         pair.leader.turn([receive(3, reply)]);
     }
@@ -174,7 +174,7 @@ fn deltas_pause_while_the_link_is_faster_than_the_disk() {
         let mut bases = pair.follower.cold_bases.take().unwrap();
         bases.is_link_faster = true;
         pair.follower.turn([Input::BasesRead(bases)]);
-        pair.follower.turn([pair.follower.persisted()]);
+        pair.follower.persist();
         pair.commit();
         assert_eq!(pair.exchange(), 0);
         pair.leader.wait(1);

@@ -373,6 +373,12 @@ impl Lone {
         Some(bases)
     }
 
+    /// The disk has everything, and the messages that waited for that leave.
+    pub(super) fn persist(&mut self) {
+        self.outbox.extend(self.driver.persisted(self.newest_io));
+        self.turn([]);
+    }
+
     pub(super) fn take_sent_to(&mut self, node: u64) -> Vec<Message> {
         let taken = self.outbox.extract_if(.., |(to, _)| to.0 == node);
         taken.map(|(_, message)| message).collect()

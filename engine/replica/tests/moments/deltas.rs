@@ -40,6 +40,7 @@ impl Pair {
             }));
         pair.leader.wait(1);
         pair.commit();
+        pair.exchange();
         pair.leader.wait(2);
         pair.exchange();
         assert_eq!(pair.follower.replica().status().applied, pair.leader.last());

@@ -5,7 +5,9 @@
 //! they do as soon as it no longer leads. Until then it answers 503, which means "not executed".
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt as _;
@@ -50,7 +52,16 @@ impl Shutdown {
         let (mut connection, closing) = (pin!(connection), self.closing.clone());
         let stops = async {
             // Nothing is sent: the channel closes.
-            let _ = closing.recv_async().await;
+            let (mut closed, mut is_registered) = (closing.recv_async(), false);
+            // This is polled several times for each request, and the channel takes a lock.
+            let _ = poll_fn(|context| {
+                match std::mem::replace(&mut is_registered, true) && self.serving.borrow().is_some()
+                {
+                    true => Poll::Pending,
+                    false => Pin::new(&mut closed).poll(context),
+                }
+            })
+            .await;
             if is_peer.get() {
                 executor::sleep(PEER_TIME_MAX).await;
             }

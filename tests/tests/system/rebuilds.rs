@@ -243,3 +243,40 @@ fn a_drop_that_counts_its_changes_is_completed() {
         assert_eq!([tables, children(&database)], [1, 0], "{script}");
     }
 }
+
+#[test]
+fn rebuilds_that_share_a_temporary_name_keep_their_children_apart() {
+    let (_directory, node) = start();
+    let rebuild = |table: &str| {
+        format!(
+            "ALTER TABLE {table} RENAME TO [Old]; CREATE TABLE {table} (id INTEGER PRIMARY KEY);
+             INSERT INTO {table} SELECT id FROM old; DROP TABLE old"
+        )
+    };
+    let [p, q, lone] = ["p", "q", "lone"].map(rebuild);
+    let drop_q = "ALTER TABLE q RENAME TO old; DROP TABLE old";
+    // The former name belongs to an unrelated table here.
+    let replace =
+        "ALTER TABLE p RENAME TO r; CREATE TABLE p (x); CREATE TABLE new (id PRIMARY KEY);
+        INSERT INTO new SELECT id FROM r; DROP TABLE r; ALTER TABLE new RENAME TO r";
+    let state = "SELECT (SELECT count(*) || `table` FROM c, pragma_foreign_key_list('c'))
+        || (SELECT count(*) || ifnull(`table`, '') FROM d, pragma_foreign_key_list('d'))";
+    let cases = [
+        (format!("{p}; {q}"), "2p1q"),
+        (format!("{p}; {lone}; {q}; {p}"), "2p1q"),
+        (format!("{p}; SAVEPOINT s; {q}; ROLLBACK TO s; {q}"), "2p1q"),
+        (format!("{p}; {drop_q}"), "2p0"),
+        (replace.to_owned(), "2r1q"),
+    ];
+    for (number, (script, expected)) in cases.into_iter().enumerate() {
+        let database = family(&node, &format!("app{number}"), "ON DELETE CASCADE");
+        let script = format!(
+            "CREATE TABLE q (id INTEGER PRIMARY KEY); INSERT INTO q VALUES (7);
+             CREATE TABLE d (q REFERENCES q ON DELETE CASCADE); INSERT INTO d VALUES (7);
+             CREATE TABLE lone (id INTEGER PRIMARY KEY); BEGIN; {script}; COMMIT"
+        );
+        database.execute(&script, ()).unwrap();
+        let found = database.query(state, ()).unwrap().into_values();
+        assert_eq!(found, [[Value::Text(expected.into())]], "{script}");
+    }
+}

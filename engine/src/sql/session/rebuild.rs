@@ -9,6 +9,9 @@
 //! a temporary table, which rollbacks and savepoints remove together with the DROP. If no table has
 //! taken its name by the commit, a stand-in with those keys is created and dropped with foreign
 //! keys on, so that SQLite performs the actions and checks.
+//!
+//! Other tools rename the old table first, and the foreign keys follow it. They are redirected to
+//! the successor that has its former name: at the commit, or before another parent takes its name.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +27,7 @@ use super::super::subject::{Subject, TableName};
 use super::super::verb::Verb;
 use super::SqlSession;
 use super::own::run_to_end;
+use crate::client::tokens::{tokens, unquoted};
 use crate::users::Rights;
 
 const FOREIGN_KEYS: DbConfig = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
@@ -64,7 +68,7 @@ impl SqlSession {
             return Ok(None);
         }
         if self.commits_dropped_parents(statement) {
-            self.finish_rebuilds()?;
+            self.atomically(|| self.settle_dropped_parents())?;
         }
         // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
         let may_affect = statement.verb() == Verb::Vacuum
@@ -85,6 +89,9 @@ impl SqlSession {
         self.check_rights(statement)?;
         let parent = match statement.subject() {
             Some(Subject::AlterTable(table)) => {
+                if let Some(name) = new_name(&statement.text().unwrap_or_default()) {
+                    self.vacate_name(&name, table)?;
+                }
                 let altered = (table.clone(), self.schema_rowid(table)?);
                 self.rebuilds.borrow_mut().altered.push(altered);
                 None
@@ -167,16 +174,16 @@ impl SqlSession {
         }
     }
 
-    /// Performs the deferred actions. If a constraint fails, the transaction stays open and
+    /// Runs statements on behalf of a rebuild. If one fails, the transaction stays open and
     /// unchanged, as it does for SQLite's own deferred constraints.
-    fn finish_rebuilds(&self) -> Result<(), Error> {
+    fn atomically(&self, run: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         let handle = &self.connection;
         // SAFETY: the connection is open, and the counts are its own.
         let counts = unsafe { self.counts.get(handle.handle()) };
         let rowid = handle.last_insert_rowid();
         let is_legacy = handle.db_config(LEGACY_ALTER_TABLE).unwrap_or(false);
         self.run_own("SAVEPOINT ringlite_rebuild")?;
-        let finished = self.settle_dropped_parents();
+        let finished = run();
         self.switch(LEGACY_ALTER_TABLE, is_legacy)?;
         self.apply_foreign_keys()?;
         // SAFETY: as above.
@@ -195,6 +202,45 @@ impl SqlSession {
         self.run_own("RELEASE ringlite_rebuild").and(finished)
     }
 
+    /// Prepares for the rename of `table` to `name`. If that was the temporary name of an earlier
+    /// rebuild, the children of both parents would refer to it and could not be told apart.
+    ///
+    /// A table without children may instead be a replacement, which is meant to inherit them.
+    fn vacate_name(&self, name: &str, table: &TableName) -> Result<(), Error> {
+        let mut earlier = self.rebuilds.borrow().dropped.clone();
+        earlier.retain(|at| {
+            at.table.schema == table.schema && at.table.name.eq_ignore_ascii_case(name)
+        });
+        let is_other = |(child, _): &(String, String)| !child.eq_ignore_ascii_case(&table.name);
+        if earlier.is_empty() || !self.references(table)?.iter().any(is_other) {
+            return Ok(());
+        }
+        for parent in earlier {
+            let Some(successor) = self.successor(&parent) else {
+                continue;
+            };
+            if self.schema_rowid(&parent.keys)? == 0 || self.schema_rowid(&parent.table)? != 0 {
+                continue;
+            }
+            // The drop now counts under the former name. Renaming the keys records that, and a
+            // rollback undoes it.
+            let moved = DroppedParent {
+                table: successor,
+                former_names: Vec::new(),
+                keys: self.name_for_keys(),
+                definition: parent.definition.clone(),
+            };
+            self.atomically(|| {
+                self.redirect_children(&parent, &moved.table)?;
+                let (keys, to) = (qualified(&parent.keys), quoted(&moved.keys.name));
+                self.run_own(&format!("ALTER TABLE {keys} RENAME TO {to}"))
+            })?;
+            self.rebuilds.borrow_mut().dropped.push(moved);
+        }
+        Ok(())
+    }
+
+    /// Performs the deferred actions.
     fn settle_dropped_parents(&self) -> Result<(), Error> {
         let all = self.rebuilds.borrow().dropped.clone();
         let (mut dropped, mut gone, mut displaced) = (Vec::new(), Vec::new(), Vec::new());
@@ -205,7 +251,7 @@ impl SqlSession {
             }
             if !self.is_table(&parent.table) && self.has_children(&parent.table)? {
                 displaced.extend(self.displace(&parent.table)?);
-                match self.successor(&parent)? {
+                match self.successor(&parent) {
                     Some(successor) => self.redirect_children(&parent, &successor)?,
                     None => gone.push(parent.clone()),
                 }
@@ -256,12 +302,12 @@ impl SqlSession {
     }
 
     /// The table that has taken a former name of a parent that was renamed before it was dropped.
-    fn successor(&self, parent: &DroppedParent) -> Result<Option<TableName>, Error> {
+    fn successor(&self, parent: &DroppedParent) -> Option<TableName> {
         let mut tables = parent.former_names.iter().map(|name| TableName {
             schema: parent.table.schema.clone(),
             name: name.clone(),
         });
-        Ok(tables.find(|table| self.is_table(table)))
+        tables.find(|table| self.is_table(table))
     }
 
     /// Points the foreign keys that have followed a renamed parent to its successor.
@@ -316,11 +362,7 @@ impl SqlSession {
         let mut needs = Needs::default();
         needs.add(Some(&table.schema), Rights::READ);
         authorizer::check(&self.connection, &mut needs)?;
-        let number = self.keys_saved.replace(self.keys_saved.get() + 1);
-        let keys = TableName {
-            schema: "temp".to_owned(),
-            name: format!("ringlite_dropped_{number}"),
-        };
+        let keys = self.name_for_keys();
         let names: Vec<_> = columns.iter().map(|column| quoted(column)).collect();
         let (from, into, list) = (qualified(table), qualified(&keys), names.join(", "));
         self.run_own(&format!("CREATE TABLE {into} AS SELECT {list} FROM {from}"))?;
@@ -345,6 +387,14 @@ impl SqlSession {
             keys,
             definition: parts.join(", "),
         }))
+    }
+
+    fn name_for_keys(&self) -> TableName {
+        let number = self.keys_saved.replace(self.keys_saved.get() + 1);
+        TableName {
+            schema: "temp".to_owned(),
+            name: format!("ringlite_dropped_{number}"),
+        }
     }
 
     /// The columns of the indexes that a foreign key can refer to, and these as constraints.
@@ -398,17 +448,20 @@ impl SqlSession {
             ffi::sqlite3_db_status(handle, what, &raw mut violations, &raw mut peak, 0);
         }
         let changes_rows = |action: &str| !matches!(action, "NO ACTION" | "RESTRICT");
-        let actions = self.delete_actions(table)?;
-        Ok(actions.iter().any(|at| violations == 0 || changes_rows(at)))
+        let mut actions = self
+            .references(table)?
+            .into_iter()
+            .map(|(_, action)| action);
+        Ok(actions.any(|at| violations == 0 || changes_rows(&at)))
     }
 
     /// Whether a foreign key refers to this name.
     fn has_children(&self, table: &TableName) -> Result<bool, Error> {
-        Ok(!self.delete_actions(table)?.is_empty())
+        Ok(!self.references(table)?.is_empty())
     }
 
-    /// The ON DELETE action of each foreign key that refers to this name.
-    fn delete_actions(&self, table: &TableName) -> Result<Vec<String>, Error> {
+    /// The child table and the ON DELETE action of each foreign key that refers to this name.
+    fn references(&self, table: &TableName) -> Result<Vec<(String, String)>, Error> {
         // A cheap filter first. Quotes within the name may be doubled in the schema.
         let plain = table
             .name
@@ -420,14 +473,17 @@ impl SqlSession {
             "SELECT name FROM {schema}.sqlite_schema WHERE type = 'table' \
              AND instr(lower(sql), 'references') AND instr(lower(sql), lower({plain}))"
         ))?;
-        let mut actions = Vec::new();
+        let mut references = Vec::new();
         for name in candidates.concat() {
             let schema = table.schema.clone();
-            let mut keys = self.describe("foreign_key_list", &TableName { schema, name })?;
-            keys.retain(|key| key[2].eq_ignore_ascii_case(&table.name));
-            actions.extend(keys.into_iter().map(|mut key| key.swap_remove(6)));
+            let child = TableName { schema, name };
+            for mut key in self.describe("foreign_key_list", &child)? {
+                if key[2].eq_ignore_ascii_case(&table.name) {
+                    references.push((child.name.clone(), key.swap_remove(6)));
+                }
+            }
         }
-        Ok(actions)
+        Ok(references)
     }
 
     /// The rowid in `sqlite_schema` of the table, view or index of this name; 0 if there is none.
@@ -462,6 +518,13 @@ impl SqlSession {
     fn drop_own(&self, table: &TableName) -> Result<(), Error> {
         self.run_own(&format!("DROP TABLE IF EXISTS {}", qualified(table)))
     }
+}
+
+/// The name that an ALTER TABLE gives its table, if it renames it.
+fn new_name(alter: &str) -> Option<String> {
+    let mut rest = tokens(alter).skip_while(|token| !token.eq_ignore_ascii_case("RENAME"));
+    rest.nth(1).filter(|word| word.eq_ignore_ascii_case("TO"))?;
+    rest.next().map(unquoted)
 }
 
 /// The savepoint that a name refers to.

@@ -357,6 +357,9 @@ impl Operation {
         self.step(execute("BEGIN"), Meaning::Nothing, 0);
         self.step(read_register(key), meaning, 0);
         self.step(read_register(key), Meaning::SameRegister, pause);
+        // These pages are not in the connection's cache, and others may have changed them since.
+        self.read_all();
+        self.read_list(key, false, 0);
         let between = random.one_of(&["ROLLBACK; BEGIN", "COMMIT; BEGIN", "ROLLBACK; SAVEPOINT s"]);
         self.step(execute(between), Meaning::Nothing, pause);
         self.step(read_register(key), meaning, random.below(2));

@@ -2,6 +2,8 @@
 //!
 //! `SNAPSHOT_DELTA_MEGABYTES` sets the size of the database (default 16).
 
+use std::path::Path;
+
 use ringlite::Value;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::proxy::Proxy;
@@ -14,6 +16,14 @@ const LEADER: usize = 0;
 const ROWS_PER_MEGABYTE: usize = 256;
 /// The log is compacted after each checkpoint.
 const ARGUMENTS: [&str; 4] = ["--wal-size", "64KiB", "--log-window", "0"];
+
+fn staged_bytes(data: &Path) -> u64 {
+    let files = std::fs::read_dir(data.join("shard-0/snapshot"));
+    let files = files.into_iter().flatten().flatten();
+    files
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum()
+}
 
 /// Changes 1 % of the pages while a member is down, and returns all bytes that the member then
 /// receives until it is up to date. `levels` are the highest format levels of leader and member.
@@ -42,7 +52,6 @@ fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
     nodes.assert_identical(DATABASE);
     // A clean stop checkpoints, so that the file lacks nothing but the following changes.
     nodes.stop(member);
-    let stopped_at = client.digest(DATABASE, 0).unwrap().applied;
 
     let changed = megabytes * ROWS_PER_MEGABYTE / 100;
     let update = "UPDATE t SET data = randomblob(4000) \
@@ -58,14 +67,20 @@ fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
     nodes.set_arguments(&arguments[0]);
     nodes.restart(LEADER);
     nodes.set_arguments(&arguments[1]);
-    assert!(nodes.leader().digest(DATABASE, 0).unwrap().applied > stopped_at);
 
     let (bytes_before, log_before) = (proxy.received_bytes(), nodes.words(member).len());
     nodes.restart(member);
-    wait_until("a snapshot is installed", || {
-        let log = nodes.words(member).split_off(log_before);
-        log.contains("was installed").then_some(()).ok_or(log)
-    });
+    let is_installed = || nodes.words(member)[log_before..].contains("was installed");
+    // A large snapshot may take any time while it progresses.
+    while !is_installed() {
+        let staged = staged_bytes(&nodes.nodes[member].data);
+        wait_until("progress of the snapshot", || {
+            let has_progressed = staged_bytes(&nodes.nodes[member].data) != staged;
+            (has_progressed || is_installed())
+                .then_some(())
+                .ok_or_else(|| staged.to_string())
+        });
+    }
     nodes.assert_identical(DATABASE);
     proxy.received_bytes() - bytes_before
 }

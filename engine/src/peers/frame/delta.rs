@@ -4,6 +4,7 @@ use bytes::Bytes;
 use ringlite_vfs::PageSize;
 
 use super::FrameError;
+use crate::peers::compression::Compressor;
 use crate::storage::Position;
 
 /// The number of blocks that [`Delta::reused`] can name.
@@ -64,15 +65,21 @@ impl Delta {
                 break;
             }
         }
-        // A saving of less than an eighth does not pay for the member's decompression.
-        let compressed = lz4_flex::block::compress(&literals);
-        let is_compressed = compressed.len() < literals.len() - literals.len() / 8;
         Self {
             at,
             bytes,
             reused,
-            is_compressed,
-            literals: if is_compressed { compressed } else { literals }.into(),
+            is_compressed: false,
+            literals: literals.into(),
+        }
+    }
+
+    /// Compresses the literals of a new delta if that pays.
+    pub(crate) fn compress(&mut self, compressor: &mut Compressor) {
+        if !self.literals.is_empty()
+            && let Some(compressed) = compressor.compress(&self.literals)
+        {
+            (self.is_compressed, self.literals) = (true, Bytes::copy_from_slice(compressed));
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Result;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,21 +12,22 @@ use ringlite_replica::SnapshotHead;
 use super::arrival::nonsense;
 use super::own_blocks::BLOCKS_AHEAD_MAX;
 use super::window::Window;
+use crate::peers::compression::Compressor;
 use crate::peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
 use crate::peers::frame::{CHUNK_BYTES_MAX, Frame};
 use crate::storage::Position;
 
 /// An outgoing snapshot on one connection. Times are measured from any fixed instant.
-#[derive(Debug)]
 pub struct Departure {
     at: Position,
     window: Window,
     /// `None` if the member takes plain chunks only.
     member: Option<MemberHashes>,
+    /// Shared with the current slice, which is encoded on another thread.
+    compressor: Arc<Mutex<Compressor>>,
 }
 
 /// The hashes of the member's blocks that the transfer has not passed yet.
-#[derive(Debug)]
 struct MemberHashes {
     hashes: BTreeMap<Position, BlockHash>,
     /// The member has sent all hashes before this position.
@@ -33,11 +35,12 @@ struct MemberHashes {
 }
 
 /// The part of a file to read for the next frame.
-#[derive(Debug)]
 pub struct Slice {
     pub at: Position,
     /// The most to read.
     pub bytes: usize,
+    pub may_compress: bool,
+    compressor: Arc<Mutex<Compressor>>,
     block_bytes: usize,
     literal_bytes_max: usize,
     hashes: Option<Vec<BlockHash>>,
@@ -54,8 +57,12 @@ impl Departure {
             }
             _ => return None,
         };
-        let window = Window::new();
-        Some(Self { at, window, member })
+        Some(Self {
+            at,
+            window: Window::new(),
+            member,
+            compressor: Arc::default(),
+        })
     }
 
     /// The next position to send.
@@ -115,6 +122,8 @@ impl Departure {
             bytes: CHUNK_BYTES_MAX.min(literal_bytes_max.next_multiple_of(block_bytes)),
             block_bytes,
             literal_bytes_max,
+            may_compress: true,
+            compressor: Arc::clone(&self.compressor),
             hashes: None,
         };
         if let Some(member) = &self.member {
@@ -154,7 +163,11 @@ impl Slice {
             }
             Some(hashes) => {
                 let limit = self.literal_bytes_max;
-                let delta = Delta::new(self.at, &read, self.block_bytes, hashes, limit);
+                let mut delta = Delta::new(self.at, &read, self.block_bytes, hashes, limit);
+                if self.may_compress {
+                    let compressor = self.compressor.lock();
+                    delta.compress(&mut compressor.unwrap_or_else(PoisonError::into_inner));
+                }
                 let length = delta.bytes as usize;
                 (Frame::Delta(delta), length)
             }

@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io::Result;
+use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,11 +19,14 @@ use super::{Departure, read_slice};
 use crate::executor;
 use crate::peers::frame::Frame;
 use crate::peers::handshake::Purpose;
+use crate::peers::pacer::SocketState;
 use crate::shard::Shard;
 use crate::shard::snapshots::Sent;
 use crate::storage::Position;
 use crate::tls;
 
+/// Up to this rate limit, LZ4 is faster than the limit, so it saves time on any link.
+const COMPRESSED_RATE_MAX: u64 = 128 << 20;
 /// Between two attempts to reach the member.
 const REDIAL_AFTER: Duration = Duration::from_millis(200);
 /// How long the next answer may take, syncs and the installation included.
@@ -200,10 +204,12 @@ impl Stream {
                 return Err(refused(UNWANTED.into()));
             }
             let now = connection.opened_at.elapsed();
-            let Some(slice) = connection.departure.next_slice(&self.head, now) else {
+            let Some(mut slice) = connection.departure.next_slice(&self.head, now) else {
                 self.receive(connection).await?;
                 continue;
             };
+            slice.may_compress = self.bytes_per_second <= COMPRESSED_RATE_MAX
+                || SocketState::of(connection.stream.as_fd())?.is_slow();
             let (at, file) = (slice.at, Arc::clone(&file));
             // A checkpoint may write concurrently. The log has every page that it tears or updates.
             let encoded = executor::unblock(move || {

@@ -2,14 +2,14 @@
 //!
 //! Random bytes never have a right checksum. So the input is a list of blocks, each with a byte
 //! that says what of it is put right before it is read: nothing, the header, the payload, the
-//! chain.
+//! chain. That byte also selects the record version, and whether the payload counts as compressed.
 
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use ringlite_raft::{
-    DurableMark, EntryId, LogIndex, RECORD_ALIGN, RECORD_HEADER_BYTES, RECORD_VERSION,
-    RecordIdentity, Term, recover, scan_segment,
+    DurableMark, EntryId, LogIndex, RECORD_ALIGN, RECORD_HEADER_BYTES, RecordIdentity,
+    RecordVersion, Term, decode_entry, recover, scan_segment,
 };
 
 const IDENTITY: RecordIdentity = RecordIdentity {
@@ -35,7 +35,11 @@ fn block(chunk: &[u8], segment: u64, previous: u32) -> (Vec<u8>, u32) {
         return (block, previous);
     }
     block[..8].copy_from_slice(b"RLRECORD");
-    block[8..10].copy_from_slice(&RECORD_VERSION.to_le_bytes());
+    let version = match control & 32 {
+        0 => RecordVersion::V2,
+        _ => RecordVersion::V3,
+    };
+    block[8..10].copy_from_slice(&(version as u16).to_le_bytes());
     block[10] = block[10] % 4 + 1;
     block[11..16].fill(0);
     if control & 2 != 0 {
@@ -56,7 +60,10 @@ fn block(chunk: &[u8], segment: u64, previous: u32) -> (Vec<u8>, u32) {
     if control & 8 != 0 {
         block[104..108].copy_from_slice(&previous.to_le_bytes());
     }
-    block[109..140].fill(0);
+    block[109..116].fill(0);
+    // The original length stays below 64 KiB.
+    block[118..120].fill(0);
+    block[if control & 64 == 0 { 116 } else { 124 }..140].fill(0);
     let crc = crc32fast::hash(&block[..140]);
     block[140..144].copy_from_slice(&crc.to_le_bytes());
     (block, crc)
@@ -81,7 +88,14 @@ fuzz_target!(|data: &[u8]| {
     let mut scans = Vec::new();
     for (number, bytes) in (1..).zip(&segments) {
         match scan_segment(bytes, number, &IDENTITY) {
-            Ok(scan) => scans.push(scan),
+            Ok(scan) => {
+                for (offset, header) in scan.records() {
+                    if let Ok(entry) = decode_entry(&bytes[*offset as usize..]) {
+                        assert_eq!(entry.payload.len(), header.entry_bytes() as usize);
+                    }
+                }
+                scans.push(scan);
+            }
             Err(_) => return,
         }
     }

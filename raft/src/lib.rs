@@ -88,8 +88,9 @@ pub use message::{AppendResult, Conflict, Message};
 pub use progress::Mode;
 pub use raft::Raft;
 pub use record::{
-    RECORD_ALIGN, RECORD_HEADER_BYTES, RECORD_VERSION, RecordError, RecordHeader, RecordIdentity,
-    RecordPlace, decode_header, decode_record, encode_record, hides_record, record_bytes,
+    OriginalPayload, PendingRecord, RECORD_ALIGN, RECORD_HEADER_BYTES, RecordError, RecordHeader,
+    RecordIdentity, RecordPlace, RecordVersion, decode_entry, decode_header, decode_record,
+    encode_record, hides_record, record_bytes,
 };
 pub use recovery::{
     Cut, Damage, DurableMark, Evidence, Fault, RecordPosition, RecoveredLog, RecoveryError,

@@ -4,20 +4,22 @@
 //! [`recover`](crate::recover). `docs/FORMAT.md` has the byte table. The places of the magic, the
 //! version and the header checksum are the same in all versions, so that an unknown version can be
 //! told from a damaged header.
+//!
+//! A record of version 3 may store its payload as an LZ4 block. The record's length and the payload
+//! checksum refer to the stored bytes, so recovery classifies it without decompressing it.
 
 use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
 use crate::types::{LogIndex, Term};
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// Records start at multiples of this, in bytes: the unit of direct IO.
 pub const RECORD_ALIGN: usize = 4096;
-/// The version of the record format.
-pub const RECORD_VERSION: u16 = 2;
 /// The length of a record header, in bytes. The payload follows at once.
 pub const RECORD_HEADER_BYTES: usize = HEADER_CRC_AT + size_of::<u32>();
 
 const MAGIC: [u8; 8] = *b"RLRECORD";
-const RESERVED_BYTES: usize = 24;
+const RESERVED_BYTES: usize = 16;
 
 const MAGIC_AT: usize = 0;
 const VERSION_AT: usize = MAGIC_AT + MAGIC.len();
@@ -37,7 +39,9 @@ const PAYLOAD_BYTES_AT: usize = INCARNATION_AT + size_of::<u64>();
 const PAYLOAD_CRC_AT: usize = PAYLOAD_BYTES_AT + size_of::<u32>();
 const PREVIOUS_CRC_AT: usize = PAYLOAD_CRC_AT + size_of::<u32>();
 const EPOCH_PREVIOUS_TERM_AT: usize = PREVIOUS_CRC_AT + size_of::<u32>();
-const RESERVED_AT: usize = EPOCH_PREVIOUS_TERM_AT + size_of::<u64>();
+const ORIGINAL_BYTES_AT: usize = EPOCH_PREVIOUS_TERM_AT + size_of::<u64>();
+const ORIGINAL_CRC_AT: usize = ORIGINAL_BYTES_AT + size_of::<u32>();
+const RESERVED_AT: usize = ORIGINAL_CRC_AT + size_of::<u32>();
 const HEADER_CRC_AT: usize = RESERVED_AT + RESERVED_BYTES;
 
 const _: () = assert!(
@@ -57,6 +61,17 @@ const _: () = assert!(
     PAYLOAD_BYTES_MAX <= u32::MAX as usize,
     "a payload length fits its field"
 );
+
+/// The version of the record format. All records of a segment have the same one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RecordVersion {
+    /// Every release reads it.
+    #[default]
+    V2 = 2,
+    /// The payload may be compressed. Requires
+    /// [`FormatLevel::COMPRESSION`](crate::FormatLevel::COMPRESSION).
+    V3 = 3,
+}
 
 /// Whose log a record belongs to. A record of anybody else is never read as ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,12 +120,47 @@ pub struct RecordHeader {
     pub term: Term,
     /// The kind of the entry.
     pub kind: EntryKind,
-    /// The length of the payload.
+    /// The length of the payload as it is stored.
     pub payload_bytes: u32,
-    /// The CRC-32 (IEEE) of the payload.
+    /// The CRC-32 (IEEE) of the payload as it is stored.
     pub payload_crc: u32,
+    /// The entry's payload before compression; `None` if it is stored uncompressed.
+    pub original: Option<OriginalPayload>,
     /// The CRC-32 of the header up to this field; the next record of the segment repeats it.
     pub header_crc: u32,
+}
+
+/// The length and checksum of a payload before compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OriginalPayload {
+    /// Its length.
+    pub bytes: u32,
+    /// Its CRC-32 (IEEE).
+    pub crc: u32,
+}
+
+impl RecordHeader {
+    /// The length of the entry's payload, after decompression.
+    pub fn entry_bytes(&self) -> u32 {
+        self.original
+            .map_or(self.payload_bytes, |original| original.bytes)
+    }
+
+    /// The entry's payload, given the record's stored payload.
+    ///
+    /// # Errors
+    /// The stored payload does not decompress to the original length and checksum.
+    pub fn entry_payload<'a>(&self, stored: &'a [u8]) -> Result<Cow<'a, [u8]>, RecordError> {
+        let Some(original) = self.original else {
+            return Ok(Cow::Borrowed(stored));
+        };
+        let mut payload = vec![0; original.bytes as usize];
+        let bytes = lz4_flex::block::decompress_into(stored, &mut payload);
+        if bytes.ok() != Some(payload.len()) || crc32fast::hash(&payload) != original.crc {
+            return Err(RecordError::Decompression);
+        }
+        Ok(Cow::Owned(payload))
+    }
 }
 
 /// Why bytes are no record.
@@ -137,7 +187,7 @@ pub enum RecordError {
         found: u32,
     },
     /// The header is whole, but of another format.
-    #[error("the record has format version {found}, but this program reads {RECORD_VERSION}")]
+    #[error("the record has format version {found}, but this program reads 2 and 3")]
     UnknownVersion {
         /// The version of the record.
         found: u16,
@@ -161,6 +211,9 @@ pub enum RecordError {
     /// The padding is not zero.
     #[error("the padding after the payload is not zero")]
     Padding,
+    /// The record is intact, but its compressed payload does not yield the entry's.
+    #[error("the payload does not decompress to its original length and checksum")]
+    Decompression,
 }
 
 /// How many bytes a record takes in its segment: header, payload and padding.
@@ -182,20 +235,103 @@ pub fn hides_record(record: &[u8]) -> bool {
     inside.any(|block| block.starts_with(&MAGIC))
 }
 
-/// Writes a whole record and returns its header checksum, for the record that follows.
+/// An entry that is about to be written, with its payload in the form that will be stored.
+#[derive(Debug)]
+pub struct PendingRecord {
+    entry: Entry,
+    compressed: Option<(Vec<u8>, OriginalPayload)>,
+}
+
+impl From<Entry> for PendingRecord {
+    fn from(entry: Entry) -> Self {
+        Self {
+            entry,
+            compressed: None,
+        }
+    }
+}
+
+impl PendingRecord {
+    /// The entry, with its original payload.
+    pub fn entry(&self) -> &Entry {
+        &self.entry
+    }
+
+    /// The payload as it will be stored.
+    pub fn stored_payload(&self) -> &[u8] {
+        match &self.compressed {
+            Some((block, _)) => block,
+            None => &self.entry.payload,
+        }
+    }
+
+    /// How many bytes the record takes in its segment.
+    pub fn bytes(&self) -> usize {
+        record_bytes(self.stored_payload().len())
+    }
+
+    /// Compresses the payload, unless that does not shorten the record by at least one block.
+    pub fn compress(&mut self) {
+        if let Some(bytes_max) = self.bytes().checked_sub(RECORD_ALIGN + RECORD_HEADER_BYTES) {
+            self.compress_within(bytes_max);
+        }
+    }
+
+    /// Compresses the payload, if the result is shorter and has at most `bytes_max` bytes.
+    pub fn compress_within(&mut self, bytes_max: usize) {
+        let payload = &self.entry.payload;
+        let block = lz4_flex::block::compress(payload);
+        if block.len() < payload.len() && block.len() <= bytes_max {
+            let original = OriginalPayload {
+                bytes: payload.len() as u32,
+                crc: crc32fast::hash(payload),
+            };
+            self.compressed = Some((block, original));
+        }
+    }
+
+    /// Writes the record and returns its header checksum, for the record that follows.
+    ///
+    /// # Panics
+    /// If `out` is not exactly [`bytes`](Self::bytes) long, or the payload is compressed and the
+    /// version does not allow that.
+    pub fn encode(&self, version: RecordVersion, place: &RecordPlace, out: &mut [u8]) -> u32 {
+        let original = self.compressed.as_ref().map(|(_, original)| *original);
+        assert!(
+            original.is_none() || version == RecordVersion::V3,
+            "only version 3 has compressed records"
+        );
+        let stored = (self.stored_payload(), original.unwrap_or_default());
+        encode(version, place, &self.entry, stored, out)
+    }
+}
+
+/// Writes an uncompressed record of version 2 and returns its header checksum, for the record that
+/// follows.
 ///
 /// # Panics
 /// If `out` is not exactly [`record_bytes`] long, or the payload too long for a record.
 pub fn encode_record(place: &RecordPlace, entry: &Entry, out: &mut [u8]) -> u32 {
-    let end = RECORD_HEADER_BYTES + entry.payload.len();
+    let stored = (&entry.payload[..], OriginalPayload::default());
+    encode(RecordVersion::V2, place, entry, stored, out)
+}
+
+fn encode(
+    version: RecordVersion,
+    place: &RecordPlace,
+    entry: &Entry,
+    (payload, original): (&[u8], OriginalPayload),
+    out: &mut [u8],
+) -> u32 {
+    let end = RECORD_HEADER_BYTES + payload.len();
     assert_eq!(
         out.len(),
-        record_bytes(entry.payload.len()),
+        record_bytes(payload.len()),
         "the buffer has the wrong length"
     );
-    let payload_bytes = entry.payload.len() as u32;
+    let payload_bytes = payload.len() as u32;
     put(out, MAGIC_AT, &MAGIC);
-    put(out, VERSION_AT, &RECORD_VERSION.to_le_bytes());
+    put(out, VERSION_AT, &(version as u16).to_le_bytes());
     put(out, KIND_AT, &[entry.kind.to_byte(), 0]);
     put(out, SHARD_AT, &place.identity.shard.to_le_bytes());
     put(out, SEGMENT_AT, &place.segment.to_le_bytes());
@@ -212,11 +348,7 @@ pub fn encode_record(place: &RecordPlace, entry: &Entry, out: &mut [u8]) -> u32 
         &place.identity.incarnation.to_le_bytes(),
     );
     put(out, PAYLOAD_BYTES_AT, &payload_bytes.to_le_bytes());
-    put(
-        out,
-        PAYLOAD_CRC_AT,
-        &crc32fast::hash(&entry.payload).to_le_bytes(),
-    );
+    put(out, PAYLOAD_CRC_AT, &crc32fast::hash(payload).to_le_bytes());
     put(
         out,
         PREVIOUS_CRC_AT,
@@ -227,10 +359,12 @@ pub fn encode_record(place: &RecordPlace, entry: &Entry, out: &mut [u8]) -> u32 
         EPOCH_PREVIOUS_TERM_AT,
         &place.epoch_previous_term.0.to_le_bytes(),
     );
+    put(out, ORIGINAL_BYTES_AT, &original.bytes.to_le_bytes());
+    put(out, ORIGINAL_CRC_AT, &original.crc.to_le_bytes());
     put(out, RESERVED_AT, &[0; RESERVED_BYTES]);
     let header_crc = crc32fast::hash(&out[..HEADER_CRC_AT]);
     put(out, HEADER_CRC_AT, &header_crc.to_le_bytes());
-    put(out, RECORD_HEADER_BYTES, &entry.payload);
+    put(out, RECORD_HEADER_BYTES, payload);
     out[end..].fill(0);
     header_crc
 }
@@ -242,7 +376,7 @@ fn put(out: &mut [u8], at: usize, bytes: &[u8]) {
 /// Reads the header at the start of `bytes`. What follows it may still be damaged.
 ///
 /// # Errors
-/// The bytes do not start with a whole header of this format version.
+/// The bytes do not start with a whole header of a known format version.
 pub fn decode_header(bytes: &[u8]) -> Result<RecordHeader, RecordError> {
     let Some(header) = bytes.first_chunk::<RECORD_HEADER_BYTES>() else {
         return Err(RecordError::TooShort {
@@ -260,10 +394,11 @@ pub fn decode_header(bytes: &[u8]) -> Result<RecordHeader, RecordError> {
     if expected != found {
         return Err(RecordError::HeaderChecksum { expected, found });
     }
-    let version = u16::from_le_bytes(array_at(header, VERSION_AT));
-    if version != RECORD_VERSION {
-        return Err(RecordError::UnknownVersion { found: version });
-    }
+    let version = match u16::from_le_bytes(array_at(header, VERSION_AT)) {
+        2 => RecordVersion::V2,
+        3 => RecordVersion::V3,
+        found => return Err(RecordError::UnknownVersion { found }),
+    };
     check_zeros("zero byte", &header[ZERO_AT..SHARD_AT])?;
     check_zeros("reserved bytes", &header[RESERVED_AT..HEADER_CRC_AT])?;
     let wrong = |field, found| RecordError::Field { field, found };
@@ -297,8 +432,28 @@ pub fn decode_header(bytes: &[u8]) -> Result<RecordHeader, RecordError> {
         kind,
         payload_bytes,
         payload_crc,
+        original: original_of(header, version)?,
         header_crc: found,
     })
+}
+
+fn original_of(
+    header: &[u8; RECORD_HEADER_BYTES],
+    version: RecordVersion,
+) -> Result<Option<OriginalPayload>, RecordError> {
+    let bytes = u32_at(header, ORIGINAL_BYTES_AT);
+    if version == RecordVersion::V2 || bytes == 0 {
+        check_zeros("reserved bytes", &header[ORIGINAL_BYTES_AT..RESERVED_AT])?;
+        return Ok(None);
+    }
+    if bytes <= u32_at(header, PAYLOAD_BYTES_AT) || bytes as usize > PAYLOAD_BYTES_MAX {
+        return Err(RecordError::Field {
+            field: "original length",
+            found: bytes.into(),
+        });
+    }
+    let crc = u32_at(header, ORIGINAL_CRC_AT);
+    Ok(Some(OriginalPayload { bytes, crc }))
 }
 
 fn place_of(header: &[u8; RECORD_HEADER_BYTES]) -> RecordPlace {
@@ -318,10 +473,11 @@ fn place_of(header: &[u8; RECORD_HEADER_BYTES]) -> RecordPlace {
     }
 }
 
-/// Reads the record at the start of `bytes`: its header, and where in `bytes` its payload is.
+/// Reads the record at the start of `bytes`: its header, and where in `bytes` its stored
+/// payload is.
 ///
 /// # Errors
-/// The bytes do not start with a whole, undamaged record of this format version.
+/// The bytes do not start with a whole, undamaged record of a known format version.
 pub fn decode_record(bytes: &[u8]) -> Result<(RecordHeader, Range<usize>), RecordError> {
     let header = decode_header(bytes)?;
     let payload = RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + header.payload_bytes as usize;
@@ -343,6 +499,20 @@ pub fn decode_record(bytes: &[u8]) -> Result<(RecordHeader, Range<usize>), Recor
         return Err(RecordError::Padding);
     }
     Ok((header, payload))
+}
+
+/// Reads the entry of the record at the start of `bytes`.
+///
+/// # Errors
+/// As [`decode_record`] and [`RecordHeader::entry_payload`].
+pub fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
+    let (header, stored) = decode_record(bytes)?;
+    Ok(Entry {
+        term: header.term,
+        index: header.index,
+        kind: header.kind,
+        payload: header.entry_payload(&bytes[stored])?.into_owned().into(),
+    })
 }
 
 fn check_zeros(field: &'static str, bytes: &[u8]) -> Result<(), RecordError> {

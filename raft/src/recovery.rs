@@ -80,8 +80,25 @@ pub struct RecordPosition {
     /// Where the record starts in the segment, in bytes. The payload is
     /// [`RECORD_HEADER_BYTES`](crate::RECORD_HEADER_BYTES) further on.
     pub offset: u64,
-    /// The length of the payload, in bytes.
+    /// The length of the payload as it is stored, in bytes.
     pub payload_bytes: u32,
+    /// The length of the entry's payload, in bytes. It is greater if the record is compressed.
+    pub entry_bytes: u32,
+}
+
+impl RecordPosition {
+    /// The position of the record with this header.
+    pub fn new(segment: u64, offset: u64, header: &RecordHeader) -> Self {
+        Self {
+            index: header.index,
+            term: header.term,
+            kind: header.kind,
+            segment,
+            offset,
+            payload_bytes: header.payload_bytes,
+            entry_bytes: header.entry_bytes(),
+        }
+    }
 }
 
 /// What was cut off, for the operator's eyes. Nothing of it was ever acknowledged.
@@ -497,14 +514,8 @@ impl Assembly {
         if header.term < last_term || header.term == Term(0) {
             return Err(inconsistent("terms never fall"));
         }
-        self.found.records.push(RecordPosition {
-            index: header.index,
-            term: header.term,
-            kind: header.kind,
-            segment,
-            offset,
-            payload_bytes: header.payload_bytes,
-        });
+        let position = RecordPosition::new(segment, offset, header);
+        self.found.records.push(position);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_raft::{FormatLevel, LogIndex, NodeId, Term};
+use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, SHARDS_MAX, ShardPlace};
 use rustix::fs::{FlockOperation, OFlags};
 
@@ -232,6 +232,7 @@ impl DataDirectory {
             cluster: formed.cluster.unwrap_or(0),
             incarnation: formed.incarnation,
             debt: None,
+            version: RecordVersion::V2,
         };
         let mut bytes = vec![0; 2 * COPY_BYTES];
         record.encode(&mut bytes[..COPY_BYTES]);

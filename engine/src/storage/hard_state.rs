@@ -1,11 +1,15 @@
 //! The hard state: what a node must remember of its promises, in two copies.
 //!
 //! Nothing that depends on it leaves the node before both copies are durable; see `twin`.
+//!
+//! Versions 2 and 3 have the same layout. Version 3 declares that the log may have records of
+//! version 3, so an older binary rejects the directory before it reads the log. The records alone
+//! could not ensure that, because the header that shows their version may be corrupt.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use ringlite_raft::{EntryId, LogIndex, NodeId, Term};
+use ringlite_raft::{EntryId, LogIndex, NodeId, RecordVersion, Term};
 
 use super::{StorageError, twin};
 
@@ -14,7 +18,8 @@ pub const COPY_BYTES: usize = 4096;
 const RECORD_BYTES: usize = 104;
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLHARD";
-pub(super) const VERSION: u32 = 2;
+/// The newest version.
+pub(super) const VERSION: u32 = RecordVersion::V3 as u32;
 
 const AT_VERSION: usize = 8;
 const AT_ZERO: usize = AT_VERSION + 4;
@@ -49,6 +54,8 @@ pub struct HardStateRecord {
     pub incarnation: u64,
     /// What the node may have acknowledged and lost, until it is repaired.
     pub debt: Option<EntryId>,
+    /// The record version of new segments, and the version of the hard state. It never decreases.
+    pub version: RecordVersion,
 }
 
 impl HardStateRecord {
@@ -56,7 +63,7 @@ impl HardStateRecord {
     pub fn encode(&self, out: &mut [u8]) {
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &MAGIC);
-        put(AT_VERSION, &VERSION.to_le_bytes());
+        put(AT_VERSION, &(self.version as u32).to_le_bytes());
         put(AT_SEQUENCE, &self.sequence.to_le_bytes());
         put(AT_TERM, &self.term.0.to_le_bytes());
         put(AT_VOTE, &self.vote.map_or(0, |id| id.0).to_le_bytes());
@@ -80,12 +87,14 @@ impl HardStateRecord {
         let u32_at = |at: usize| -> Option<u32> {
             Some(u32::from_le_bytes(record.get(at..at + 4)?.try_into().ok()?))
         };
-        if record[..8] != MAGIC
-            || u32_at(AT_VERSION)? != VERSION
-            || u32_at(AT_CRC)? != crc32fast::hash(&record[..AT_CRC])
-        {
+        if record[..8] != MAGIC || u32_at(AT_CRC)? != crc32fast::hash(&record[..AT_CRC]) {
             return None;
         }
+        let version = match u32_at(AT_VERSION)? {
+            2 => RecordVersion::V2,
+            3 => RecordVersion::V3,
+            _ => return None,
+        };
         let vote = u64_at(AT_VOTE)?;
         let debt = EntryId {
             term: Term(u64_at(AT_DEBT_TERM)?),
@@ -100,6 +109,7 @@ impl HardStateRecord {
             cluster: u128::from_le_bytes(record[AT_CLUSTER..AT_CLUSTER + 16].try_into().ok()?),
             incarnation: u64_at(AT_INCARNATION)?,
             debt: (debt.index > LogIndex(0)).then_some(debt),
+            version,
         })
     }
 }
@@ -186,6 +196,7 @@ mod tests {
                 term: Term(6),
                 index: LogIndex(100),
             }),
+            version: RecordVersion::V2,
         }
     }
 
@@ -193,19 +204,27 @@ mod tests {
     #[test]
     fn the_bytes_are_those_of_the_golden_file() {
         let mut block = vec![0; COPY_BYTES];
-        record(5).encode(&mut block);
-        assert!(block[RECORD_BYTES..].iter().all(|&byte| byte == 0));
-        let hex: String = block[..RECORD_BYTES]
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        let golden = include_str!("../../testdata/hard-state.hex");
-        assert_eq!(golden.lines().last(), Some(hex.as_str()));
+        let version_3 = HardStateRecord {
+            version: RecordVersion::V3,
+            ..record(5)
+        };
+        for (record, golden) in [
+            (record(5), include_str!("../../testdata/hard-state.hex")),
+            (version_3, include_str!("../../testdata/hard-state-3.hex")),
+        ] {
+            record.encode(&mut block);
+            assert!(block[RECORD_BYTES..].iter().all(|&byte| byte == 0));
+            let hex: String = block[..RECORD_BYTES]
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
+            assert_eq!(golden.lines().last(), Some(hex.as_str()));
+        }
         let without = HardStateRecord {
             debt: None,
             ..record(5)
         };
-        for record in [record(5), without] {
+        for record in [record(5), without, version_3] {
             record.encode(&mut block);
             assert_eq!(HardStateRecord::decode(&block), Some(record));
         }

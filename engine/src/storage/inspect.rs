@@ -132,7 +132,10 @@ pub(crate) struct Record {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) kind: String,
+    /// The length of the entry's payload.
     pub(crate) payload_bytes: u32,
+    /// Its length in the record, which is less if it is compressed.
+    pub(crate) stored_bytes: u32,
     pub(crate) durable_upto: u64,
     pub(crate) commit: u64,
 }
@@ -338,7 +341,8 @@ impl Segment {
                 index: header.index.0,
                 term: header.term.0,
                 kind: format!("{:?}", header.kind).to_lowercase(),
-                payload_bytes: header.payload_bytes,
+                payload_bytes: header.entry_bytes(),
+                stored_bytes: header.payload_bytes,
                 durable_upto: header.place.durable_upto.0,
                 commit: header.place.commit.0,
             };

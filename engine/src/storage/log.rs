@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use bytes::Bytes;
-use ringlite_raft::{Entry, EntryId, LogIndex, Term, decode_record, record_bytes};
+use ringlite_raft::{Entry, EntryId, LogIndex, Term, decode_entry, record_bytes};
 
 use super::StorageError;
 use super::direct_file::DirectFile;
@@ -23,17 +22,27 @@ pub(super) struct StoredRecord {
     pub(super) segment: u64,
     pub(super) term: Term,
     pub(super) offset: u32,
+    /// The length of the payload as it is stored.
     pub(super) payload_bytes: u32,
+    /// Its length after decompression.
+    pub(super) entry_bytes: u32,
 }
 
 impl StoredRecord {
-    pub(super) fn new(segment: u64, offset: u64, term: Term, payload_bytes: u32) -> Self {
+    pub(super) fn new(
+        segment: u64,
+        offset: u64,
+        term: Term,
+        payload_bytes: u32,
+        entry_bytes: u32,
+    ) -> Self {
         Self {
             segment,
             term,
             // A segment is far below 4 GiB.
             offset: u32::try_from(offset).unwrap_or(u32::MAX),
             payload_bytes,
+            entry_bytes,
         }
     }
 
@@ -254,7 +263,8 @@ impl Log {
     }
 
     /// The places of the records from `from` to `up_to` that lie back to back, as many as have
-    /// `bytes_max` bytes together, but the first one in any case. None if it is not in the log.
+    /// `bytes_max` bytes together when decompressed, but the first one in any case. None if it is
+    /// not in the log.
     fn adjacent(&self, from: LogIndex, up_to: LogIndex, bytes_max: usize) -> Vec<StoredRecord> {
         let state = self.state.borrow();
         let Some(first) = state.position(from) else {
@@ -262,10 +272,12 @@ impl Log {
         };
         let mut adjacent: Vec<StoredRecord> = Vec::new();
         let asked_for = (up_to.0 + 1 - from.0) as usize;
+        let mut bytes = 0;
         for place in state.places.range(first..).take(asked_for) {
-            if let (Some(begin), Some(last)) = (adjacent.first(), adjacent.last()) {
+            bytes += record_bytes(place.entry_bytes as usize);
+            if let Some(last) = adjacent.last() {
                 let is_behind = (place.segment, place.offset) == (last.segment, last.end());
-                if !is_behind || (place.end() - begin.offset) as usize > bytes_max {
+                if !is_behind || bytes > bytes_max {
                     break;
                 }
             }
@@ -356,20 +368,14 @@ impl<'a> OpenSegment<'a> {
             let source = std::io::Error::new(std::io::ErrorKind::InvalidData, what);
             StorageError::io("read a record in", &self.path, source)
         };
-        let (header, payload) =
-            decode_record(record).map_err(|error| damaged(error.to_string()))?;
-        if (header.index, header.term) != (index, place.term) {
-            let (found, term) = (header.index, header.term);
+        let entry = decode_entry(record).map_err(|error| damaged(error.to_string()))?;
+        if (entry.index, entry.term) != (index, place.term) {
+            let (found, term) = (entry.index, entry.term);
             return Err(damaged(format!(
                 "{found} of {term} is where {index} of {} was written",
                 place.term
             )));
         }
-        Ok(Entry {
-            term: header.term,
-            index,
-            kind: header.kind,
-            payload: Bytes::copy_from_slice(&record[payload]),
-        })
+        Ok(entry)
     }
 }

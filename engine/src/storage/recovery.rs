@@ -1,16 +1,16 @@
 //! What a restart finds: the hard state, the manifest and the log, read from mapped segments.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::path::Path;
 
-use bytes::Bytes;
 use memmap2::Mmap;
 use ringlite_raft::{
     Configuration, DurableMark, Entry, EntryId, EntryKind, LogIndex, RECORD_HEADER_BYTES,
-    RecordHeader, RecordPosition, RecoveredLog, RestoredLog, SegmentScan, hides_record,
-    record_bytes,
+    RecordHeader, RecordPosition, RecoveredLog, RestoredLog, SegmentScan, decode_header,
+    hides_record, record_bytes,
 };
 use ringlite_replica::{DatabaseFile, DatabaseId, payload};
 
@@ -296,7 +296,8 @@ impl Recovered {
         for record in records.filter(|record| record.index <= self.log.commit) {
             if record.kind == EntryKind::Data {
                 // What cannot be read is refused when it is applied.
-                ended.extend(payload::ended_databases(self.payload(record)?).unwrap_or_default());
+                let payload = self.payload(record)?;
+                ended.extend(payload::ended_databases(&payload).unwrap_or_default());
             }
         }
         Ok(ended)
@@ -308,12 +309,21 @@ impl Recovered {
             term: record.term,
             index: record.index,
             kind: record.kind,
-            payload: Bytes::copy_from_slice(self.payload(record)?),
+            payload: self.payload(record)?.into_owned().into(),
         })
     }
 
-    fn payload(&self, record: &RecordPosition) -> Result<&[u8], StorageError> {
-        let start = record.offset as usize + RECORD_HEADER_BYTES;
+    /// The entry's payload, decompressed if necessary. The scan has verified the stored bytes.
+    fn payload(&self, record: &RecordPosition) -> Result<Cow<'_, [u8]>, StorageError> {
+        let start = record.offset as usize;
+        let end = start + RECORD_HEADER_BYTES + record.payload_bytes as usize;
+        let failed = |source| {
+            StorageError::io(
+                "read again",
+                &self.directory.segment(record.segment),
+                source,
+            )
+        };
         let place = self
             .segments
             .partition_point(|at| at.number < record.segment);
@@ -321,26 +331,29 @@ impl Recovered {
         if let Some(before) = self.segments.get(before).filter(|_| before != place) {
             before.let_go();
         }
-        self.segments
+        let bytes = self
+            .segments
             .get(place)
             .filter(|segment| segment.number == record.segment)
             .and_then(|segment| segment.bytes.as_deref())
-            .and_then(|bytes| bytes.get(start..start + record.payload_bytes as usize))
-            .ok_or_else(|| {
-                StorageError::io(
-                    "read again",
-                    &self.directory.segment(record.segment),
-                    std::io::ErrorKind::UnexpectedEof.into(),
-                )
-            })
+            .and_then(|bytes| bytes.get(start..end))
+            .ok_or_else(|| failed(std::io::ErrorKind::UnexpectedEof.into()))?;
+        decode_header(bytes)
+            .and_then(|header| header.entry_payload(&bytes[RECORD_HEADER_BYTES..]))
+            .map_err(|error| failed(std::io::Error::new(std::io::ErrorKind::InvalidData, error)))
     }
 
     /// Where each record is, from the first behind the base on.
     pub(super) fn places(&self) -> VecDeque<StoredRecord> {
         let records = self.log.records.iter();
         let place = |record: &RecordPosition| {
-            let (segment, offset) = (record.segment, record.offset);
-            StoredRecord::new(segment, offset, record.term, record.payload_bytes)
+            StoredRecord::new(
+                record.segment,
+                record.offset,
+                record.term,
+                record.payload_bytes,
+                record.entry_bytes,
+            )
         };
         records.map(place).collect()
     }

@@ -10,6 +10,7 @@ pub use super::hard_state::{COPY_BYTES as HARD_STATE_COPY_BYTES, HardStateRecord
 pub use super::manifest::{LogStart, Manifest, Stamp, encode as encode_manifest};
 pub use super::recovery::Recovered;
 pub use super::staging::StagingArea;
+pub use super::writer::compression::LevelTracker;
 use super::{StorageError, hard_state, manifest, segment, staging};
 
 /// The directory of one shard.

@@ -1,8 +1,10 @@
 //! The writer and recovery together: lives of a node's disk, one after the other.
 
+mod compressed;
 mod cutting;
 mod faulty;
 mod forced;
+mod mark;
 mod replacing;
 
 use std::cell::RefCell;

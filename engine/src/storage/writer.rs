@@ -8,6 +8,8 @@
 //! One write in flight is what recovery relies on: a record that is followed by one of a later
 //! write was durable, so that a bad one before it is corrupt and never merely torn.
 
+pub(super) mod compression;
+
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -16,10 +18,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use glommio::channels::local_channel::{self, LocalSender};
 use ringlite_raft::{
-    Entry, EntryId, EntryKind, HardState, IoId, LogIndex, RecordIdentity, RecordPlace, Term,
-    encode_record, hides_record, record_bytes,
+    Entry, EntryId, EntryKind, HardState, IoId, LogIndex, PendingRecord, RecordIdentity,
+    RecordPlace, RecordVersion, Term, hides_record, record_bytes,
 };
 
+use self::compression::{Compressor, LevelTracker};
 use super::direct_file::DirectFile;
 use super::hard_state::{COPY_BYTES, HardStateRecord};
 use super::log::{Log, StoredRecord};
@@ -35,6 +38,9 @@ const WRITE_BYTES_MAX: usize = 1 << 20;
 /// After so many ticks without a write the durable mark is saved, so that an idle tail has
 /// evidence of having been durable.
 const MARK_AFTER_TICKS: u32 = 5;
+/// The mark is saved in one copy of the hard state. The other copy follows after so many ticks,
+/// unless a newer mark has taken its place: regular commits then cost one block each, not two.
+const COPY_MARK_AFTER_TICKS: u32 = 200;
 
 /// What became of writes.
 #[derive(Debug)]
@@ -58,6 +64,7 @@ enum Job {
         queued: Instant,
     },
     SaveMark,
+    CopyMark,
     Replace(Box<Replacement>),
 }
 
@@ -72,6 +79,7 @@ struct Replacement {
 
 type Listener = Box<dyn Fn(WriteDone)>;
 
+#[derive(Default)]
 struct Shared {
     jobs: RefCell<VecDeque<Job>>,
     queued: Signal,
@@ -80,6 +88,8 @@ struct Shared {
     durable: Cell<LogIndex>,
     marked: Cell<LogIndex>,
     idle_ticks: Cell<u32>,
+    /// The ticks until the mark is saved in the other copy; 0 if that is not pending.
+    copy_ticks: Cell<u32>,
     stages: Rc<Stages>,
 }
 
@@ -164,6 +174,12 @@ impl LogWriter {
     /// A tick has passed.
     pub(crate) fn tick(&self) {
         let shared = &self.shared;
+        let copy_ticks = shared.copy_ticks.get();
+        shared.copy_ticks.set(copy_ticks.saturating_sub(1));
+        if copy_ticks == 1 {
+            self.push(Job::CopyMark);
+            shared.queued.raise();
+        }
         if shared.durable.get() == shared.marked.get() {
             return;
         }
@@ -207,20 +223,20 @@ pub(crate) async fn start(
         recovered.hiding_segments(),
     ));
     let shared = Rc::new(Shared {
-        jobs: RefCell::default(),
-        queued: Signal::default(),
-        listener: RefCell::default(),
         durable: Cell::new(recovered.last()),
         marked: Cell::new(recovered.hard_state.durable_mark),
-        idle_ticks: Cell::new(0),
-        stages: Rc::default(),
+        ..Shared::default()
     });
     log.begin_segment(segment.number);
     let mut task = Task {
         identity: shard.owner(),
         hard_state: recovered.hard_state,
         hard_state_file: DirectFile::open_durable(&shard.hard_state())?,
+        older_copy: 0,
+        level: LevelTracker::recover(recovered)?,
+        compressor: Compressor::default(),
         segment,
+        segment_version: recovered.hard_state.version,
         segment_bytes: directory.segment_bytes(),
         reserve,
         log: Rc::clone(&log),
@@ -260,7 +276,13 @@ struct Task {
     identity: RecordIdentity,
     hard_state: HardStateRecord,
     hard_state_file: DirectFile,
+    /// The copy of the hard state that is written next. The other one has the last save.
+    older_copy: u64,
+    level: LevelTracker,
+    compressor: Compressor,
     segment: FreshSegment,
+    /// The version of all records in the segment: that of the hard state when it was begun.
+    segment_version: RecordVersion,
     segment_bytes: u64,
     reserve: Rc<SegmentReserve>,
     log: Rc<Log>,
@@ -295,7 +317,8 @@ impl Task {
                     self.hard_state.vote = hard_state.vote;
                     self.save_hard_state().await.map(|()| Some(io))
                 }
-                Some(Job::SaveMark) => self.save_hard_state().await.map(|()| None),
+                Some(Job::SaveMark) => self.save_mark().await.map(|()| None),
+                Some(Job::CopyMark) => self.write_older_copy().await.map(|()| None),
                 Some(Job::Append {
                     io,
                     truncate_from,
@@ -325,19 +348,32 @@ impl Task {
         }
     }
 
+    /// Saves the hard state in both copies.
     async fn save_hard_state(&mut self) -> Result<(), StorageError> {
+        self.save_mark().await?;
+        self.shared.copy_ticks.set(0);
+        self.write_older_copy().await
+    }
+
+    /// Saves the hard state, with the current durable mark, in one copy.
+    async fn save_mark(&mut self) -> Result<(), StorageError> {
         self.hard_state.sequence += 1;
         self.hard_state.log_epoch = self.durable_epoch;
         self.hard_state.durable_mark = self.shared.durable.get();
-        for copy in 0..2 {
-            let mut block = executor::allocate(COPY_BYTES);
-            block.as_bytes_mut().fill(0);
-            self.hard_state.encode(block.as_bytes_mut());
-            let at = copy * COPY_BYTES as u64;
-            self.hard_state_file.write(block, at).await?;
-        }
+        self.write_older_copy().await?;
         self.shared.marked.set(self.hard_state.durable_mark);
+        self.shared.copy_ticks.set(COPY_MARK_AFTER_TICKS);
         Ok(())
+    }
+
+    /// Overwrites the older copy, so that a torn write cannot destroy the last save.
+    async fn write_older_copy(&mut self) -> Result<(), StorageError> {
+        let mut block = executor::allocate(COPY_BYTES);
+        block.as_bytes_mut().fill(0);
+        self.hard_state.encode(block.as_bytes_mut());
+        let at = self.older_copy * COPY_BYTES as u64;
+        self.older_copy = 1 - self.older_copy;
+        self.hard_state_file.write(block, at).await
     }
 
     /// Appends the entries of one job, and of the jobs behind it that can share its writes.
@@ -362,9 +398,28 @@ impl Task {
             commit = next.2;
         }
         while !entries.is_empty() {
-            self.write_some(&mut entries, commit).await?;
+            let count = count_within(entries.iter().map(bytes_of), WRITE_BYTES_MAX);
+            let mut records = entries.drain(..count).map(PendingRecord::from).collect();
+            if self.segment_version == RecordVersion::V3 {
+                records = self.compressor.compress(records).await;
+            }
+            while !records.is_empty() {
+                self.write_some(&mut records, commit).await?;
+            }
         }
+        self.raise_version().await?;
         Ok(Some(io))
+    }
+
+    /// Allows compressed records from the next segment on, once the format level does.
+    async fn raise_version(&mut self) -> Result<(), StorageError> {
+        if self.hard_state.version == RecordVersion::V2
+            && self.level.is_reached(self.shared.durable.get())
+        {
+            self.hard_state.version = RecordVersion::V3;
+            self.save_hard_state().await?;
+        }
+        Ok(())
     }
 
     /// The next job, if it is an append that cuts nothing off.
@@ -390,45 +445,40 @@ impl Task {
         }
     }
 
-    /// Writes as many entries as one write and the segment hold.
+    /// Writes as many records as the segment holds.
     async fn write_some(
         &mut self,
-        entries: &mut VecDeque<Entry>,
+        records: &mut Vec<PendingRecord>,
         commit: LogIndex,
     ) -> Result<(), StorageError> {
-        let first_bytes = entries.front().map_or(0, bytes_of) as u64;
+        let first_bytes = records.first().map_or(0, PendingRecord::bytes) as u64;
         if self.offset + first_bytes > self.segment_bytes {
             let next = self.reserve.take().await?;
             self.begin_segment(next);
         }
         let room = (self.segment_bytes - self.offset) as usize;
-        let mut count = 0;
-        let mut bytes = 0;
-        for entry in entries.iter() {
-            let with = bytes + bytes_of(entry);
-            if count > 0 && with > room.min(WRITE_BYTES_MAX) {
-                break;
-            }
-            bytes = with;
-            count += 1;
-        }
+        let count = count_within(records.iter().map(PendingRecord::bytes), room);
+        let bytes = records[..count].iter().map(PendingRecord::bytes).sum();
         let mut buffer = executor::allocate(bytes);
         let mut at = 0;
-        for entry in entries.drain(..count) {
+        for record in records.drain(..count) {
+            let entry = record.entry();
             assert_eq!(entry.index, self.last.index.next(), "the log has no gaps");
             let place = self.next_place(commit);
-            let end = at + bytes_of(&entry);
-            let record = &mut buffer.as_bytes_mut()[at..end];
-            self.previous_header_crc = encode_record(&place, &entry, record);
-            if hides_record(record) {
+            let end = at + record.bytes();
+            let out = &mut buffer.as_bytes_mut()[at..end];
+            self.previous_header_crc = record.encode(self.segment_version, &place, out);
+            if hides_record(out) {
                 self.log.note_hiding(self.segment.number);
             }
             self.log.push(StoredRecord::new(
                 self.segment.number,
                 self.offset + at as u64,
                 entry.term,
+                record.stored_payload().len() as u32,
                 entry.payload.len() as u32,
             ));
+            self.level.append(entry, commit);
             at = end;
             self.last = entry.id();
         }
@@ -459,22 +509,23 @@ impl Task {
     /// Begins the log with another record of its base, whose own was damaged, or was never here.
     /// What the entry did is in the files of the databases, so that only its index and term count.
     async fn replace_base(&mut self, base: EntryId) -> Result<(), StorageError> {
-        let entry = Entry {
+        let record = PendingRecord::from(Entry {
             term: base.term,
             index: base.index,
             kind: EntryKind::Noop,
             payload: Bytes::new(),
-        };
+        });
         self.epoch_first = base.index;
         self.epoch_previous_term = Term(0);
         let place = RecordPlace {
             durable_upto: base.index.prev(),
             ..self.next_place(base.index)
         };
-        let mut buffer = executor::allocate(bytes_of(&entry));
-        self.previous_header_crc = encode_record(&place, &entry, buffer.as_bytes_mut());
+        let mut buffer = executor::allocate(record.bytes());
+        self.previous_header_crc =
+            record.encode(self.segment_version, &place, buffer.as_bytes_mut());
         self.segment.file.write(buffer, self.offset).await?;
-        self.offset += bytes_of(&entry) as u64;
+        self.offset += record.bytes() as u64;
         self.durable_epoch = self.epoch;
         Ok(())
     }
@@ -503,6 +554,7 @@ impl Task {
         self.last = self.log.before(from);
         self.epoch_previous_term = self.last.term;
         self.log.truncate(from);
+        self.level.truncate(from);
         let durable = &self.shared.durable;
         durable.set(durable.get().min(from.prev()));
         let marked = &self.shared.marked;
@@ -525,6 +577,7 @@ impl Task {
             done,
         } = replacement;
         self.segment = self.reserve.take().await?;
+        self.segment_version = self.hard_state.version;
         let number = self.segment.number;
         segment::stage(self.log.directory(), number).await?;
         self.epoch += 1;
@@ -538,6 +591,7 @@ impl Task {
         file.save(&manifest).await?;
         segment::unstage(self.log.directory(), number).await?;
         self.log.replace(manifest.log);
+        self.level = LevelTracker::new(&manifest.configuration);
         self.last = base;
         self.shared.durable.set(base.index);
         // The mark on disk is of an older epoch, so that it is no evidence against this one.
@@ -551,11 +605,23 @@ impl Task {
     fn begin_segment(&mut self, segment: FreshSegment) {
         self.log.begin_segment(segment.number);
         self.segment = segment;
+        self.segment_version = self.hard_state.version;
         self.offset = 0;
         self.previous_header_crc = 0;
     }
 }
 
+/// How many of the first items fit into `bytes_max` together, but at least one.
+fn count_within(sizes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
+    let mut total = 0;
+    let fitting = sizes.take_while(|bytes| {
+        total += bytes;
+        total <= bytes_max
+    });
+    fitting.count().max(1)
+}
+
+/// The length of the entry's record without compression.
 fn bytes_of(entry: &Entry) -> usize {
     record_bytes(entry.payload.len())
 }

@@ -42,6 +42,81 @@ fn the_records_are_those_of_the_golden_file() {
     hex::check("records.hex", &[encoded(b"payload"), encoded(b"")]);
 }
 
+fn encoded_v3(payload: &[u8]) -> Vec<u8> {
+    let mut record = PendingRecord::from(entry(payload));
+    record.compress();
+    let mut bytes = vec![0xee; record.bytes()];
+    record.encode(RecordVersion::V3, &place(), &mut bytes);
+    bytes
+}
+
+/// The LZ4 block is spelled out, because another version of the library may choose other matches.
+#[test]
+fn the_records_of_version_3_are_those_of_the_golden_file() {
+    let payload = b"ab".repeat(2_500);
+    // Two literals, a match of 4 + 15 + 19 * 255 + 128 bytes at distance 2, and six literals.
+    let block = [&b"\x2fab\x02\x00"[..], &[0xff; 19], b"\x80\x60ababab"].concat();
+    let original = OriginalPayload {
+        bytes: 5_000,
+        crc: crc32fast::hash(&payload),
+    };
+    let record = PendingRecord {
+        entry: entry(&payload),
+        compressed: Some((block, original)),
+    };
+    let mut bytes = vec![0xee; RECORD_ALIGN];
+    record.encode(RecordVersion::V3, &place(), &mut bytes);
+    assert_eq!(decode_entry(&bytes), Ok(entry(&payload)));
+    hex::check("records-3.hex", &[bytes, encoded_v3(b"payload")]);
+}
+
+#[test]
+fn a_payload_is_compressed_only_if_that_saves_a_block() {
+    let original = |payload: &[u8]| {
+        decode_header(&encoded_v3(payload))
+            .expect("a header")
+            .original
+    };
+    let most = RECORD_ALIGN - RECORD_HEADER_BYTES;
+    assert_eq!(original(&vec![0; most]), None);
+    assert!(original(&vec![0; most + 1]).is_some());
+    let noise = (0u32..1_200).flat_map(|at| crc32fast::hash(&at.to_le_bytes()).to_le_bytes());
+    let shorter_by_less_than_a_block: Vec<u8> = noise.chain([0; 3_000]).collect();
+    assert_eq!(original(&shorter_by_less_than_a_block), None);
+}
+
+#[test]
+fn a_compressed_record_with_wrong_fields_is_rejected() {
+    let check = |change: fn(&mut Vec<u8>), text: &str| {
+        let mut record = encoded_v3(&[7; 5_000]);
+        change(&mut record);
+        let error = decode_entry(&sealed(record)).expect_err(text);
+        assert!(error.to_string().contains(text), "{error}");
+    };
+    check(|record| record[VERSION_AT] = 2, "reserved bytes");
+    check(
+        |record| record[ORIGINAL_BYTES_AT..][..4].fill(0),
+        "reserved bytes",
+    );
+    check(
+        |record| record[ORIGINAL_BYTES_AT + 3] = 0xff,
+        "original length",
+    );
+    check(
+        |record| put(record, ORIGINAL_BYTES_AT, &[1, 0]),
+        "original length",
+    );
+    check(
+        |record| record[ORIGINAL_BYTES_AT] -= 1,
+        "does not decompress",
+    );
+    check(
+        |record| record[ORIGINAL_BYTES_AT] += 1,
+        "does not decompress",
+    );
+    check(|record| record[ORIGINAL_CRC_AT] ^= 1, "does not decompress");
+}
+
 #[test]
 fn a_record_takes_whole_blocks() {
     let most = RECORD_ALIGN - RECORD_HEADER_BYTES;
@@ -67,11 +142,12 @@ fn a_record_says_what_was_written() {
 
 #[test]
 fn every_flipped_bit_is_found() {
-    let record = encoded(b"payload");
-    for bit in 0..record.len() * 8 {
-        let mut damaged = record.clone();
-        damaged[bit / 8] ^= 1 << (bit % 8);
-        assert!(decode_record(&damaged).is_err(), "bit {bit}");
+    for record in [encoded(b"payload"), encoded_v3(&[7; 5_000])] {
+        for bit in 0..record.len() * 8 {
+            let mut damaged = record.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode_record(&damaged).is_err(), "bit {bit}");
+        }
     }
 }
 
@@ -94,7 +170,7 @@ fn what_this_version_never_writes_is_named() {
     check(|record| record[VERSION_AT] = 9, "format version 9");
     check(|record| record[KIND_AT] = 0, "\"kind\"");
     check(|record| record[ZERO_AT] = 1, "\"zero byte\"");
-    check(|record| record[RESERVED_AT + 23] = 1, "\"reserved bytes\"");
+    check(|record| record[HEADER_CRC_AT - 1] = 1, "\"reserved bytes\"");
     check(
         |record| record[PAYLOAD_BYTES_AT + 3] = 0xff,
         "\"payload length\"",
@@ -159,12 +235,42 @@ proptest! {
     }
 
     #[test]
+    fn compressed_records_survive(
+        runs in prop::collection::vec(
+            (prop::collection::vec(any::<u8>(), 1..900), 1..20usize), 0..9,
+        ),
+    ) {
+        let payload: Vec<u8> = runs.iter().flat_map(|(run, times)| run.repeat(*times)).collect();
+        let record = encoded_v3(&payload);
+        let header = decode_header(&record).expect("a header");
+        prop_assert_eq!(header.original.is_some(), record.len() < record_bytes(payload.len()));
+        prop_assert_eq!(header.entry_bytes() as usize, payload.len());
+        prop_assert_eq!(decode_entry(&record), Ok(entry(&payload)));
+    }
+
+    #[test]
+    fn a_changed_block_never_yields_another_payload(
+        run in prop::collection::vec(any::<u8>(), 100..300),
+        changes in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..4),
+    ) {
+        let payload = run.repeat(50);
+        let record = encoded_v3(&payload);
+        let (header, stored) = decode_record(&record).expect("a record");
+        let mut block = record[stored].to_vec();
+        for (at, byte) in changes {
+            *at.get_mut(&mut block) = byte;
+        }
+        prop_assert!(header.entry_payload(&block).ok().is_none_or(|found| found == payload));
+    }
+
+    #[test]
     fn random_bytes_are_no_record_and_no_panic(
         mut bytes in prop::collection::vec(any::<u8>(), 0..5000), seal: bool, kind in 0u8..5,
+        version in 2u16..4,
     ) {
         if seal && bytes.len() >= RECORD_HEADER_BYTES {
             bytes[..VERSION_AT].copy_from_slice(&MAGIC);
-            bytes[VERSION_AT..KIND_AT].copy_from_slice(&RECORD_VERSION.to_le_bytes());
+            bytes[VERSION_AT..KIND_AT].copy_from_slice(&version.to_le_bytes());
             bytes[KIND_AT] = kind;
             bytes = sealed(bytes);
         }

@@ -154,8 +154,8 @@ impl SegmentScan {
             };
             let header = match decode_record(rest) {
                 Ok((header, _)) => header,
-                // Each life of a node begins a segment, so that none has records of two versions.
-                // Further on it is of an earlier life, or a client's.
+                // A writer changes the version only between segments. Further on, such a block is
+                // left from an earlier use of the file, or is a client's data.
                 Err(RecordError::UnknownVersion { found }) if self.end_offset == 0 => {
                     let (segment, offset) = (self.segment, self.end_offset);
                     return Err(RecoveryError::UnknownVersion {

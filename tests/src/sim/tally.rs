@@ -80,6 +80,7 @@ kinds! {
     BaseReplaced "damaged records of a base replaced",
     Repaired "damaged logs repaired from the others",
     Commit "entries committed",
+    CompressedLog "starts with compressed records in the log",
     TornLog "torn ends of logs cut off",
     DamageTold "requests refused because of a damaged page",
     RollBack "roll-backs of a database",

@@ -161,11 +161,11 @@ fn of_a_node_that_is_down_for_long_is_made_good_from_the_disk() {
     let down = leader % 3 + 1;
     cluster.kill(down);
     let rows = (process::size("OUTAGE_MEGABYTES", 40) << 20) / BLOB_BYTES;
-    for row in 0..rows {
-        let blob = Value::Blob(vec![(row % 251) as u8; BLOB_BYTES]);
-        client
-            .execute("INSERT INTO t (b) VALUES (?)", &[blob])
-            .unwrap();
+    // The records are compressed, but to no less than two thirds.
+    let insert = "INSERT INTO t (b) VALUES (randomblob(?1 * 2 / 3) || zeroblob(?1 / 3))";
+    for _ in 0..rows {
+        let bytes = Value::Integer(BLOB_BYTES as i64);
+        client.execute(insert, &[bytes]).unwrap();
     }
     let written = segments::segments(&cluster.data_of(leader)).len();
     assert!(written > 5, "only {written} segments");

@@ -31,6 +31,7 @@ mod large;
 mod leases;
 mod limits;
 mod links;
+mod log_compression;
 mod logins;
 mod long_statements;
 mod members;

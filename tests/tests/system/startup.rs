@@ -67,7 +67,8 @@ fn insert(client: &mut Client, rows: std::ops::Range<i64>) {
 /// Up to which entry a node has noted that its log is durable (docs/FORMAT.md).
 fn durable_mark(data: &Path) -> u64 {
     let hard_state = std::fs::read(data.join("shard-0/hard-state")).unwrap();
-    u64::from_le_bytes(hard_state[48..56].try_into().unwrap())
+    let mark = |copy: &[u8]| u64::from_le_bytes(copy[48..56].try_into().unwrap());
+    hard_state.chunks(4096).map(mark).max().unwrap()
 }
 
 /// Waits until a node has died, and returns the line that it died with.
@@ -297,13 +298,11 @@ fn a_node_whose_disk_fills_up_says_so_and_the_others_go_on() {
             acknowledged < 400,
             "400 rows of 128 KiB do not fit into 22 MiB"
         );
-        let row = [
-            Value::Integer(acknowledged),
-            Value::Blob(vec![7; 128 << 10]),
-        ];
+        // Incompressible rows fill the log.
+        let insert = "INSERT OR REPLACE INTO t VALUES (?, randomblob(128 << 10))";
         // What a leader says whose disk is full must not deny what the others may have committed.
         scene::persist(&cluster.addresses(), DATABASE, |client| {
-            client.execute("INSERT OR REPLACE INTO t VALUES (?, ?)", &row)
+            client.execute(insert, &[Value::Integer(acknowledged)])
         });
         acknowledged += 1;
     }

@@ -39,14 +39,7 @@ impl Disk {
                 let is_live =
                     live.is_some_and(|live| (live.segment, live.offset) == (segment, *offset));
                 if !is_live || header.index <= self.log.evidence {
-                    records.push(RecordPosition {
-                        index: header.index,
-                        term: header.term,
-                        kind: header.kind,
-                        segment,
-                        offset: *offset,
-                        payload_bytes: header.payload_bytes,
-                    });
+                    records.push(RecordPosition::new(segment, *offset, header));
                 }
             }
         }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 
 use ringlite::internals::shard_directory::{
-    HARD_STATE_COPY_BYTES, HardStateRecord, LogStart, ShardDirectory,
+    HARD_STATE_COPY_BYTES, HardStateRecord, LevelTracker, LogStart, ShardDirectory,
 };
 use ringlite_raft::{
-    Entry, EntryId, EntryKind, HardState, IoId, LogIndex, RecordPlace, RecordPosition, Term,
-    decode_record, encode_record, record_bytes,
+    Configuration, Entry, EntryId, EntryKind, HardState, IoId, LogIndex, PendingRecord,
+    RecordPlace, RecordPosition, RecordVersion, Term, decode_entry, decode_header, record_bytes,
 };
 
 use super::lost::Lost;
@@ -21,12 +21,17 @@ use super::{Held, Trouble};
 const WRITE_BYTES_MAX: usize = 64 << 10;
 /// After so many ticks without a write the durable mark is saved.
 const MARK_AFTER_TICKS: u64 = 5;
+/// So many ticks later, the other copy of the hard state gets the mark.
+const COPY_MARK_AFTER_TICKS: u64 = 200;
 /// How many entries are read at once for a peer.
 const READ_ENTRIES_MAX: usize = 3;
 
 enum Job {
     Save(IoId, HardState),
     SaveMark,
+    CopyMark,
+    /// Saves the hard state without its debt.
+    SettleDebt,
     Append {
         io: IoId,
         truncate_from: Option<LogIndex>,
@@ -69,7 +74,13 @@ pub(super) struct LogWriter {
     hard_state: HardStateRecord,
     /// The hard state that is on the medium, in both copies or on its way into the second.
     saved: HardStateRecord,
+    /// The copy of the hard state that is written next.
+    older_copy: u64,
+    /// The ticks until the other copy gets the mark; 0 if that is not pending.
+    copy_ticks: u64,
+    level: LevelTracker,
     segment: Option<u64>,
+    segment_version: RecordVersion,
     newest_segment: u64,
     /// What a segment holds that the log was cut behind: the next one begins with it.
     old_segment: Vec<u8>,
@@ -106,7 +117,11 @@ impl LogWriter {
             then: None,
             hard_state: HardStateRecord::default(),
             saved: HardStateRecord::default(),
+            older_copy: 0,
+            copy_ticks: 0,
+            level: LevelTracker::default(),
             segment: None,
+            segment_version: RecordVersion::default(),
             newest_segment: 0,
             old_segment: Vec::new(),
             offset: 0,
@@ -138,6 +153,8 @@ impl LogWriter {
         let recovered = &found.recovered;
         self.hard_state = recovered.hard_state;
         self.saved = recovered.hard_state;
+        self.segment_version = recovered.hard_state.version;
+        self.level = LevelTracker::recover(recovered).expect("readable configurations");
         self.newest_segment = recovered.newest_segment();
         self.epoch = recovered.newest_epoch() + 1;
         self.durable_epoch = recovered.newest_epoch();
@@ -196,6 +213,10 @@ impl LogWriter {
     }
 
     pub(super) fn tick(&mut self, ticks: u64) {
+        if (1..=ticks).contains(&self.copy_ticks) {
+            self.jobs.push_back(Job::CopyMark);
+        }
+        self.copy_ticks = self.copy_ticks.saturating_sub(ticks);
         if self.durable_last == self.saved.durable_mark {
             return;
         }
@@ -217,7 +238,8 @@ impl LogWriter {
             match self.begun.take() {
                 Some(Begun::Save { io, copies_left: 0 }) => *done = io.or(*done),
                 Some(Begun::Save { io, copies_left }) => {
-                    let copy = (2 - copies_left) as u64;
+                    let copy = self.older_copy;
+                    self.older_copy = 1 - copy;
                     self.begun = Some(Begun::Save {
                         io,
                         copies_left: copies_left - 1,
@@ -234,7 +256,12 @@ impl LogWriter {
                     if self.hard_state.debt.is_some_and(|debt| debt <= self.end) {
                         // The log says by itself what the debt says.
                         self.hard_state.debt = None;
-                        self.begin_save(Some(io));
+                        self.begin_save(Some(io), 2);
+                    } else if self.hard_state.version == RecordVersion::V2
+                        && self.level.is_reached(self.durable_last)
+                    {
+                        self.hard_state.version = RecordVersion::V3;
+                        self.begin_save(Some(io), 2);
                     } else {
                         *done = Some(io);
                     }
@@ -266,7 +293,7 @@ impl LogWriter {
         job: Job,
         is_full: bool,
     ) -> Result<(), Trouble> {
-        let io = match job {
+        match job {
             Job::Append {
                 mut io,
                 truncate_from,
@@ -290,24 +317,47 @@ impl LogWriter {
                     entries,
                     commit,
                 });
-                return Ok(());
             }
             Job::Save(io, hard_state) => {
                 self.hard_state.term = hard_state.term;
                 self.hard_state.vote = hard_state.vote;
-                Some(io)
+                self.begin_save(Some(io), 2);
             }
-            Job::SaveMark => None,
-        };
-        self.begin_save(io);
+            Job::SettleDebt => self.begin_save(None, 2),
+            Job::SaveMark => self.begin_save(None, 1),
+            Job::CopyMark => {
+                self.begun = Some(Begun::Save {
+                    io: None,
+                    copies_left: 1,
+                });
+            }
+        }
         Ok(())
     }
 
-    fn begin_save(&mut self, io: Option<IoId>) {
+    fn begin_save(&mut self, io: Option<IoId>, copies: usize) {
         self.hard_state.sequence += 1;
         self.hard_state.log_epoch = self.durable_epoch;
         self.hard_state.durable_mark = self.durable_last;
-        self.begun = Some(Begun::Save { io, copies_left: 2 });
+        self.copy_ticks = if copies == 1 {
+            COPY_MARK_AFTER_TICKS
+        } else {
+            0
+        };
+        self.begun = Some(Begun::Save {
+            io,
+            copies_left: copies,
+        });
+    }
+
+    /// Compresses three records of four, so that a segment has both kinds. It also compresses
+    /// where that saves no block, because most simulated entries are short.
+    fn record_of(&self, entry: &Entry) -> PendingRecord {
+        let mut record = PendingRecord::from(entry.clone());
+        if self.segment_version == RecordVersion::V3 && !entry.index.0.is_multiple_of(4) {
+            record.compress_within(usize::MAX);
+        }
+        record
     }
 
     /// The next job, if it is an append that cuts nothing off.
@@ -348,7 +398,8 @@ impl LogWriter {
         let mut places = Vec::new();
         let mut written = Vec::new();
         while let Some(entry) = entries.front() {
-            let end = bytes.len() + bytes_of(entry);
+            let record = self.record_of(entry);
+            let end = bytes.len() + record.bytes();
             if !written.is_empty() && end > room.min(WRITE_BYTES_MAX) {
                 break;
             }
@@ -365,15 +416,11 @@ impl LogWriter {
             };
             let start = bytes.len();
             bytes.resize(end, 0);
-            self.previous_header_crc = encode_record(&place, entry, &mut bytes[start..]);
-            places.push(RecordPosition {
-                index: entry.index,
-                term: entry.term,
-                kind: entry.kind,
-                segment,
-                offset: offset + start as u64,
-                payload_bytes: entry.payload.len() as u32,
-            });
+            self.previous_header_crc =
+                record.encode(self.segment_version, &place, &mut bytes[start..]);
+            let header = decode_header(&bytes[start..]).expect("a header");
+            places.push(RecordPosition::new(segment, offset + start as u64, &header));
+            self.level.append(entry, commit);
             self.last = entry.index;
             written.extend(entries.pop_front());
         }
@@ -407,6 +454,7 @@ impl LogWriter {
             None => self.base.term,
         };
         self.places.split_off(&from);
+        self.level.truncate(from);
         self.last = from.prev();
         self.durable_last = self.durable_last.min(self.last);
         self.evidence = self.evidence.min(self.last);
@@ -424,6 +472,7 @@ impl LogWriter {
         self.newest_segment += 1;
         let number = self.newest_segment;
         self.segment = Some(number);
+        self.segment_version = self.hard_state.version;
         (self.offset, self.previous_header_crc) = (0, 0);
         let path = directory.segment(number);
         let made = std::fs::write(&path, std::mem::take(&mut self.old_segment));
@@ -458,7 +507,7 @@ impl LogWriter {
                 // A truncation that was asked for meanwhile makes some of them void.
                 let void_from = self.jobs.iter().find_map(|job| match job {
                     Job::Append { truncate_from, .. } => *truncate_from,
-                    Job::Save(..) | Job::SaveMark => None,
+                    Job::Save(..) | Job::SaveMark | Job::CopyMark | Job::SettleDebt => None,
                 });
                 for entry in entries {
                     if void_from.is_none_or(|from| entry.index < from) {
@@ -523,7 +572,8 @@ impl LogWriter {
             commit: base.index,
         };
         let mut bytes = vec![0; bytes_of(&entry)];
-        self.previous_header_crc = encode_record(&place, &entry, &mut bytes);
+        self.previous_header_crc =
+            PendingRecord::from(entry).encode(self.segment_version, &place, &mut bytes);
         self.offset = bytes.len() as u64;
         bytes
     }
@@ -534,7 +584,14 @@ impl LogWriter {
     }
 
     /// The manifest says that the log begins behind `base` in this segment, with nothing of before.
-    pub(super) fn replaced(&mut self, directory: &ShardDirectory, base: EntryId, segment: u64) {
+    pub(super) fn replaced(
+        &mut self,
+        directory: &ShardDirectory,
+        base: EntryId,
+        segment: u64,
+        configuration: &Configuration,
+    ) {
+        self.level = LevelTracker::new(configuration);
         let staged = directory.staged_segment(segment);
         std::fs::rename(staged, directory.segment(segment)).expect("a staged segment");
         for place in std::mem::take(&mut self.places).values() {
@@ -546,7 +603,7 @@ impl LogWriter {
         self.ends(base);
         if self.hard_state.debt.is_some_and(|debt| debt <= self.end) {
             self.hard_state.debt = None;
-            self.jobs.push_back(Job::SaveMark);
+            self.jobs.push_front(Job::SettleDebt);
         }
     }
 
@@ -616,14 +673,9 @@ impl LogWriter {
             }
             let bytes = record_bytes(place.payload_bytes as usize);
             let record = get(&directory.segment(place.segment), place.offset, bytes);
-            let (header, payload) = decode_record(&record).expect("a record that was written");
-            assert_eq!(header.index, *index, "another record");
-            entries.push(Entry {
-                term: header.term,
-                index: header.index,
-                kind: header.kind,
-                payload: bytes::Bytes::copy_from_slice(&record[payload]),
-            });
+            let entry = decode_entry(&record).expect("a record that was written");
+            assert_eq!(entry.index, *index, "another record");
+            entries.push(entry);
         }
         entries
     }

@@ -57,6 +57,10 @@ impl Disk {
                 self.files.replaced();
             }
             self.check(&found);
+            let records = &found.recovered.log().records;
+            if records.iter().any(|at| at.payload_bytes < at.entry_bytes) {
+                tally.count(Kind::CompressedLog);
+            }
             self.log.restart(&found);
             self.manifest = found.recovered.manifest.clone();
             self.stamp = found.recovered.stamp;

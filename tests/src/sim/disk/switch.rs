@@ -119,7 +119,9 @@ impl Disk {
         match switch.stage {
             Stage::Switches => {
                 let LogStart { base, segment } = switch.manifest.log;
-                self.log.replaced(&self.directory, base, segment);
+                let configuration = &switch.manifest.configuration;
+                self.log
+                    .replaced(&self.directory, base, segment, configuration);
                 switch.stage = Stage::Renames;
                 Some(Event::Switched)
             }

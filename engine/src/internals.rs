@@ -32,6 +32,12 @@ pub fn http_request(bytes: &[u8]) {
     crate::http::fuzz_request(bytes);
 }
 
+/// Receives the bytes of a link between nodes.
+#[cfg(fuzzing)]
+pub fn link_bytes(bytes: &[u8]) {
+    crate::peers::inbox::assert_independent_of_reads(bytes);
+}
+
 /// Reads where nodes are discovered.
 #[cfg(fuzzing)]
 pub fn discovery_source(text: &str) {

@@ -7,6 +7,7 @@ use libfuzzer_sys::fuzz_target;
 use ringlite_raft::{FRAME_HEADER_BYTES, FRAME_VERSION, decode, encode, frame_body_len};
 
 fuzz_target!(|data: &[u8]| {
+    ringlite::internals::link_bytes(data);
     let Some((header, body)) = data.split_first_chunk::<FRAME_HEADER_BYTES>() else {
         return;
     };

@@ -202,7 +202,7 @@ impl PeerLink {
         let mut pacer = Pacer::new(released_at);
         loop {
             if self.outbox.borrow().has_bulk() {
-                self.release_bulk(stream, peers, &mut pacer, &mut released_at)?;
+                self.release_bulk(stream, peers, &mut pacer, &mut released_at);
             }
             buffer = self.outbox.borrow_mut().take_ready(buffer);
             if !buffer.is_empty() {
@@ -229,8 +229,10 @@ impl PeerLink {
         peers: &Peers,
         pacer: &mut Pacer,
         released_at: &mut Instant,
-    ) -> std::io::Result<()> {
-        let (socket, now) = (SocketState::of(stream.as_fd())?, Instant::now());
+    ) {
+        // Without the kernel's statistics, the link works unpaced.
+        let socket = SocketState::of(stream.as_fd()).unwrap_or_default();
+        let now = Instant::now();
         let (is_background, yields) = match self.priority.get() {
             Priority::Normal => (false, false),
             Priority::CatchingUp => (!peers.quorum_has_backlog(), false),
@@ -238,7 +240,7 @@ impl PeerLink {
         };
         let allowance = pacer.allowance(&socket, is_background, now);
         if allowance == 0 || (yields && now - *released_at < STANDBY_PAUSE_MAX) {
-            return Ok(());
+            return;
         }
         *released_at = now;
         let mut outbox = self.outbox.borrow_mut();
@@ -246,7 +248,6 @@ impl PeerLink {
         if outbox.has_bulk() {
             pacer.filled(now);
         }
-        Ok(())
     }
 
     /// Waits until the peer has ended the connection, or it is dead. Without this, a node that has

@@ -38,6 +38,7 @@ const SLOW: &[&str] = &[
     "/system upgrade::",
     "/system connections::",
     "/system isolation::",
+    "/system slow_links::",
     "/system shards::",
     "/system members::",
     "/system users::",

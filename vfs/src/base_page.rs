@@ -45,4 +45,9 @@ impl Database {
         }
         inner.file.unchecked_page(number, reach)
     }
+
+    /// Brings a part of the file into the kernel's page cache. This blocks.
+    pub fn prefetch(&self, offset: u64, bytes: usize) {
+        self.inner.file.prefetch(offset, bytes);
+    }
 }

@@ -152,6 +152,15 @@ impl MainFile {
         is_read.then_some(page)
     }
 
+    /// Reads bytes only to have them cached. An error is left to whoever needs them.
+    pub(crate) fn prefetch(&self, offset: u64, bytes: usize) {
+        drop(disk_wait::read_here(
+            &self.file,
+            offset,
+            &mut vec![0; bytes],
+        ));
+    }
+
     /// Writes one page and its checksum into the page cache.
     pub(crate) fn write_page(&self, number: PageNumber, page: &[u8]) -> Result<(), VfsError> {
         let _replacing = lock(&self.replacing);

@@ -1,7 +1,8 @@
 //! Reads the base images of page deltas.
 
+use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ringlite_replica::Input;
 use ringlite_replica::deltas::{Bases, Reader};
@@ -9,26 +10,81 @@ use ringlite_replica::deltas::{Bases, Reader};
 use super::Shard;
 use crate::executor;
 
+/// The part of a file around a cold base that is read with it.
+const WINDOW_BYTES: u64 = 512 << 10;
+/// A follower warms its cache with so many windows at once, and then with one per interval.
+const WINDOWS_MAX: u32 = 256;
+const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A token bucket for warming the page cache.
+///
+/// A follower reads its files only for bases, so they are often cold although they fit into memory.
+/// Waiting for a few reads then saves bandwidth for good. If the bucket runs empty, they do not
+/// fit.
+pub(super) struct Warming {
+    /// When the bucket will be full again.
+    full_at: Cell<Instant>,
+}
+
+impl Warming {
+    pub(super) fn new() -> Self {
+        Self {
+            full_at: Cell::new(Instant::now()),
+        }
+    }
+
+    /// Takes up to `wanted` tokens, and returns how many.
+    fn take(&self, wanted: usize, now: Instant) -> usize {
+        let full_at = self.full_at.get().max(now);
+        let used = (full_at - now).div_duration_f64(WINDOW_INTERVAL).ceil() as u32;
+        let taken = wanted.min(WINDOWS_MAX.saturating_sub(used) as usize);
+        self.full_at.set(full_at + WINDOW_INTERVAL * taken as u32);
+        taken
+    }
+}
+
 impl Shard {
     /// Answers at once, unless the disk has to be read.
     pub(super) fn read_bases(self: &Rc<Self>, bases: Bases) {
         let (reader, reach) = (bases.reader, bases.reader.reach());
-        let read = self.sql.borrow().base_reader(bases, reach);
         let Reader::ColdFollower {
             leader,
             whole_bytes,
         } = reader
         else {
+            let read = self.sql.borrow().base_reader(bases, reach);
             return self.answer(Input::BasesRead(read()));
         };
+        let started = Instant::now();
+        let mut windows = self.sql.borrow().cold_windows(&bases, WINDOW_BYTES);
+        windows.truncate(self.warming.take(windows.len(), started));
+        let read = self.sql.borrow().base_reader(bases, reach);
         let shard = Rc::clone(self);
         executor::spawn(async move {
-            let started = Instant::now();
             let mut bases = executor::unblock(read).await;
             let transfer_time = shard.peers.transfer_time(leader, whole_bytes);
-            bases.is_link_faster = transfer_time < started.elapsed();
+            bases.is_link_faster = windows.is_empty() && transfer_time < started.elapsed();
             shard.push(Input::BasesRead(bases));
+            for (database, offset) in windows {
+                executor::unblock(move || database.prefetch(offset, WINDOW_BYTES as usize)).await;
+            }
         })
         .detach();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warming_is_limited_to_a_burst_and_a_rate() {
+        let warming = Warming::new();
+        let start = Instant::now();
+        assert_eq!(warming.take(200, start), 200);
+        assert_eq!(warming.take(200, start), 56);
+        assert_eq!(warming.take(1, start + WINDOW_INTERVAL / 2), 0);
+        assert_eq!(warming.take(200, start + WINDOW_INTERVAL * 3), 3);
+        assert_eq!(warming.take(999, start + WINDOW_INTERVAL * 999), 256);
     }
 }

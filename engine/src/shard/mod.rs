@@ -45,6 +45,7 @@ use crate::sql::workers::{Back, Workers};
 use crate::sql::{Paused, Sql, Started};
 use crate::storage::{self, Log, LogStart, LogWriter, ManifestFile, WriteDone};
 use crate::wire::DatabaseEntry;
+use bases::Warming;
 use clock::Clock;
 use handles::Shards;
 use readers::Readers;
@@ -132,6 +133,7 @@ pub(crate) struct Shard {
     disturbed: Signal,
     snapshots: Snapshots,
     repairs: Repairs,
+    warming: Warming,
     /// Whether the disk was full for the last pages of a database's file.
     is_disk_full: Cell<bool>,
     /// Why the shard can go on no longer.
@@ -206,6 +208,7 @@ impl Shard {
             disturbed: Signal::default(),
             snapshots,
             repairs: Repairs::default(),
+            warming: Warming::new(),
             is_disk_full: Cell::new(false),
             halted: RefCell::default(),
             claim: RefCell::default(),

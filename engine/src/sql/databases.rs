@@ -332,6 +332,20 @@ impl Sql {
         }
     }
 
+    /// The aligned windows of database files that hold the missing bases, by their offsets.
+    pub fn cold_windows(&self, bases: &Bases, window_bytes: u64) -> Vec<(Database, u64)> {
+        let missing = bases.pages.iter().filter(|page| page.image.is_none());
+        let windows = missing.filter_map(|page| {
+            let database = self.databases.get(&page.database)?;
+            let page_bytes = u64::from(database.page_size().bytes());
+            let offset = u64::from(page.number.0.saturating_sub(1)) * page_bytes;
+            Some((database.clone(), offset - offset % window_bytes))
+        });
+        let mut windows: Vec<_> = windows.collect();
+        windows.dedup_by_key(|(database, offset)| (database.label(), *offset));
+        windows
+    }
+
     /// Lets readers on other threads see what is committed, up to `to`.
     pub fn show_committed(&self, id: DatabaseId, to: &CommitPoint) -> Result<(), VfsError> {
         match self.databases.get(&id) {

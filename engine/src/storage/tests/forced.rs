@@ -35,6 +35,10 @@ fn directory_of(acts: Vec<DatabaseAct>, (id, applied): (u64, u64)) -> tempfile::
         life.manifest.databases = vec![database(id, "kept", (applied, applied))];
         life.manifest_file.save(&life.manifest).await.unwrap();
     });
+    // A database without a file would be dropped.
+    let databases = data.path().join("shard-0/databases");
+    std::fs::create_dir_all(&databases).unwrap();
+    std::fs::write(databases.join("kept"), []).unwrap();
     data
 }
 

@@ -143,7 +143,9 @@ mod tests {
         {
             let (used, queued) = transfer(bits_per_second, |_| round_trip);
             let link = format!("{bits_per_second} bit/s, {round_trip} ms: {used}, {queued:?}");
-            assert!(used > 0.85 && queued < Duration::from_millis(150), "{link}");
+            // After a probe, a whole window enters the empty link.
+            let limit = Duration::from_millis(150 + round_trip);
+            assert!(used > 0.85 && queued < limit, "{link}");
         }
     }
 

@@ -47,7 +47,7 @@ mod tests {
     fn incompressible_data_suspends_compression_for_a_while() {
         let noise: Vec<u8> = (0..=255).collect();
         let mut compressor = Compressor::default();
-        assert!((0..6).all(|_| compressor.compress(&noise).is_none()));
+        assert!((0..7).all(|_| compressor.compress(&noise).is_none()));
         let skipped = (0..100).position(|_| compressor.compress(&[0; 256]).is_some());
         assert!(matches!(skipped, Some(1..=16)), "{skipped:?}");
         assert!(compressor.compress(&[0; 256]).is_some());

@@ -154,6 +154,41 @@ fn any_other_drop_has_the_outcome_of_sqlite() {
 }
 
 #[test]
+fn a_table_that_restricts_its_own_drop_is_rebuilt_but_dropped_only_as_in_sqlite() {
+    let (_directory, node) = start();
+    let tables = [
+        "(id INTEGER PRIMARY KEY, up REFERENCES p ON DELETE RESTRICT)",
+        "(id UNIQUE, up REFERENCES P (id) ON DELETE RESTRICT)",
+    ];
+    // SQLite deletes in the order of the rows, so a parent that comes first is still referred to.
+    let rows = [
+        "(1, NULL), (2, 1)",
+        "(1, 2), (2, NULL)",
+        "(2, NULL), (1, 2)",
+    ];
+    let mut failures = 0;
+    for (table, rows) in tables.iter().flat_map(|table| rows.map(|at| (table, at))) {
+        let schema = format!("CREATE TABLE p {table}; INSERT INTO p VALUES {rows}");
+        let plain = Connection::open_in_memory().unwrap();
+        plain.execute_batch(&schema).unwrap();
+        let expected = plain.execute_batch("PRAGMA foreign_keys = ON; DROP TABLE p");
+        failures += usize::from(expected.is_err());
+        let database = node.database("app").unwrap();
+        database.execute(&schema, ()).unwrap();
+        let rebuild = format!(
+            "BEGIN; CREATE TEMP TABLE old AS SELECT * FROM p; DROP TABLE p; CREATE TABLE p {table};
+             INSERT INTO p SELECT * FROM old; DROP TABLE old; COMMIT"
+        );
+        database.execute(&rebuild, ()).unwrap();
+        let found = database.execute("BEGIN; DROP TABLE p; COMMIT", ());
+        assert_eq!(found.is_ok(), expected.is_ok(), "{schema}: {found:?}");
+        let clean_up = "PRAGMA foreign_keys = OFF; DROP TABLE IF EXISTS p";
+        database.execute(clean_up, ()).unwrap();
+    }
+    assert_eq!(failures, 3);
+}
+
+#[test]
 fn a_drop_that_is_rolled_back_has_no_effect() {
     let (_directory, node) = start();
     let database = family(&node, "app", "ON DELETE CASCADE");

@@ -53,6 +53,8 @@ pub(super) struct DroppedParent {
     keys: TableName,
     /// The columns and constraints of its stand-in.
     definition: String,
+    /// Whether its own rows may forbid the DROP.
+    restricts_itself: bool,
 }
 
 impl SqlSession {
@@ -228,7 +230,7 @@ impl SqlSession {
                 table: successor,
                 former_names: Vec::new(),
                 keys: self.name_for_keys(),
-                definition: parent.definition.clone(),
+                ..parent.clone()
             };
             self.atomically(|| {
                 self.redirect_children(&parent, &moved.table)?;
@@ -249,7 +251,9 @@ impl SqlSession {
                 // The DROP was rolled back.
                 continue;
             }
-            if !self.is_table(&parent.table) && self.has_children(&parent.table)? {
+            if !self.is_table(&parent.table)
+                && (parent.restricts_itself || self.has_children(&parent.table)?)
+            {
                 displaced.extend(self.displace(&parent.table)?);
                 match self.successor(&parent) {
                     Some(successor) => self.redirect_children(&parent, &successor)?,
@@ -358,6 +362,10 @@ impl SqlSession {
         if columns.is_empty() {
             return Ok(None);
         }
+        let (own_columns, mut restrictions) = self.self_restrictions(table)?;
+        let restricts_itself = !restrictions.is_empty();
+        columns.extend(own_columns);
+        constraints.append(&mut restrictions);
         // The session can read the copy.
         let mut needs = Needs::default();
         needs.add(Some(&table.schema), Rights::READ);
@@ -365,7 +373,10 @@ impl SqlSession {
         let keys = self.name_for_keys();
         let names: Vec<_> = columns.iter().map(|column| quoted(column)).collect();
         let (from, into, list) = (qualified(table), qualified(&keys), names.join(", "));
-        self.run_own(&format!("CREATE TABLE {into} AS SELECT {list} FROM {from}"))?;
+        // The order of the rows decides whether a restriction applies.
+        self.run_own(&format!(
+            "CREATE TABLE {into} AS SELECT {list} FROM {from} NOT INDEXED"
+        ))?;
         let mut parts = Vec::new();
         // The types of the copy stand for the affinities of the original.
         for (column, copy) in columns.iter().zip(self.describe("table_info", &keys)?) {
@@ -386,6 +397,7 @@ impl SqlSession {
             former_names: former.map(|(at, _)| at.name.clone()).collect(),
             keys,
             definition: parts.join(", "),
+            restricts_itself,
         }))
     }
 
@@ -427,6 +439,28 @@ impl SqlSession {
             columns.extend(parts.into_iter().map(|mut part| part.swap_remove(2)));
         }
         Ok((columns, constraints))
+    }
+
+    /// The columns of a table's `ON DELETE RESTRICT` references to itself, and these as
+    /// constraints.
+    fn self_restrictions(&self, table: &TableName) -> Result<(Vec<String>, Vec<String>), Error> {
+        // Key number, rank, parent table, column, parent column, ON UPDATE and ON DELETE.
+        let mut parts = self.describe("foreign_key_list", table)?;
+        parts.retain(|part| part[2].eq_ignore_ascii_case(&table.name) && part[6] == "RESTRICT");
+        let constraints = parts.chunk_by(|a, b| a[0] == b[0]).map(|key| {
+            let list = |field: usize| {
+                let names: Vec<_> = key.iter().map(|part| quoted(&part[field])).collect();
+                format!("({})", names.join(", "))
+            };
+            let parent_key = match key[0][4].is_empty() {
+                true => String::new(),
+                false => list(4),
+            };
+            let (columns, parent) = (list(3), quoted(&table.name));
+            format!("FOREIGN KEY {columns} REFERENCES {parent} {parent_key} ON DELETE RESTRICT")
+        });
+        let columns = parts.iter().map(|part| part[3].clone());
+        Ok((columns.collect(), constraints.collect()))
     }
 
     /// The INTEGER PRIMARY KEY of a table, which is the only primary key without an index.

@@ -27,6 +27,8 @@ use crate::tls;
 
 /// Up to this rate limit, LZ4 is faster than the limit, so it saves time on any link.
 const COMPRESSED_RATE_MAX: u64 = 128 << 20;
+/// Equal pages still load both disks, so files are read at most this much faster than the rate.
+const DISK_RATE_FACTOR: usize = 8;
 /// Between two attempts to reach the member.
 const REDIAL_AFTER: Duration = Duration::from_millis(200);
 /// How long the next answer may take, syncs and the installation included.
@@ -209,7 +211,7 @@ impl Stream {
                 continue;
             };
             slice.may_compress = self.bytes_per_second <= COMPRESSED_RATE_MAX
-                || SocketState::of(connection.stream.as_fd())?.is_slow();
+                || SocketState::of(connection.stream.as_fd()).is_ok_and(|it| it.is_slow());
             let (at, file) = (slice.at, Arc::clone(&file));
             // A checkpoint may write concurrently. The log has every page that it tears or updates.
             let encoded = executor::unblock(move || {
@@ -238,7 +240,8 @@ impl Stream {
             all.entry(self.to).or_default().bytes += new_bytes;
         }
         self.wire_bytes += wire_bytes as u64;
-        let time = Duration::from_secs_f64(wire_bytes as f64 / self.bytes_per_second as f64);
+        let charged_bytes = wire_bytes.max(file_bytes / DISK_RATE_FACTOR);
+        let time = Duration::from_secs_f64(charged_bytes as f64 / self.bytes_per_second as f64);
         self.next_slice_at = self.next_slice_at.max(Instant::now() - time) + time;
     }
 

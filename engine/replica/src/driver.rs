@@ -19,7 +19,7 @@
 //! | stage | takes |
 //! |---|---|
 //! | round | nothing; see below |
-//! | applying | nothing: a slice of what earlier turns have left is applied |
+//! | applying | nothing: a slice of what earlier turns have left is applied, then expanded |
 //! | news | what clock, disk and other nodes tell |
 //! | returns | what has become of SQL that has left the core |
 //! | requests | what clients ask. Before each of them those go on that need wait no longer |
@@ -222,7 +222,10 @@ impl Driver {
             }
             match self.stage {
                 Stage::Resting => self.begin(),
-                Stage::Applying => self.enter(Stage::News, now_us()),
+                Stage::Applying => {
+                    self.replica.expand_left();
+                    self.enter(Stage::News, now_us());
+                }
                 Stage::News => self.take_news(now_us()),
                 Stage::Returns if self.returns > 0 => {
                     self.returns -= 1;

@@ -280,7 +280,7 @@ impl Replica {
     /// the disk has the entries of this turn under way, which a leader waits for; or to let a
     /// request go on.
     pub(crate) fn has_work(&self) -> bool {
-        self.applies_later || self.can_resume()
+        self.applies_later || self.can_resume() || self.has_deltas_to_expand()
     }
 
     /// Closes a turn: the batch becomes an entry if the log is ready for one, the turn's reads get

@@ -66,7 +66,12 @@ impl Shard {
             bases.is_link_faster = windows.is_empty() && transfer_time < started.elapsed();
             shard.push(Input::BasesRead(bases));
             for (database, offset) in windows {
-                executor::unblock(move || database.prefetch(offset, WINDOW_BYTES as usize)).await;
+                let prefetch = move || {
+                    database.prefetch(offset, WINDOW_BYTES as usize);
+                    // This may be the last handle of a database that was dropped meanwhile.
+                    database.free();
+                };
+                executor::unblock(prefetch).await;
             }
         })
         .detach();

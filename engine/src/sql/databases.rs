@@ -324,8 +324,8 @@ impl Sql {
             let of_one = bases.pages.chunk_by_mut(|a, b| a.database == b.database);
             for (pages, database) in of_one.zip(databases) {
                 for page in pages.iter_mut().filter(|page| page.image.is_none()) {
-                    let database = database.as_ref();
-                    page.image = database.and_then(|it| it.base_page(&page.at, page.number, reach));
+                    let state = database.as_ref().zip(page.at);
+                    page.image = state.and_then(|(it, at)| it.base_page(&at, page.number, reach));
                 }
             }
             bases

@@ -24,8 +24,8 @@ pub struct BasePage {
     pub database: DatabaseId,
     /// The page.
     pub number: PageNumber,
-    /// The commit.
-    pub at: CommitPoint,
+    /// The commit; `None` if the database's creation is not applied yet.
+    pub at: Option<CommitPoint>,
     /// Its image, once it has been found.
     pub image: Option<Page>,
 }

@@ -147,6 +147,14 @@ impl<'a> Delta<'a> {
         })
     }
 
+    /// The total length of its pages.
+    pub(super) fn page_bytes(&self) -> usize {
+        let sections = self.sections.iter();
+        sections
+            .map(|it| it.pages.len() * it.page_size.as_usize())
+            .sum()
+    }
+
     /// The bases that [`Delta::expand`] needs.
     pub fn bases(&self) -> impl Iterator<Item = (DatabaseId, PageNumber)> {
         self.sections.iter().flat_map(|section| {

@@ -19,6 +19,10 @@ const READ_TICKS_MAX: u64 = 20;
 const AHEAD_ENTRIES_MAX: u64 = 32;
 /// The most entries for which one request suspends deltas.
 const PAUSE_ENTRIES_MAX: u64 = 4_096;
+/// The same after a wrong base, which says nothing about the speed of the link.
+const WRONG_BASE_PAUSE_ENTRIES_MAX: u64 = 15;
+/// After so many bytes of pages, further deltas wait for the next turn.
+const TURN_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
@@ -26,6 +30,8 @@ pub(super) struct Receiving {
     waiting: VecDeque<(NodeId, DeltaAppend)>,
     /// The first waiting entry, while its bases are being read, and the deadline for that.
     reading: Option<(EntryId, u64)>,
+    /// The bytes of pages in the deltas that this turn has begun to expand.
+    turn_bytes: usize,
     unapplied: Unapplied,
     /// The entry that the leader of a term was asked to resend.
     awaited: Option<(Term, LogIndex)>,
@@ -55,9 +61,31 @@ impl Replica {
         self.expand_waiting();
     }
 
+    /// Whether appends wait only for the next turn.
+    pub(crate) fn has_deltas_to_expand(&self) -> bool {
+        self.deltas.receiving.is_waiting() && self.deltas.receiving.reading.is_none()
+    }
+
+    /// Begins a turn with the appends that the last one has left.
+    pub(crate) fn expand_left(&mut self) {
+        self.deltas.receiving.turn_bytes = 0;
+        self.expand_waiting();
+    }
+
+    /// Drops the appends of a peer whose connection broke. Passed on later, they would make Raft
+    /// wait for a dead leader.
+    pub(crate) fn drop_appends_from(&mut self, peer: NodeId) {
+        let receiving = &mut self.deltas.receiving;
+        if matches!(receiving.waiting.front(), Some((from, _)) if *from == peer) {
+            receiving.reading = None;
+        }
+        receiving.waiting.retain(|(from, _)| *from != peer);
+    }
+
     /// Passes the waiting appends to Raft, until one needs bases.
     fn expand_waiting(&mut self) {
         while self.deltas.receiving.reading.is_none()
+            && self.deltas.receiving.turn_bytes < TURN_BYTES_MAX
             && let Some((from, mut append)) = self.deltas.receiving.waiting.pop_front()
         {
             // The bases of entries that are logged already may be gone, and are not needed.
@@ -103,18 +131,18 @@ impl Replica {
             return;
         };
         let Ok(delta) = Delta::parse(&entry.payload) else {
-            return self.give_up_expansion();
+            return self.give_up_expansion(PAUSE_ENTRIES_MAX);
         };
         let unapplied = &mut receiving.unapplied;
         unapplied.advance(&self.raft, visible, entry.index.prev());
-        let pages = delta.bases().filter_map(|(database, number)| {
-            Some(BasePage {
-                database,
-                number,
-                at: self.databases.catalogue().get(database)?.applied()?,
-                image: unapplied.image(database, number).cloned(),
-            })
+        let catalogue = self.databases.catalogue();
+        let pages = delta.bases().map(|(database, number)| BasePage {
+            database,
+            number,
+            at: catalogue.get(database).and_then(|state| state.applied()),
+            image: unapplied.image(database, number).cloned(),
         });
+        receiving.turn_bytes += delta.page_bytes();
         let bases = Bases::new(entry.id(), Reader::Follower, pages.collect());
         self.read_bases(bases);
     }
@@ -159,7 +187,7 @@ impl Replica {
         let image = |database, number| bases.image(database, number);
         let Ok((payload, sections)) = Delta::parse(delta).and_then(|delta| delta.expand(image))
         else {
-            return self.give_up_expansion();
+            return self.give_up_expansion(WRONG_BASE_PAUSE_ENTRIES_MAX);
         };
         self.deltas.counts.expanded += 1;
         // A copy, so that the store does not keep the link's receive buffers alive.
@@ -173,15 +201,15 @@ impl Replica {
             (entry.payload, *is_delta) = (payload, false);
         }
         match bases.is_link_faster {
-            true => self.ask_for_whole_pages(false),
+            true => self.ask_for_whole_pages(PAUSE_ENTRIES_MAX, false),
             false => receiving.pause_entries -= receiving.pause_entries.div_ceil(16),
         }
     }
 
     /// Drops the first waiting append, and has it sent again with whole pages.
-    fn give_up_expansion(&mut self) {
+    fn give_up_expansion(&mut self, pause_entries_max: u64) {
         self.deltas.counts.failed += 1;
-        self.ask_for_whole_pages(true);
+        self.ask_for_whole_pages(pause_entries_max, true);
         if let Some((from, mut append)) = self.deltas.receiving.waiting.pop_front() {
             self.deltas.receiving.awaited = Some((append.term, append.prev.index.next()));
             // It has no entries, but may be a probe that the leader waits for.
@@ -190,17 +218,18 @@ impl Replica {
     }
 
     /// Asks for whole pages from the first waiting entry on.
-    fn ask_for_whole_pages(&mut self, needs_resend: bool) {
+    fn ask_for_whole_pages(&mut self, pause_entries_max: u64, needs_resend: bool) {
         let receiving = &mut self.deltas.receiving;
         let Some((leader, append)) = receiving.waiting.front() else {
             return;
         };
         let index = append.prev.index.next();
+        let pause_entries = receiving.pause_entries.min(pause_entries_max);
         let request = DeltaMessage::WholePages {
-            up_to: LogIndex(index.0 + receiving.pause_entries).min(LogIndex::MAX),
+            up_to: LogIndex(index.0 + pause_entries).min(LogIndex::MAX),
             resend_from: needs_resend.then_some(index),
         };
-        receiving.pause_entries = (4 * receiving.pause_entries + 3).min(PAUSE_ENTRIES_MAX);
+        receiving.pause_entries = 4 * pause_entries + 3;
         self.effects.push_back(Effect::Send {
             to: *leader,
             message: request.encode(append.term),
@@ -213,7 +242,7 @@ impl Replica {
         let receiving = &mut self.deltas.receiving;
         receiving.unapplied.forget_up_to(visible);
         if receiving.reading.take_if(|(_, end)| *end < now).is_some() {
-            self.give_up_expansion();
+            self.give_up_expansion(PAUSE_ENTRIES_MAX);
             self.expand_waiting();
         }
     }

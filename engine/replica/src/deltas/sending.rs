@@ -43,7 +43,9 @@ impl Replica {
             for change in sections.iter().filter_map(Section::change) {
                 let database = change.database;
                 let state = self.databases.catalogue().get(database);
-                if let Some(at) = state.and_then(|state| state.logged()) {
+                let at = state.and_then(|state| state.logged());
+                // A follower may not have applied the creation of an empty database yet.
+                if at.is_some_and(|at| at.page_count() > 1) {
                     pages.extend(change.pages.iter().map(|&(number, _)| BasePage {
                         database,
                         number,

@@ -4,13 +4,15 @@
 use std::collections::BTreeMap;
 
 use ringlite_raft::{EntryId, EntryKind, LogIndex, Raft};
-use ringlite_vfs::{Page, PageNumber};
+use ringlite_vfs::{Page, PageNumber, PageSize};
 
 use crate::DatabaseId;
 use crate::payload::{self, Section};
 
 /// Beyond so many bytes the older images are dropped, and their deltas fail.
 const BYTES_MAX: usize = 32 << 20;
+/// Of a longer backlog, only the newest entries are decoded. This bounds the time of one step.
+const DECODED_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Unapplied {
@@ -40,8 +42,14 @@ impl Unapplied {
                 visible
             }
         };
-        let indexes = (done.0 + 1..=up_to.0).map(LogIndex);
-        for entry in indexes.filter_map(|index| raft.entry(index)) {
+        let newest_first = (done.0 + 1..=up_to.0).rev().map(LogIndex);
+        let mut bytes = 0;
+        let entries = newest_first.map_while(|index| raft.entry(index));
+        let entries = entries.take_while(|entry| {
+            bytes += entry.payload.len().max(PageSize::DEFAULT.as_usize());
+            bytes <= DECODED_BYTES_MAX
+        });
+        for entry in entries.collect::<Vec<_>>().into_iter().rev() {
             let sections = match entry.kind {
                 EntryKind::Data | EntryKind::DataPart => payload::decode(&entry.payload),
                 EntryKind::Noop | EntryKind::Configuration => Ok(Vec::new()),

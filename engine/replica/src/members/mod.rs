@@ -69,6 +69,7 @@ impl Replica {
     /// The connection from a node broke.
     pub(crate) fn peer_lost(&mut self, peer: NodeId) {
         self.members.format_levels_max.remove(&peer);
+        self.drop_appends_from(peer);
         self.raft.step(ringlite_raft::Input::PeerLost { peer });
     }
 }

@@ -202,6 +202,45 @@ fn a_read_that_hangs_is_given_up() {
 }
 
 #[test]
+fn a_waiting_append_does_not_revive_a_lost_leader() {
+    let mut pair = Pair::new(FormatLevel::NEWEST);
+    pair.follower.base_trouble = Some(BaseTrouble::Cold);
+    pair.update(1);
+    pair.exchange();
+    let late = pair.follower.cold_bases.take().unwrap();
+    let lost = Input::PeerLost { peer: NodeId(1) };
+    pair.follower.turn([lost, Input::BasesRead(late)]);
+    assert_eq!(pair.follower.replica().leader_id(), None);
+}
+
+#[test]
+fn a_long_backlog_is_expanded_in_several_turns() {
+    let mut pair = Pair::new(FormatLevel::NEWEST);
+    for _ in 0..600 {
+        pair.update(1);
+        pair.commit();
+    }
+    let sent = pair.leader.take_sent_to(3).into_iter();
+    assert!(pair.follower.one_turn(sent.map(|it| receive(1, it))));
+    assert!(pair.follower.last() < pair.leader.last());
+    pair.follower.turn([]);
+    pair.assert_caught_up(600, 0, 0);
+}
+
+#[test]
+fn a_database_whose_creation_is_not_applied_needs_no_resend() {
+    let mut pair = Pair::new(FormatLevel::NEWEST);
+    pair.session = pair.leader.open_database(2, "other");
+    pair.write("CREATE TABLE t (id INTEGER PRIMARY KEY, data TEXT)");
+    pair.write("INSERT INTO t VALUES (7, hex(randomblob(200)))");
+    pair.update(1);
+    let sent = pair.leader.take_sent_to(3).into_iter();
+    pair.follower.turn(sent.map(|it| receive(1, it)));
+    assert_eq!(pair.follower.last(), pair.leader.last());
+    assert_eq!(pair.follower.replica().delta_counts().failed, 0);
+}
+
+#[test]
 fn a_member_that_was_away_catches_up_with_deltas() {
     let mut pair = Pair::new(FormatLevel::NEWEST);
     let peer = NodeId(3);

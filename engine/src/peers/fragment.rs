@@ -36,11 +36,18 @@ pub(super) fn is_fragment(header: &[u8; FRAME_HEADER_BYTES]) -> bool {
 }
 
 /// Appends a fragment with `data` to `out`. `delay` is the age of the oldest frame that the sender
-/// still has to send.
-pub(super) fn encode(data: &[u8], compressed: Option<&[u8]>, delay: Duration, out: &mut Vec<u8>) {
+/// still has to send, if there is one.
+pub(super) fn encode(
+    data: &[u8],
+    compressed: Option<&[u8]>,
+    delay: Option<Duration>,
+    out: &mut Vec<u8>,
+) {
     assert!(data.len() <= DATA_BYTES_MAX);
     let (kind, body) = compressed.map_or((PLAIN, data), |body| (LZ4, body));
-    let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
+    let delay_ms = delay.map_or(0, |delay| {
+        delay.as_millis().clamp(1, u32::MAX.into()) as u32
+    });
     out.extend_from_slice(&(body.len() as u32).to_le_bytes());
     out.extend_from_slice(&(data.len() as u32).to_le_bytes());
     out.extend_from_slice(&FRAME_VERSION.to_le_bytes());

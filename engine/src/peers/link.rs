@@ -233,11 +233,8 @@ impl PeerLink {
         // Without the kernel's statistics, the link works unpaced.
         let socket = SocketState::of(stream.as_fd()).unwrap_or_default();
         let now = Instant::now();
-        let (is_background, yields) = match self.priority.get() {
-            Priority::Normal => (false, false),
-            Priority::CatchingUp => (!peers.quorum_has_backlog(), false),
-            Priority::Standby => (true, peers.quorum_has_backlog()),
-        };
+        let is_background = self.priority.get() == Priority::Standby;
+        let yields = is_background && peers.quorum_has_backlog();
         let allowance = pacer.allowance(&socket, is_background, now);
         if allowance == 0 || (yields && now - *released_at < STANDBY_PAUSE_MAX) {
             return;

@@ -63,10 +63,18 @@ impl Outbox {
             self.leader_term = *term;
         }
         let is_bulk = fragment::is_bulk(message) && message.term() == self.leader_term;
-        let start = self.ready.len();
-        if start >= QUEUED_BYTES_MAX || (is_bulk && self.bulk_bytes >= QUEUED_BYTES_MAX) {
+        if self.ready.len() >= QUEUED_BYTES_MAX || (is_bulk && self.bulk_bytes >= QUEUED_BYTES_MAX)
+        {
             return;
         }
+        if let Some(oldest) = self.bulk.front()
+            && self.has_fragments
+            && matches!(message, Message::Heartbeat { .. })
+        {
+            // Otherwise the heartbeat would make the peer's data count as fresh.
+            fragment::encode(&[], None, Some(oldest.since.elapsed()), &mut self.ready);
+        }
+        let start = self.ready.len();
         ringlite_raft::encode(shard, message, &mut self.ready);
         if !is_bulk {
             return;
@@ -136,10 +144,7 @@ impl Outbox {
         let bytes = room.clamp(FRAGMENT_BYTES_MIN, DATA_BYTES_MAX);
         let data = &rest[..rest.len().min(bytes)];
         let is_last = data.len() == rest.len();
-        let delay = match is_last && self.bulk.is_empty() {
-            true => Duration::ZERO,
-            false => now - queued.since,
-        };
+        let delay = (!is_last || self.has_bulk()).then(|| now - queued.since);
         let compressed = match self.should_compress(data.len()) {
             true => self.compressor.compress(data),
             false => None,

@@ -23,7 +23,8 @@ const SLOW_BYTES_PER_SECOND: u64 = 50_000_000;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SocketState {
     unsent_bytes: usize,
-    in_flight_bytes: usize,
+    /// Including the unsent bytes.
+    unacknowledged_bytes: usize,
     round_trip_min: Duration,
     /// Zero while unknown.
     bytes_per_second: u64,
@@ -42,10 +43,15 @@ impl SocketState {
         {
             return Err(io::Error::last_os_error());
         }
-        let sent = info.tcpi_bytes_sent.saturating_sub(info.tcpi_bytes_retrans);
+        // The byte counters of `info` cannot tell this: they include packets dropped locally.
+        let mut unacknowledged: libc::c_int = 0;
+        // SAFETY: this request writes one `int`.
+        if unsafe { libc::ioctl(file, libc::TIOCOUTQ, &raw mut unacknowledged) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
         Ok(Self {
             unsent_bytes: info.tcpi_notsent_bytes as usize,
-            in_flight_bytes: sent.saturating_sub(info.tcpi_bytes_acked) as usize,
+            unacknowledged_bytes: unacknowledged as usize,
             round_trip_min: Duration::from_micros(info.tcpi_min_rtt.into()),
             bytes_per_second: info.tcpi_delivery_rate,
         })
@@ -90,7 +96,7 @@ impl Pacer {
     ) -> usize {
         let (backlog, target) = match is_background {
             true => (
-                socket.unsent_bytes + socket.in_flight_bytes,
+                socket.unacknowledged_bytes,
                 2 * socket.round_trip_min + NETWORK_DELAY,
             ),
             false => (socket.unsent_bytes, SOCKET_DELAY),

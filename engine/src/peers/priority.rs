@@ -2,22 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_raft::{LogIndex, MemberRole, NodeId, PeerStatus};
+use ringlite_raft::{LogIndex, MemberRole, NodeId};
 use ringlite_replica::Replica;
 
 const RANK_EVERY: Duration = Duration::from_millis(100);
-/// A voter that lacks what was committed one to two periods ago is catching up.
-const LAG_PERIOD: Duration = Duration::from_secs(1);
+/// Standbys yield for so long after a commit, since the next one is likely to follow.
+const ACTIVE_FOR: Duration = Duration::from_secs(1);
 
 /// The priority of the bulk data of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Priority {
-    /// Commits may be waiting for it, or there are no commits that it could delay.
+    /// The peer is a voter, or there are no commits that the link could delay. A lagging voter does
+    /// not yield: the quorum may need it at any moment.
     Normal,
-    /// A lagging voter. It uses the spare capacity, but gets an equal share of a saturated uplink:
-    /// if it fell behind without bound, the cluster would not tolerate a failure.
-    CatchingUp,
-    /// No voter. It uses the spare capacity, and pauses while the quorum has a backlog.
+    /// The link uses the spare capacity, and pauses while the quorum has a backlog.
     Standby,
 }
 
@@ -25,9 +23,9 @@ pub(super) enum Priority {
 #[derive(Default)]
 pub(super) struct Ranking {
     ranked_at: Option<Instant>,
-    sampled_at: Option<Instant>,
-    /// The commit index at the last two samples, the older one first.
-    commits: [LogIndex; 2],
+    commit: LogIndex,
+    /// When the log last had entries that the previous ranking had not seen committed.
+    active_at: Option<Instant>,
 }
 
 impl Ranking {
@@ -42,25 +40,21 @@ impl Ranking {
         }
         self.ranked_at = Some(now);
         let status = replica.consensus();
-        if self.sampled_at.is_none_or(|at| now - at >= LAG_PERIOD) {
-            self.sampled_at = Some(now);
-            self.commits = [self.commits[1], status.commit];
+        if std::mem::replace(&mut self.commit, status.commit) < status.last {
+            self.active_at = Some(now);
         }
-        let peers: Vec<PeerStatus> = replica.peer_statuses().collect();
-        let old_commit = self.commits[0];
-        Some(move |id| priority(id, &peers, old_commit, status.last))
+        let is_active = self.active_at.is_some_and(|at| now - at < ACTIVE_FOR);
+        let peers = replica.peer_statuses();
+        let voters = peers.filter(|peer| peer.role == MemberRole::Voter);
+        let voters: Vec<NodeId> = voters.map(|voter| voter.id).collect();
+        Some(move |id| priority(id, &voters, is_active))
     }
 }
 
-fn priority(id: NodeId, peers: &[PeerStatus], old_commit: LogIndex, last: LogIndex) -> Priority {
-    let mut voters = peers.iter().filter(|peer| peer.role == MemberRole::Voter);
-    if last == old_commit || voters.clone().next().is_none() {
-        return Priority::Normal;
-    }
-    match voters.find(|voter| voter.id == id) {
-        Some(voter) if voter.matched >= old_commit => Priority::Normal,
-        Some(_) => Priority::CatchingUp,
-        None => Priority::Standby,
+fn priority(id: NodeId, other_voters: &[NodeId], is_active: bool) -> Priority {
+    match is_active && !other_voters.is_empty() && !other_voters.contains(&id) {
+        true => Priority::Standby,
+        false => Priority::Normal,
     }
 }
 
@@ -69,26 +63,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_yield_only_while_commits_need_the_uplink() {
-        use Priority::{CatchingUp, Normal, Standby};
-        let peer = |id, role, matched| PeerStatus {
-            id: NodeId(id),
-            role,
-            mode: ringlite_raft::Mode::Replicate,
-            matched: LogIndex(matched),
-            silent_ticks: 0,
-            room_bytes: 0,
-        };
-        let peers = [
-            peer(1, MemberRole::Voter, 10),
-            peer(2, MemberRole::Voter, 9),
-            peer(3, MemberRole::Standby, 10),
-        ];
-        let rank = |peers, last| {
-            [1, 2, 3].map(|id| priority(NodeId(id), peers, LogIndex(10), LogIndex(last)))
-        };
-        assert_eq!(rank(&peers[..], 11), [Normal, CatchingUp, Standby]);
-        assert_eq!(rank(&peers[..], 10), [Normal; 3]);
-        assert_eq!(rank(&peers[2..], 11), [Normal; 3]);
+    fn only_standbys_yield_and_only_while_commits_need_the_uplink() {
+        let voters = [NodeId(1), NodeId(2)];
+        assert_eq!(priority(NodeId(2), &voters, true), Priority::Normal);
+        assert_eq!(priority(NodeId(3), &voters, true), Priority::Standby);
+        assert_eq!(priority(NodeId(3), &voters, false), Priority::Normal);
+        assert_eq!(priority(NodeId(3), &[], true), Priority::Normal);
     }
 }

@@ -212,10 +212,11 @@ impl Readers {
     }
 
     /// A message of the leader arrived at this time, or a moment later. It reported this commit
-    /// index, which is 0 if the leader sends this node no log.
-    pub(crate) fn leader_reported(&self, at: Instant, commit: u64) {
+    /// index, which is 0 if the leader sends this node no log. If the leader has a backlog for this
+    /// node, the report is only as recent as `as_of`.
+    pub(crate) fn leader_reported(&self, at: Instant, as_of: Option<Instant>, commit: u64) {
         let applied = self.applied.load(Ordering::Relaxed);
-        self.freshness.heard(at, commit, applied);
+        self.freshness.heard(at, as_of, commit, applied);
     }
 
     /// Whether this node does not keep up with the leader, as a spare never does.

@@ -48,7 +48,7 @@ impl Shard {
                         // Messages from a backlog describe the past.
                         let leader = self.with_replica(Replica::leader_id);
                         let since = leader.and_then(|leader| self.peers.backlog_since(leader));
-                        self.readers.leader_reported(since.unwrap_or(begun), commit);
+                        self.readers.leader_reported(begun, since, commit);
                     }
                     if goes_on {
                         self.work.raise();

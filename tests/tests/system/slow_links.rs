@@ -166,6 +166,23 @@ fn pages_are_compressed_on_a_slow_link() {
 }
 
 #[test]
+fn a_standby_catches_up_while_commits_continue() {
+    let mut cluster = Cluster::start(4);
+    cluster.nodes.kill(STANDBY);
+    cluster.commit::<0>(kilobytes(10), RANDOM_KILOBYTE);
+    cluster.network.limit_uplink(LEADER, 10);
+    let before = cluster.network.received_bytes(STANDBY);
+    cluster.nodes.start_node(STANDBY).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(15 * seconds());
+    while cluster.network.received_bytes(STANDBY) - before < kilobytes(10) * 1_000 {
+        cluster.commit::<0>(1, "1");
+        assert!(Instant::now() < deadline, "the standby does not catch up");
+        thread::sleep(Duration::from_millis(20));
+    }
+    cluster.assert_identical_without_election();
+}
+
+#[test]
 fn a_standby_leaves_the_uplink_to_the_quorum() {
     let mut cluster = Cluster::start(4);
     cluster.network.limit_uplink(LEADER, 10);

@@ -131,6 +131,28 @@ fn the_receiver_knows_the_age_of_a_backlog_until_it_ends() {
     assert_eq!(connection.measured.backlog_since.get(), None);
 }
 
+#[test]
+fn a_heartbeat_that_overtakes_appends_reports_the_backlog() {
+    let heartbeat = Message::Heartbeat {
+        term: Term(1),
+        commit: LogIndex(1),
+        matched_by_all: LogIndex(1),
+        round: 1,
+    };
+    for has_fragments in [true, false] {
+        let messages = [append(10, true), heartbeat.clone()];
+        let mut connection = Connection::with(has_fragments, &messages);
+        connection.write(0, false);
+        assert_eq!(connection.received, messages[1..]);
+        assert_eq!(
+            connection.measured.backlog_since.get().is_some(),
+            has_fragments
+        );
+        connection.write(1 << 20, false);
+        assert_eq!(connection.measured.backlog_since.get(), None);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         cases: 48,

@@ -42,16 +42,20 @@ impl Freshness {
     }
 
     /// A message of the leader arrived. `commit` is 0 if the leader sends this node no log.
-    pub(super) fn heard(&self, at: Instant, commit: u64, applied: u64) {
-        let at = at.saturating_duration_since(self.base).as_nanos();
-        let at = u64::try_from(at).unwrap_or(u64::MAX).max(1);
-        self.heard_at.store(at, Relaxed);
+    /// `as_of` is the time that it describes, if that is earlier than its arrival.
+    pub(super) fn heard(&self, at: Instant, as_of: Option<Instant>, commit: u64, applied: u64) {
+        let nanoseconds = |at: Instant| {
+            let at = at.saturating_duration_since(self.base).as_nanos();
+            u64::try_from(at).unwrap_or(u64::MAX).max(1)
+        };
+        self.heard_at.store(nanoseconds(at), Relaxed);
         if commit == 0 {
             return;
         }
         let commit = self.commit.fetch_max(commit, Relaxed).max(commit);
         if commit <= applied || self.pending_at.load(Relaxed) == NEVER {
-            self.pending_at.store(at, Relaxed);
+            self.pending_at
+                .store(nanoseconds(as_of.unwrap_or(at)), Relaxed);
             self.pending_index.store(commit, Relaxed);
         }
         self.applied(applied);
@@ -92,25 +96,35 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_node_lags_while_messages_come_from_an_old_backlog() {
+        let freshness = Freshness::new();
+        let at = |seconds| freshness.base + Duration::from_secs(seconds);
+        freshness.heard(at(9), Some(at(1)), 5, 5);
+        assert!(freshness.lags());
+        freshness.heard(at(10), None, 5, 5);
+        assert!(!freshness.lags());
+    }
+
+    #[test]
     fn a_message_counts_once_its_commit_index_is_applied() {
         let freshness = Freshness::new();
         let at = |seconds| freshness.base + Duration::from_secs(seconds);
         let is_fresh = || freshness.check(Duration::MAX).is_ok();
         assert!(!is_fresh() && freshness.lags());
         // A spare.
-        freshness.heard(at(1), 0, 5);
+        freshness.heard(at(1), None, 0, 5);
         assert!(!is_fresh() && freshness.lags());
         // It catches up. A heartbeat reports only what it has received so far.
-        freshness.heard(at(2), 9, 5);
-        freshness.heard(at(4), 6, 6);
+        freshness.heard(at(2), None, 9, 5);
+        freshness.heard(at(4), None, 6, 6);
         assert!(!is_fresh());
         freshness.applied(9);
         assert!(is_fresh() && freshness.lags());
-        freshness.heard(at(5), 9, 9);
+        freshness.heard(at(5), None, 9, 9);
         assert!(!freshness.lags());
         // Under load it is always slightly behind.
         for second in 6..12 {
-            freshness.heard(at(second), second + 10, second + 9);
+            freshness.heard(at(second), None, second + 10, second + 9);
             freshness.applied(second + 10);
             assert!(!freshness.lags());
         }

@@ -25,6 +25,8 @@ pub(crate) struct SocketState {
     unsent_bytes: usize,
     /// Including the unsent bytes.
     unacknowledged_bytes: usize,
+    /// Since the connection began.
+    acknowledged_bytes: u64,
     round_trip_min: Duration,
     /// Zero while unknown.
     bytes_per_second: u64,
@@ -52,6 +54,7 @@ impl SocketState {
         Ok(Self {
             unsent_bytes: info.tcpi_notsent_bytes as usize,
             unacknowledged_bytes: unacknowledged as usize,
+            acknowledged_bytes: info.tcpi_bytes_acked,
             round_trip_min: Duration::from_micros(info.tcpi_min_rtt.into()),
             bytes_per_second: info.tcpi_delivery_rate,
         })
@@ -66,6 +69,8 @@ impl SocketState {
 /// Adapts the limit of one connection to the time that a full socket takes to drain.
 pub(super) struct Pacer {
     limit_bytes: usize,
+    /// The socket's count at the last allowance.
+    acknowledged_bytes: u64,
     is_full: bool,
     /// When the limit was last reached.
     filled_at: Instant,
@@ -78,6 +83,7 @@ impl Pacer {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             limit_bytes: LIMIT_BYTES_INITIAL,
+            acknowledged_bytes: 0,
             is_full: false,
             filled_at: now,
             drain_time: Duration::ZERO,
@@ -107,10 +113,14 @@ impl Pacer {
                 return 0;
             }
             self.is_full = false;
-            self.adapt(target);
+            let delivered = socket
+                .acknowledged_bytes
+                .saturating_sub(self.acknowledged_bytes);
+            self.adapt(target, delivered as usize);
         } else if now - self.filled_at > LIMIT_EXPIRES_AFTER {
             self.limit_bytes = self.limit_bytes.min(LIMIT_BYTES_INITIAL);
         }
+        self.acknowledged_bytes = socket.acknowledged_bytes;
         let allowance = self.limit_bytes.saturating_sub(backlog);
         if allowance == 0 {
             self.filled(now);
@@ -130,8 +140,10 @@ impl Pacer {
         (self.drain_time / 8).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)
     }
 
-    fn adapt(&mut self, target: Duration) {
-        let limit_bytes = if self.drain_time < target / 2 {
+    fn adapt(&mut self, target: Duration, delivered_bytes: usize) {
+        // Data also leaves quickly into a congestion window that is too large for the link.
+        let is_delivered = delivered_bytes >= self.limit_bytes / 2;
+        let limit_bytes = if self.drain_time < target / 2 && is_delivered {
             self.limit_bytes * 2
         } else if self.drain_time > target {
             (self.limit_bytes as f64 * target.div_duration_f64(self.drain_time)) as usize
@@ -165,6 +177,7 @@ mod tests {
                 backlog = backlog.max(socket.unsent_bytes);
             }
             socket.unsent_bytes -= drained;
+            socket.acknowledged_bytes += drained as u64;
         }
         (carried, backlog)
     }
@@ -176,6 +189,17 @@ mod tests {
             let (carried, backlog) = saturate(&mut pacer, bytes_per_ms, 1);
             assert_eq!(carried, bytes_per_ms * 1_000);
             assert!(backlog <= bytes_per_ms * 40, "{backlog} at {bytes_per_ms}");
+        }
+    }
+
+    #[test]
+    fn the_limit_does_not_grow_without_acknowledgements() {
+        let now = Instant::now();
+        let mut pacer = Pacer::new(now);
+        for _ in 0..3 {
+            let allowance = pacer.allowance(&SocketState::default(), false, now);
+            assert_eq!(allowance, LIMIT_BYTES_INITIAL);
+            pacer.filled(now);
         }
     }
 

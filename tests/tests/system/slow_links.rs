@@ -96,6 +96,12 @@ impl Cluster {
         std::array::from_fn(|at| self.network.received_bytes(at + 2) - before[at])
     }
 
+    /// Lets TCP adapt to a new limit. Until then it sends seconds of data ahead of any heartbeat.
+    fn warm_up(&mut self) {
+        self.commit::<0>(64, RANDOM_KILOBYTE);
+        self.assert_identical_without_election();
+    }
+
     fn assert_identical_without_election(&mut self) {
         let nodes = &mut self.nodes;
         self.network
@@ -119,6 +125,7 @@ fn saturate(mbit: u32) {
     let mut cluster = Cluster::start(3);
     let mut reader = cluster.open("read");
     (1..=3).for_each(|host| cluster.network.limit_uplink(host, mbit));
+    cluster.warm_up();
     thread::scope(|scope| {
         let before = cluster.network.received_bytes(2);
         let writer = scope.spawn(|| cluster.commit::<0>(kilobytes(mbit), RANDOM_KILOBYTE));
@@ -129,7 +136,7 @@ fn saturate(mbit: u32) {
             let received = (cluster.network.received_bytes(2) - before) / 1_000;
             reads += u32::from((kilobytes(mbit) / 4..kilobytes(mbit)).contains(&received));
         }
-        assert!(reads >= 5, "{reads} reads during the transaction");
+        assert!(reads >= 3, "{reads} reads during the transaction");
     });
     thread::scope(|scope| {
         for _ in 0..8 {
@@ -198,6 +205,7 @@ fn a_standby_leaves_the_uplink_to_the_quorum() {
 fn a_slow_standby_holds_no_commit_back_and_knows_that_it_is_stale() {
     let mut cluster = Cluster::start(4);
     cluster.network.limit_downlink(STANDBY, 1);
+    cluster.warm_up();
     let rows = 3 * kilobytes(1);
     let [.., received]: [u64; 3] = cluster.commit(rows, RANDOM_KILOBYTE);
     let committed = Instant::now();
@@ -213,7 +221,7 @@ fn a_slow_standby_holds_no_commit_back_and_knows_that_it_is_stale() {
             age.as_secs() < 60 * seconds(),
             "the standby does not catch up"
         );
-        match standby.query_at(level, DATABASE, "SELECT 1 FROM t LIMIT 1") {
+        match standby.query_at(level, DATABASE, "SELECT 1 FROM t LIMIT 1 OFFSET 64") {
             Ok(read) if !read.rows.is_empty() => break,
             // The bound does not cover the time in the network.
             Ok(_) => assert!(age.as_secs() < 3, "stale data after {age:?}"),

@@ -330,10 +330,7 @@ async fn receive_all(
     let mut inbox = Inbox::new(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
     let mut acknowledge_at = None;
-    loop {
-        let Ok(bytes @ 1..) = stream.read(&mut chunk).await else {
-            break;
-        };
+    while let Ok(bytes @ 1..) = stream.read(&mut chunk).await {
         if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut take) {
             warn!("node {from} sent what is no message, so the link is cut: {error}");
             break;

@@ -4,7 +4,7 @@ use ringlite_replica::{Error, Result};
 
 use super::params::placeholders::names;
 use crate::client::script::Script;
-use crate::client::tokens::tokens;
+use crate::sql::tokens::tokens;
 
 /// The text of one statement, classified without compiling it. This is for drivers that accept
 /// arbitrary SQL and must choose how to run it.

@@ -15,7 +15,7 @@ use super::progress::Progress;
 use super::script_file;
 use super::text_file::TextFile;
 use crate::client::script_file::Piece;
-use crate::client::tokens::tokens;
+use crate::sql::tokens::tokens;
 
 /// The first word of a dump stands within so many bytes.
 const START_BYTES: u64 = 64 << 10;

@@ -11,8 +11,8 @@ use data_encoding::HEXUPPER;
 use ringlite_replica::rows::{RowBatch, Value};
 
 use super::literal::{like_any, quoted, real_literal, text_literal};
-use super::tokens::{all_tokens, tokens};
 use super::virtual_table::{Content, Module, is_of_extension, shadow_pattern, shadows, sizes};
+use crate::sql::tokens::{all_tokens, tokens};
 
 /// The tables with a statement of their own: plain ones, then virtual ones, which may be about
 /// plain ones.

@@ -13,7 +13,7 @@ use data_encoding::HEXUPPER_PERMISSIVE;
 use ringlite_replica::rows::Value;
 
 use super::literal::text_literal;
-use super::tokens::{all_tokens, is_blank, tokens, unquoted};
+use crate::sql::tokens::{all_tokens, is_blank, tokens, unquoted};
 
 /// The longest statement of a dump: twice the largest row, as a BLOB has two digits for each byte,
 /// and a margin.

@@ -22,7 +22,6 @@ pub(crate) mod script;
 pub(crate) mod script_file;
 mod source_file;
 pub(crate) mod statement_text;
-pub(crate) mod tokens;
 pub(crate) mod virtual_table;
 
 use std::{ops::ControlFlow, sync::Arc, time::Instant};

@@ -9,7 +9,7 @@ use std::io::{self, BufRead};
 
 use super::literal::text_literal;
 use super::script::Script;
-use super::tokens::{all_tokens, is_blank, unquoted};
+use crate::sql::tokens::{all_tokens, is_blank, unquoted};
 
 /// A code point that is no character. Where a script has it, it is marked too.
 const MARK: char = '\u{10ffff}';

@@ -1,6 +1,6 @@
 //! What the statement of a virtual table tells about where its rows are.
 
-use super::tokens::{tokens, unquoted};
+use crate::sql::tokens::{tokens, unquoted};
 
 /// A module of SQLite that keeps rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,6 +28,7 @@ pub(crate) mod settings;
 mod statement;
 mod subject;
 mod text_functions;
+pub(crate) mod tokens;
 mod verb;
 mod watch;
 pub(crate) mod workers;

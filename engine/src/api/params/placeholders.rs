@@ -2,7 +2,7 @@
 
 use ringlite_replica::{Error, Result};
 
-use crate::client::tokens::tokens;
+use crate::sql::tokens::tokens;
 
 /// As many as SQLite allows by itself.
 const PARAMETERS_MAX: usize = 32_766;

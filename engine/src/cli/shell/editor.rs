@@ -15,7 +15,7 @@ use crate::cli::output::Format;
 use crate::cli::tls;
 use crate::client::ClientOptions;
 use crate::client::literal::quoted;
-use crate::client::tokens::{all_tokens, is_blank};
+use crate::sql::tokens::{all_tokens, is_blank};
 use crate::wire::read_level::ReadLevel;
 
 /// How long the key waits for a node.

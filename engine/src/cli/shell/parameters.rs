@@ -9,7 +9,7 @@ use super::command::CommandError;
 use super::session::Session;
 use crate::api::StatementText;
 use crate::cli::results::literal;
-use crate::client::tokens::tokens;
+use crate::sql::tokens::tokens;
 
 /// Each value, by its name with the prefix.
 #[derive(Default)]

@@ -18,7 +18,7 @@ use crate::cli::script_file;
 use crate::client::dump_load::{DumpLoader, SQL_BYTES_MAX, Step};
 use crate::client::script_file::{Piece, Statement};
 use crate::client::statement_text::may_return_written;
-use crate::client::tokens::tokens;
+use crate::sql::tokens::tokens;
 
 /// INSERTs go together up to this length.
 const TOGETHER_BYTES: usize = 256 << 10;

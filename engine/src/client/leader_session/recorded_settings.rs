@@ -7,8 +7,8 @@ use std::sync::{Mutex, PoisonError};
 
 use ringlite_replica::rows::Value;
 
-use super::super::tokens::{tokens, unquoted};
 use crate::sql::settings::{Setting, Settings};
+use crate::sql::tokens::{tokens, unquoted};
 
 /// The settings of a session, shared by the threads that use it.
 #[derive(Debug, Default)]

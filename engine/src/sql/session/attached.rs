@@ -7,7 +7,7 @@ use rusqlite::ffi;
 use super::super::joint_commit::{SessionDatabase, schemas};
 use super::super::statement::{Special, Statement, Step};
 use super::SqlSession;
-use crate::client::tokens::tokens;
+use crate::sql::tokens::tokens;
 
 impl SqlSession {
     /// Attaches or detaches a database, or asks for the end of the session's own one.

@@ -75,6 +75,18 @@ fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
 }
 
 #[test]
+fn a_single_page_goes_whole_over_loopback() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (nodes, mut client, follower) = cluster(directory.path());
+    let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
+    let update = "UPDATE t SET n = 1 WHERE id = 7";
+    client.execute(update, &[]).unwrap();
+    nodes.assert_identical("main");
+    let after = metric(&nodes, follower, "ringlite_deltas_expanded_total");
+    assert_eq!(after, before);
+}
+
+#[test]
 fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (mut nodes, mut client, follower) = cluster(directory.path());
@@ -90,7 +102,7 @@ fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
         file.write_all_at(b"0", at.unwrap() as u64).unwrap();
     });
     client
-        .execute("UPDATE t SET n = 3 WHERE id = 2500", &[])
+        .execute("UPDATE t SET n = 3 WHERE id IN (1, 2500)", &[])
         .unwrap();
     wait_until("a failed delta", || {
         let failed = metric(&nodes, follower, "ringlite_deltas_failed_total");

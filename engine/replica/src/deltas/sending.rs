@@ -1,15 +1,20 @@
 //! The leader's side: which entries get a delta, and which members are sent it.
 
+use core::net::SocketAddr;
 use std::collections::{BTreeMap, VecDeque};
 
 use ringlite_raft::{EntryId, FormatLevel, Input as ToRaft, LogIndex, Message, NodeId, Term};
 
 use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Reader, entry};
+use crate::member::Member;
 use crate::payload::{self, Section};
 use crate::{Effect, Replica};
 
 /// Deltas are tried again after so long, however few entries a slow link has carried meanwhile.
 const PAUSE_TICKS_MAX: u64 = 100;
+
+/// Over loopback, copying so many bytes of pages is faster than encoding and expanding them.
+const LOOPBACK_WHOLE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sending {
@@ -17,6 +22,8 @@ pub(super) struct Sending {
     unencoded: VecDeque<Vec<Section>>,
     /// The members that have asked for whole pages.
     pauses: BTreeMap<NodeId, Pause>,
+    /// Whether all members are reached over the loopback interface.
+    is_loopback: bool,
 }
 
 /// A member's request for whole pages.
@@ -30,10 +37,20 @@ struct Pause {
 }
 
 impl Replica {
+    /// The configuration has changed to these members.
+    pub(crate) fn note_links(&mut self, members: &[Member]) {
+        let is_loopback = |member: &Member| match member.address.parse::<SocketAddr>() {
+            Ok(address) => address.ip().is_loopback(),
+            Err(_) => member.address.starts_with("localhost:"),
+        };
+        self.deltas.sending.is_loopback = members.iter().all(is_loopback);
+    }
+
     /// Asks for the bases of the entries from `first` on, which were just proposed and hold
     /// `page_bytes`. The catalogue must not know of them yet, so that it names the state before.
     pub(crate) fn request_bases(&mut self, first: LogIndex, page_bytes: usize) {
-        if page_bytes > entry::PAGE_BYTES_MAX || !self.is_delta_wanted(first) {
+        let is_cheap = self.deltas.sending.is_loopback && page_bytes <= LOOPBACK_WHOLE_BYTES_MAX;
+        if is_cheap || page_bytes > entry::PAGE_BYTES_MAX || !self.is_delta_wanted(first) {
             return;
         }
         let indexes = (first.0..=self.raft.last().0).map(LogIndex);

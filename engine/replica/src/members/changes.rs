@@ -125,6 +125,7 @@ impl Replica {
     /// The members changed: the runtime shall know whom to talk to.
     pub(crate) fn tell_members(&mut self) {
         let members = self.members();
+        self.note_links(&members);
         self.effects.push_back(Effect::SetMembers { members });
     }
 

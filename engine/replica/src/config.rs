@@ -70,7 +70,7 @@ pub struct Config {
     /// Once the file of a database lacks so many bytes of frames they are moved into it,
     /// unless pruning makes it worth waiting.
     pub backfill_bytes: u64,
-    /// What the file of a database lacks for so long is moved into it, however little it is.
+    /// After so long without a commit, a database is checkpointed however little is pending.
     pub backfill_ticks_max: u64,
     /// A WAL that has grown to so many bytes of frames is begun anew as soon as its readers allow.
     /// While its checkpoint is postponed, only the frames that were not pruned count.

@@ -254,9 +254,7 @@ impl Replica {
         } else if state.wal_bytes() >= self.config.wal_bytes_max {
             return Some(Wish::Restart);
         }
-        let is_old = file
-            .dirty_since
-            .is_some_and(|since| since + self.config.backfill_ticks_max <= self.now);
+        let is_old = file.is_overdue(self.now, self.config.backfill_ticks_max);
         let has_any = waiting > 0 || file.unsynced.is_some();
         (has_any && (is_old || self.databases.backfills.flushes)).then_some(Wish::Backfill)
     }

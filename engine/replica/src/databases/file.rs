@@ -7,6 +7,9 @@ use ringlite_vfs::{CommitPoint, PageSize, Pruned};
 
 use super::DatabaseId;
 
+/// While commits continue, pages may be pending this many times longer than in an idle database.
+const BUSY_DELAY_FACTOR: u64 = 6;
+
 /// What a restart has to know of a database and its file; the manifest tells it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseFile {
@@ -46,7 +49,9 @@ pub(super) struct FileState {
     /// How many frames the first large entry in the WAL has brought.
     pub(super) first_large_frames: u32,
     /// The tick of the first commit that is not in the file.
-    pub(super) dirty_since: Option<u64>,
+    dirty_since: Option<u64>,
+    /// The tick of the last commit.
+    committed_at: u64,
     /// Not to be written before this tick.
     pub(super) not_before: u64,
     /// Whether something that reads an old state stood in the way of the last backfill or restart.
@@ -69,6 +74,17 @@ impl FileState {
     pub(super) fn committed(&mut self, index: LogIndex, end: CommitPoint, now: u64) {
         self.ends.push_back((index, end));
         self.dirty_since.get_or_insert(now);
+        self.committed_at = now;
+    }
+
+    /// Whether pending pages are due for a checkpoint: after `idle_ticks` without a commit, or
+    /// several times that under a trickle of commits, which would otherwise write more for its
+    /// checkpoints than for its log.
+    pub(super) fn is_overdue(&self, now: u64, idle_ticks: u64) -> bool {
+        self.dirty_since.is_some_and(|since| {
+            now - since.max(self.committed_at) >= idle_ticks
+                || (now - since) / BUSY_DELAY_FACTOR >= idle_ticks
+        })
     }
 
     /// The entry `index`, which has brought so many frames, is a large one.

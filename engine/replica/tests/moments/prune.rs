@@ -50,3 +50,20 @@ fn a_checkpoint_that_is_cheap_or_gains_nothing_is_not_postponed() {
         assert!(commits <= WAL_PAGES, "{rows} rows: {commits}");
     }
 }
+
+#[test]
+fn a_trickle_of_commits_is_checkpointed_less_often_than_an_idle_database() {
+    let (mut lone, session) = Lone::leading(|config| config.backfill_ticks_max = 10);
+    let checkpointed = |lone: &Lone| lone.manifest.first().map(|file| file.applied);
+    lone.wait(11);
+    let idle = checkpointed(&lone);
+    assert_eq!(idle, Some(lone.last()));
+    for commit in 1..=13 {
+        lone.execute(session, "INSERT INTO t (data) VALUES ('x')");
+        lone.commit_all();
+        lone.wait(5);
+        assert_eq!(checkpointed(&lone) > idle, commit >= 12, "{commit}");
+    }
+    lone.wait(6);
+    assert_eq!(checkpointed(&lone), Some(lone.last()));
+}

@@ -49,11 +49,15 @@ struct One {
 
 impl One {
     fn start() -> Self {
+        Self::with_statement_timeout("5s")
+    }
+
+    fn with_statement_timeout(timeout: &str) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let launch = Launch::program(PROGRAM)
             .with_arguments(scene::STEADY)
-            .with_arguments(["--statement-time", "5s"]);
+            .with_arguments(["--statement-timeout", timeout]);
         Self {
             _turn: turn,
             cluster: scene::launch_nodes(directory.path(), 1, launch),
@@ -373,7 +377,7 @@ fn spilled_bytes(one: &One) -> u64 {
 #[test]
 fn a_large_sort_goes_to_disk() {
     let megabytes = process::size("LIMITS_SORT_MEGABYTES", 50) as u64;
-    let mut one = One::start();
+    let mut one = One::with_statement_timeout("10min");
     let mut client = one.client();
     let sort = format!(
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {}) \

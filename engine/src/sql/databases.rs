@@ -18,8 +18,9 @@ use ringlite_vfs::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
+use super::Sql;
 use super::restore::RestoreFile;
-use super::{Sql, mark};
+use crate::storage::database_mark;
 
 /// How long a restart of a WAL waits for readers on other threads.
 const RESTART_WAIT: Duration = Duration::from_millis(1);
@@ -90,7 +91,7 @@ impl Sql {
         self.vfs.remove(name)?;
         let page_one = ringlite_vfs::first_page(page_size);
         ringlite_vfs::create_marked_database_file(&self.directory, name, &page_one, |file| {
-            mark::set(file, id)
+            database_mark::set(file, id)
         })?;
         let database = self.vfs.open(name)?;
         Ok(self.opened(id, database))
@@ -122,11 +123,12 @@ impl Sql {
         page_size: PageSize,
     ) -> Result<Option<Input>, VfsError> {
         let path = self.directory.join(name);
-        let is_of_another = mark::is_of_another(&path, id).map_err(|source| VfsError::Io {
-            operation: "examine",
-            path,
-            source,
-        })?;
+        let is_of_another =
+            database_mark::is_of_another(&path, id).map_err(|source| VfsError::Io {
+                operation: "examine",
+                path,
+                source,
+            })?;
         if is_of_another {
             warn!("the file of database {name:?} is already that of its successor");
             return Ok(None);

@@ -17,7 +17,6 @@ mod last_error;
 pub(crate) mod lent;
 mod limits;
 mod long_work;
-pub(crate) mod mark;
 mod pragmas;
 mod program;
 pub(crate) mod reader;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ringlite_replica::{DatabaseId, file_header, payload::RestoreId};
 use ringlite_vfs::{PageSumsBuilder, VfsError};
 
-use super::mark;
+use crate::storage::database_mark;
 
 /// What the files are called until they are databases.
 const PREFIX: &str = "restore-";
@@ -104,7 +104,7 @@ impl RestoreFile {
                 .join()
                 .unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")));
             let sums = written.map_err(io_error("write", &self.path))?;
-            let marked = File::open(&self.path).and_then(|file| mark::set(&file, id));
+            let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id));
             marked.map_err(io_error("mark", &self.path))?;
             sums.install_unsynced(directory, name)?;
         }

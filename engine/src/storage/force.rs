@@ -25,8 +25,7 @@ use super::identity::{self, Identity};
 use super::manifest;
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
-use super::{StorageError, directory, segment};
-use crate::sql::mark;
+use super::{StorageError, database_mark, directory, segment};
 
 /// A shard of a directory that is going to be a cluster of its own. Nothing is changed before
 /// [`Forced::carry_out_all`]; no node can use the directory meanwhile.
@@ -440,7 +439,7 @@ fn missing_files(
         let path = directory.databases().join(&database.name);
         let failed = |source| StorageError::io("examine", &path, source);
         if !path.try_exists().map_err(failed)?
-            || mark::is_of_another(&path, database.id).map_err(failed)?
+            || database_mark::is_of_another(&path, database.id).map_err(failed)?
         {
             missing.push(database.clone());
         }

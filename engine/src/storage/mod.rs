@@ -15,6 +15,7 @@
 //!
 //! Each shard K has its own; a node without `--shards` has only shard 0.
 
+pub(crate) mod database_mark;
 mod direct_file;
 mod directory;
 // Only the command line uses `force` and `inspect`. They are compiled without it, too: what they

@@ -16,7 +16,7 @@ const ATTRIBUTE: &str = "user.ringlite.database";
 
 /// Marks a file that has no name yet. Where the file system has no such attributes, it stays
 /// unmarked.
-pub(super) fn set(file: &File, id: DatabaseId) -> io::Result<()> {
+pub(crate) fn set(file: &File, id: DatabaseId) -> io::Result<()> {
     let value = id.0.0.to_le_bytes();
     match rustix::fs::fsetxattr(file, ATTRIBUTE, &value, XattrFlags::empty()) {
         Err(error) if error != Errno::NOTSUP => Err(error.into()),

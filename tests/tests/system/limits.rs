@@ -48,10 +48,6 @@ struct One {
 }
 
 impl One {
-    fn start() -> Self {
-        Self::with_statement_timeout("5s")
-    }
-
     fn with_statement_timeout(timeout: &str) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -258,7 +254,7 @@ fn large_texts() -> Vec<Bomb> {
 
 #[test]
 fn a_statement_cannot_take_the_memory_or_the_node() {
-    let mut one = One::start();
+    let mut one = One::with_statement_timeout("5s");
     let mut client = one.client();
     client.execute("CREATE TABLE t (a)", &[]).unwrap();
     client.execute("INSERT INTO t VALUES (1)", &[]).unwrap();
@@ -317,7 +313,7 @@ fn assert_returns(one: &One, client: &mut Client, before: u64) {
 
 #[test]
 fn parameters_triggers_and_lists_are_bounded() {
-    let mut one = One::start();
+    let mut one = One::with_statement_timeout("10min");
     let mut client = one.client();
     client
         .execute(

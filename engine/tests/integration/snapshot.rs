@@ -137,7 +137,9 @@ fn a_handle_from_before_reads_what_the_snapshot_has_brought() {
         });
     }
 
-    let before = std::fs::metadata(&copy).unwrap().ino();
+    // Kept open, so that the snapshot's file cannot reuse its inode number.
+    let old_file = std::fs::File::open(&copy).unwrap();
+    let before = old_file.metadata().unwrap().ino();
     nodes.push(start(root, BEHIND, &members));
     let node = &nodes[2];
     let handle = await_some("the database is not there", || node.database("app").ok());

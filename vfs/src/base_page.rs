@@ -1,6 +1,6 @@
 //! Single page images as of a commit, as bases for deltas.
 //!
-//! Whoever uses a base verifies the result, so this takes no locks against checkpoints and checks
+//! The caller verifies the rebuilt entry, so this takes no locks against checkpoints and checks
 //! no page checksums. A base that is not at hand is simply missing.
 
 use crate::database::Database;

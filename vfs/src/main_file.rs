@@ -152,7 +152,7 @@ impl MainFile {
         is_read.then_some(page)
     }
 
-    /// Reads bytes only to have them cached. An error is left to whoever needs them.
+    /// Reads bytes only to have them cached. A later read of these pages reports any error.
     pub(crate) fn prefetch(&self, offset: u64, bytes: usize) {
         drop(disk_wait::read_here(
             &self.file,

@@ -2,7 +2,7 @@
 //!
 //! One copy is durable before the other is touched, and nothing that depends on the record happens
 //! before both are. At start the valid copy with the higher sequence holds, and the other one is
-//! written anew. (Alternating copies would forget the newer record when it rots. Only the
+//! rewritten. (Alternating copies would forget the newer record when it rots. Only the
 //! hard state's durable mark, on which no message depends, is saved that way.)
 
 use std::path::Path;

@@ -119,7 +119,7 @@ impl ClientConnection {
         let version = self.version();
         let mut bytes = version.to_le_bytes().to_vec();
         if let Request::Open { name, flags, vfs } = request {
-            // With this flag the other node answers itself, whoever leads by then.
+            // With this flag the other node does not proxy again, even if the leader has changed.
             let open = Request::Open {
                 name: name.clone(),
                 flags: flags | OPEN_HERE,

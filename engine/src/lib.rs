@@ -33,68 +33,74 @@
 //! Blocking methods of [`Node`], [`Database`] and the transaction types have `_async` variants,
 //! which work with any async runtime.
 
-/// Whether a bug is switched on: never, except in builds that test the tests.
-#[cfg(not(feature = "mutations"))]
-macro_rules! mutation {
-    ($name:ident) => {
-        false
-    };
-}
-#[cfg(feature = "mutations")]
-macro_rules! mutation {
-    ($name:ident) => {
-        ringlite_raft::mutation::is_on(stringify!($name))
-    };
-}
-
-// First, so that all other modules see its macros.
-#[macro_use]
-mod log;
-
-mod api;
-#[cfg(feature = "cli")]
-pub mod cli;
-pub mod client;
-mod deadline;
-mod executor;
-pub mod http;
 #[doc(hidden)]
 pub mod internals;
-pub mod local_cluster;
-mod machine;
-#[allow(missing_docs, reason = "`internals` alone shows what is public in it")]
-mod peers;
-mod printable;
-mod server;
-#[allow(missing_docs, reason = "`internals` alone shows what is public in it")]
-mod shard;
-#[allow(missing_docs, reason = "`internals` alone shows what is public in it")]
-mod sql;
-mod stages;
-mod storage;
-mod tls;
-mod users;
-mod whole_file;
-pub mod wire;
 
-pub use api::{
-    ColumnIndex, Database, Given, InterruptHandle, Node, NodeBuilder, NodeError, OpenTransaction,
-    Parameters, Params, Prepared, Row, Rows, StatementKind, StatementText, Statements, ToValue,
-    Transaction, Tx, from_sql,
+pub use ringlite_api::{
+    ColumnIndex, Database, Given, InterruptHandle, Node, NodeBuilder, OpenTransaction, Parameters,
+    Params, Prepared, Row, Rows, StatementKind, StatementText, Statements, ToValue, Transaction,
+    Tx, from_sql, params,
 };
-pub use client::{Client, ClientError, ClientOptions};
-pub use machine::{cores::cores, probe};
+pub use ringlite_node::client::{Client, ClientError, ClientOptions};
+pub use ringlite_node::local_cluster;
+pub use ringlite_node::machine::{cores::cores, probe};
+pub use ringlite_node::stages::{Stage, StageTimes};
+pub use ringlite_node::startup::NodeError;
+pub use ringlite_node::storage::StorageError;
+pub use ringlite_node::tls::{TlsError, TlsFiles};
+pub use ringlite_node::wire::backup_head::BackupHead;
+pub use ringlite_node::wire::read_level::ReadLevel;
 pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{
     CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, Result, ShardPlace, shard_of,
 };
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
-pub use stages::{Stage, StageTimes};
-pub use storage::StorageError;
-pub use tls::{TlsError, TlsFiles};
-pub use wire::backup_head::BackupHead;
-pub use wire::read_level::ReadLevel;
+
+/// The `ringlite` command.
+#[cfg(feature = "cli")]
+pub mod cli {
+    pub use ringlite_cli::main;
+    #[cfg(fuzzing)]
+    pub use ringlite_cli::{fuzz_import, fuzz_script};
+}
+
+/// A blocking client for a Ringlite or dqlite cluster, over one TCP connection.
+///
+/// As the protocol requires, it has one request in flight at a time. It never retries a request,
+/// because only the caller knows whether that is safe. After [`ClientError::is_not_leader`] or a
+/// lost connection, call [`Client::reconnect`].
+pub mod client {
+    pub use ringlite_node::client::{
+        Client, ClientError, ClientOptions, DatabaseDigest, Executed, Leader, PreparedStatement,
+        SourceFile, TriedAddress,
+    };
+}
+
+/// The rqlite-compatible HTTP API, with metrics and health checks.
+pub mod http {
+    pub use ringlite_http::serve;
+}
+
+/// A codec for version 1 of the dqlite wire protocol, for both clients and servers. It does no IO.
+///
+/// A connection starts with one little-endian word, the [`wire::PROTOCOL_VERSION`], which gets no
+/// response. Each message is then a [`wire::FrameHeader`] and a body of 8-byte words.
+///
+/// Input is untrusted. Every count is checked against the available bytes before memory is
+/// allocated, and every defect is a [`wire::WireError`], which says whether the connection remains
+/// usable.
+///
+/// Request and response types from 0x80 are Ringlite's extensions.
+pub mod wire {
+    pub use ringlite_node::wire::{
+        BODY_BYTES_MAX, ClusterFormat, DatabaseEntry, DumpFile, FRAME_BYTES_MAX,
+        FRAME_HEADER_BYTES, FailureCode, FrameHeader, MemberEntry, PARAMETERS_MAX, PROTOCOL_LEGACY,
+        PROTOCOL_VERSION, Password, Principal, Request, Response, Role, ServerEntry, TypeCode,
+        VFS_NAME, WORD_BYTES, WireError, decode_servers, dump_around, encode_execute,
+        encode_execute_sql, encode_query, encode_query_sql, encode_rows,
+    };
+}
 
 /// Types that describe a cluster, as found in a node's status and in errors.
 pub mod replica {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use ringlite_common::{Error, Result};
+use ringlite_bindings::{Error, Result};
 
 use crate::codes::{RINGLITE_BUG, RINGLITE_OK, failed};
 

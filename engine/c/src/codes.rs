@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::ffi::{CString, c_char, c_int};
 
-use ringlite_common::{Error, ErrorKind};
+use ringlite_bindings::{Error, ErrorKind};
 
 /// Success.
 pub const RINGLITE_OK: c_int = 0;

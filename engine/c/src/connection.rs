@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite::{ReadLevel, StatementText, Value as Stored};
-use ringlite_common::{Error, Interrupter, OfProcess, Result, Waiting};
+use ringlite_bindings::{Error, Interrupter, OfProcess, Result, Waiting};
 
 use crate::border::{self, call, given, items, make, text};
 use crate::node::Node;
@@ -40,16 +40,16 @@ pub struct Changes {
 
 /// What a connection shares with its statements, which may outlive it.
 #[derive(Debug)]
-pub(crate) struct Session(OfProcess<Mutex<Option<ringlite_common::Connection>>>);
+pub(crate) struct Session(OfProcess<Mutex<Option<ringlite_bindings::Connection>>>);
 
 impl Session {
-    fn lock(&self) -> Result<MutexGuard<'_, Option<ringlite_common::Connection>>> {
+    fn lock(&self) -> Result<MutexGuard<'_, Option<ringlite_bindings::Connection>>> {
         Ok(self.0.get()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn with<T>(
         &self,
-        work: impl FnOnce(&mut ringlite_common::Connection, &mut Waiting<'_>) -> Result<T>,
+        work: impl FnOnce(&mut ringlite_bindings::Connection, &mut Waiting<'_>) -> Result<T>,
     ) -> Result<T> {
         match &mut *self.lock()? {
             Some(connection) => work(connection, &mut Waiting::blindly()),
@@ -113,7 +113,7 @@ pub unsafe extern "C" fn ringlite_open(
     make(connection, || {
         // SAFETY: the header asks for a valid text.
         let database = unsafe { text(database, "database") }?;
-        let opened = ringlite_common::Connection::open(&given(node, "node")?.node, database)?;
+        let opened = ringlite_bindings::Connection::open(&given(node, "node")?.node, database)?;
         Ok(Connection {
             interrupter: OfProcess::new(opened.interrupter()),
             session: Arc::new(Session(OfProcess::new(Mutex::new(Some(opened))))),

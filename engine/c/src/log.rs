@@ -2,8 +2,8 @@
 
 use std::ffi::{c_char, c_int, c_void};
 
-use ringlite_common::Error;
-use ringlite_common::log::{self, Level, Sink};
+use ringlite_bindings::Error;
+use ringlite_bindings::log::{self, Level, Sink};
 
 use crate::border::call;
 use crate::codes::c_text;

@@ -9,12 +9,12 @@ use crate::codes::c_text;
 
 /// The settings for starting a node.
 #[derive(Debug)]
-pub struct Settings(ringlite_common::Settings);
+pub struct Settings(ringlite_bindings::Settings);
 
 /// A node, which runs on its own threads.
 #[derive(Debug)]
 pub struct Node {
-    pub(crate) node: ringlite_common::Node,
+    pub(crate) node: ringlite_bindings::Node,
     address: Option<CString>,
 }
 
@@ -28,7 +28,7 @@ pub unsafe extern "C" fn ringlite_settings_new(
     make(settings, || {
         // SAFETY: the header asks for a valid path.
         let directory = unsafe { border::path(directory, "directory") }?;
-        Ok(Settings(ringlite_common::Settings::new(directory)))
+        Ok(Settings(ringlite_bindings::Settings::new(directory)))
     })
 }
 
@@ -64,7 +64,7 @@ pub extern "C" fn ringlite_node_start(
     node: Option<&mut MaybeUninit<Option<Box<Node>>>>,
 ) -> c_int {
     make(node, || {
-        let node = ringlite_common::Node::start(&given(settings, "settings")?.0)?;
+        let node = ringlite_bindings::Node::start(&given(settings, "settings")?.0)?;
         let address = node.address().map(|address| c_text(&address.to_string()));
         Ok(Node { node, address })
     })

@@ -4,7 +4,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::mem::MaybeUninit;
 
 use ringlite::Value as Stored;
-use ringlite_common::Error;
+use ringlite_bindings::Error;
 
 use crate::border::{call, free, given};
 use crate::codes::c_text;

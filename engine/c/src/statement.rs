@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use ringlite::{StatementKind, StatementText, Value as Stored};
-use ringlite_common::{Error, Result};
+use ringlite_bindings::{Error, Result};
 
 use crate::border::{call, free, given, make, text};
 use crate::connection::{Changes, Connection, Session};

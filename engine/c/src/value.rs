@@ -3,7 +3,7 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use ringlite::Value as Stored;
-use ringlite_common::{Error, Result};
+use ringlite_bindings::{Error, Result};
 
 use crate::border::items;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use ringlite_common::{Error, Result, Waiting};
+use ringlite_bindings::{Error, Result, Waiting};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -69,7 +69,7 @@ pub(crate) fn aside<T: Send + 'static>(
 /// Fails in the child of a process that has started a node.
 #[pyfunction]
 pub(crate) fn check_process(py: Python<'_>) -> PyResult<()> {
-    ringlite_common::check_process().map_err(|error| raised(py, error))
+    ringlite_bindings::check_process().map_err(|error| raised(py, error))
 }
 
 /// The version of the SQLite within.

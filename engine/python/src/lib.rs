@@ -15,7 +15,7 @@ mod values;
 #[pyo3::pymodule]
 mod _native {
     #[pymodule_export]
-    const VERSION: &str = ringlite_common::VERSION;
+    const VERSION: &str = ringlite_bindings::VERSION;
 
     #[pymodule_export]
     use crate::calls::{check_process, sqlite_version};

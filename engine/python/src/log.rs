@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use flume::{Receiver, Sender};
 use pyo3::prelude::*;
-use ringlite_common::log::{self, Level, Sink};
+use ringlite_bindings::log::{self, Level, Sink};
 
 use crate::calls::detached;
 

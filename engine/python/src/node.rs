@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use ringlite_common::Settings;
+use ringlite_bindings::Settings;
 
 use crate::calls::{aside, detached};
 
 /// A node that runs on threads of its own.
 #[pyclass(frozen, module = "ringlite._native")]
-pub(crate) struct Node(pub(crate) ringlite_common::Node);
+pub(crate) struct Node(pub(crate) ringlite_bindings::Node);
 
 #[pymethods]
 impl Node {
@@ -21,7 +21,7 @@ impl Node {
             for (name, value) in settings {
                 all.set(&name, &value)?;
             }
-            ringlite_common::Node::start(&all).map(Self)
+            ringlite_bindings::Node::start(&all).map(Self)
         })
     }
 

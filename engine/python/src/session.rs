@@ -6,7 +6,7 @@ use std::sync::{Mutex, TryLockError};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use ringlite::{ReadLevel, StatementKind, StatementText};
-use ringlite_common::{Connection, Error, Interrupter, OfProcess, Result};
+use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result};
 
 use crate::calls::{aside, detached, interruptible, raised};
 use crate::node::Node;

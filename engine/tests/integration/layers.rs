@@ -22,11 +22,8 @@ const LAYERS: &[&str] = &[
     "peers",
     "shard",
     "server",
-    "api",
-    "http",
-    "internals",
+    "startup",
     "local_cluster",
-    "cli",
 ];
 
 /// A module by the names on the way to it: `["shard", "turn"]`.
@@ -109,7 +106,7 @@ fn reached_from(files: &BTreeMap<String, BTreeSet<String>>, start: &str) -> BTre
 /// left out, as they may use a whole node.
 fn sources() -> Vec<(Module, String)> {
     let mut found = Vec::new();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("node/src");
     collect(&root, &Module::new(), &mut found);
     assert!(found.len() > 100, "only {} files were found", found.len());
     found

@@ -171,8 +171,8 @@ impl Cluster {
         }
     }
 
-    /// Newcomers go on asking, as in `engine/src/peers/joining.rs`; nodes that were removed are
-    /// switched off.
+    /// Newcomers go on asking, as in `engine/node/src/peers/joining.rs`; nodes that were removed
+    /// are switched off.
     pub(super) fn carry_on_changes(&mut self) {
         self.call_strangers();
         for at in 0..self.nodes.len() {

@@ -146,7 +146,7 @@ impl Cluster {
         }
     }
 
-    /// Stops go on, as in `engine/src/api/node/life.rs`.
+    /// Stops go on, as in `engine/node/src/startup/lifecycle.rs`.
     pub(super) fn carry_on_stops(&mut self) {
         for at in 0..self.nodes.len() {
             let now = self.now;

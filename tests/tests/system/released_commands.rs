@@ -1,6 +1,6 @@
 //! Every command and option of a released version is still accepted.
 //!
-//! `engine/src/cli/tests.rs` checks that each former name has the effect of the documented one.
+//! `engine/cli/src/tests.rs` checks that each former name has the effect of the documented one.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,0 +1,38 @@
+//! The public API for a node that is embedded in an application.
+
+mod closures;
+mod database;
+mod lent_session;
+mod node;
+mod on_thread;
+mod open_transaction;
+mod parameters;
+mod params;
+mod requests;
+mod row_as;
+mod rows;
+mod session;
+mod statement_text;
+mod statements;
+mod transaction;
+mod tx;
+mod write_turns;
+
+pub use database::Database;
+pub use node::{Node, NodeBuilder};
+pub use open_transaction::OpenTransaction;
+pub use parameters::{Parameters, ToValue};
+#[cfg(fuzzing)]
+pub use params::placeholders::assert_as_sqlite;
+pub use params::{Given, Params};
+#[doc(hidden)]
+pub use ringlite_replica::rows::Value;
+pub use row_as::from_sql;
+pub use rows::{ColumnIndex, Row, Rows};
+pub use session::InterruptHandle;
+#[cfg(fuzzing)]
+pub use statement_text::assert_kind_as_sqlite;
+pub use statement_text::{StatementKind, StatementText};
+pub use statements::{Prepared, Statements};
+pub use transaction::Transaction;
+pub use tx::Tx;

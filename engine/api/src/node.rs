@@ -1,0 +1,166 @@
+//! The handle of a running node.
+
+mod async_methods;
+mod builder;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_lite::future::block_on;
+use ringlite_node::stages::StageTimes;
+use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
+use ringlite_node::wire::DatabaseEntry;
+#[cfg(doc)]
+use ringlite_replica::Error;
+use ringlite_replica::{NodeAddress, Result, Status};
+
+pub use self::builder::NodeBuilder;
+use crate::database::Database;
+
+/// A running node, embedded in this process.
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;
+/// let leader = node.wait_for_leader(Duration::from_secs(10))?;
+/// println!("the leader is at {}", leader.address);
+/// node.database("app")?.execute("CREATE TABLE IF NOT EXISTS pets (name TEXT)", ())?;
+/// node.stop()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Dropping a node stops it and blocks like [`Node::stop`]. This can take about ten seconds,
+/// because the node first checkpoints its databases.
+pub struct Node(RunningNode);
+
+impl Node {
+    /// Returns a builder for a node with the data directory `data`, which is created if missing.
+    pub fn builder(data: impl AsRef<Path>) -> NodeBuilder {
+        NodeBuilder::new(data.as_ref())
+    }
+
+    /// Opens a database, and creates it if it does not exist.
+    ///
+    /// On a follower, the handle forwards calls to the leader automatically, except for reads at
+    /// the level [`ReadLevel::Local`](ringlite_node::wire::read_level::ReadLevel::Local). A
+    /// database of which this node has a copy can be opened without a leader.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`] if this node has no such database, and no leader is found within 10 s.
+    pub fn database(&self, name: &str) -> Result<Database> {
+        Database::connect(self.handle(), name)
+    }
+
+    /// Creates a database with the given page size. [`Node::database`] creates databases with pages
+    /// of 4096 bytes.
+    ///
+    /// # Errors
+    /// Fails if the database exists, or `page_size_bytes` is not a power of two from 512 to 65536.
+    /// Returns [`Error::NotLeader`] if no leader is found within 10 s. After
+    /// [`Error::OutcomeUnknown`], the database may or may not exist.
+    pub fn create_database(&self, name: &str, page_size_bytes: u32) -> Result<()> {
+        self.handle().create_database(name, page_size_bytes)
+    }
+
+    /// Drops a database. Its sessions end, every node deletes its file, and its name can be reused.
+    ///
+    /// # Errors
+    /// Fails if the database does not exist. Returns [`Error::NotLeader`] if no leader is found
+    /// within 10 s. After [`Error::OutcomeUnknown`], the database may or may not exist.
+    pub fn drop_database(&self, name: &str) -> Result<()> {
+        self.handle().drop_database(name)
+    }
+
+    /// Lists the databases that this node has applied, sorted by name.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub fn databases(&self) -> Result<Vec<DatabaseEntry>> {
+        block_on(self.databases_async())
+    }
+
+    /// Returns the status of the node's first shard, or `None` if the node has not finished
+    /// starting or has stopped.
+    pub fn status(&self) -> Option<Status> {
+        self.handle().status()
+    }
+
+    /// Whether the node has stopped, on request or after a fatal error. [`Node::wait`] returns the
+    /// reason.
+    pub fn has_stopped(&self) -> bool {
+        self.handle().has_stopped()
+    }
+
+    /// Returns the status of each shard, in shard order.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], also if the node has not finished starting.
+    pub fn shard_statuses(&self) -> Result<Vec<Status>> {
+        block_on(self.shard_statuses_async())
+    }
+
+    /// Returns the latency of each commit stage since the node started, shard by shard. A follower
+    /// records only the stages of its own log writes.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub fn stages(&self) -> Result<Vec<StageTimes>> {
+        block_on(self.stages_async())
+    }
+
+    /// Waits until the cluster has a leader that serves requests, and returns it.
+    ///
+    /// # Errors
+    /// Fails if there is none within `timeout`, or the node stops.
+    pub fn wait_for_leader(
+        &self,
+        timeout: Duration,
+    ) -> std::result::Result<NodeAddress, NodeError> {
+        self.handle().wait_for_leader(timeout, || true)
+    }
+
+    /// Returns the listen address, if any. If port 0 was requested, it has the actual port.
+    pub fn listens_at(&self) -> Option<SocketAddr> {
+        self.0.listens_at()
+    }
+
+    /// The node's runtime, for Ringlite's own front ends. Not a stable API.
+    #[doc(hidden)]
+    pub fn runtime(&self) -> &RunningNode {
+        &self.0
+    }
+
+    fn handle(&self) -> &NodeHandle {
+        self.0.handle()
+    }
+
+    /// Returns a function that stops the node from any thread.
+    pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
+        self.0.stopper()
+    }
+
+    /// Waits until the node has stopped.
+    ///
+    /// # Errors
+    /// Returns the fatal error that stopped the node, if any.
+    pub fn wait(self) -> std::result::Result<(), NodeError> {
+        self.0.wait()
+    }
+
+    /// Shuts the node down gracefully, and waits until it has stopped.
+    ///
+    /// # Errors
+    /// Returns the fatal error that stopped the node earlier, if any.
+    pub fn stop(self) -> std::result::Result<(), NodeError> {
+        self.0.stop()
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Node").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,428 @@
+//! The configuration of a node.
+
+mod aliases;
+
+use std::path::Path;
+use std::time::Duration;
+
+use ringlite_node::shard;
+use ringlite_node::startup::{NodeError, NodeSettings, Timeouts};
+use ringlite_node::tls::TlsFiles;
+use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_replica::NodeAddress;
+use ringlite_vfs::Extension;
+
+use super::Node;
+
+/// Configures and starts a node. Create one with [`Node::builder`](crate::Node::builder).
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// // The second node of a cluster, which joins through the first.
+/// let node = ringlite::Node::builder("data")
+///     .listen("0.0.0.0:9001")
+///     .advertise_address("10.0.0.2:9001")
+///     .join(["10.0.0.1:9001".to_owned()])
+///     .statement_timeout(Duration::from_secs(5))
+///     .start()?;
+/// # Ok::<(), ringlite::NodeError>(())
+/// ```
+///
+/// The settings correspond to the options of `ringlite serve`.
+#[derive(Clone, Debug)]
+pub struct NodeBuilder(NodeSettings);
+
+impl NodeBuilder {
+    pub(super) fn new(data: &Path) -> Self {
+        Self(NodeSettings::new(data))
+    }
+
+    /// Starts the node on its own threads. A single-node cluster is ready when this returns. A
+    /// member of a larger cluster may still be waiting for the others: see
+    /// [`Node::wait_for_leader`].
+    ///
+    /// # Errors
+    /// Fails if the settings are invalid, or the address or the data directory cannot be used.
+    pub fn start(self) -> Result<Node, NodeError> {
+        self.0.start().map(Node)
+    }
+
+    /// Sets the address to listen on for clients and other nodes, as `HOST:PORT`. Without it, only
+    /// this process can use the node.
+    #[must_use]
+    pub fn listen(mut self, address: impl Into<String>) -> Self {
+        self.0.listen = Some(address.into());
+        self
+    }
+
+    /// Sets an additional address to listen on for HTTP only, as `HOST:PORT`. Both this port and
+    /// the main one serve HTTP once `http::serve` has been called.
+    #[must_use]
+    pub fn http(mut self, address: impl Into<String>) -> Self {
+        self.0.http = Some(address.into());
+        self
+    }
+
+    /// Accepts HTTP requests that address this node by the host name `name`. Call it once for each
+    /// name.
+    ///
+    /// To prevent DNS rebinding, a cluster without users rejects public host names other than those
+    /// of its members and the name given to [`discover`](Self::discover).
+    #[must_use]
+    pub fn http_allow_host(mut self, name: impl Into<String>) -> Self {
+        self.0.http_access.hosts.push(name.into());
+        self
+    }
+
+    /// Accepts cross-origin HTTP requests (CORS) from web pages of `origin`, such as
+    /// `https://app.example.com`, or from all pages with `*`. Call it once for each origin.
+    #[must_use]
+    pub fn http_allow_origin(mut self, origin: impl Into<String>) -> Self {
+        self.0.http_access.origins.push(origin.into());
+        self
+    }
+
+    /// Sets the address at which clients and other nodes reach this node, as `HOST:PORT`. It is
+    /// needed if that differs from the listen address, as with `0.0.0.0:PORT`.
+    #[must_use]
+    pub fn advertise_address(mut self, address: impl Into<String>) -> Self {
+        self.0.address = Some(address.into());
+        self
+    }
+
+    /// Sets the node's id, which must never be reused for another node. The default is 1, or an id
+    /// that the leader assigns when the node joins.
+    #[must_use]
+    pub fn id(mut self, id: u64) -> Self {
+        self.0.id = Some(id);
+        self
+    }
+
+    /// Bootstraps a cluster from a fixed list of ids and `HOST:PORT` addresses, including this
+    /// node. By default a new node forms a single-node cluster.
+    #[must_use]
+    pub fn cluster(mut self, members: impl IntoIterator<Item = (u64, String)>) -> Self {
+        self.0.members = members
+            .into_iter()
+            .map(|(id, address)| NodeAddress {
+                id: NodeId(id),
+                address,
+            })
+            .collect();
+        self
+    }
+
+    /// Joins a running cluster through any of these members. After the node has joined, its data
+    /// directory records the cluster, and the addresses serve only to find the other members.
+    #[must_use]
+    pub fn join(mut self, addresses: impl IntoIterator<Item = String>) -> Self {
+        self.0.seeds = addresses.into_iter().collect();
+        self
+    }
+
+    /// Discovers the other nodes through DNS, from a name's addresses (`dns:NAME:PORT`) or SRV
+    /// records (`dns-srv:NAME`).
+    ///
+    /// The node joins the cluster that it finds. If there is none, the nodes bootstrap one when at
+    /// least `expect` nodes are found and all of them respond and agree. Use the same arguments on
+    /// all nodes, and start them in any order.
+    #[must_use]
+    pub fn discover(mut self, expect: usize, source: impl Into<String>) -> Self {
+        self.0.discovery = Some((expect, source.into()));
+        self
+    }
+
+    /// Sets the node's failure domain, a number shared by nodes that can fail together. Voters are
+    /// spread across domains. The default is the value that the cluster has stored, or 0.
+    #[must_use]
+    pub fn failure_domain(mut self, failure_domain: u64) -> Self {
+        self.0.failure_domain = Some(failure_domain);
+        self
+    }
+
+    /// Sets the tie-breaker for choosing voters: nodes with a lower weight are preferred. The
+    /// default is the value that the cluster has stored, or 0.
+    #[must_use]
+    pub fn weight(mut self, weight: u64) -> Self {
+        self.0.weight = Some(weight);
+        self
+    }
+
+    /// Sets the highest format level to use. The default is the newest supported level.
+    ///
+    /// The cluster does not rise above the lowest limit of its members, so a downgrade remains
+    /// possible (`docs/guides/operations.md`). The node does not start if its log has already
+    /// passed this level.
+    #[must_use]
+    pub fn format_level_max(mut self, level: u16) -> Self {
+        self.0.format_level_max = FormatLevel(level);
+        self
+    }
+
+    /// Sets the target number of voters. The default is 3, or the number at bootstrap if that is
+    /// higher.
+    ///
+    /// This is a cluster-wide setting: the cluster stores it until any node is started with another
+    /// value. Starting a node without it changes nothing.
+    #[must_use]
+    pub fn voters(mut self, voters: usize) -> Self {
+        self.0.settings.cluster.voters = Some(voters);
+        self
+    }
+
+    /// Sets the target number of standbys, which store all data and can replace voters. The default
+    /// is 3. A cluster-wide setting, like [`voters`](Self::voters).
+    #[must_use]
+    pub fn standbys(mut self, standbys: usize) -> Self {
+        self.0.settings.cluster.standbys = Some(standbys);
+        self
+    }
+
+    /// Sets how long a voter may be unreachable before a standby replaces it. The default is 60 s.
+    /// A cluster-wide setting, like [`voters`](Self::voters).
+    #[must_use]
+    pub fn voter_gone_after(mut self, limit: Duration) -> Self {
+        self.0.settings.cluster.voter_gone_ticks = Some(shard::ticks(limit));
+        self
+    }
+
+    /// Sets the heartbeat interval and the election timeout. The defaults are 50 ms and 250 ms.
+    ///
+    /// A follower starts an election after a random time between `election` and twice that. Both
+    /// values must be multiples of 10 ms, and the same on all nodes.
+    #[must_use]
+    pub fn timeouts(mut self, heartbeat: Duration, election: Duration) -> Self {
+        self.0.settings.timeouts = Timeouts {
+            heartbeat,
+            election,
+        };
+        self
+    }
+
+    /// Serves linearizable reads under a leader lease, without a round of heartbeats. Off by
+    /// default.
+    ///
+    /// A lease lasts 4/5 of (election timeout - 10 ms) from a heartbeat that a quorum acknowledged:
+    /// 190 ms by default. All nodes need the same setting and election timeout, and reject
+    /// connections from nodes that differ.
+    ///
+    /// Leases have two costs. Failover after a crash takes a full election timeout. And reads are
+    /// correct only if clocks drift by less than 5 % and keep running while a node is paused
+    /// (`docs/concepts/fault-model.md`), which rules out virtual machines that are paused, saved or
+    /// migrated.
+    #[must_use]
+    pub fn lease(mut self, lease: bool) -> Self {
+        self.0.settings.lease = lease;
+        self
+    }
+
+    /// Allows idle CPU cores to sleep while the node is under load.
+    ///
+    /// By default the node keeps them awake until 10 to 60 ms after the last request or log entry,
+    /// if it can write to `/dev/cpu_dma_latency`. That about halves commit latency in a virtual
+    /// machine, but costs power and host CPU time.
+    #[must_use]
+    pub fn save_power(mut self, save: bool) -> Self {
+        self.0.save_power = save;
+        self
+    }
+
+    /// Sets how long the node's threads busy-poll for work before they sleep. They do not poll
+    /// while file IO is in flight.
+    ///
+    /// Polling raises throughput under load, and costs an idle node this much CPU time per wake-up.
+    /// Use 0 on a shared core. The default is 0 if cores are kept awake (see
+    /// [`save_power`](Self::save_power)), and otherwise 50 µs. Waiting for a read's confirmation
+    /// also uses 50 µs if the kernel has no driver to keep cores awake.
+    #[must_use]
+    pub fn spin(mut self, time: Duration) -> Self {
+        self.0.spin = Some(time);
+        self
+    }
+
+    /// Pins the node to one CPU core. This is [`NodeBuilder::cores`] with a single element.
+    #[must_use]
+    pub fn core(self, core: usize) -> Self {
+        self.cores([core])
+    }
+
+    /// Sets the CPU cores to pin the shards to, assigned round-robin. The default is
+    /// [`cores`](ringlite_node::machine::cores::cores), where several nodes on one machine start
+    /// with different cores. Long-running statements and reader threads use the remaining cores, if
+    /// there are any.
+    #[must_use]
+    pub fn cores(mut self, cores: impl IntoIterator<Item = usize>) -> Self {
+        self.0.cores = cores.into_iter().collect();
+        self
+    }
+
+    /// Sets the number of shards, at most 64. Each has its own Raft group, log and databases, and
+    /// its own core if there are enough. The number is fixed at bootstrap and the same on all
+    /// nodes. The default is that of the data directory or cluster, or 1 for a new cluster.
+    ///
+    /// A database's name, up to the first dot, determines its shard: `shop.orders` and `shop.users`
+    /// share one. Only databases in the same shard can be attached to each other.
+    #[must_use]
+    pub fn shards(mut self, shards: u32) -> Self {
+        self.0.shards = Some(shards);
+        self
+    }
+
+    /// Spreads shard leaders across the voters: shard `k` is led by the `k`-th voter, in id order,
+    /// after the leader of the first shard. By default one node leads all shards, which suits
+    /// dqlite clients. A cluster-wide setting, like [`voters`](Self::voters).
+    #[must_use]
+    pub fn spread(mut self, spread: bool) -> Self {
+        self.0.settings.cluster.spread = Some(spread);
+        self
+    }
+
+    /// Sets whether sessions enforce foreign keys unless they override it with `PRAGMA
+    /// foreign_keys`. On by default. A cluster-wide setting, like [`voters`](Self::voters).
+    ///
+    /// Turning it off requires format level 4. The node stops with an error if its cluster has not
+    /// reached that level.
+    #[must_use]
+    pub fn foreign_keys(mut self, enforce: bool) -> Self {
+        self.0.settings.cluster.foreign_keys = Some(enforce);
+        self
+    }
+
+    /// Sets the maximum size of the pages that one transaction writes, including VACUUM and CREATE
+    /// INDEX. The default is 1 TiB. A transaction that exceeds it, or a disk's free space, fails
+    /// and is rolled back.
+    #[must_use]
+    pub fn transaction_bytes(mut self, bytes: u64) -> Self {
+        self.0.settings.transaction_bytes = bytes;
+        self
+    }
+
+    /// Sets the memory for each database's write-ahead log (WAL). The default is 32 MiB. A larger
+    /// value means fewer checkpoints and disk writes, but a longer crash recovery.
+    ///
+    /// The WAL is checkpointed and restarted when its pages take this much memory. Superseded
+    /// versions of a page are dropped and do not count, up to eight times this size, which also
+    /// bounds the log that is replayed after a crash. Readers that block a restart are aborted when
+    /// the WAL takes four times this much memory.
+    #[must_use]
+    pub fn wal_bytes(mut self, bytes: u64) -> Self {
+        self.0.settings.wal_bytes = bytes;
+        self
+    }
+
+    /// Sets the size of each shard's page cache, which its connections share. The default is 16
+    /// MiB; 0 disables it.
+    #[must_use]
+    pub fn page_cache_bytes(mut self, bytes: u64) -> Self {
+        self.0.settings.page_cache_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        self
+    }
+
+    /// Sets how much of the Raft log compaction retains for lagging members. The default is 256
+    /// MiB. A member that is further behind receives a snapshot.
+    #[must_use]
+    pub fn log_window_bytes(mut self, bytes: u64) -> Self {
+        self.0.settings.log_window_bytes = bytes;
+        self
+    }
+
+    /// Limits the rate at which a snapshot is sent to a member. The default is 64 MiB per second. A
+    /// lower rate leaves more disk and network bandwidth for commits.
+    #[must_use]
+    pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Self {
+        self.0.settings.snapshot_bytes_per_second = bytes_per_second;
+        self
+    }
+
+    /// Allows `VACUUM INTO 'FILE'` to create files in `directory`. By default that statement is
+    /// rejected.
+    #[must_use]
+    pub fn vacuum_into(mut self, directory: impl AsRef<Path>) -> Self {
+        self.0.vacuum_directory = Some(directory.as_ref().to_owned());
+        self
+    }
+
+    /// Loads a SQLite extension into every session, after those added earlier. SQL itself cannot
+    /// load extensions. Without `entry_point`, SQLite derives the name of the initialisation
+    /// function.
+    ///
+    /// All nodes must have the same file names, entry points and file contents, in the same order.
+    /// Nodes that differ reject each other's connections.
+    #[must_use]
+    pub fn extension(mut self, path: impl AsRef<Path>, entry_point: Option<&str>) -> Self {
+        self.0.extensions.push(Extension {
+            path: path.as_ref().to_owned(),
+            entry_point: entry_point.map(str::to_owned),
+        });
+        self
+    }
+
+    /// Enables TLS for connections with clients and other nodes, and rejects plaintext connections.
+    /// `files` must include this node's certificate, which must be valid for the host of its
+    /// advertised address.
+    #[must_use]
+    pub fn tls(mut self, files: TlsFiles) -> Self {
+        self.0.tls = Some(files);
+        self
+    }
+
+    /// With [`NodeBuilder::tls`]: also accepts plaintext connections, and opens them to nodes
+    /// without TLS. Use it to enable TLS in a running cluster, one node at a time
+    /// (`docs/guides/security.md`).
+    #[must_use]
+    pub fn tls_allow_plain(mut self, allow: bool) -> Self {
+        self.0.tls_allow_plain = allow;
+        self
+    }
+
+    /// With [`NodeBuilder::tls`]: requires clients to present a certificate signed by the CA
+    /// (mutual TLS).
+    #[must_use]
+    pub fn tls_require_client_cert(mut self, ask: bool) -> Self {
+        self.0.tls_ask_clients = ask;
+        self
+    }
+
+    /// Sets the maximum run time of a statement. A write may run longer while it makes progress.
+    /// The default is 30 s; zero means no limit.
+    #[must_use]
+    pub fn statement_timeout(mut self, limit: Duration) -> Self {
+        self.0.settings.limits.statement_time = limit;
+        self
+    }
+
+    /// Logs statements that run longer than this. The default is 1 s; zero disables the slow query
+    /// log.
+    #[must_use]
+    pub fn slow_statement_time(mut self, time: Duration) -> Self {
+        self.0.settings.limits.slow_time = time;
+        self
+    }
+
+    /// Sets how long a write waits for the database's write lock before it fails. The default is 5
+    /// s.
+    #[must_use]
+    pub fn busy_timeout(mut self, limit: Duration) -> Self {
+        self.0.settings.write_wait = limit;
+        self
+    }
+
+    /// Sets how long a write transaction may be idle while other writers wait. It is then rolled
+    /// back, and its next call fails. The default is 10 s.
+    #[must_use]
+    pub fn idle_transaction_timeout(mut self, limit: Duration) -> Self {
+        self.0.settings.idle_time = limit;
+        self
+    }
+
+    /// Sets how long a read transaction may block a checkpoint once the WAL has outgrown
+    /// [`NodeBuilder::wal_bytes`]. It then fails with "snapshot too old". The default is 30 s.
+    ///
+    /// A client that takes this long to receive one MiB of a response or backup is disconnected.
+    #[must_use]
+    pub fn read_timeout(mut self, limit: Duration) -> Self {
+        self.0.settings.read_time = limit;
+        self
+    }
+}

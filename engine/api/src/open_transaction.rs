@@ -1,0 +1,185 @@
+//! A transaction that spans several calls and awaits.
+
+use ringlite_replica::{Result, request::Executed};
+use serde::de::DeserializeOwned;
+
+use super::Database;
+use super::params::Params;
+use super::rows::Row;
+use super::session::InterruptHandle;
+use super::statements::{Prepared, Statements};
+use super::transaction::Transaction;
+use super::tx::Tx;
+
+/// A write transaction that can span calls and awaits, from [`Database::begin`]. Dropping it rolls
+/// it back.
+///
+/// ```no_run
+/// use ringlite::Statements;
+///
+/// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+/// let transaction = database.begin()?;
+/// transaction.execute("UPDATE accounts SET balance = balance - ? WHERE id = ?", (10, 1))?;
+/// transaction.execute("UPDATE accounts SET balance = balance + ? WHERE id = ?", (10, 2))?;
+/// transaction.commit()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// It holds the database's write lock, and is rolled back if it stays idle for the [idle
+/// transaction timeout](crate::NodeBuilder::idle_transaction_timeout) while other writers wait.
+/// Prefer [`Database::write`], which is faster and retries automatically after a leader change.
+#[derive(Debug)]
+pub struct OpenTransaction(Transaction);
+
+impl Database {
+    /// Waits for the write lock and starts a transaction.
+    ///
+    /// # Errors
+    /// See [`Database::execute`].
+    pub fn begin(&self) -> Result<OpenTransaction> {
+        self.transaction().map(OpenTransaction)
+    }
+
+    /// Async version of [`Database::begin`].
+    ///
+    /// # Errors
+    /// See [`Database::begin`].
+    pub async fn begin_async(&self) -> Result<OpenTransaction> {
+        self.transaction_async().await.map(OpenTransaction)
+    }
+}
+
+impl OpenTransaction {
+    /// Commits the transaction. On return, it is durable on a quorum.
+    ///
+    /// # Errors
+    /// See [`Database::execute`]. After `Error::OutcomeUnknown`, it
+    /// may or may not have been committed.
+    pub fn commit(self) -> Result<()> {
+        self.0.commit()
+    }
+
+    /// Async version of [`OpenTransaction::commit`].
+    ///
+    /// # Errors
+    /// See [`OpenTransaction::commit`].
+    pub async fn commit_async(self) -> Result<()> {
+        self.0.commit_async().await
+    }
+
+    /// Rolls the transaction back. Unlike dropping it, this waits for the rollback.
+    ///
+    /// # Errors
+    /// See [`Database::execute`].
+    pub fn rollback(self) -> Result<()> {
+        self.0.rollback()
+    }
+
+    /// Async version of [`OpenTransaction::rollback`].
+    ///
+    /// # Errors
+    /// See [`OpenTransaction::rollback`].
+    pub async fn rollback_async(self) -> Result<()> {
+        self.0.rollback_async().await
+    }
+
+    /// Returns a handle that interrupts the transaction's statements.
+    pub fn interrupt_handle(&self) -> InterruptHandle {
+        self.0.interrupt_handle()
+    }
+
+    /// Async version of [`Statements::execute`].
+    ///
+    /// # Errors
+    /// See [`Statements::execute`].
+    pub async fn execute_async(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
+        let values = parameters.into_given()?.in_order_of(sql)?;
+        self.0.execute_async(sql, values).await
+    }
+
+    /// Async version of [`Statements::execute_batch`].
+    ///
+    /// # Errors
+    /// See [`Statements::execute_batch`].
+    pub async fn execute_batch_async(&self, sql: &str) -> Result<()> {
+        self.0.execute_async(sql, ()).await.map(drop)
+    }
+
+    /// Async version of [`Statements::query_map`].
+    ///
+    /// # Errors
+    /// See [`Statements::query_map`].
+    pub async fn query_map_async<T>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+        mut read: impl FnMut(&Row<'_>) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let values = parameters.into_given()?.in_order_of(sql)?;
+        let rows = self.0.query_async(sql, values).await?;
+        rows.iter().map(|row| read(&row)).collect()
+    }
+
+    /// Async version of [`Statements::query_row`].
+    ///
+    /// # Errors
+    /// See [`Statements::query_row`].
+    pub async fn query_row_async<T>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+        read: impl FnOnce(&Row<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let values = parameters.into_given()?.in_order_of(sql)?;
+        let rows = self.0.query_async(sql, values).await?;
+        rows.first().map(|row| read(&row)).transpose()
+    }
+
+    /// Async version of [`Statements::query_as`].
+    ///
+    /// # Errors
+    /// See [`Statements::query_as`].
+    pub async fn query_as_async<T: DeserializeOwned>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+    ) -> Result<Vec<T>> {
+        self.query_map_async(sql, parameters, |row| row.to()).await
+    }
+}
+
+impl Statements for OpenTransaction {
+    fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
+        Tx::there(&self.0).execute(sql, parameters)
+    }
+
+    fn execute_batch(&self, sql: &str) -> Result<()> {
+        Tx::there(&self.0).execute_batch(sql)
+    }
+
+    fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
+        Ok(Prepared {
+            within: self,
+            sql: sql.into(),
+        })
+    }
+
+    fn query_each(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+        each: impl FnMut(&Row<'_>) -> Result<()>,
+    ) -> Result<()> {
+        Tx::there(&self.0).query_each(sql, parameters, each)
+    }
+
+    fn query_row<T>(
+        &self,
+        sql: &str,
+        parameters: impl Params,
+        read: impl FnOnce(&Row<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        Tx::there(&self.0).query_row(sql, parameters, read)
+    }
+}

@@ -1,0 +1,253 @@
+//! `ringlite backup` and `ringlite restore`: a database as a file, out of a cluster and into one.
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+
+use ringlite_node::client::{Client, ClientError, ClientOptions, SourceFile};
+use ringlite_node::wire::backup_head::BackupHead;
+use tempfile::TempPath;
+
+use super::output::report;
+use super::progress::Progress;
+use super::{Nodes, dump_file, tell, tls};
+
+/// How often a copy or an upload is begun anew because the leader has changed.
+const ATTEMPTS_MAX: usize = 5;
+
+/// Back up a database to a SQLite file without blocking writes
+///
+/// The backup is a consistent snapshot that includes everything committed before the command
+/// started. It is written to FILE.partial and renamed when complete.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct BackupArgs {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// The database name
+    #[arg(value_name = "DB")]
+    database: String,
+    /// The output file, replaced if it exists; - for standard output
+    ///
+    /// A backup on standard output is complete only if the exit status is 0.
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Back up from the first listed node instead of the leader; recent commits may be missing
+    #[arg(long)]
+    local: bool,
+}
+
+/// Restore a database from a SQLite file or a SQL dump
+///
+/// The file may have any page size, and be in rollback-journal or WAL mode. A dump is first
+/// converted to a SQLite file in TMPDIR. The restore is atomic: the database becomes visible only
+/// when all of it is durable on a quorum.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// The database name
+    #[arg(value_name = "DB")]
+    database: String,
+    /// The input file; - for standard input, which is buffered in TMPDIR
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Replace an existing database of this name, and abort its open transactions
+    #[arg(long)]
+    replace: bool,
+    /// Skip the PRAGMA quick_check of the file
+    #[arg(long)]
+    no_check: bool,
+}
+
+impl BackupArgs {
+    /// What `.backup` of the shell asks.
+    pub(super) fn new(nodes: &Nodes, database: &str, file: &str, local: bool) -> Self {
+        Self {
+            nodes: nodes.clone(),
+            database: database.to_owned(),
+            file: file.into(),
+            local,
+        }
+    }
+}
+
+impl RestoreArgs {
+    /// What `.restore` of the shell asks.
+    pub(super) fn replacing(nodes: &Nodes, database: &str, file: &str) -> Self {
+        Self {
+            nodes: nodes.clone(),
+            database: database.to_owned(),
+            file: file.into(),
+            replace: true,
+            no_check: false,
+        }
+    }
+}
+
+/// Why a restore has not ended well.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    /// It has not happened.
+    #[error("{0}")]
+    NotDone(#[from] ClientError),
+    /// Nobody knows whether it has happened.
+    #[error(
+        "the file was sent, but the answer to the last request was lost: the restore may have \
+         happened or not, look before you repeat it ({0})"
+    )]
+    OutcomeUnknown(#[source] ClientError),
+}
+
+/// Copies a database into a file.
+///
+/// # Errors
+/// Those of the connection, the cluster and the file. The caller prints it.
+pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
+    let is_piped = is_standard_stream(&args.file);
+    if is_piped && io::stdout().is_terminal() {
+        let reason = "it is a terminal; redirect it to a file or a pipe";
+        return Err(stdout_error(io::Error::other(reason)));
+    }
+    let mut client = if args.local {
+        let addresses = args.nodes.addresses();
+        let address = addresses.first().map_or("", String::as_str);
+        tls::connect_to(address, ClientOptions::default())?
+    } else {
+        args.nodes.leader()?
+    };
+    let mut attempts_left = ATTEMPTS_MAX;
+    let head = loop {
+        attempts_left -= 1;
+        let progress = Progress::begin(&format!("backing up {}", args.database));
+        let advance = |done, total| progress.advance(done, total);
+        let copied = match is_piped {
+            // What has been written cannot be taken back.
+            true => backup_to_stdout(&mut client, args, || attempts_left = 0, advance),
+            false => client.backup(&args.database, args.local, &args.file, advance),
+        };
+        match copied {
+            Ok(head) => break head,
+            Err(error) if attempts_left > 0 && is_worth_repeating(&error) => {
+                drop(progress);
+                report(format_args!("beginning anew: {error}"));
+                client.reconnect()?;
+            }
+            Err(error) => return Err(error),
+        }
+    };
+    let summary = format!(
+        "{} pages of {} bytes, the state at index {}",
+        head.page_count, head.page_size, head.applied.0
+    );
+    match is_piped {
+        true => report(format_args!("{}: {summary}", args.database)),
+        false => tell(format_args!("{}: {summary}", args.file.display())),
+    }
+    Ok(())
+}
+
+fn is_standard_stream(file: &Path) -> bool {
+    file.as_os_str() == "-"
+}
+
+fn backup_to_stdout(
+    client: &mut Client,
+    args: &BackupArgs,
+    mut on_write: impl FnMut(),
+    progress: impl FnMut(u64, u64),
+) -> Result<BackupHead, ClientError> {
+    let mut out = io::stdout().lock();
+    let write = |bytes: &[u8]| {
+        on_write();
+        out.write_all(bytes).map_err(stdout_error)
+    };
+    let head = client.stream_backup(&args.database, args.local, write, progress)?;
+    out.flush().map_err(stdout_error)?;
+    Ok(head)
+}
+
+fn stdout_error(source: io::Error) -> ClientError {
+    ClientError::File {
+        path: "standard output".into(),
+        action: "write the backup to",
+        source,
+    }
+}
+
+/// A temporary SQLite file with the content of standard input or of a dump; `None` if `file` can
+/// be restored as it is.
+fn temporary_copy(file: &Path) -> io::Result<Option<TempPath>> {
+    let mut spooled = None;
+    if is_standard_stream(file) {
+        let mut copy = tempfile::NamedTempFile::new()?;
+        io::copy(&mut io::stdin().lock(), &mut copy)?;
+        spooled = Some(copy.into_temp_path());
+    }
+    let file = spooled.as_deref().unwrap_or(file);
+    match dump_file::is_dump(file) {
+        true => dump_file::load(file).map(Some),
+        false => Ok(spooled),
+    }
+}
+
+/// Whether the node has changed its role meanwhile, so that another attempt may well succeed.
+fn is_worth_repeating(error: &ClientError) -> bool {
+    let was_given_up = matches!(error, ClientError::Failure { code, .. }
+        if *code == rusqlite::ffi::SQLITE_IOERR as u64);
+    error.is_not_leader()
+        || error.is_outcome_unknown()
+        || error.is_connection_lost()
+        || was_given_up
+}
+
+/// Makes a file a database.
+///
+/// # Errors
+/// Those of the file, the connection and the cluster. The caller prints it.
+pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
+    let rejected = |reason: String| ClientError::NotRestorable {
+        path: match is_standard_stream(&args.file) {
+            true => "standard input".into(),
+            false => args.file.clone(),
+        },
+        reason,
+    };
+    let loaded = temporary_copy(&args.file).map_err(|error| rejected(error.to_string()))?;
+    let checking = Progress::begin(&format!("checking {}", args.file.display()));
+    let opened = SourceFile::open(loaded.as_deref().unwrap_or(&args.file), !args.no_check);
+    let mut file = opened.map_err(|error| match error {
+        // The user does not know the temporary copy.
+        ClientError::NotRestorable { reason, .. } => rejected(reason),
+        error => error,
+    })?;
+    drop(checking);
+    let mut client = args.nodes.leader()?;
+    // The members are places to look for the next leader. It works without, if less well.
+    let _ = client.cluster();
+    let mut attempts_left = ATTEMPTS_MAX;
+    loop {
+        attempts_left -= 1;
+        let progress = Progress::begin(&format!("restoring {}", args.database));
+        let advance = |done, total| progress.advance(done, total);
+        let sent = client.send_restore(&args.database, &mut file, args.replace, advance);
+        drop(progress);
+        let is_sent = sent.is_ok();
+        let error = match sent.and_then(|()| client.finish_restore()) {
+            Ok(()) => break,
+            Err(error) => error,
+        };
+        if is_sent && (error.is_outcome_unknown() || error.is_connection_lost()) {
+            return Err(RestoreError::OutcomeUnknown(error));
+        }
+        if attempts_left == 0 || !is_worth_repeating(&error) {
+            return Err(error.into());
+        }
+        report(format_args!("beginning anew: {error}"));
+        client.reconnect()?;
+    }
+    tell(format_args!(
+        "{}: {} bytes restored",
+        args.database,
+        file.bytes()
+    ));
+    Ok(())
+}

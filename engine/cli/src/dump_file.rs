@@ -1,0 +1,111 @@
+//! A dump made into a database file by plain SQLite, on this machine.
+//!
+//! That takes what no node runs: a dump writes the schema table, and tables within virtual ones.
+
+use std::ffi::{CStr, CString};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+
+use ringlite_syntax::script_file::Piece;
+use ringlite_syntax::tokens::tokens;
+use rusqlite::{Connection, ffi, limits::Limit};
+use tempfile::TempPath;
+
+use super::progress::Progress;
+use super::script_file;
+use super::text_file::TextFile;
+
+/// The first word of a dump stands within so many bytes.
+const START_BYTES: u64 = 64 << 10;
+
+/// Whether a file begins as a dump does. A pipe cannot be looked into, and can be nothing else.
+pub(super) fn is_dump(path: &Path) -> bool {
+    if path.metadata().is_ok_and(|file| file.file_type().is_fifo()) {
+        return true;
+    }
+    let mut start = Vec::new();
+    let text = File::open(path).and_then(|file| TextFile::new(file, None));
+    // Whoever opens it as a database tells what is wrong with it.
+    drop(text.and_then(|text| text.take(START_BYTES).read_to_end(&mut start)));
+    let start = String::from_utf8_lossy(&start);
+    let first = tokens(&start).next().unwrap_or_default();
+    ["PRAGMA", "BEGIN", "CREATE"].contains(&first.to_ascii_uppercase().as_str())
+}
+
+/// The database that a dump makes, in the directory for temporary files.
+pub(super) fn load(path: &Path) -> io::Result<TempPath> {
+    let file = File::open(path)?;
+    let bytes = Some(file.metadata()?.len()).filter(|bytes| *bytes > 0);
+    let mut script = script_file::open(file)?;
+    let database = tempfile::NamedTempFile::new()?.into_temp_path();
+    let connection = open(&database).map_err(io::Error::other)?;
+    let progress = Progress::begin(&format!("loading {}", path.display()));
+    while let Some(pieces) = script.next_pieces()? {
+        for piece in pieces {
+            let failure = match piece {
+                Piece::Command(line) => format!("{} is for `ringlite shell`", line.trim()),
+                Piece::Statement(statement) => match execute(&connection, statement.bytes()) {
+                    Ok(()) => continue,
+                    Err(message) => {
+                        format!("{message}, in line {}{}", statement.line, advice(&message))
+                    }
+                },
+            };
+            return Err(io::Error::other(failure));
+        }
+        progress.advance_of(script.input().read_bytes(), bytes);
+    }
+    match connection.is_autocommit() {
+        // A database without a table has no page until something is written.
+        true if database.metadata()?.len() == 0 => {
+            let written = connection.pragma_update(None, "user_version", 0);
+            written.map(|()| database).map_err(io::Error::other)
+        }
+        true => Ok(database),
+        false => Err(io::Error::other(
+            "it ends within a transaction, as if it were cut off",
+        )),
+    }
+}
+
+/// Plain SQLite on this machine lacks the extensions that the nodes load.
+fn advice(message: &str) -> &'static str {
+    let kinds = [
+        "no such function",
+        "no such module",
+        "no such collation",
+        "no such tokenizer",
+    ];
+    match kinds.iter().any(|kind| message.contains(kind)) {
+        true => "; if the nodes load an extension that has it, pipe the dump into `ringlite shell`",
+        false => "",
+    }
+}
+
+fn open(path: &Path) -> rusqlite::Result<Connection> {
+    let connection = Connection::open(path)?;
+    ringlite_node::sql::functions::add(&connection)?;
+    // A dump reaches no other file of this machine.
+    connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
+    connection.pragma_update(None, "synchronous", "OFF")?;
+    Ok(connection)
+}
+
+/// Runs a statement that need not be UTF-8.
+fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
+    let sql = CString::new(sql).map_err(|_| "a statement has a NUL".to_owned())?;
+    let nothing = std::ptr::null_mut();
+    // SAFETY: the handle lives as long as the connection, which only this thread uses. The text
+    // ends with a NUL, and SQLite's message is copied before any other call.
+    unsafe {
+        let handle = connection.handle();
+        match ffi::sqlite3_exec(handle, sql.as_ptr(), None, nothing, nothing.cast()) {
+            ffi::SQLITE_OK => Ok(()),
+            _ => Err(CStr::from_ptr(ffi::sqlite3_errmsg(handle))
+                .to_string_lossy()
+                .into_owned()),
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Rows go into their table, many in each statement.
+
+use ringlite_node::client::PreparedStatement;
+use ringlite_replica::rows::Value;
+use ringlite_syntax::literal::quoted;
+
+use super::options::Options;
+use super::source::Source;
+use super::target::Target;
+use super::{ImportError, Result, Rows};
+use crate::shell::{Session, StatementError};
+
+/// A statement has so many values, or so many bytes of them. More would hold a node's core for
+/// longer, and be no faster.
+const VALUES: usize = 4096;
+const BYTES: usize = 512 << 10;
+
+const SAVEPOINT: &str = "ringlite_import";
+const ROWS_SAVEPOINT: &str = "ringlite_rows";
+
+/// How far an import has got for good.
+#[derive(Default)]
+pub(super) struct Committed {
+    pub(super) rows: u64,
+    /// Rows that the table has skipped without an error.
+    ignored: u64,
+    /// Where the last of them begins.
+    last_line: u64,
+}
+
+impl Committed {
+    pub(super) fn note(&self) -> Option<String> {
+        let rows = crate::rows(self.ignored);
+        let cause = "an ON CONFLICT IGNORE constraint or a trigger of the table";
+        (self.ignored > 0).then(|| format!("{rows} skipped by {cause}"))
+    }
+
+    /// What an error leaves in the table.
+    pub(super) fn left_after(&self, error: &ImportError) -> String {
+        let is_unknown = matches!(
+            error,
+            ImportError::Statement(StatementError::OutcomeUnknown(_))
+        );
+        let (rows, last) = (crate::rows(self.rows), self.last_line);
+        match (last, is_unknown) {
+            (0, true) => "Its first transaction is imported as a whole, or nothing.".into(),
+            (0, false) => "Nothing is imported.".into(),
+            (_, true) => {
+                format!("Imported: {rows}, up to line {last}, and perhaps the next batch.")
+            }
+            (_, false) => format!("Imported: {rows}. To go on, give --after {last}."),
+        }
+    }
+}
+
+/// Writes all rows: in a transaction of its own, in one for each batch, or as a part of the one
+/// that is open.
+pub(super) fn all(
+    session: &mut Session,
+    (source, rows): (&Source, &dyn Rows),
+    target: &Target,
+    options: &Options,
+    committed: &mut Committed,
+) -> Result<()> {
+    let columns = rows.columns();
+    let names: Vec<_> = columns.iter().map(|(name, _)| quoted(name)).collect();
+    let mut writer = Writer {
+        is_nested: session.in_transaction(),
+        defers_keys: target.refers_to_itself,
+        session,
+        insert: format!("INSERT INTO {}({}) VALUES ", target.name, names.join(",")),
+        width: columns.len(),
+        values: Vec::new(),
+        lines: Vec::new(),
+        bytes: 0,
+        inserted: 0,
+        prepared: None,
+    };
+    writer.begin()?;
+    let mut write = || {
+        if target.is_new() {
+            writer.session.execute(&creation(&target.name, &columns))?;
+        }
+        let mut count = 0;
+        let counts = |sent: u64, inserted: u64| match target.is_view {
+            true => (sent, 0),
+            false => (inserted, sent.saturating_sub(inserted)),
+        };
+        rows.each(source, &mut |line, row| {
+            if line <= options.after {
+                return Ok(());
+            }
+            writer.add(line, row)?;
+            count += 1;
+            if options.batch.is_some_and(|rows| count % rows == 0) {
+                source.check_is_unchanged()?;
+                writer.commit()?;
+                (committed.rows, committed.ignored) = counts(count, writer.inserted);
+                committed.last_line = line;
+                writer.begin()?;
+            }
+            Ok(())
+        })?;
+        source.check_is_unchanged()?;
+        writer.commit()?;
+        (committed.rows, committed.ignored) = counts(count, writer.inserted);
+        Ok(())
+    };
+    let written = write();
+    if written.is_err() {
+        writer.roll_back();
+    }
+    writer.forget_statement();
+    written
+}
+
+fn creation(table: &str, columns: &[(String, &str)]) -> String {
+    let column = |(name, kind): &(String, &str)| format!("{} {kind}", quoted(name));
+    let columns: Vec<_> = columns
+        .iter()
+        .map(|at| column(at).trim_end().to_owned())
+        .collect();
+    format!("CREATE TABLE {table} ({})", columns.join(", "))
+}
+
+struct Writer<'a> {
+    session: &'a mut Session,
+    /// Whether a transaction was open before.
+    is_nested: bool,
+    /// Whether a row may point to one that comes in a later statement.
+    defers_keys: bool,
+    /// A statement, up to its values.
+    insert: String,
+    width: usize,
+    /// The rows that wait, and the line of each.
+    values: Vec<Value>,
+    lines: Vec<u64>,
+    bytes: usize,
+    /// How many rows SQLite has counted as inserted.
+    inserted: u64,
+    /// The last statement, with the text of its values.
+    prepared: Option<(String, PreparedStatement)>,
+}
+
+impl Writer<'_> {
+    fn begin(&mut self) -> Result<()> {
+        self.session.execute(&match self.is_nested {
+            true => format!("SAVEPOINT {SAVEPOINT}"),
+            false => "BEGIN IMMEDIATE".to_owned(),
+        })?;
+        if self.defers_keys {
+            self.session.execute("PRAGMA defer_foreign_keys = ON")?;
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        self.send()?;
+        self.session.stop.check()?;
+        match self.is_nested {
+            true => self.session.execute(&format!("RELEASE {SAVEPOINT}"))?,
+            false => {
+                // The next transaction may be with another leader, which does not know it.
+                self.forget_statement();
+                self.session.execute("COMMIT")?;
+            }
+        }
+        Ok(())
+    }
+
+    fn roll_back(&mut self) {
+        let session = &mut *self.session;
+        let mut undo = |verb| session.execute(&format!("{verb} {SAVEPOINT}")).is_ok();
+        if !(self.is_nested && undo("ROLLBACK TO") && undo("RELEASE")) {
+            session.roll_back();
+        }
+    }
+
+    fn add(&mut self, line: u64, row: &mut Vec<Value>) -> Result<()> {
+        let bytes = |value: &Value| match value {
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => bytes.len(),
+            _ => 0,
+        };
+        self.bytes += row.iter().map(bytes).sum::<usize>();
+        self.values.append(row);
+        self.lines.push(line);
+        match self.values.len() >= VALUES || self.bytes >= BYTES {
+            true => self.send(),
+            false => Ok(()),
+        }
+    }
+
+    /// If the table refuses the rows that wait, they go one by one, to find which it is.
+    fn send(&mut self) -> Result<()> {
+        let (mut values, lines) = (
+            std::mem::take(&mut self.values),
+            std::mem::take(&mut self.lines),
+        );
+        self.bytes = 0;
+        let places: Vec<_> = values.chunks_mut(self.width).map(places).collect();
+        if places.is_empty() {
+            return Ok(());
+        }
+        // With ON CONFLICT FAIL, a statement that fails keeps the rows before the rejected one.
+        self.session
+            .execute(&format!("SAVEPOINT {ROWS_SAVEPOINT}"))?;
+        match self.execute(places.join(","), &values) {
+            Err(error) if error.is_of_statement() => {
+                self.session
+                    .execute(&format!("ROLLBACK TO {ROWS_SAVEPOINT}"))?;
+                let rows = lines.into_iter().zip(places).zip(values.chunks(self.width));
+                for ((line, places), row) in rows {
+                    self.execute(places, row)
+                        .map_err(|source| ImportError::Row { line, source })?;
+                }
+            }
+            sent => sent?,
+        }
+        Ok(self.session.execute(&format!("RELEASE {ROWS_SAVEPOINT}"))?)
+    }
+
+    fn execute(
+        &mut self,
+        places: String,
+        values: &[Value],
+    ) -> std::result::Result<(), StatementError> {
+        let statement = match self.prepared.take_if(|(known, _)| *known == places) {
+            Some((_, statement)) => statement,
+            None => {
+                self.forget_statement();
+                let sql = format!("{}{places}", self.insert);
+                self.session.ask_once(|client| client.prepare(&sql))?
+            }
+        };
+        let done = self
+            .session
+            .ask_once(|client| client.execute_prepared(&statement, values));
+        self.prepared = Some((places, statement));
+        self.inserted += done?.changes;
+        Ok(())
+    }
+
+    fn forget_statement(&mut self) {
+        if let Some((_, statement)) = self.prepared.take() {
+            // If this fails, the session is lost, which the next request finds out.
+            drop(self.session.ask_once(|client| client.finalize(statement)));
+        }
+    }
+}
+
+/// The parameters of a row. A NUL goes as an escape, which older nodes accept too.
+fn places(row: &mut [Value]) -> String {
+    let mut places = String::new();
+    for value in row {
+        places.push(if places.is_empty() { '(' } else { ',' });
+        places.push_str(match value {
+            Value::Text(text) if text.contains('\0') => {
+                *text = text.replace('\\', "\\\\").replace('\0', "\\0000");
+                "unistr(?)"
+            }
+            _ => "?",
+        });
+    }
+    places + ")"
+}

@@ -1,0 +1,153 @@
+//! The file of an import, which is read more than once.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
+use std::time::SystemTime;
+
+use encoding_rs::Encoding;
+
+use super::{ImportError, Result, shown};
+use crate::progress::Progress;
+use crate::shell::Stop;
+use crate::text_file::TextFile;
+
+/// A file, or a copy of what has come through a pipe.
+pub(super) struct Source {
+    file: File,
+    /// Its length and time when it was opened.
+    state: (u64, Option<SystemTime>),
+    encoding: Option<&'static Encoding>,
+    stop: Stop,
+    progress: RefCell<Option<Progress>>,
+}
+
+/// One reading of it.
+pub(super) struct Reading<'a> {
+    source: &'a Source,
+    bytes: u64,
+}
+
+impl Source {
+    pub(super) fn open(
+        path: &Path,
+        encoding: Option<&'static Encoding>,
+        stop: Stop,
+    ) -> Result<Self> {
+        let file = match path.to_str() {
+            Some("-") => copy_of(io::stdin())?,
+            _ => match File::open(path)? {
+                file if file.metadata()?.is_file() => file,
+                pipe => copy_of(pipe)?,
+            },
+        };
+        Self::new(file, encoding, stop)
+    }
+
+    #[cfg(any(test, fuzzing))]
+    pub(super) fn of_bytes(bytes: &[u8], encoding: Option<&'static Encoding>) -> Result<Self> {
+        let mut file = tempfile::tempfile()?;
+        file.write_all(bytes)?;
+        Self::new(file, encoding, Stop::default())
+    }
+
+    fn new(file: File, encoding: Option<&'static Encoding>, stop: Stop) -> Result<Self> {
+        Ok(Self {
+            state: state_of(&file)?,
+            file,
+            encoding,
+            stop,
+            progress: RefCell::default(),
+        })
+    }
+
+    /// Shows how far readings have got, under this name.
+    pub(super) fn begin(&self, what: &str) {
+        if !cfg!(any(test, fuzzing)) {
+            self.progress.take();
+            self.progress.replace(Some(Progress::begin(what)));
+        }
+    }
+
+    /// Its text from the start. An earlier reading is of no use any more.
+    pub(super) fn text(&self) -> io::Result<TextFile<Reading<'_>>> {
+        (&self.file).rewind()?;
+        let reading = Reading {
+            source: self,
+            bytes: 0,
+        };
+        TextFile::new(reading, self.encoding)
+    }
+
+    pub(super) fn check_is_unchanged(&self) -> Result<()> {
+        match state_of(&self.file)? == self.state {
+            true => Ok(()),
+            false => Err(changed()),
+        }
+    }
+}
+
+impl Read for Reading<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let source = self.source;
+        source.stop.check().map_err(io::Error::other)?;
+        let bytes = (&source.file).read(into)?;
+        self.bytes += bytes as u64;
+        if let Some(progress) = &*source.progress.borrow() {
+            progress.advance(self.bytes, source.state.0);
+        }
+        Ok(bytes)
+    }
+}
+
+/// The second reading has not found what the first one has.
+pub(super) fn changed() -> ImportError {
+    ImportError::File("it was written while it was read: import a copy that nobody uses".into())
+}
+
+/// The refusal of a line that is no UTF-8, with the encoding that it and what follows look like.
+pub(super) fn not_utf8(line: u64, bytes: &[u8], following: &[u8]) -> ImportError {
+    let mut detector = chardetng::EncodingDetector::new(chardetng::Iso2022JpDetection::Deny);
+    detector.feed(bytes, false);
+    detector.feed(b"\n", false);
+    detector.feed(following, false);
+    let encoding = detector.guess(None, chardetng::Utf8Detection::Deny);
+    let valid = bytes
+        .utf8_chunks()
+        .next()
+        .map_or(0, |chunk| chunk.valid().len());
+    let start = bytes[..valid]
+        .iter()
+        .rposition(|byte| b"\t,;|".contains(byte));
+    let sample = &bytes[start.map_or(0, |at| at + 1)..];
+    ImportError::File(format!(
+        "line {line} is not in UTF-8. If it reads {}, give --encoding {}; else the encoding that \
+         it has",
+        shown(&encoding.decode_without_bom_handling(sample).0),
+        encoding.name().to_lowercase()
+    ))
+}
+
+fn state_of(file: &File) -> io::Result<(u64, Option<SystemTime>)> {
+    let metadata = file.metadata()?;
+    Ok((metadata.len(), metadata.modified().ok()))
+}
+
+fn copy_of(mut pipe: impl Read) -> io::Result<File> {
+    let cannot = |error| io::Error::other(format!("a copy cannot be kept in TMPDIR: {error}"));
+    let mut copy = tempfile::tempfile().map_err(cannot)?;
+    let (progress, mut buffer, mut done) = (Progress::begin("receiving"), vec![0; 64 << 10], 0);
+    loop {
+        match pipe.read(&mut buffer) {
+            Ok(0) => return Ok(copy),
+            Ok(bytes) => {
+                copy.write_all(&buffer[..bytes]).map_err(cannot)?;
+                done += bytes as u64;
+                progress.advance_of(done, None);
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! The command line.
+
+#[macro_use]
+extern crate ringlite_node;
+
+mod backup;
+mod certificates;
+mod check;
+mod cluster;
+mod demo;
+mod dump_file;
+mod generated;
+mod health;
+pub(crate) mod import;
+mod inspect;
+mod members;
+mod output;
+mod progress;
+mod recover;
+mod results;
+pub(crate) mod script_file;
+mod secrets;
+mod serve;
+pub(crate) mod shell;
+mod text_file;
+mod tls;
+mod user;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Parser, Subcommand};
+use ringlite_node::client::{Client, ClientError, ClientOptions};
+use ringlite_node::printable::escape_except;
+
+const FIRST_STEPS: &str = "Getting started:
+  ringlite serve
+  ringlite shell";
+
+/// The default listen address of a node, and so the default address for clients.
+const LOCAL_ADDRESS: &str = "127.0.0.1:9001";
+
+/// SQLite replicated with Raft
+#[derive(Debug, Parser)]
+#[command(name = "ringlite", version, max_term_width = 100, after_help = FIRST_STEPS)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    tls: tls::TlsArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    Serve(Box<serve::ServeArgs>),
+    Shell(shell::ShellArgs),
+    Import(import::ImportArgs),
+    Cluster(cluster::ClusterArgs),
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
+    Inspect(inspect::InspectArgs),
+    Recover(recover::RecoverArgs),
+    User(user::UserArgs),
+    Certificates(certificates::CertificatesArgs),
+    Check(check::CheckArgs),
+    /// Run a failover demo: start three local nodes, write, kill the leader and verify the data
+    Demo(demo::DemoArgs),
+    Completions(generated::CompletionsArgs),
+    Manual(generated::ManualArgs),
+}
+
+/// Runs the command that the process was started with.
+pub fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let filter = tracing_subscriber::EnvFilter::try_from_env("RINGLITE_LOG")
+        .unwrap_or_else(|_| "ringlite=info".into());
+    // All lines are of one node, and need not name it.
+    let of_one_node = "ringlite::node=off".parse().expect("a directive");
+    tracing_subscriber::fmt()
+        .with_env_filter(filter.add_directive(of_one_node))
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal())
+        // It would be printed where nothing can be, and panic: a node outlives the terminal that it
+        // was started on.
+        .log_internal_errors(false)
+        .with_target(false)
+        .init();
+    finish(run(arguments))
+}
+
+fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
+    if let Command::Certificates(args) = &arguments.command {
+        // It makes the files that the options of TLS name.
+        return certificates::run(args).map_err(Into::into);
+    }
+    let tls = arguments.tls.files()?;
+    if let Some(files) = &tls {
+        tls::protect_clients(files)?;
+    }
+    match arguments.command {
+        Command::Serve(args) => serve::run(*args, tls).map_err(Into::into),
+        Command::Shell(args) => shell::run(&args).map_err(Into::into),
+        Command::Import(args) => import::run(&args),
+        Command::Cluster(args) => cluster::run(args).map_err(Into::into),
+        Command::Backup(args) => backup::run_backup(&args).map_err(Into::into),
+        Command::Restore(args) => backup::run_restore(&args).map_err(Into::into),
+        Command::Inspect(args) => inspect::run(&args).map_err(Into::into),
+        Command::Recover(args) => recover::run(&args).map_err(Into::into),
+        Command::User(args) => user::run(args).map_err(Into::into),
+        Command::Certificates(_) => Ok(()),
+        Command::Check(args) => check::run(&args).map_err(Into::into),
+        Command::Demo(args) => demo::run(args).map_err(Into::into),
+        Command::Completions(args) => generated::print_completions(&args).map_err(Into::into),
+        Command::Manual(args) => generated::write_manual(&args).map_err(Into::into),
+    }
+}
+
+/// The status of a program that ctrl-c ends.
+const INTERRUPTED_STATUS: i32 = 130;
+
+/// An election is over before that.
+const LOOKS_QUIETLY: Duration = Duration::from_secs(1);
+
+/// The id of the positional argument that names the node or nodes to connect to.
+const ADDRESS_ARGUMENT: &str = "node_address";
+
+/// Makes the address optional, for commands that have no other required argument.
+fn default_to_local_node(argument: clap::Arg) -> clap::Arg {
+    match argument.get_id() == ADDRESS_ARGUMENT {
+        true => argument.required(false).default_value(LOCAL_ADDRESS),
+        false => argument,
+    }
+}
+
+/// Where a command looks for the leader.
+#[derive(Clone, Debug, clap::Args)]
+struct Nodes {
+    /// Comma-separated addresses of one or more nodes, which are used to find the leader
+    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR[,ADDR...]")]
+    list: String,
+}
+
+impl Nodes {
+    fn addresses(&self) -> Vec<String> {
+        let addresses = self.list.split(',').map(str::trim);
+        let addresses = addresses.filter(|address| !address.is_empty());
+        addresses.map(str::to_owned).collect()
+    }
+
+    fn leader(&self) -> Result<Client, ClientError> {
+        self.leader_with(ClientOptions::default())
+    }
+
+    /// Finds the leader. If that takes long, it says so on a terminal: the address may be wrong.
+    fn leader_with(&self, options: ClientOptions) -> Result<Client, ClientError> {
+        let (found, is_found) = flume::bounded::<()>(0);
+        let list = self.list.clone();
+        std::thread::spawn(move || {
+            let waited = is_found.recv_timeout(LOOKS_QUIETLY);
+            if waited == Err(flume::RecvTimeoutError::Timeout) && std::io::stderr().is_terminal() {
+                eprintln!("no leader found yet through {list}, still looking ...");
+            }
+        });
+        let client = tls::connect(&self.addresses(), options);
+        drop(found);
+        client
+    }
+}
+
+/// Prints a line about what is done. It stays done if nobody reads that any more.
+fn tell(line: std::fmt::Arguments<'_>) {
+    let line = line.to_string();
+    let line = escape_except(&line, &['\n', '\t']);
+    drop(writeln!(std::io::stdout(), "{line}"));
+}
+
+/// `1 row`, `2 rows`.
+fn rows(count: u64) -> String {
+    format!("{count} row{}", if count == 1 { "" } else { "s" })
+}
+
+/// The exit code for `result`, with its error told on standard error.
+fn finish(result: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // The message may quote a database, a file or a node.
+            let message = error.to_string();
+            eprintln!("ringlite: {}", escape_except(&message, &['\n', '\t']));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Reads a script of the shell, and a line of it as a command.
+#[cfg(fuzzing)]
+pub fn fuzz_script(bytes: &[u8]) {
+    script_file::assert_pieces_do_not_matter(bytes);
+    shell::words::assert_read_again(&String::from_utf8_lossy(bytes));
+}
+
+/// Reads a file as an import does.
+#[cfg(fuzzing)]
+pub fn fuzz_import(bytes: &[u8]) {
+    import::assert_all_or_nothing(bytes);
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,171 @@
+//! `ringlite recover`: a node goes on alone after the loss of a majority, or of a part of its log.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::PathBuf;
+
+use ringlite_node::storage::StorageError;
+use ringlite_node::storage::force::Forced;
+
+use super::tell;
+
+/// Force a node to continue alone, after the permanent loss of the quorum or log corruption
+///
+/// The node becomes the only member of its cluster, and its log is truncated before the first
+/// corrupt record. Acknowledged writes that are not in its log are lost, and databases whose files
+/// are missing are dropped. The command reports what may be lost, asks for confirmation, and keeps
+/// a copy of the files that it changes. Never restart the other members with their old directories:
+/// they could form a second cluster (split brain).
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// The node's data directory; the node must be stopped
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Why nothing was recovered.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecoverError {
+    /// The directory does not allow it.
+    #[error("{0}")]
+    Storage(#[from] StorageError),
+    /// The node starts without it.
+    #[error("{} needs no recovery: it is whole, and its node is the only member", path.display())]
+    Needless {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// Nobody has said yes.
+    #[error("nothing was changed: say yes on a terminal, or use --yes")]
+    NotConfirmed,
+    /// The terminal cannot be used.
+    #[error("cannot ask: {0}")]
+    Terminal(#[from] io::Error),
+}
+
+/// Explains, asks, and does it.
+///
+/// # Errors
+/// If it is not possible, not needed, or not confirmed. The caller prints it.
+pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
+    let mut forced = Forced::plan(&args.directory)?;
+    // An earlier attempt may have been interrupted between two shards.
+    forced.retain(|shard| !shard.is_needless());
+    if forced.is_empty() {
+        return Err(RecoverError::Needless {
+            path: args.directory.clone(),
+        });
+    }
+    for shard in &forced {
+        if shard.place().count > 1 {
+            eprintln!("In {}:", shard.place());
+        }
+        for line in explain(shard) {
+            eprintln!("{line}");
+        }
+    }
+    if !args.yes && !confirms()? {
+        return Err(RecoverError::NotConfirmed);
+    }
+    Forced::carry_out_all(forced, |place, done| {
+        tell(format_args!(
+            "node {} is a cluster of its own now, with its log{} up to {}; what was changed is in \
+             {}",
+            done.node,
+            match place.count {
+                1 => String::new(),
+                _ => format!(" of {place}"),
+            },
+            done.last,
+            done.kept.display()
+        ));
+    })?;
+    tell(format_args!(
+        "start it with: ringlite serve {} --listen HOST:PORT",
+        args.directory.display(),
+    ));
+    Ok(())
+}
+
+fn explain(forced: &Forced) -> Vec<String> {
+    let mut lines = Vec::new();
+    let (node, others) = forced.members();
+    if forced.identity_lost() {
+        lines.push(
+            "Its identity is damaged or missing, and is made anew from what its other files tell, \
+             which need not name all members. If it belongs to a cluster that can still run, do \
+             not do this: start it with an empty data directory and --join."
+                .to_owned(),
+        );
+    }
+    if !others.is_empty() || forced.lacks_members() {
+        let names: Vec<_> = others.iter().map(u64::to_string).collect();
+        let mut names = match names.is_empty() {
+            true => String::new(),
+            false => format!("node {}", names.join(", ")),
+        };
+        if forced.lacks_members() {
+            names += if names.is_empty() { "" } else { " and " };
+            names += "those that have joined in the part of its log that is lost";
+        }
+        lines.push(format!(
+            "Node {node} will be the only member of its cluster, without {names}. Whatever they \
+             have acknowledged without it is lost. Never start them again with their old \
+             directories: empty these first. If a majority of the members can still run, do not do \
+             this."
+        ));
+    } else if !forced.identity_lost() {
+        lines.push(format!("Node {node} is the only member of its cluster."));
+    }
+    if let Some(fault) = forced.fault() {
+        lines.push(format!("Its log is damaged: {fault}."));
+    }
+    lines.push(format!("Its log is kept up to {}.", forced.last()));
+    if let Some(owed) = forced.owed() {
+        lines.push(format!(
+            "LOST: everything behind that. It may have acknowledged entries up to {owed}."
+        ));
+    }
+    for database in forced.torn_databases() {
+        lines.push(format!(
+            "The file of database {database:?} may hold a part of what is lost, and may be no \
+             sound database any more: run PRAGMA integrity_check, or restore it from a backup."
+        ));
+    }
+    lines.extend(forced.missing_databases().map(explain_missing));
+    if forced.votes_lost() {
+        lines.push(
+            "Both copies of its hard state are damaged: whom it has voted for is unknown."
+                .to_owned(),
+        );
+    }
+    lines
+}
+
+fn explain_missing((database, path): (&str, PathBuf)) -> String {
+    let cause = match path.exists() {
+        true => {
+            "belongs to a later database of that name, whose creation is lost. To keep that one, \
+             copy the file now, and load it afterwards with `ringlite restore`"
+        }
+        false => {
+            "is missing, perhaps because its drop is lost with the log. If the file was removed by \
+             mistake, put it back and run this command again"
+        }
+    };
+    let path = path.display();
+    format!("LOST: database {database:?} will be dropped. Its file {path} {cause}.")
+}
+
+fn confirms() -> io::Result<bool> {
+    if !io::stdin().is_terminal() {
+        return Ok(false);
+    }
+    eprint!("Go on? Type yes: ");
+    io::stderr().flush()?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "yes")
+}

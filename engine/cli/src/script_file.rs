@@ -1,0 +1,18 @@
+//! Opens a SQL script that may be in UTF-8 or UTF-16.
+
+use std::io::{self, Read};
+
+use ringlite_syntax::dump_load::STATEMENT_BYTES_MAX;
+use ringlite_syntax::script_file::ScriptFile;
+#[cfg(fuzzing)]
+pub(super) use ringlite_syntax::script_file::assert_pieces_do_not_matter;
+
+use super::text_file::TextFile;
+
+/// Detects the encoding from the first bytes.
+pub(super) fn open<R: Read>(input: R) -> io::Result<ScriptFile<TextFile<R>>> {
+    Ok(ScriptFile::new(
+        TextFile::new(input, None)?,
+        STATEMENT_BYTES_MAX,
+    ))
+}

@@ -1,0 +1,292 @@
+//! Statements on a connection that follows the leader.
+
+use std::{
+    io::{self, Write},
+    ops::ControlFlow,
+    sync::Arc,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use ringlite_node::client::interrupter::Interrupter;
+use ringlite_node::client::leader_session::{LeaderSession, Unanswered};
+use ringlite_node::client::{Client, ClientError};
+use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_syntax::statement_text::may_return_written;
+use signal_hook::{consts::SIGINT, iterator::Signals};
+
+use crate::INTERRUPTED_STATUS;
+use crate::output::Format;
+use crate::results::{ResultPrinter, Style};
+
+/// How often a statement that surely did not run is sent to the next leader.
+const ATTEMPTS_MAX: usize = 4;
+
+/// Why a statement has not done what it should.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StatementError {
+    /// The statement failed. It has changed nothing.
+    #[error(transparent)]
+    Failed(ClientError),
+    /// The transaction that it was in is gone.
+    #[error("the transaction was rolled back, start it again ({0})")]
+    RolledBack(#[source] ClientError),
+    /// The statement may have been committed, or not.
+    #[error(
+        "the connection was lost while the statement ran: its outcome is unknown, \
+         look before running it again ({0})"
+    )]
+    OutcomeUnknown(#[source] ClientError),
+    /// Rows had been printed when the connection was lost.
+    #[error("the connection was lost within the result: it is incomplete ({0})")]
+    Incomplete(#[source] ClientError),
+    /// A statement that writes and returns rows was interrupted when it had written everything.
+    #[error("interrupted within the result: what the statement has written stays")]
+    InterruptedWithinRows,
+    /// Ctrl-c has come between two statements.
+    #[error("interrupted")]
+    Stopped,
+    /// The result cannot be printed.
+    #[error("cannot write the result: {0}")]
+    Output(#[source] io::Error),
+}
+
+impl From<Unanswered> for StatementError {
+    fn from(unanswered: Unanswered) -> Self {
+        match unanswered {
+            Unanswered::Elsewhere(error) | Unanswered::Failed(error) => Self::Failed(error),
+            Unanswered::RolledBack(error) => Self::RolledBack(error),
+            Unanswered::Unknown(error) => Self::OutcomeUnknown(error),
+        }
+    }
+}
+
+/// What a statement has printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Printed {
+    /// Whether it has columns.
+    pub(super) has_columns: bool,
+    /// How many rows there were.
+    pub(super) row_count: u64,
+}
+
+/// Whether ctrl-c has come since the last line was typed.
+#[derive(Clone, Default)]
+pub(crate) struct Stop(Arc<AtomicBool>);
+
+impl Stop {
+    /// Returns whether it was asked before.
+    pub(super) fn set(&self, is_asked: bool) -> bool {
+        self.0.swap(is_asked, Ordering::Relaxed)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), StatementError> {
+        match self.0.load(Ordering::Relaxed) {
+            true => Err(StatementError::Stopped),
+            false => Ok(()),
+        }
+    }
+}
+
+/// A session at the leader, and how it prints.
+pub(crate) struct Session {
+    leader: LeaderSession,
+    /// Stops the statement that runs, from another thread.
+    pub(super) interrupter: Arc<Interrupter>,
+    /// How results are printed.
+    pub(super) style: Style,
+    /// Ends work of many statements before its next one.
+    pub(crate) stop: Stop,
+    /// At a level below `linearizable`: the level and the database.
+    reads: Option<(ReadLevel, String)>,
+}
+
+impl Session {
+    pub(crate) fn new(client: Client, format: Format) -> Self {
+        Self {
+            leader: LeaderSession::new(client, false),
+            interrupter: Arc::default(),
+            style: format.into(),
+            stop: Stop::default(),
+            reads: None,
+        }
+    }
+
+    /// A session that only reads, at a level below `linearizable`.
+    pub(super) fn reading(
+        client: Client,
+        format: Format,
+        level: ReadLevel,
+        database: &str,
+    ) -> Self {
+        Self {
+            reads: Some((level, database.to_owned())),
+            ..Self::new(client, format)
+        }
+    }
+
+    /// From now on ctrl-c stops the statement or the command that runs. If that does not stop, the
+    /// next one ends the program.
+    pub(crate) fn stop_on_interrupt(&self) -> io::Result<()> {
+        let (interrupter, stop) = (Arc::clone(&self.interrupter), self.stop.clone());
+        let mut signals = Signals::new([SIGINT])?;
+        std::thread::spawn(move || {
+            for _ in signals.forever() {
+                let was_asked = stop.set(true);
+                if !interrupter.interrupt() && was_asked {
+                    std::process::exit(INTERRUPTED_STATUS);
+                }
+            }
+        });
+        Ok(())
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.leader.in_transaction()
+    }
+
+    pub(super) fn address(&self) -> &str {
+        self.leader.client.address()
+    }
+
+    /// Runs a statement and prints its rows. If nothing of it was done, it goes to the next leader.
+    pub(crate) fn run(
+        &mut self,
+        sql: &str,
+        out: &mut impl Write,
+    ) -> Result<Printed, StatementError> {
+        self.run_with(sql, &[], out)
+    }
+
+    /// [`Session::run`] with parameters, which reads below `linearizable` do not take.
+    pub(super) fn run_with(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        out: &mut impl Write,
+    ) -> Result<Printed, StatementError> {
+        let mut attempts_left = ATTEMPTS_MAX;
+        loop {
+            let mut printer = ResultPrinter::new(&mut *out, &self.style);
+            let mut written = Ok(());
+            let (reads, interrupter) = (&self.reads, &self.interrupter);
+            let ran = self.leader.run(sql, |client| match reads {
+                Some((level, database)) => {
+                    let batch = client.query_at(*level, database, sql)?;
+                    written = printer.print(&batch);
+                    Ok(())
+                }
+                None => client.query_each_until(interrupter, sql, parameters, |batch| {
+                    written = printer.print(&batch);
+                    match written {
+                        Ok(()) => ControlFlow::Continue(()),
+                        Err(_) => ControlFlow::Break(()),
+                    }
+                }),
+            });
+            written.map_err(StatementError::Output)?;
+            let has_columns = printer.has_started();
+            let row_count = printer.row_count();
+            let error = match ran {
+                Ok(()) => {
+                    return Ok(Printed {
+                        has_columns,
+                        row_count,
+                    });
+                }
+                Err(Unanswered::Elsewhere(error)) => error,
+                Err(Unanswered::Failed(error) | Unanswered::RolledBack(error))
+                    if has_columns && is_interrupt(&error) && may_return_written(sql) =>
+                {
+                    return Err(StatementError::InterruptedWithinRows);
+                }
+                Err(unanswered) => return Err(unanswered.into()),
+            };
+            if has_columns {
+                return Err(StatementError::Incomplete(error));
+            }
+            attempts_left -= 1;
+            // At this level it is about this node, and no other one is asked.
+            let is_local = matches!(self.reads, Some((ReadLevel::Local { .. }, _)));
+            let was_asked = !matches!(error, ClientError::NotConnected { .. });
+            if attempts_left == 0 || (is_local && was_asked) {
+                return Err(StatementError::Failed(error));
+            }
+            self.reconnect()?;
+        }
+    }
+
+    /// Runs a statement whose rows nobody wants.
+    pub(crate) fn execute(&mut self, sql: &str) -> Result<(), StatementError> {
+        self.run(sql, &mut io::sink()).map(drop)
+    }
+
+    /// Runs statements of the open transaction in one request.
+    pub(super) fn execute_all(&mut self, sql: &str) -> Result<(), StatementError> {
+        let interrupter = Arc::clone(&self.interrupter);
+        self.ask_once(|client| client.execute_until(&interrupter, sql))
+    }
+
+    /// Ends the open transaction after a failure, which is what is told. If this fails too, the
+    /// session is lost, and the transaction with it.
+    pub(crate) fn roll_back(&mut self) {
+        if self.in_transaction() {
+            drop(self.execute("ROLLBACK"));
+        }
+    }
+
+    pub(super) fn reconnect(&mut self) -> Result<(), StatementError> {
+        let reconnected = self.leader.reconnect();
+        reconnected.map_err(StatementError::Failed)
+    }
+
+    /// Whether statements can only read, each by itself.
+    pub(super) fn only_reads(&self) -> bool {
+        self.reads.is_some()
+    }
+
+    /// The rows of a query that changes nothing, as fresh as the session reads.
+    pub(crate) fn rows(&mut self, sql: &str) -> Result<RowBatch, StatementError> {
+        match self.reads.clone() {
+            Some((level, database)) => self.ask(|client| client.query_at(level, &database, sql)),
+            None => self.ask(|client| client.query(sql, &[])),
+        }
+    }
+
+    /// Asks something that changes nothing, again if the session was lost.
+    pub(super) fn ask<T>(
+        &mut self,
+        question: impl Fn(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, StatementError> {
+        match self.leader.run("", &question) {
+            Err(Unanswered::Elsewhere(_)) => {
+                self.reconnect()?;
+                self.ask_once(question)
+            }
+            answer => answer.map_err(StatementError::from),
+        }
+    }
+
+    /// Asks something that is part of a transaction: if the session is lost, so is that.
+    pub(crate) fn ask_once<T>(
+        &mut self,
+        question: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, StatementError> {
+        self.leader.run("", question).map_err(StatementError::from)
+    }
+}
+
+impl StatementError {
+    /// Whether SQLite has refused a statement, and its transaction goes on.
+    pub(crate) fn is_of_statement(&self) -> bool {
+        matches!(self, Self::Failed(error) if !is_interrupt(error))
+    }
+}
+
+fn is_interrupt(error: &ClientError) -> bool {
+    let interrupted = rusqlite::ffi::SQLITE_INTERRUPT as u64;
+    matches!(error, ClientError::Failure { code, .. } if *code == interrupted)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,173 @@
+//! The file in which rqlite has its users.
+
+use std::path::Path;
+
+use ringlite_node::users::{ANYBODY, Rights};
+use serde::Deserialize;
+
+/// One of its users.
+#[derive(Debug, PartialEq)]
+pub(super) struct Imported {
+    pub(super) name: String,
+    pub(super) password: Option<String>,
+    pub(super) rights: Rights,
+    /// Whether he may load SQLite files there, which takes a right here that allows much more.
+    pub(super) loads: bool,
+}
+
+/// Why a file cannot be taken over.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImportError {
+    #[error("cannot read {path}: {source}")]
+    Read {
+        path: String,
+        source: std::io::Error,
+    },
+    #[error(
+        "{path} is no file of rqlite's users, which is a list like \
+         [{{\"username\": \"ada\", \"password\": \"...\", \"perms\": [\"all\"]}}]: {source}"
+    )]
+    Form {
+        path: String,
+        source: serde_json::Error,
+    },
+    #[error("{user:?} has the permission {name:?}, which rqlite does not have")]
+    Permission { user: String, name: String },
+    #[error(
+        "{0:?} has the hash of a password, which nobody can log in with here: write the password \
+         into the file, or leave it out and use `ringlite user password`"
+    )]
+    Hash(String),
+    #[error("the file has more than one entry for {0:?}: merge them")]
+    Duplicate(String),
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    username: String,
+    password: Option<String>,
+    #[serde(default)]
+    perms: Vec<String>,
+}
+
+/// Reads the users of a file. Who may do everything comes first.
+pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
+    let name = || path.display().to_string();
+    let text = std::fs::read(path);
+    let text = text.map_err(|source| ImportError::Read {
+        path: name(),
+        source,
+    })?;
+    // As some editors begin a file.
+    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
+    let entries: Vec<Entry> = serde_json::from_slice(text).map_err(|source| ImportError::Form {
+        path: name(),
+        source,
+    })?;
+    let mut users: Vec<Imported> = Vec::new();
+    for entry in entries {
+        let user = imported(entry)?;
+        if users.iter().any(|other| other.name == user.name) {
+            return Err(ImportError::Duplicate(user.name));
+        }
+        users.push(user);
+    }
+    users.sort_by_key(|user| user.rights != Rights::ALL);
+    Ok(users)
+}
+
+fn imported(entry: Entry) -> Result<Imported, ImportError> {
+    let all_sql = Rights::READ | Rights::WRITE | Rights::SCHEMA | Rights::CREATE;
+    let mut rights = Rights::NONE;
+    for name in &entry.perms {
+        rights |= match name.as_str() {
+            "all" => Rights::ALL,
+            "execute" | "load" => all_sql,
+            "query" => Rights::READ,
+            "backup" => Rights::BACKUP,
+            "remove" | "leader-ops" => Rights::OPERATE,
+            // Any user may do that here, or only nodes may.
+            "status" | "ready" | "snapshot" | "ui" | "join" | "join-read-only"
+            | "join-read-replica" => Rights::NONE,
+            _ => {
+                let (user, name) = (entry.username, name.clone());
+                return Err(ImportError::Permission { user, name });
+            }
+        };
+    }
+    let is_hash = |password: &String| password.len() == 60 && password.starts_with("$2");
+    if entry.password.as_ref().is_some_and(is_hash) {
+        return Err(ImportError::Hash(entry.username));
+    }
+    let is_anybody = entry.username == "*";
+    Ok(Imported {
+        loads: entry.perms.iter().any(|name| name == "load") && !rights.has(Rights::OPERATE),
+        name: match is_anybody {
+            true => ANYBODY.to_owned(),
+            false => entry.username,
+        },
+        password: entry
+            .password
+            .filter(|password| !is_anybody && !password.is_empty()),
+        rights,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_text(text: &str) -> Result<Vec<Imported>, ImportError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), text).unwrap();
+        read(file.path())
+    }
+
+    #[test]
+    fn users_of_rqlite_get_the_rights_that_do_the_same() {
+        let read = read_text(
+            "\u{feff}[{\"username\": \"bob\", \"password\": \"b\",
+                \"perms\": [\"query\", \"load\"]},
+              {\"username\": \"*\", \"perms\": [\"status\", \"ready\"]},
+              {\"username\": \"ada\", \"password\": \"a\", \"perms\": [\"all\"]}]",
+        );
+        let told = read.unwrap().into_iter().map(|user| {
+            let rights: Vec<_> = user.rights.words().collect();
+            (user.name, user.password, rights.join(","), user.loads)
+        });
+        let all = "read,write,schema,create,backup,operate,users";
+        let user = |name: &str, password: Option<&str>, rights: &str, loads| {
+            let password = password.map(str::to_owned);
+            (name.to_owned(), password, rights.to_owned(), loads)
+        };
+        let expected = [
+            user("ada", Some("a"), all, false),
+            user("bob", Some("b"), "read,write,schema,create", true),
+            user("anybody", None, "", false),
+        ];
+        assert_eq!(told.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn another_file_is_refused_with_what_is_wrong() {
+        for (text, words) in [
+            ("", "no file of rqlite's users"),
+            ("{}", "no file of rqlite's users"),
+            ("[{\"password\": \"x\"}]", "username"),
+            (
+                &format!(
+                    "[{{\"username\": \"ada\", \"password\": \"$2b$12${}\"}}]",
+                    "x".repeat(53)
+                ),
+                "hash of a password",
+            ),
+            (
+                "[{\"username\": \"ada\", \"perms\": [\"everything\"]}]",
+                "everything",
+            ),
+        ] {
+            let error = read_text(text).unwrap_err().to_string();
+            assert!(error.contains(words), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! `GET /db/backup`: a consistent copy of a database, streamed in the requested format.
+
+use std::io;
+use std::rc::Rc;
+
+use flume::Receiver;
+use futures_lite::{Stream, StreamExt as _, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::StatusCode;
+use hyper::body::{Bytes, Frame};
+use hyper::header::{self, HeaderValue};
+use ringlite_node::shard::commands::{BackupPiece, ShardCommand};
+use ringlite_node::users::Rights;
+use ringlite_replica::{Error, Result};
+use rusqlite::ffi;
+
+use super::dumps::{self, Conversion, Format};
+use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
+use super::parameters::Parameters;
+use super::replies::{Answer, Body, answer};
+use super::requests::{Asked, Forwardable, database_of};
+use super::{Http, scratch};
+
+/// Chunks of pages between the shard and the client.
+const CHUNKS_IN_FLIGHT: usize = 2;
+/// Names the format of a backup. Older versions, which ignore most options, do not send it.
+const FORMAT_HEADER: &str = "x-ringlite-backup-format";
+
+pub(super) async fn backup(
+    http: &Rc<Http>,
+    asked: &Asked,
+    request: &Forwardable,
+) -> Result<Answer> {
+    let database = database_of(&asked.parameters);
+    authorize(http, asked, Rights::BACKUP, Some(database))?;
+    let conversion = conversion(&asked.parameters)?;
+    if asked.parameters.has("noleader") {
+        return backup_here(http, asked, &conversion, true).await;
+    }
+    let attempt = async || backup_here(http, asked, &conversion, false).await;
+    let answer = at_leader(http, asked, database, request, attempt).await?;
+    let is_understood = answer.headers().contains_key(FORMAT_HEADER)
+        || matches!(&conversion.format, Format::Binary)
+        || matches!(&conversion.format, Format::Sql { tables } if tables.is_empty());
+    if answer.status() == StatusCode::OK && !is_understood {
+        let what = "the leader runs an older version, which ignores `tables`, `vacuum` and \
+                    `fmt=delete`: upgrade it, or add `noleader`";
+        return Err(internal(ffi::SQLITE_ERROR, what));
+    }
+    Ok(answer)
+}
+
+fn conversion(parameters: &Parameters) -> Result<Conversion> {
+    let tables = parameters.get("tables").unwrap_or_default().split(',');
+    let tables = tables.map(str::trim).filter(|name| !name.is_empty());
+    let tables: Vec<_> = tables.map(str::to_owned).collect();
+    let name = parameters
+        .get("fmt")
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let format = match (name.as_str(), parameters.has("vacuum")) {
+        ("sql", true) => return Err(bad_request("invalid vacuum: it does not apply to fmt=sql")),
+        ("sql", false) => Format::Sql { tables },
+        _ if !tables.is_empty() => return Err(bad_request("tables requires fmt=sql")),
+        ("" | "binary" | "delete", true) => Format::Vacuumed,
+        ("" | "binary", false) => Format::Binary,
+        ("delete", false) => Format::Delete,
+        _ => return Err(bad_request("fmt must be binary, delete or sql")),
+    };
+    if parameters.has("noleader") && parameters.has("freshness") {
+        return Err(bad_request(
+            "freshness does not apply to backups: omit noleader for a current one",
+        ));
+    }
+    let compresses = parameters.has("compress");
+    Ok(Conversion { format, compresses })
+}
+
+async fn backup_here(
+    http: &Http,
+    asked: &Asked,
+    conversion: &Conversion,
+    is_local: bool,
+) -> Result<Answer> {
+    let database = database_of(&asked.parameters);
+    let (name, kind) = match conversion.format {
+        Format::Sql { .. } => ("sql", "application/sql"),
+        Format::Binary => ("binary", "application/octet-stream"),
+        Format::Delete | Format::Vacuumed => ("delete", "application/octet-stream"),
+    };
+    let mut answer = answer(StatusCode::OK, kind, "");
+    answer
+        .headers_mut()
+        .insert(FORMAT_HEADER, HeaderValue::from_static(name));
+    let is_plain = matches!(conversion.format, Format::Binary | Format::Delete);
+    if is_plain && !conversion.compresses {
+        let pages = Pages::request(http, database, is_local, &conversion.format).await?;
+        answer
+            .headers_mut()
+            .insert(header::CONTENT_LENGTH, pages.bytes.into());
+        *answer.body_mut() = streamed(stream::try_unfold(pages, |mut pages| async {
+            Ok(pages.next().await?.map(|chunk| (chunk.into(), pages)))
+        }));
+        return Ok(answer);
+    }
+    let slot = http.transfers.take(asked.parameters.timeout()).await?;
+    let pages = Pages::request(http, database, is_local, &conversion.format).await?;
+    let output = dumps::convert(pages, conversion.clone(), http.node.clone(), slot)?;
+    // Most failures come before the first chunk, while the status can still report them.
+    let first = stream::iter(output.next().await?.map(Ok));
+    let rest = stream::try_unfold(output, |output| async {
+        Ok(output.next().await?.map(|chunk| (chunk, output)))
+    });
+    *answer.body_mut() = streamed(first.chain(rest));
+    Ok(answer)
+}
+
+/// A body that aborts its connection after an error.
+pub(super) fn streamed(chunks: impl Stream<Item = Result<Bytes>> + Send + 'static) -> Body {
+    let frames = chunks.map(|chunk| chunk.map(Frame::data).map_err(io::Error::other));
+    StreamBody::new(frames).boxed_unsync()
+}
+
+/// The database file, as its shard reads it.
+pub(super) struct Pages {
+    chunks: Receiver<Result<BackupPiece>>,
+    bytes: u64,
+    received_bytes: u64,
+    keeps_wal_mode: bool,
+}
+
+impl Pages {
+    async fn request(http: &Http, database: &str, is_local: bool, format: &Format) -> Result<Self> {
+        let shard = match is_local {
+            true => http
+                .node
+                .shards
+                .of(database)
+                .ok_or(Error::NotLeader { leader: None })?,
+            false => leading_shard(http, database)?,
+        };
+        let (database, (pieces, chunks)) = (database.to_owned(), flume::bounded(CHUNKS_IN_FLIGHT));
+        let sent = shard.commands.send(match is_local {
+            true => ShardCommand::LocalBackup { database, pieces },
+            false => ShardCommand::Backup { database, pieces },
+        });
+        sent.map_err(|_| Error::Stopped)?;
+        let BackupPiece::Head(head) = chunks.recv_async().await.map_err(|_| Error::Stopped)??
+        else {
+            unreachable!("a backup starts with its head");
+        };
+        Ok(Self {
+            chunks,
+            bytes: head.bytes(),
+            received_bytes: 0,
+            keeps_wal_mode: matches!(format, Format::Binary),
+        })
+    }
+
+    /// The next chunk. `None` only after the whole file: a shard that stops earlier is an error.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>> {
+        if self.received_bytes >= self.bytes {
+            return Ok(None);
+        }
+        let piece = self.chunks.recv_async().await.map_err(|_| Error::Stopped)?;
+        let BackupPiece::Pages(mut chunk) = piece? else {
+            unreachable!("a backup has one head");
+        };
+        if self.received_bytes == 0 && !self.keeps_wal_mode {
+            scratch::set_rollback_mode(&mut chunk);
+        }
+        self.received_bytes += chunk.len() as u64;
+        Ok(Some(chunk))
+    }
+}

@@ -1,0 +1,105 @@
+//! Bodies in memory.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use hyper::body::{Body, Bytes, Frame, SizeHint};
+use ringlite_node::machine::memory::{Exhausted, Reservation};
+
+/// What arrives is kept in blocks of this size at the most.
+const BLOCK_BYTES: usize = 1 << 20;
+/// So much leaves at once: hyper copies what it sends, and keeps the room for it.
+const SLICE_BYTES: usize = 64 << 10;
+
+/// A body that arrives. It is put together only when all of it is there, so that it never takes
+/// much more than its own size.
+#[derive(Default)]
+pub(super) struct Arriving {
+    blocks: Vec<Vec<u8>>,
+    memory: Reservation,
+}
+
+impl Arriving {
+    pub(super) fn len(&self) -> usize {
+        self.memory.bytes()
+    }
+
+    pub(super) fn push(&mut self, mut piece: &[u8]) -> Result<(), Exhausted> {
+        let before = self.len();
+        self.memory.grow(piece.len())?;
+        while !piece.is_empty() {
+            let room = |block: &Vec<u8>| block.capacity() - block.len();
+            match self.blocks.last_mut().filter(|block| room(block) > 0) {
+                Some(block) => {
+                    let (now, later) = piece.split_at(piece.len().min(room(block)));
+                    block.extend_from_slice(now);
+                    piece = later;
+                }
+                None => {
+                    let bytes = before.max(piece.len()).min(BLOCK_BYTES);
+                    self.blocks.push(Vec::with_capacity(bytes));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn into_bytes(mut self) -> Bytes {
+        if self.blocks.len() < 2 {
+            let only = self.blocks.pop();
+            return self.memory.attach(only.unwrap_or_default());
+        }
+        let mut whole = Vec::with_capacity(self.len());
+        for block in self.blocks {
+            whole.extend_from_slice(&block);
+        }
+        self.memory.attach(whole)
+    }
+}
+
+/// A body that leaves in slices.
+pub(super) struct Leaving(pub(super) Bytes);
+
+impl Body for Leaving {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let bytes = self.0.len().min(SLICE_BYTES);
+        Poll::Ready(match bytes {
+            0 => None,
+            bytes => Some(Ok(Frame::data(self.0.split_to(bytes)))),
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.len() as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_body_is_what_has_arrived(pieces in prop::collection::vec(
+            prop::collection::vec(any::<u8>(), 0..3_000), 0..20)) {
+            let mut arriving = Arriving::default();
+            for piece in &pieces {
+                prop_assert!(arriving.push(piece).is_ok());
+            }
+            prop_assert_eq!(&arriving.into_bytes()[..], &pieces.concat()[..]);
+        }
+    }
+}

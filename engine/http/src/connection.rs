@@ -1,0 +1,227 @@
+//! A caller's connection, and what holds for each of its requests.
+
+use std::cell::Cell;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_lite::FutureExt as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, StatusCode, Version};
+use ringlite_node::server::http::HttpCaller;
+use ringlite_node::server::logins::Login;
+use ringlite_node::tls::{Stream, Subject, host_of};
+use ringlite_node::users::Refused;
+use ringlite_node::wire::Principal;
+use ringlite_replica::Error;
+
+use super::client_socket::ClientSocket;
+use super::forwarding::{self, FORWARDED};
+use super::io::{Clock, Io};
+use super::parameters::Parameters;
+use super::replies::{Answer, plain};
+use super::request_body::RequestBody;
+use super::requests::Asked;
+use super::{Http, origins, routes};
+
+/// How long a connection may be silent between two requests, and a caller may take for the head of
+/// one.
+const HEAD_TIME_MAX: Duration = Duration::from_secs(120);
+/// The longest head.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// Who is at the other end.
+pub(super) struct Caller {
+    address: IpAddr,
+    /// Whom his certificate is of, if he shows one.
+    subject: Option<Arc<Subject>>,
+    /// Whether nobody else can read what he says.
+    is_protected: bool,
+}
+
+/// Serves a caller until he leaves.
+pub(super) async fn serve(
+    http: Rc<Http>,
+    caller: HttpCaller,
+) -> Result<(), Box<dyn std::error::Error>> {
+    // Counts for as long as the connection lives.
+    let _place = caller.place;
+    let stream = Stream::attach(caller.stream)?;
+    let first = caller.first;
+    let caller = Caller {
+        address: caller.address,
+        subject: stream.subject().cloned(),
+        is_protected: stream.is_protected(),
+    };
+    let socket = ClientSocket::new(Io::new(stream, first));
+    let is_peer = Cell::new(false);
+    let service = service_fn(|request: Request<Incoming>| {
+        is_peer.set(is_peer.get() || request.headers().contains_key(FORWARDED));
+        socket.begin_body(request.body().size_hint().exact());
+        let gone = async {
+            socket.client_gone().await;
+            Err(std::io::Error::from(ErrorKind::ConnectionReset))
+        };
+        async { Ok(respond(&http, &caller, &socket, request).await) }.or(gone)
+    });
+    let served = http1::Builder::new()
+        .timer(Clock)
+        .header_read_timeout(HEAD_TIME_MAX)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .half_close(true)
+        .serve_connection(&socket, service);
+    let close = http1::Connection::graceful_shutdown;
+    let served = http.shutdown.supervise(served, &is_peer, close).await;
+    socket.close().await;
+    Ok(served?)
+}
+
+async fn respond(
+    http: &Rc<Http>,
+    caller: &Caller,
+    socket: &ClientSocket,
+    request: Request<Incoming>,
+) -> Answer {
+    let (parts, body) = request.into_parts();
+    let mut body = RequestBody::new(body);
+    let (version, origin) = (parts.version, parts.headers.get(header::ORIGIN).cloned());
+    let mut answer = match admit(http, caller, &parts).await {
+        Ok(_) if !body.set_encoding(&parts.headers) => {
+            let reason = "the only supported Content-Encoding is gzip";
+            plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason)
+        }
+        Ok(asked) => routes::serve(http, asked, parts, &mut body).await,
+        Err(rejection) => rejection,
+    };
+    let status = answer.status().as_u16();
+    *http.answered.borrow_mut().entry(status).or_default() += 1;
+    let has_length = answer.body().size_hint().exact().is_some()
+        || answer.headers().contains_key(header::CONTENT_LENGTH);
+    if version == Version::HTTP_10 && !has_length {
+        socket.reset_unless_complete();
+    }
+    let headers = answer.headers_mut();
+    if body.is_complete() {
+        socket.end_body();
+    } else {
+        headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    let version = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
+    headers.insert("x-rqlite-version", version);
+    origins::add_cors_headers(headers, origin, &http.node.http_access);
+    if !http.node.shards.users().is_open() {
+        let basic = HeaderValue::from_static("Basic realm=\"rqlite\"");
+        headers.insert(header::WWW_AUTHENTICATE, basic);
+    }
+    answer
+}
+
+/// Logs and counts a request that is denied before its user is known.
+fn deny(http: &Http, caller: &Caller, status: StatusCode, reason: &str) -> Answer {
+    let who = format!("an HTTP request from {}", caller.address);
+    http.logins.refusals.tell(&who, reason);
+    plain(status, reason)
+}
+
+/// Who asks, and for what.
+async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Answer> {
+    let (is_open, members) = (
+        http.node.shards.users().is_open(),
+        http.node.shards.members(),
+    );
+    origins::check(&parts.headers, &http.node.http_access, &members, is_open)
+        .map_err(|reason| deny(http, caller, StatusCode::FORBIDDEN, reason))?;
+    if parts.method == Method::OPTIONS {
+        return Err(plain(StatusCode::OK, ""));
+    }
+    let parameters = Parameters::of(parts.uri.query().unwrap_or_default());
+    let parameters = parameters.map_err(|error| plain(StatusCode::BAD_REQUEST, error))?;
+    let principal = identify(http, caller, &parts.headers).await?;
+    let users = http.node.shards.users();
+    let account = users.account(&principal);
+    match users.check_known(account) {
+        Err(Refused::Because(reason)) if !routes::is_open_to_all(parts.uri.path()) => {
+            let who = format!("{} from {}", users.name(account), caller.address);
+            http.logins.refusals.tell(&who, &reason);
+            return Err(plain(StatusCode::UNAUTHORIZED, ""));
+        }
+        // There may be users. Where there is no TLS, there are none.
+        Err(Refused::Starting)
+            if users.is_protected() && !routes::is_open_to_all(parts.uri.path()) =>
+        {
+            return Err(starting());
+        }
+        _ => {}
+    }
+    Ok(Asked {
+        parameters,
+        principal,
+        account,
+        is_forwarded: parts.headers.contains_key(FORWARDED),
+        address: caller.address,
+        has_created: Cell::default(),
+    })
+}
+
+/// By what the caller is known.
+async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<Principal, Answer> {
+    let own = match &caller.subject {
+        None => Principal::Stranger,
+        Some(subject) => Principal::Certificate {
+            name: subject.name.clone(),
+        },
+    };
+    let serves_at = |address: &String| {
+        let subject = caller.subject.as_ref();
+        subject.is_some_and(|subject| subject.serves_at(host_of(address)))
+    };
+    if let Some(vouched) = headers.get(FORWARDED)
+        && http.node.shards.members().iter().any(serves_at)
+    {
+        return Ok(forwarding::principal(vouched).unwrap_or(own));
+    }
+    let Some((user, password)) = headers.get(header::AUTHORIZATION).and_then(credentials) else {
+        return Ok(own);
+    };
+    if !caller.is_protected && !http.node.shards.users().is_open() {
+        let reason = "passwords are taken over TLS only";
+        return Err(deny(http, caller, StatusCode::UNAUTHORIZED, reason));
+    }
+    let login = Login {
+        address: caller.address,
+        user,
+        password,
+    };
+    match http.logins.log_in(login).await {
+        Ok(known) => Ok(known.unwrap_or(own)),
+        Err(Error::NotLeader { .. }) => Err(starting()),
+        Err(error @ Error::Busy { .. }) => {
+            Err(plain(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
+        }
+        Err(_) => Err(plain(StatusCode::UNAUTHORIZED, "")),
+    }
+}
+
+/// It is not known yet who may do what.
+fn starting() -> Answer {
+    let reason = "leader not found: this node is starting";
+    plain(StatusCode::SERVICE_UNAVAILABLE, reason)
+}
+
+/// The user and the password of `Basic ...`.
+fn credentials(value: &HeaderValue) -> Option<(String, String)> {
+    let (kind, encoded) = value.to_str().ok()?.split_once(' ')?;
+    let decoded = data_encoding::BASE64
+        .decode(encoded.trim().as_bytes())
+        .ok()?;
+    let decoded = String::from_utf8(decoded).ok()?;
+    let (user, password) = decoded.split_once(':')?;
+    kind.eq_ignore_ascii_case("basic")
+        .then(|| (user.to_owned(), password.to_owned()))
+}

@@ -1,0 +1,113 @@
+//! A connection and a clock, as hyper needs them.
+
+use std::cell::RefCell;
+use std::io::Result;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use futures_lite::{AsyncRead as _, AsyncWrite as _};
+use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
+use ringlite_node::executor;
+use ringlite_node::tls::{Carried, Stream};
+
+/// How long the other end may take nothing.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
+/// So much arrives at once at the most.
+const READ_BYTES: usize = 16 << 10;
+
+thread_local! {
+    /// What arrives, on its way: hyper's own memory would have to be cleared before each read.
+    static ARRIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// A connection.
+pub(super) struct Io {
+    stream: Carried,
+}
+
+impl Io {
+    /// Takes a connection of which somebody has read `first` already.
+    pub(super) fn new(stream: Stream, first: Vec<u8>) -> Self {
+        stream.set_write_timeout(Some(WRITE_TIME_MAX));
+        let stream = Carried::new(stream, first);
+        Self { stream }
+    }
+
+    pub(super) fn stream(&self) -> &Carried {
+        &self.stream
+    }
+
+    pub(super) fn into_stream(self) -> Carried {
+        self.stream
+    }
+
+    /// Reads at most `bytes_max` bytes and passes them to `take`; none at the end of the input.
+    pub(super) fn poll_receive(
+        &mut self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+        take: impl FnOnce(&[u8]),
+    ) -> Poll<Result<()>> {
+        ARRIVED.with_borrow_mut(|arrived| {
+            let arrived = &mut arrived[..bytes_max.min(READ_BYTES)];
+            let read = ready!(Pin::new(&mut self.stream).poll_read(context, arrived))?;
+            take(&arrived[..read]);
+            Poll::Ready(Ok(()))
+        })
+    }
+}
+
+impl Read for Io {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        mut into: ReadBufCursor<'_>,
+    ) -> Poll<Result<()>> {
+        self.poll_receive(context, into.remaining(), |bytes| into.put_slice(bytes))
+    }
+}
+
+impl Write for Io {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(&mut self.stream).poll_close(context)
+    }
+}
+
+/// The clock of the executor.
+#[derive(Clone, Copy)]
+pub(super) struct Clock;
+
+struct Alarm(executor::Sleep);
+
+impl Future for Alarm {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        Pin::new(&mut self.0).poll(context)
+    }
+}
+
+impl Sleep for Alarm {}
+
+impl Timer for Clock {
+    fn sleep(&self, time: Duration) -> Pin<Box<dyn Sleep>> {
+        Box::pin(Alarm(executor::sleep(time)))
+    }
+
+    fn sleep_until(&self, end: Instant) -> Pin<Box<dyn Sleep>> {
+        self.sleep(end.saturating_duration_since(Instant::now()))
+    }
+}

@@ -1,0 +1,157 @@
+//! `DELETE /remove` and `POST /leader`: removing a member and transferring leadership.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use hyper::StatusCode;
+use ringlite_node::executor;
+use ringlite_node::users::Rights;
+use ringlite_raft::NodeId;
+use ringlite_replica::request::{MemberRequest, Request};
+use ringlite_replica::{Error, Result, follows};
+use rusqlite::ffi;
+use serde_json::{Map, Value};
+
+use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
+use super::replies::{Answer, plain};
+use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER};
+use super::{Http, cluster};
+
+/// How long a change may take to show on the other shards, or a new leader to be known.
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Removes the member that the body names. As in rqlite, an id that no member has is a success, so
+/// that the request can be retried.
+pub(super) async fn remove(
+    http: &Rc<Http>,
+    asked: &Asked,
+    request: &Forwardable,
+) -> Result<Answer> {
+    authorize(http, asked, Rights::OPERATE, None)?;
+    let id = id_in(&request.body)?.ok_or_else(invalid_body)?;
+    let Ok(id) = id.parse().map(NodeId) else {
+        return Ok(plain(StatusCode::OK, ""));
+    };
+    let database = first_database(http);
+    let attempt = async || {
+        leading_shard(http, &database)?;
+        match change(http, asked, &database, MemberRequest::Remove { id }).await {
+            Err(Error::Misuse { .. }) if !member_ids(http).await?.contains(&id) => {}
+            removed => removed?,
+        }
+        all_shards_follow(http).await?;
+        Ok(plain(StatusCode::OK, ""))
+    };
+    at_leader(http, asked, &database, request, attempt).await
+}
+
+/// Transfers leadership, to the member that the body names if it names one.
+pub(super) async fn step_down(
+    http: &Rc<Http>,
+    asked: &Asked,
+    request: &Forwardable,
+) -> Result<Answer> {
+    authorize(http, asked, Rights::OPERATE, None)?;
+    let unknown =
+        |id: &dyn std::fmt::Display| bad_request(format!("no member has the id {id:.40}"));
+    let to = id_in(&request.body)?.map(|id| id.parse().map(NodeId).map_err(|_| unknown(&id)));
+    let to = to.transpose()?;
+    let database = first_database(http);
+    let leader = || {
+        Some(
+            http.node
+                .shards
+                .of(&database)?
+                .readers
+                .leadership()
+                .leader()?
+                .id,
+        )
+    };
+    let previous = Cell::new(None);
+    let attempt = async || {
+        previous.set(leader());
+        leading_shard(http, &database)?;
+        if let Some(id) = to
+            && !member_ids(http).await?.contains(&id)
+        {
+            return Err(unknown(&id.0));
+        }
+        change(http, asked, &database, MemberRequest::Transfer { to }).await?;
+        Ok(plain(StatusCode::OK, ""))
+    };
+    match at_leader(http, asked, &database, request, attempt).await {
+        Ok(answer) if asked.is_forwarded || answer.status() != StatusCode::OK => return Ok(answer),
+        // The leader may also have lost its place in another way. Its successor shows the outcome.
+        Ok(_) | Err(Error::OutcomeUnknown) => {}
+        Err(error) => return Err(error),
+    }
+    let deadline = Instant::now() + SETTLE_TIME_MAX;
+    let message = loop {
+        match leader().filter(|now| Some(*now) != previous.get()) {
+            Some(now) if to.is_none_or(|to| to == now) => return Ok(plain(StatusCode::OK, "")),
+            Some(now) => break format!("leadership moved to node {} instead", now.0),
+            None if Instant::now() >= deadline => break "no other node has become leader".into(),
+            None => executor::sleep(LOOK_AGAIN_AFTER).await,
+        }
+    };
+    Err(internal(ffi::SQLITE_ERROR, message))
+}
+
+/// The id of `{"id": "2"}`. `None` if the body, the object or the id is empty.
+fn id_in(body: &[u8]) -> Result<Option<String>> {
+    if body.trim_ascii().is_empty() {
+        return Ok(None);
+    }
+    let mut fields: Map<_, _> = serde_json::from_slice(body).map_err(|_| invalid_body())?;
+    match (fields.remove("id"), fields.is_empty()) {
+        (None, true) => Ok(None),
+        (Some(Value::String(id)), true) => Ok(Some(id).filter(|id| !id.is_empty())),
+        (Some(Value::Number(id)), true) if id.is_u64() => Ok(Some(id.to_string())),
+        _ => Err(invalid_body()),
+    }
+}
+
+fn invalid_body() -> Error {
+    bad_request("the body must be {\"id\":\"...\"}")
+}
+
+async fn change(http: &Http, asked: &Asked, database: &str, wanted: MemberRequest) -> Result<()> {
+    let session = http.sessions.dedicated(asked.account, database);
+    session.ask(Request::Members(wanted)).await.map(drop)
+}
+
+async fn member_ids(http: &Http) -> Result<Vec<NodeId>> {
+    let status = cluster::first_status(http).await.ok_or(Error::Stopped)?;
+    Ok(status.members.iter().map(|at| at.member.id).collect())
+}
+
+/// Waits until all shards have the members of the first: only then may a removed node be stopped.
+async fn all_shards_follow(http: &Http) -> Result<()> {
+    let deadline = Instant::now() + SETTLE_TIME_MAX;
+    for shard in http.node.shards.all().unwrap_or_default().iter().skip(1) {
+        loop {
+            let statuses = cluster::status_at(shard)
+                .await
+                .zip(cluster::first_status(http).await);
+            if statuses.is_some_and(|(shard, first)| follows(&shard, &first)) {
+                break;
+            }
+            if Instant::now() >= deadline {
+                let what = "not all shards have removed the member yet; leave its node running";
+                return Err(Error::Busy { what });
+            }
+            executor::sleep(LOOK_AGAIN_AFTER).await;
+        }
+    }
+    Ok(())
+}
+
+/// A database name that belongs to the first shard, which decides about members.
+fn first_database(http: &Http) -> String {
+    let shards = http.node.shards.all().map_or(1, |all| all.len() as u32);
+    let mut names = (0..).map(|number: u32| number.to_string());
+    let found = names.find(|name| ringlite_replica::shard_of(name, shards) == 0);
+    found.unwrap_or_default()
+}

@@ -1,0 +1,47 @@
+//! Asks other nodes for their status, for `/nodes` and `/readyz?sync`.
+
+use std::time::{Duration, Instant};
+
+use ringlite_node::client::{Client, ClientError, ClientOptions};
+use ringlite_node::executor;
+use serde_json::Value;
+
+use super::Http;
+
+/// How long another node may take, unless the request names a shorter time.
+pub(super) const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The status of the node at `address`, as `ringlite cluster status --json` prints it. It is null
+/// if the node responds but withholds it, for example because it is starting.
+///
+/// # Errors
+/// Why the node did not answer within `timeout`.
+pub(super) async fn status_at(
+    http: &Http,
+    address: &str,
+    timeout: Duration,
+) -> Result<Value, String> {
+    let deadline = Instant::now() + timeout;
+    let slot = http
+        .probes
+        .take(timeout)
+        .await
+        .map_err(|error| error.to_string())?;
+    let (address, tls) = (address.to_owned(), http.node.tls.clone());
+    let asked = executor::unblock(move || {
+        let _slot = slot;
+        let options = ClientOptions {
+            connect_timeout: PROBE_TIME_MAX,
+            request_timeout: PROBE_TIME_MAX,
+            ..ClientOptions::default()
+        };
+        let status = Client::dial_to(&address, options, tls).and_then(|mut node| node.status());
+        match status {
+            Err(ClientError::Failure { .. } | ClientError::Refused { .. }) => Ok(Value::Null),
+            status => status.map_err(|error| error.to_string()),
+        }
+    });
+    let left = deadline.saturating_duration_since(Instant::now());
+    let answered = executor::in_time(left, async { Ok(asked.await) }).await;
+    answered.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
+}

@@ -1,0 +1,351 @@
+//! Queued writes: one queue for each database, in the order of arrival.
+//!
+//! A write stays in the queue of the node that accepted it until the leader has answered for it. It
+//! is sent again only if it certainly did not run. If that cannot be known, it counts as lost, and
+//! `wait` reports that.
+
+mod delivery;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use delivery::Loss;
+use futures_lite::FutureExt as _;
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use ringlite_node::executor;
+use ringlite_node::machine::memory::Reservation;
+use ringlite_node::users::Rights;
+use ringlite_node::wire::Principal;
+use ringlite_replica::{
+    Error,
+    request::{Account, Batch, BatchAnswer, BatchUse},
+};
+use rusqlite::ffi;
+
+use super::replies::{Answer, plain};
+use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER, database_of, failed, told};
+use super::statements::{NO_STATEMENTS, Parsed};
+use super::{Http, merging, queries};
+
+/// Writes in one queue, and the memory of all queues. Further writes wait for space.
+const WRITES_MAX: usize = 1_024;
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// The memory of a queued write apart from its body and options.
+const WRITE_BYTES: usize = 512;
+/// Losses that are remembered for the next `wait`. Older ones are only in the log.
+const UNREPORTED_MAX: usize = 4_096;
+/// A stopping node gives up when no queued write has completed for this long.
+const DRAIN_STALL_MAX: Duration = Duration::from_secs(20);
+const STOPPING: &str = "the node is stopping, and the write was not executed: use another node";
+/// Parameters that affect only the response to the client.
+const RESPONSE_PARAMETERS: [&str; 10] = [
+    "queue",
+    "wait",
+    "timeout",
+    "redirect",
+    "level",
+    "pretty",
+    "timings",
+    "associative",
+    "blob_array",
+    "raft_index",
+];
+
+#[derive(Default)]
+pub(super) struct Queues {
+    /// The queues that have writes, by database. A task runs each.
+    writes: RefCell<HashMap<Rc<str>, VecDeque<Queued>>>,
+    /// The number and the memory of the writes that are queued or running.
+    unfinished: Cell<usize>,
+    memory: RefCell<Reservation>,
+    unreported: RefCell<VecDeque<Unreported>>,
+    is_draining: Cell<bool>,
+    /// The sequence number of the newest write.
+    newest: Cell<u64>,
+}
+
+/// The closest thing to a client's identity: HTTP clients need not keep a connection.
+type Client = (Account, IpAddr);
+
+/// A loss that fails the next `wait` of a client, or of any client.
+struct Unreported {
+    database: Rc<str>,
+    client: Option<Client>,
+    loss: Loss,
+}
+
+struct Queued {
+    principal: Principal,
+    client: Client,
+    /// The query string of the request that runs it.
+    options: String,
+    /// Empty if the client only waits for earlier writes.
+    body: Bytes,
+    is_text: bool,
+    can_merge: bool,
+    /// Gets the response to a failed `wait`.
+    waiter: Option<flume::Sender<Result<(), Answer>>>,
+    /// A loss that happened while this write was queued.
+    earlier_loss: Option<Loss>,
+}
+
+impl Queued {
+    fn bytes(&self) -> usize {
+        WRITE_BYTES + self.options.len() + self.body.len()
+    }
+
+    /// Returns whether a client is still waiting.
+    fn notify(&self, result: Result<(), Answer>) -> bool {
+        let waiter = self.waiter.as_ref();
+        waiter.is_some_and(|waiter| waiter.send(result).is_ok())
+    }
+}
+
+/// Queues a write. With `wait`, the response comes when it has run.
+pub(super) async fn queue(http: &Rc<Http>, asked: Asked, request: Forwardable) -> Answer {
+    let (begun, parameters) = (Instant::now(), &asked.parameters);
+    let mut write = match admit(http, &asked, request).await {
+        Ok(write) => write,
+        Err(rejection) => return rejection,
+    };
+    let (waiter, finished) = flume::bounded(1);
+    write.waiter = parameters.has("wait").then_some(waiter);
+    let queued = async {
+        add(http, database_of(parameters), write).await?;
+        if parameters.has("wait") {
+            let unknown = |_| Err(Loss::Unknown.of_own_write());
+            finished.recv_async().await.unwrap_or_else(unknown)?;
+        }
+        Ok(())
+    };
+    let late = async {
+        executor::sleep(parameters.timeout()).await;
+        Err(plain(StatusCode::REQUEST_TIMEOUT, "queue wait timeout"))
+    };
+    if let Err(failure) = queued.or(late).await {
+        return failure;
+    }
+    let time = match parameters.has("timings") {
+        true => format!("\"time\":{},", begun.elapsed().as_secs_f64()),
+        false => String::new(),
+    };
+    let number = http.queues.next_number();
+    let json = format!("{{\"results\":[],{time}\"sequence_number\":{number}}}");
+    told(parameters, json)
+}
+
+/// Checks the body and the permissions of a write.
+async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queued, Answer> {
+    let parameters = &asked.parameters;
+    let parsed = match request.body.trim_ascii() {
+        b"" | b"null" if parameters.has("wait") => Err(NO_STATEMENTS),
+        _ => queries::parse(asked, BatchUse::Execute, &request).await,
+    };
+    let parsed = match parsed {
+        Err(NO_STATEMENTS) if parameters.has("wait") => Ok(Parsed::default()),
+        parsed => parsed,
+    };
+    let parsed = parsed.map_err(queries::rejected)?;
+    if let Err(error) = check_permissions(http, asked, &parsed).await {
+        asked.report_denial(http, &error);
+        return Err(failed(&error));
+    }
+    let is_text = queries::is_text(&request);
+    Ok(Queued {
+        principal: asked.principal.clone(),
+        client: (asked.account, asked.address),
+        options: parameters.without(&RESPONSE_PARAMETERS),
+        body: match parsed.statements.is_empty() {
+            true => Bytes::new(),
+            false => request.body,
+        },
+        is_text,
+        can_merge: !is_text
+            && parameters.time_max().is_none()
+            && merging::are_plain(&parsed.statements),
+        waiter: None,
+        earlier_loss: None,
+    })
+}
+
+/// Denies what this node can tell that the leader would deny. The leader checks again.
+async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Result<(), Error> {
+    let (users, database) = (http.node.shards.users(), database_of(&asked.parameters));
+    let rights = users.rights(asked.account, Some(database));
+    if users.is_starting() || rights.has(Rights::READ | Rights::WRITE | Rights::SCHEMA) {
+        return Ok(());
+    }
+    if !rights.has(Rights::WRITE) && !rights.has(Rights::SCHEMA) {
+        return Ok(users.check(asked.account, Rights::WRITE, Some(database))?);
+    }
+    let denials = async |account| {
+        let batch = Batch::new(parsed.statements.clone(), BatchUse::Check);
+        let results = http.sessions.read(account, database, batch).await;
+        let results = results.ok().flatten().unwrap_or_default().into_iter();
+        results.map(|(result, _)| match result {
+            BatchAnswer::Failed(error) if error.code() == ffi::SQLITE_AUTH => Some(error),
+            _ => None,
+        })
+    };
+    let own: Vec<_> = denials(asked.account).await.collect();
+    if own.iter().all(Option::is_none) {
+        return Ok(());
+    }
+    // A reader denies some statements, such as ATTACH, to every user.
+    let mut both = own.into_iter().zip(denials(Account::NODE).await);
+    let denial = both.find_map(|(own, general)| own.filter(|_| general.is_none()));
+    denial.map_or(Ok(()), Err)
+}
+
+/// Appends a write as soon as there is space, and starts the queue's task if it has none.
+async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Answer> {
+    let queues = &http.queues;
+    loop {
+        if queues.is_draining.get() && !write.body.is_empty() {
+            return Err(plain(StatusCode::SERVICE_UNAVAILABLE, STOPPING));
+        }
+        if queues.reserve(database, write.bytes()) {
+            break;
+        }
+        executor::sleep(LOOK_AGAIN_AFTER).await;
+    }
+    let mut writes = queues.writes.borrow_mut();
+    if let Some(queue) = writes.get_mut(database) {
+        queue.push_back(write);
+        return Ok(());
+    }
+    let (http, database) = (Rc::clone(http), Rc::<str>::from(database));
+    writes.insert(Rc::clone(&database), [write].into());
+    let runs = async move {
+        while let Some(group) = http.queues.next_group(&database) {
+            let outcomes = delivery::deliver(&http, &database, &group).await;
+            http.queues.finish(&database, group, outcomes);
+        }
+    };
+    executor::spawn(runs).detach();
+    Ok(())
+}
+
+impl Queues {
+    /// Rejects further writes, and waits until the queued ones have run.
+    pub(super) async fn drain(&self) {
+        self.is_draining.set(true);
+        let (mut unfinished, mut progress_at) = (self.unfinished.get(), Instant::now());
+        if unfinished > 0 {
+            info!("running {unfinished} queued writes before the node stops");
+        }
+        while unfinished > 0 && progress_at.elapsed() < DRAIN_STALL_MAX {
+            executor::sleep(LOOK_AGAIN_AFTER).await;
+            if self.unfinished.get() < unfinished {
+                progress_at = Instant::now();
+            }
+            unfinished = self.unfinished.get();
+        }
+    }
+
+    /// Reports the writes that can no longer run, because the node has stopped.
+    pub(super) fn abandon(&self) {
+        self.is_draining.set(true);
+        let unfinished = self.unfinished.get();
+        if unfinished > 0 {
+            error!("{unfinished} queued writes are lost: the node stopped before they completed");
+        }
+        for queue in self.writes.borrow_mut().values_mut() {
+            for write in queue.drain(..) {
+                write.notify(Err(plain(StatusCode::SERVICE_UNAVAILABLE, STOPPING)));
+            }
+        }
+    }
+
+    fn next_number(&self) -> u64 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
+        self.newest.set(now.max(self.newest.get() + 1));
+        self.newest.get()
+    }
+
+    /// Takes the space for a write, if there is any. One write may exceed the queues' limit.
+    fn reserve(&self, database: &str, bytes: usize) -> bool {
+        let queued = self.writes.borrow().get(database).map_or(0, VecDeque::len);
+        let mut memory = self.memory.borrow_mut();
+        let is_reserved =
+            queued < WRITES_MAX && memory.bytes() <= QUEUED_BYTES_MAX && memory.grow(bytes).is_ok();
+        self.unfinished.update(|at| at + usize::from(is_reserved));
+        is_reserved
+    }
+
+    /// Takes the next write and those that can share its commit. An empty queue is removed.
+    fn next_group(&self, database: &str) -> Option<Vec<Queued>> {
+        let mut writes = self.writes.borrow_mut();
+        let queue = writes.get_mut(database)?;
+        let Some(first) = queue.front() else {
+            writes.remove(database);
+            return None;
+        };
+        let mergeable = queue.iter().take_while(|write| {
+            write.can_merge && (write.client.0, &write.options) == (first.client.0, &first.options)
+        });
+        let count = merging::group_size(mergeable.map(|write| write.body.len()));
+        Some(queue.drain(..count).collect())
+    }
+
+    /// Releases the writes of a group, and answers their waiting clients in order.
+    fn finish(&self, database: &Rc<str>, group: Vec<Queued>, outcomes: Vec<Option<Loss>>) {
+        let mut unknown = None;
+        for (write, loss) in group.into_iter().zip(outcomes) {
+            self.unfinished.update(|unfinished| unfinished - 1);
+            let mut memory = self.memory.borrow_mut();
+            let bytes = memory.bytes() - write.bytes();
+            // Shrinking never fails.
+            let _ = memory.resize(bytes);
+            let applies = |at: &Unreported| {
+                at.database == *database && at.client.is_none_or(|at| at == write.client)
+            };
+            if let Some(loss) = &loss {
+                self.remember(database, Some(write.client), loss);
+                if *loss == Loss::Unknown {
+                    self.remember(database, None, loss);
+                    unknown = Some(Loss::Unknown);
+                }
+            }
+            if write.waiter.is_none() {
+                continue;
+            }
+            let mut unreported = self.unreported.borrow_mut();
+            let earlier = unreported.iter().find(|at| applies(at)).map(|at| &at.loss);
+            let earlier = earlier.or(write.earlier_loss.as_ref()).or(unknown.as_ref());
+            let result = match (&loss, earlier) {
+                (Some(own), _) => Err(own.of_own_write()),
+                (None, Some(earlier)) => Err(earlier.of_earlier_write()),
+                (None, None) => Ok(()),
+            };
+            if write.notify(result) {
+                unreported.retain(|at| !applies(at));
+            }
+        }
+        if unknown.is_some()
+            && let Some(queue) = self.writes.borrow_mut().get_mut(database)
+        {
+            for write in queue {
+                write.earlier_loss = Some(Loss::Unknown);
+            }
+        }
+    }
+
+    fn remember(&self, database: &Rc<str>, client: Option<Client>, loss: &Loss) {
+        let mut unreported = self.unreported.borrow_mut();
+        unreported.retain(|at| (&at.database, at.client) != (database, client));
+        if unreported.len() >= UNREPORTED_MAX {
+            unreported.pop_front();
+        }
+        unreported.push_back(Unreported {
+            database: Rc::clone(database),
+            client,
+            loss: loss.clone(),
+        });
+    }
+}

@@ -1,0 +1,253 @@
+//! Runs queued writes as ordinary requests, here or at the leader, and interprets the responses.
+//!
+//! The leader's own queue is not used: a write that waits there is lost with the leader.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use http_body_util::BodyExt as _;
+use hyper::body::Bytes;
+use hyper::{Request, StatusCode, header};
+use ringlite_node::executor;
+use ringlite_replica::{CODE_OUTCOME_UNKNOWN, request::BatchUse};
+use rusqlite::ffi;
+
+use super::super::forwarding::ProbeFirst;
+use super::super::parameters::Parameters;
+use super::super::replies::{Answer, Body, plain};
+use super::super::requests::{Asked, Forwardable, SERVED_BY};
+use super::super::{Http, merging, queries};
+use super::Queued;
+
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// So much of an error message is kept.
+const MESSAGE_BYTES_MAX: usize = 400;
+
+/// Why a valid queued write may be missing from the database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// The leader failed after it had received the write.
+    Unknown,
+    /// The write was denied or could not be completed.
+    Failed(StatusCode, Rc<str>),
+}
+
+impl Loss {
+    /// The response to the `wait` of the lost write.
+    pub(super) fn of_own_write(&self) -> Answer {
+        match self {
+            Self::Unknown => plain(
+                StatusCode::CONFLICT,
+                "the outcome is unknown: the leader failed while it ran this write, and earlier \
+                 queued writes may be missing too. Check the data before sending them again",
+            ),
+            Self::Failed(status, message) => plain(*status, &**message),
+        }
+    }
+
+    /// The response to a later `wait`. Clients do not retry its status automatically.
+    pub(super) fn of_earlier_write(&self) -> Answer {
+        let reason = match self {
+            Self::Unknown => "the outcome is unknown, because the leader failed while it ran them",
+            Self::Failed(_, message) => message,
+        };
+        let message = format!(
+            "earlier queued writes may be missing: {reason}. The statements of this request were \
+             executed. Check the data before sending any write again"
+        );
+        plain(StatusCode::CONFLICT, message)
+    }
+}
+
+/// The result of one request.
+enum Outcome {
+    Done,
+    NotExecuted,
+    /// A statement is wrong. As in rqlite, that is only logged.
+    Invalid(String),
+    Lost(Loss),
+}
+
+/// Runs a group of writes in one transaction, or one by one if that is rolled back. Returns the
+/// loss of each.
+pub(super) async fn deliver(
+    http: &Rc<Http>,
+    database: &str,
+    group: &[Queued],
+) -> Vec<Option<Loss>> {
+    let unknown = |count: usize| {
+        warn!(
+            "the outcome of {count} queued writes to {database:?} is unknown, because the leader \
+             failed while it ran them. They are not repeated"
+        );
+    };
+    if group[0].can_merge {
+        let body = merging::merge(group.iter().map(|write| &write.body));
+        match run(http, &group[0], body, true).await {
+            Outcome::Done => return vec![None; group.len()],
+            Outcome::Lost(Loss::Unknown) => {
+                unknown(group.len());
+                let loss = |write: &Queued| (!write.body.is_empty()).then_some(Loss::Unknown);
+                return group.iter().map(loss).collect();
+            }
+            _ => {}
+        }
+    }
+    let mut losses = Vec::new();
+    for write in group {
+        let outcome = run(http, write, write.body.clone(), false).await;
+        match &outcome {
+            Outcome::Invalid(message) => warn!("a queued write to {database:?} failed: {message}"),
+            Outcome::Lost(Loss::Failed(_, message)) => {
+                warn!("a queued write to {database:?} failed: {message}");
+            }
+            Outcome::Lost(Loss::Unknown) => unknown(1),
+            Outcome::Done | Outcome::NotExecuted => {}
+        }
+        losses.push(match outcome {
+            Outcome::Lost(loss) => Some(loss),
+            _ => None,
+        });
+    }
+    losses
+}
+
+/// Sends `body` with the options of `write` until it is executed, however long that takes.
+async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> Outcome {
+    if body.is_empty() {
+        return Outcome::Done;
+    }
+    let transaction = if is_merged { "&transaction" } else { "" };
+    let query = format!("{}{transaction}", write.options);
+    let kind = match write.is_text {
+        true => "text/plain",
+        false => "application/json",
+    };
+    let request = Request::post(format!("/db/execute?{query}"))
+        .header(header::CONTENT_TYPE, kind)
+        .extension(ProbeFirst);
+    let (Ok(request), Ok(parameters)) = (request.body(()), Parameters::of(&query)) else {
+        let loss = Loss::Failed(StatusCode::BAD_REQUEST, "the URL is invalid".into());
+        return Outcome::Lost(loss);
+    };
+    let is_transaction = parameters.has("transaction");
+    let asked = Asked {
+        parameters,
+        principal: write.principal.clone(),
+        account: write.client.0,
+        address: write.client.1,
+        is_forwarded: false,
+        has_created: false.into(),
+    };
+    let (parts, ()) = request.into_parts();
+    let request = Forwardable { parts, body };
+    loop {
+        let response = queries::execute(http, &asked, BatchUse::Execute, &request).await;
+        match interpret(response, is_transaction).await {
+            Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn interpret(response: Answer, is_transaction: bool) -> Outcome {
+    let (head, body) = response.into_parts();
+    match head.status {
+        StatusCode::OK => {}
+        StatusCode::SERVICE_UNAVAILABLE => return Outcome::NotExecuted,
+        status => {
+            let message = text_after(b"", body).await.flatten().unwrap_or_default();
+            return Outcome::Lost(Loss::Failed(status, message.trim_end().into()));
+        }
+    }
+    // Quotes within strings are escaped, so this occurs only at the start of a failed result.
+    let message = match text_after(br#"{"error":""#, body).await {
+        None => return Outcome::Lost(Loss::Unknown),
+        Some(None) => return Outcome::Done,
+        Some(Some(rest)) => rest.split("\"}").next().unwrap_or_default().to_owned(),
+    };
+    let code = head.headers.get(queries::ERROR_CODE);
+    let code = match code.and_then(|code| code.to_str().ok()?.parse().ok()) {
+        Some(code) => code,
+        None if head.headers.contains_key(SERVED_BY) => ffi::SQLITE_ERROR,
+        None => return older_failure(message),
+    };
+    let status = match code {
+        CODE_OUTCOME_UNKNOWN => return Outcome::Lost(Loss::Unknown),
+        code if queries::is_invalid_statement(code) => return Outcome::Invalid(message),
+        code if code & 0xff == ffi::SQLITE_BUSY && is_transaction => return Outcome::NotExecuted,
+        ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,
+        _ => StatusCode::CONFLICT,
+    };
+    Outcome::Lost(Loss::Failed(status, message.into()))
+}
+
+/// Older leaders report the failure of a whole request with the status 200, and only as text.
+fn older_failure(message: String) -> Outcome {
+    let starts = |prefix| message.starts_with(prefix);
+    if starts("the outcome is unknown") {
+        Outcome::Lost(Loss::Unknown)
+    } else if starts("this was done") {
+        Outcome::Done
+    } else if starts("busy: the result is larger") {
+        Outcome::Invalid(message)
+    } else if ["busy: ", "the node has stopped", "not leader"].map(starts) != [false; 3] {
+        Outcome::NotExecuted
+    } else {
+        Outcome::Invalid(message)
+    }
+}
+
+/// The start of the text after the first `marker` in a body of any size. `None` if the body is cut
+/// off before.
+async fn text_after(marker: &[u8], mut body: Body) -> Option<Option<String>> {
+    let mut window = Vec::new();
+    let mut is_found = marker.is_empty();
+    while !is_found || window.len() < MESSAGE_BYTES_MAX {
+        let frame = match body.frame().await {
+            Some(Ok(frame)) => frame,
+            Some(Err(_)) if !is_found => return None,
+            _ => break,
+        };
+        window.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        if !is_found {
+            let found = window.windows(marker.len()).position(|at| at == marker);
+            is_found = found.is_some();
+            let unneeded = window.len().saturating_sub(marker.len());
+            window.drain(..found.map_or(unneeded, |at| at + marker.len()));
+        }
+    }
+    window.truncate(MESSAGE_BYTES_MAX);
+    Some(is_found.then(|| String::from_utf8_lossy(&window).into_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::{future::block_on, stream};
+    use http_body_util::StreamBody;
+    use hyper::body::Frame;
+
+    use super::*;
+
+    fn outcome_of(json: &'static str, chunk_bytes: usize) -> Outcome {
+        let chunks = json.as_bytes().chunks(chunk_bytes);
+        let frames = chunks.map(|chunk| Ok(Frame::data(Bytes::from_static(chunk))));
+        let body = StreamBody::new(stream::iter(frames)).boxed_unsync();
+        block_on(interpret(Answer::new(body), false))
+    }
+
+    #[test]
+    fn responses_of_older_leaders_are_understood_in_any_chunks() {
+        for chunk_bytes in 1..70 {
+            let outcome = |json| outcome_of(json, chunk_bytes);
+            let quoted = outcome(r#"{"results":[{"values":[["{\"error\":\"x"]]}]}"#);
+            assert!(matches!(quoted, Outcome::Done));
+            let invalid = outcome(r#"{"results":[{},{"error":"no such table: t"}]}"#);
+            assert!(matches!(invalid, Outcome::Invalid(text) if text == "no such table: t"));
+            let stopped = outcome(r#"{"results":[{"error":"the node has stopped"}]}"#);
+            assert!(matches!(stopped, Outcome::NotExecuted));
+            let unknown = outcome(r#"{"results":[{"error":"the outcome is unknown: a"}]}"#);
+            assert!(matches!(unknown, Outcome::Lost(Loss::Unknown)));
+        }
+    }
+}

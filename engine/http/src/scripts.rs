@@ -1,0 +1,280 @@
+//! Runs an uploaded SQL script in batches, in one session, so that its size does not matter.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read as _, Seek as _};
+use std::sync::Arc;
+use std::time::Instant;
+
+use hyper::StatusCode;
+use ringlite_node::executor;
+use ringlite_node::machine::memory::Reservation;
+use ringlite_replica::request::{
+    Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Reply, Request, Work,
+};
+use ringlite_replica::rows::Value;
+use ringlite_replica::{Error, Result};
+use ringlite_syntax::dump_load::{DumpLoader, STATEMENT_BYTES_MAX, Step};
+use ringlite_syntax::script_file::{Piece, ScriptFile};
+use rusqlite::ffi;
+use serde_json::json;
+
+use super::Http;
+use super::operations::{bad_request, leading_shard};
+use super::queries::RequestMemory;
+use super::replies::{Answer, plain};
+use super::requests::{Asked, database_of, told};
+use super::scratch::ScratchFile;
+use super::sessions::Dedicated;
+
+/// How much of the script is read at a time, and so about the size of a batch.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Runs the script up to its first error, if this node leads.
+pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<Answer> {
+    let database = database_of(&asked.parameters);
+    leading_shard(http, database)?;
+    let _running = http.sessions.begin_write(database)?;
+    let file = Arc::clone(file);
+    let reader = executor::unblock(move || Reader::open(&file)).await?;
+    let mut load = Load {
+        session: http.sessions.dedicated(asked.account, database),
+        time_max: asked.parameters.time_max(),
+        started: Instant::now(),
+        has_run: false,
+        counts: Executed::default(),
+    };
+    load.session.open().await?;
+    let result = match load.run(reader).await {
+        Ok(Some(error)) => json!({"error": error.to_string()}),
+        Ok(None) => {
+            let mut counts = serde_json::Map::new();
+            if load.counts.last_insert_rowid != 0 {
+                counts.insert(
+                    "last_insert_id".into(),
+                    load.counts.last_insert_rowid.into(),
+                );
+            }
+            if load.counts.changes != 0 {
+                counts.insert("rows_affected".into(), load.counts.changes.into());
+            }
+            counts.into()
+        }
+        Err(error @ (Error::Sqlite { .. } | Error::Misuse { .. })) => return Err(error),
+        // A part of the script may be committed, so the status must not invite a retry.
+        Err(error) if load.has_run => {
+            let text = format!("the load was aborted, and what it had committed remains: {error}");
+            return Ok(plain(StatusCode::CONFLICT, text));
+        }
+        Err(error) => return Err(error),
+    };
+    let mut response = json!({"results": [result]});
+    if asked.parameters.has("timings") {
+        response["time"] = load.started.elapsed().as_secs_f64().into();
+    }
+    Ok(told(&asked.parameters, response.to_string()))
+}
+
+struct Load<'a> {
+    session: Dedicated<'a>,
+    /// `db_timeout`, in nanoseconds, for the whole script.
+    time_max: Option<u64>,
+    started: Instant,
+    has_run: bool,
+    /// Those of the last statement that changed rows.
+    counts: Executed,
+}
+
+impl Load<'_> {
+    /// Returns the error of the statement that failed, if one did. Other failures are an `Err`.
+    async fn run(&mut self, mut reader: Box<Reader>) -> Result<Option<Error>> {
+        loop {
+            let texts;
+            (reader, texts) =
+                executor::unblock(move || reader.read().map(|it| (reader, it))).await?;
+            let Some(texts) = texts else {
+                break;
+            };
+            for text in texts {
+                match self.execute(text).await? {
+                    Some(error) if is_environmental(&error) => return Err(error),
+                    Some(error) if reader.ends_abruptly && self.is_truncation(&error).await? => {
+                        return Err(truncated());
+                    }
+                    Some(error) => return Ok(Some(error)),
+                    None => {}
+                }
+            }
+        }
+        match self.roll_back().await? {
+            true => Err(truncated()),
+            false => Ok(None),
+        }
+    }
+
+    /// Whether the last statement, which has no semicolon, failed because the rest is missing.
+    async fn is_truncation(&mut self, error: &Error) -> Result<bool> {
+        let message = error.to_string();
+        let is_unfinished =
+            ["incomplete input", "unrecognized token"].map(|it| message.starts_with(it));
+        Ok(self.roll_back().await? || is_unfinished.contains(&true))
+    }
+
+    /// Returns whether a transaction was open.
+    async fn roll_back(&mut self) -> Result<bool> {
+        self.time_max = None;
+        match self.execute(text("ROLLBACK".into(), Vec::new())).await? {
+            Some(error) if is_environmental(&error) => Err(error),
+            error => Ok(error.is_none()),
+        }
+    }
+
+    async fn execute(&mut self, text: BatchStatement) -> Result<Option<Error>> {
+        let elapsed = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        let batch = Batch {
+            keeps_transaction: true,
+            meter: Some(Arc::new(RequestMemory::default())),
+            time_max: self
+                .time_max
+                .map(|time| time.saturating_sub(elapsed).max(1)),
+            ..Batch::new([text].into(), BatchUse::Execute)
+        };
+        let reply = self.session.ask(Request::Sql(Work::Batch(batch))).await?;
+        self.has_run = true;
+        let Reply::Batch { mut answers, .. } = reply else {
+            unreachable!("a batch has the reply {reply:?}");
+        };
+        match answers.pop() {
+            Some((BatchAnswer::Failed(error), _)) => return Ok(Some(error)),
+            Some((BatchAnswer::Executed(counts), _)) if counts != Executed::default() => {
+                self.counts = counts;
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+}
+
+/// Whether the cause of an error is the node or the user's permissions rather than the statement.
+fn is_environmental(error: &Error) -> bool {
+    let of_statements = [
+        ffi::SQLITE_ERROR,
+        ffi::SQLITE_CONSTRAINT,
+        ffi::SQLITE_MISMATCH,
+        ffi::SQLITE_RANGE,
+        ffi::SQLITE_TOOBIG,
+    ];
+    !of_statements.contains(&(error.code() & 0xff))
+}
+
+fn truncated() -> Error {
+    bad_request(
+        "the script ends within a statement or a transaction, as if it were truncated; that \
+         transaction was rolled back",
+    )
+}
+
+fn text(sql: String, parameters: Vec<Value>) -> BatchStatement {
+    BatchStatement {
+        // With a NUL at its end, SQLite does not copy the rest of the text for each statement.
+        sql: (sql + "\0").into(),
+        parameters,
+        named: Vec::new(),
+    }
+}
+
+/// Turns the file into texts to execute. It blocks.
+struct Reader {
+    script: ScriptFile<BufReader<File>>,
+    file_bytes: u64,
+    loader: DumpLoader,
+    /// For a statement that is longer than a chunk.
+    memory: Reservation,
+    is_statement_complete: bool,
+    /// Whether the last read was at the end of the file, where only an unterminated statement
+    /// can be left.
+    ends_abruptly: bool,
+}
+
+impl Reader {
+    fn open(file: &ScratchFile) -> Result<Box<Self>> {
+        const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+        let mut input = file.reopen()?;
+        if file.read(0, BYTE_ORDER_MARK.len())? == BYTE_ORDER_MARK {
+            input
+                .read_exact(&mut [0; BYTE_ORDER_MARK.len()])
+                .map_err(|error| unreadable(&error))?;
+        }
+        Ok(Box::new(Self {
+            script: ScriptFile::new(
+                BufReader::with_capacity(CHUNK_BYTES, input),
+                STATEMENT_BYTES_MAX,
+            ),
+            file_bytes: file.bytes(),
+            loader: DumpLoader::default(),
+            memory: Reservation::default(),
+            is_statement_complete: false,
+            ends_abruptly: false,
+        }))
+    }
+
+    /// The statements that the next chunk completes, joined into few texts. `None` at the end.
+    fn read(&mut self) -> Result<Option<Vec<BatchStatement>>> {
+        if self.is_statement_complete {
+            self.memory = Reservation::default();
+        }
+        // Once as it is read, and once as it is executed.
+        self.memory.grow(2 * CHUNK_BYTES)?;
+        let position = self.script.input().get_ref().stream_position();
+        self.ends_abruptly = position.map_err(|error| unreadable(&error))? == self.file_bytes;
+        let Some(pieces) = self
+            .script
+            .next_pieces()
+            .map_err(|error| unreadable(&error))?
+        else {
+            return Ok(None);
+        };
+        self.is_statement_complete = !pieces.is_empty();
+        let (mut texts, mut joined) = (Vec::new(), String::new());
+        for piece in pieces {
+            let statement = match piece {
+                Piece::Statement(statement) => statement,
+                Piece::Command(line) => {
+                    return Err(bad_request(format!(
+                        "{:.80} is a shell command, not SQL",
+                        line.trim()
+                    )));
+                }
+            };
+            let sql = statement.sql().ok_or_else(|| {
+                let line = statement.line;
+                bad_request(format!(
+                    "the body is neither a SQLite file nor SQL in UTF-8 (line {line})"
+                ))
+            })?;
+            match self.loader.next(&sql) {
+                Step::Skip => {}
+                Step::Run(sql, parameters) if parameters.is_empty() && sql.len() < CHUNK_BYTES => {
+                    joined.push_str(&sql);
+                }
+                Step::Run(sql, parameters) => {
+                    texts.push(text(std::mem::take(&mut joined), Vec::new()));
+                    texts.push(text(sql.into_owned(), parameters));
+                }
+                Step::Commit(tables) => {
+                    joined.extend(tables.iter().map(|table| table.adoption() + ";"));
+                    joined.push_str(&sql);
+                }
+            }
+        }
+        texts.push(text(joined, Vec::new()));
+        texts.retain(|text| &*text.sql != "\0");
+        Ok(Some(texts))
+    }
+}
+
+fn unreadable(error: &io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::FileTooLarge => bad_request(error.to_string()),
+        _ => super::scratch::file_error(error),
+    }
+}

@@ -1,0 +1,228 @@
+//! Requests that another thread may interrupt while this one waits for their answers.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringlite_replica::rows::{RowBatch, Value};
+
+use super::interrupter::Interrupter;
+use super::{Client, ClientError, ClientOptions, DATABASE_ID};
+use crate::tls::BlockingStream;
+use crate::wire::{self, Response};
+
+/// How long a silent server is waited for before it is asked whether it is there, and how long it
+/// may take to say so: longer than anything holds up its core.
+const LOOK_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Who lets a server be silent for less wants an answer by then, whatever goes on.
+const PATIENT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
+/// How a query has ended.
+pub(crate) enum QueryEnd<T> {
+    /// The query has come to its end, with this.
+    Whole(T),
+    /// There were more rows than were to be taken, and the rest was called off.
+    TooLarge,
+    /// An INTERRUPT of another thread has ended the query, and this is its answer.
+    Interrupted,
+}
+
+impl Client {
+    /// While the server is silent, `is_lost` is asked every `slice` whether to give it up before
+    /// [`ClientOptions::request_timeout`](super::ClientOptions::request_timeout) has passed.
+    pub(crate) fn set_patience(
+        &mut self,
+        slice: Duration,
+        is_lost: impl FnMut() -> bool + Send + 'static,
+    ) -> Result<(), ClientError> {
+        let server_timeout = self.options.request_timeout;
+        match &mut self.connection {
+            Some(connection) => connection.set_patience(server_timeout, slice, Box::new(is_lost)),
+            None => Ok(()),
+        }
+    }
+
+    /// From now on `sent` is called whenever a request was sent as a whole. Before that an
+    /// INTERRUPT of another handle could overtake it, or come into the middle of it.
+    pub(crate) fn on_sent(&mut self, sent: impl FnMut() + Send + 'static) {
+        if let Some(connection) = &mut self.connection {
+            connection.on_sent(Some(Box::new(sent)));
+        }
+    }
+
+    /// Another handle on the connection, to send an INTERRUPT while this one waits.
+    pub(crate) fn second_handle(&self) -> Option<BlockingStream> {
+        self.connection.as_ref()?.second_handle().ok()
+    }
+
+    /// Takes the answer to an INTERRUPT that another thread has sent while a request was under way
+    /// which has its own answer.
+    pub(crate) fn finish_interrupt(&mut self) -> Result<(), ClientError> {
+        match self.receive()? {
+            Response::Empty => Ok(()),
+            other => Err(self.unexpected("EMPTY", &other)),
+        }
+    }
+
+    /// Waits for answers as long as the server is there. While it is silent, it is asked again and
+    /// again on another connection.
+    pub(super) fn wait_while_alive(&mut self) -> Result<(), ClientError> {
+        let options = self.look_options();
+        let (look_time, tls) = (options.request_timeout, self.tls.clone());
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
+        let address = connection.address().to_owned();
+        let is_lost = move || {
+            let asked = Client::dial_to(&address, options.clone(), tls.clone());
+            asked.and_then(|mut client| client.leader()).is_err()
+        };
+        connection.set_patience(Duration::MAX, look_time, Box::new(is_lost))
+    }
+
+    /// The timeouts of a connection on which a silent server is asked.
+    fn look_options(&self) -> ClientOptions {
+        ClientOptions {
+            connect_timeout: self.options.connect_timeout.min(LOOK_TIME_MAX),
+            request_timeout: self.options.request_timeout.min(LOOK_TIME_MAX),
+            ..self.options.clone()
+        }
+    }
+
+    /// From now on a server may be silent for as long as its status tells of long work in this
+    /// database: that is what is waited for, or what holds it up.
+    pub(super) fn wait_for_long_work(&mut self, database: &str) {
+        let (options, tls) = (self.look_options(), self.tls.clone());
+        let is_patient = self.options.request_timeout >= PATIENT_TIMEOUT_MIN;
+        let Some(connection) = self.connection.as_mut().filter(|_| is_patient) else {
+            return;
+        };
+        let (address, database) = (connection.address().to_owned(), database.to_owned());
+        connection.set_at_work(Box::new(move || {
+            let asked = Client::dial_to(&address, options.clone(), tls.clone());
+            asked
+                .and_then(|mut client| client.status())
+                .is_ok_and(|status| {
+                    let mut work = status["long_work"].as_array().into_iter().flatten();
+                    work.any(|work| work["database"] == *database)
+                })
+        }));
+    }
+
+    /// From now on each answer has to come within its time again.
+    pub(super) fn wait_no_longer(&mut self) -> Result<(), ClientError> {
+        match &mut self.connection {
+            Some(connection) => connection.end_patience(self.options.request_timeout),
+            None => Ok(()),
+        }
+    }
+
+    /// [`Client::query_each`], which `interrupter` can end from another thread.
+    /// It then fails with SQLite's code for that.
+    #[doc(hidden)]
+    pub fn query_each_until(
+        &mut self,
+        interrupter: &Arc<Interrupter>,
+        sql: &str,
+        parameters: &[Value],
+        each: impl FnMut(RowBatch) -> ControlFlow<()>,
+    ) -> Result<(), ClientError> {
+        self.until(interrupter, |client| {
+            let database = u64::from(DATABASE_ID);
+            let first = client.exchange_with(parameters, |out| {
+                wire::encode_query_sql(out, database, sql, parameters)
+            })?;
+            client.each_batch(first, each)
+        })
+    }
+
+    /// [`Client::execute`] without parameters, which `interrupter` can end in the same way.
+    #[doc(hidden)]
+    pub fn execute_until(
+        &mut self,
+        interrupter: &Arc<Interrupter>,
+        sql: &str,
+    ) -> Result<(), ClientError> {
+        self.until(interrupter, |client| {
+            client.execute(sql, &[]).map(|_| QueryEnd::Whole(()))
+        })
+    }
+
+    fn until(
+        &mut self,
+        interrupter: &Arc<Interrupter>,
+        ask: impl FnOnce(&mut Self) -> Result<QueryEnd<()>, ClientError>,
+    ) -> Result<(), ClientError> {
+        self.wait_while_alive()?;
+        let begins = Arc::clone(interrupter);
+        self.on_sent(move || begins.begin());
+        interrupter.connected(self.second_handle());
+        let ended = ask(self);
+        let is_interrupted = interrupter.end();
+        interrupter.connected(None);
+        match ended {
+            Ok(QueryEnd::Interrupted) => Err(ClientError::Failure {
+                code: rusqlite::ffi::SQLITE_INTERRUPT as u64,
+                message: "interrupted".into(),
+            }),
+            ended => {
+                if is_interrupted {
+                    // If this fails, the connection is lost, which the next request finds out.
+                    let _ = self.finish_interrupt();
+                }
+                ended.map(|_| ())
+            }
+        }
+    }
+
+    /// [`Client::query`], of at most about `bytes_max` bytes of values.
+    pub(crate) fn query_within(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        bytes_max: usize,
+    ) -> Result<QueryEnd<RowBatch>, ClientError> {
+        let mut response = self.exchange_with(parameters, |out| {
+            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
+        })?;
+        let mut whole: Option<RowBatch> = None;
+        let mut bytes = 0;
+        loop {
+            let batch = match response {
+                Response::Rows(batch) => batch,
+                Response::Empty => return Ok(QueryEnd::Interrupted),
+                other => return Err(self.unexpected("ROWS", &other)),
+            };
+            let is_complete = batch.complete;
+            bytes += batch.rows.iter().flatten().map(value_bytes).sum::<usize>();
+            match &mut whole {
+                Some(whole) => whole.rows.extend(batch.rows),
+                None => whole = Some(batch),
+            }
+            if is_complete {
+                break;
+            }
+            if bytes > bytes_max {
+                self.interrupt()?;
+                return Ok(QueryEnd::TooLarge);
+            }
+            response = self.receive_success()?;
+        }
+        Ok(match whole {
+            Some(batch) if bytes <= bytes_max => QueryEnd::Whole(RowBatch {
+                complete: true,
+                ..batch
+            }),
+            _ => QueryEnd::TooLarge,
+        })
+    }
+}
+
+fn value_bytes(value: &Value) -> usize {
+    match value {
+        Value::Text(text) => text.len(),
+        Value::Blob(bytes) => bytes.len(),
+        Value::Null | Value::Integer(_) | Value::Real(_) => 8,
+    }
+}

@@ -1,0 +1,207 @@
+//! The client's record of a session's settings, from which they are restored on a new connection.
+//!
+//! It is derived from the SQL text, so that it works with leaders of every release.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use ringlite_replica::rows::Value;
+use ringlite_syntax::tokens::{tokens, unquoted};
+
+use crate::sql::settings::{Setting, Settings};
+
+/// The settings of a session, shared by the threads that use it.
+#[derive(Debug, Default)]
+pub struct RecordedSettings {
+    /// Spares the lock in sessions that have none.
+    has_any: AtomicBool,
+    settings: Mutex<Settings>,
+}
+
+/// A query that finds out which PRAGMAs of a failed script have taken effect.
+pub struct Probe {
+    pub sql: String,
+    candidates: Vec<Setting>,
+}
+
+impl RecordedSettings {
+    pub fn new(settings: Settings) -> Self {
+        Self {
+            has_any: AtomicBool::new(settings != Settings::NONE),
+            settings: Mutex::new(settings),
+        }
+    }
+
+    /// Changes the settings, and returns the previous ones.
+    fn change(&self, change: impl FnOnce(&mut Settings)) -> Settings {
+        let mut settings = self.settings.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = *settings;
+        change(&mut settings);
+        let has_any = *settings != Settings::NONE;
+        self.has_any.store(has_any, Ordering::Release);
+        previous
+    }
+
+    pub fn get(&self) -> Settings {
+        match self.has_any.load(Ordering::Acquire) {
+            true => self.change(|_| ()),
+            false => Settings::NONE,
+        }
+    }
+
+    /// The settings for the next transaction, which uses up the transient ones.
+    pub fn for_transaction(&self) -> Settings {
+        match self.has_any.load(Ordering::Acquire) {
+            true => self.change(Settings::forget_transient),
+            false => Settings::NONE,
+        }
+    }
+
+    /// All of these statements have succeeded.
+    pub fn note_success(&self, sql: &str) {
+        if !mentions_pragma(sql) {
+            self.for_transaction();
+            return;
+        }
+        self.change(|settings| {
+            for statement in statements(sql) {
+                match statement {
+                    Parsed::Setting(setting) => settings.set(setting),
+                    Parsed::OtherPragma => {}
+                    Parsed::Other => settings.forget_transient(),
+                }
+            }
+        });
+    }
+
+    /// One of these statements has failed, and the session continues. If there is a probe, its row
+    /// goes to [`RecordedSettings::note_probed`].
+    pub fn note_failure(&self, sql: &str) -> Option<Probe> {
+        let known = self.for_transaction();
+        if !mentions_pragma(sql) {
+            return None;
+        }
+        let (mut candidates, mut is_leading) = (Vec::new(), true);
+        for statement in statements(sql) {
+            is_leading &= statement != Parsed::Other;
+            // The probe cannot distinguish a default from the same value chosen by the session.
+            if let Parsed::Setting(setting) = statement
+                && (is_leading || known.has(setting) || !setting.is_initial(true))
+                && !setting.is_transient()
+                && !candidates.contains(&setting)
+                && candidates.len() < CANDIDATES_MAX
+            {
+                candidates.push(setting);
+            }
+        }
+        let tests: Vec<_> = candidates.iter().map(|setting| setting.test()).collect();
+        (!tests.is_empty()).then(|| Probe {
+            sql: format!("SELECT {}", tests.join(", ")),
+            candidates,
+        })
+    }
+
+    pub fn note_probed(&self, probe: &Probe, rows: &[Vec<Value>]) {
+        let results = probe.candidates.iter().zip(rows.iter().flatten());
+        let in_effect = results.filter(|(_, result)| **result == Value::Integer(1));
+        self.change(|settings| in_effect.for_each(|(setting, _)| settings.set(*setting)));
+    }
+}
+
+/// Bounds the columns of a probe.
+const CANDIDATES_MAX: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Parsed {
+    Setting(Setting),
+    OtherPragma,
+    Other,
+}
+
+fn mentions_pragma(sql: &str) -> bool {
+    let sql = sql.as_bytes();
+    memchr::memchr2_iter(b'g', b'G', sql).any(|at| {
+        let word = at.checked_sub(3).and_then(|start| sql.get(start..at + 3));
+        word.is_some_and(|word| word.eq_ignore_ascii_case(b"pragma"))
+    })
+}
+
+/// The statements of a script. The body of a trigger counts as several, none of them a PRAGMA.
+fn statements(sql: &str) -> impl Iterator<Item = Parsed> {
+    /// The longest assignment is `PRAGMA schema . name = = - value`.
+    const TOKENS_MAX: usize = 8;
+    let mut tokens = tokens(sql);
+    std::iter::from_fn(move || {
+        let mut start = vec![tokens.find(|token| *token != ";")?];
+        for token in tokens.by_ref().take_while(|token| *token != ";") {
+            if start.len() < TOKENS_MAX {
+                start.push(token);
+            }
+        }
+        Some(match start.split_first() {
+            Some((first, rest)) if first.eq_ignore_ascii_case("pragma") => {
+                assignment(rest).map_or(Parsed::OtherPragma, Parsed::Setting)
+            }
+            _ => Parsed::Other,
+        })
+    })
+}
+
+fn assignment(tokens: &[&str]) -> Option<Setting> {
+    let (schema, tokens) = match tokens {
+        [schema, ".", rest @ ..] => (Some(unquoted(schema)), rest),
+        _ => (None, tokens),
+    };
+    let ([name, "=", "=", value @ ..] | [name, "=" | "(", value @ ..]) = tokens else {
+        return None;
+    };
+    let value = match value {
+        ["-", number, ..] => format!("-{number}"),
+        ["+", value, ..] | [value, ..] => unquoted(value),
+        [] => return None,
+    };
+    Setting::parse(schema.as_deref(), &unquoted(name), &value)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const BLANK: &str = "( |\n|/\\*;\\*/|--;\n){1,2}";
+    const NAME: &str = "(main\\.)?(foreign_keys|\"RECURSIVE_triggers\"|\\[query_only\\])";
+    const VALUE: &str = "on|OFF|'yes'|\"true\"|0|1|-1|\\+1|0x1|maybe";
+
+    proptest! {
+        #[test]
+        fn the_record_matches_sqlite(
+            pragmas in prop::collection::vec((BLANK, NAME, 0..3, VALUE), 1..5)
+        ) {
+            let text = |(blank, name, form, value): &(String, String, i32, String)| match form {
+                0 => format!("{blank}PRAGMA{blank}{name}={value};"),
+                1 => format!("pragma {name}{blank}== {value};;"),
+                _ => format!("Pragma {name}({value}){blank};"),
+            };
+            let script: String = pragmas.iter().map(text).collect();
+            let connection = rusqlite::Connection::open_in_memory().unwrap();
+            connection.execute_batch(&script).unwrap();
+            let recorded = RecordedSettings::default();
+            recorded.note_success(&format!("{script} SELECT 'x; PRAGMA count_changes = 1'"));
+            let is_setting = |parsed| matches!(parsed, Parsed::Setting(_));
+            prop_assert!(statements(&script).all(is_setting));
+            for setting in recorded.get().iter() {
+                let sql = format!("SELECT {}", setting.test());
+                let holds: bool = connection.query_row(&sql, [], |row| row.get(0)).unwrap();
+                prop_assert!(holds, "{sql}");
+            }
+        }
+
+        #[test]
+        fn any_text_is_accepted(text in "(pragma|[ ;=(.'\"\\[ä+-]|query_only|1){0,12}") {
+            let recorded = RecordedSettings::default();
+            recorded.note_success(&text);
+            recorded.note_failure(&text);
+        }
+    }
+}

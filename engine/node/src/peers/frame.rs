@@ -1,0 +1,488 @@
+//! What is said on the connection of a snapshot: frames with a length, a type and a checksum.
+//!
+//! ```text
+//! leader                                  member
+//!   Offer: what it consists of     ->
+//!                                  <-     Resume: from where on     (or Done, or Refused)
+//!   Chunk, Chunk, FileEnd, ...     ->
+//!                                  <-     Received, Received, ...
+//!   End: the targets               ->
+//!                                  <-     Done                      (or Refused)
+//! ```
+//!
+//! If both nodes understand format level 5, the member responds with Compare instead of Resume and
+//! sends Hashes ahead of the transfer. The leader then sends a Delta in place of each Chunk.
+//!
+//! ```text
+//! a node with damaged pages                any other
+//!   AskPages                       ->
+//!                                  <-     Pages                     (or Refused)
+//! ```
+
+pub mod delta;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use delta::{BlockHash, Delta};
+use futures_lite::{AsyncRead, AsyncReadExt as _};
+use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
+use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
+use ringlite_vfs::{PageNumber, PageSize, validate_database_name};
+
+use crate::storage::Position;
+
+const VERSION: u16 = 1;
+/// Where frames have a word for a shard. The hello of their connection names it for all of them.
+const SHARD: u32 = 0;
+const HEADER_BYTES: usize = 16;
+/// A head of some hundred thousand databases; everything else is far shorter.
+const BODY_BYTES_MAX: usize = 16 << 20;
+/// Of one chunk. Each is read, checked and written in one piece, the core being busy with one for
+/// some ten microseconds.
+pub(crate) const CHUNK_BYTES_MAX: usize = 128 << 10;
+/// Of the words of a refusal.
+const REASON_BYTES_MAX: usize = 1 << 10;
+
+/// One frame. Files are named by their place in the list of the head.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Frame {
+    /// What the snapshot consists of.
+    Offer(SnapshotHead),
+    /// The next bytes of a file.
+    Chunk {
+        /// Which file.
+        file: u32,
+        offset: u64,
+        bytes: Bytes,
+    },
+    /// A file is `bytes` long.
+    FileEnd {
+        /// Which file.
+        file: u32,
+        bytes: u64,
+    },
+    /// Its database was dropped meanwhile, so that there will be no file.
+    FileGone {
+        /// Which file.
+        file: u32,
+    },
+    /// All files were sent.
+    End {
+        /// The targets of the databases, now that their files have been read, in order.
+        targets: Vec<LogIndex>,
+    },
+    /// From where on the member wants the files.
+    Resume(Position),
+    /// So many bytes of files have arrived on this connection, counted after expansion.
+    Received { bytes: u64 },
+    /// The member has installed it, or needs it no longer.
+    Done,
+    /// The member cannot take it, or has no pages to give.
+    Refused { reason: String },
+    /// A question: how are these pages of a database, at `index_min` or later?
+    AskPages {
+        database: DatabaseId,
+        index_min: LogIndex,
+        numbers: Vec<PageNumber>,
+    },
+    /// The answer: the pages are like this at the index `applied`.
+    Pages {
+        applied: LogIndex,
+        page_size: PageSize,
+        pages: Vec<(PageNumber, Bytes)>,
+    },
+    /// As [`Frame::Resume`], and the member will send hashes.
+    Compare(Position),
+    /// The hashes of consecutive blocks of the member's own file.
+    Hashes {
+        at: Position,
+        /// No more hashes of this file follow.
+        is_last: bool,
+        hashes: Vec<BlockHash>,
+    },
+    /// The next bytes of a file, for a member that sends hashes.
+    Delta(Delta),
+}
+
+/// Why bytes are no frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FrameError {
+    #[error("a frame is not as long as it says, or longer than any may be")]
+    Length,
+    #[error("the checksum of a frame is wrong")]
+    Checksum,
+    #[error("the version or the type of a frame is unknown")]
+    Unknown,
+    #[error("a frame says what none may say")]
+    Content,
+}
+
+impl From<FrameError> for std::io::Error {
+    fn from(error: FrameError) -> Self {
+        Self::new(std::io::ErrorKind::InvalidData, error)
+    }
+}
+
+impl Frame {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = begin(self.type_byte());
+        match self {
+            Frame::Offer(head) => put_head(&mut out, head),
+            Frame::Chunk {
+                file,
+                offset,
+                bytes,
+            } => {
+                out.put_u32_le(*file);
+                out.put_u64_le(*offset);
+                out.put_slice(bytes);
+            }
+            Frame::FileEnd { file, bytes } => {
+                out.put_u32_le(*file);
+                out.put_u64_le(*bytes);
+            }
+            Frame::FileGone { file } => out.put_u32_le(*file),
+            Frame::End { targets } => {
+                for target in targets {
+                    out.put_u64_le(target.0);
+                }
+            }
+            Frame::Resume(at) | Frame::Compare(at) => put_position(&mut out, *at),
+            Frame::Hashes {
+                at,
+                is_last,
+                hashes,
+            } => put_hashes(&mut out, *at, *is_last, hashes),
+            Frame::Delta(delta) => put_delta(&mut out, delta),
+            Frame::Received { bytes } => out.put_u64_le(*bytes),
+            Frame::Done => {}
+            Frame::Refused { reason } => {
+                let end = reason.floor_char_boundary(REASON_BYTES_MAX);
+                out.put_slice(&reason.as_bytes()[..end]);
+            }
+            Frame::AskPages {
+                database,
+                index_min,
+                numbers,
+            } => {
+                out.put_u64_le(database.0.0);
+                out.put_u64_le(index_min.0);
+                for number in numbers {
+                    out.put_u32_le(number.0);
+                }
+            }
+            Frame::Pages {
+                applied,
+                page_size,
+                pages,
+            } => put_pages(&mut out, *applied, *page_size, pages),
+        }
+        finish(&mut out);
+        out
+    }
+
+    fn type_byte(&self) -> u8 {
+        match self {
+            Frame::Offer(_) => 1,
+            Frame::Chunk { .. } => 2,
+            Frame::FileEnd { .. } => 3,
+            Frame::FileGone { .. } => 4,
+            Frame::End { .. } => 5,
+            Frame::Resume(_) => 6,
+            Frame::Received { .. } => 7,
+            Frame::Done => 8,
+            Frame::Refused { .. } => 9,
+            Frame::AskPages { .. } => 10,
+            Frame::Pages { .. } => 11,
+            Frame::Compare(_) => 12,
+            Frame::Hashes { .. } => 13,
+            Frame::Delta(_) => 14,
+        }
+    }
+
+    fn decode(header: &[u8; HEADER_BYTES], body: Bytes) -> Result<Frame, FrameError> {
+        let mut fixed = &header[4..];
+        let crc = fixed.get_u32_le();
+        if crc != checksum(&header[8..], &body) {
+            return Err(FrameError::Checksum);
+        }
+        if fixed.get_u16_le() != VERSION {
+            return Err(FrameError::Unknown);
+        }
+        let type_byte = fixed.get_u8();
+        if fixed.get_u8() != 0 || fixed.get_u32_le() != SHARD {
+            return Err(FrameError::Content);
+        }
+        decode_body(type_byte, body).unwrap_or(Err(FrameError::Content))
+    }
+
+    /// Reads a frame that `bytes` consist of.
+    ///
+    /// # Errors
+    /// They are none.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Frame, FrameError> {
+        let (header, body) = bytes.split_first_chunk().ok_or(FrameError::Length)?;
+        if (&header[..4]).get_u32_le() as usize != body.len() {
+            return Err(FrameError::Length);
+        }
+        Frame::decode(header, Bytes::copy_from_slice(body))
+    }
+
+    /// Reads the next frame.
+    pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Frame> {
+        let mut header = [0; HEADER_BYTES];
+        stream.read_exact(&mut header).await?;
+        let body_bytes = (&header[..4]).get_u32_le() as usize;
+        if body_bytes > BODY_BYTES_MAX {
+            return Err(FrameError::Length.into());
+        }
+        let mut body = vec![0; body_bytes];
+        stream.read_exact(&mut body).await?;
+        Ok(Frame::decode(&header, body.into())?)
+    }
+}
+
+fn begin(type_byte: u8) -> Vec<u8> {
+    let mut out = Vec::new();
+    out.put_u64_le(0); // length and checksum, once they are known
+    out.put_u16_le(VERSION);
+    out.put_u8(type_byte);
+    out.put_u8(0);
+    out.put_u32_le(SHARD);
+    out
+}
+
+fn finish(out: &mut [u8]) {
+    let body_bytes = (out.len() - HEADER_BYTES) as u32;
+    out[..4].copy_from_slice(&body_bytes.to_le_bytes());
+    let crc = checksum(&out[8..HEADER_BYTES], &out[HEADER_BYTES..]);
+    out[4..8].copy_from_slice(&crc.to_le_bytes());
+}
+
+fn checksum(header: &[u8], body: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(header);
+    hasher.update(body);
+    hasher.finalize()
+}
+
+/// `None`: it is too short.
+fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameError>> {
+    let frame = match type_byte {
+        1 => Frame::Offer(take_head(&mut body)?),
+        2 => Frame::Chunk {
+            file: body.try_get_u32_le().ok()?,
+            offset: body.try_get_u64_le().ok()?,
+            bytes: body.split_off(0),
+        },
+        3 => Frame::FileEnd {
+            file: body.try_get_u32_le().ok()?,
+            bytes: body.try_get_u64_le().ok()?,
+        },
+        4 => Frame::FileGone {
+            file: body.try_get_u32_le().ok()?,
+        },
+        5 => {
+            let mut targets = Vec::with_capacity(body.len() / 8);
+            while !body.is_empty() {
+                targets.push(LogIndex(body.try_get_u64_le().ok()?));
+            }
+            Frame::End { targets }
+        }
+        6 => Frame::Resume(take_position(&mut body)?),
+        7 => Frame::Received {
+            bytes: body.try_get_u64_le().ok()?,
+        },
+        8 => Frame::Done,
+        9 => {
+            let reason = body.split_off(0);
+            Frame::Refused {
+                reason: String::from_utf8_lossy(&reason).into_owned(),
+            }
+        }
+        10 => {
+            let database = DatabaseId(LogIndex(body.try_get_u64_le().ok()?));
+            let index_min = LogIndex(body.try_get_u64_le().ok()?);
+            let mut numbers = Vec::with_capacity(body.len() / 4);
+            while !body.is_empty() {
+                numbers.push(PageNumber(body.try_get_u32_le().ok()?));
+            }
+            Frame::AskPages {
+                database,
+                index_min,
+                numbers,
+            }
+        }
+        11 => take_pages(&mut body)?,
+        12 => Frame::Compare(take_position(&mut body)?),
+        13 => take_hashes(&mut body)?,
+        14 => Frame::Delta(take_delta(&mut body)?),
+        _ => return Some(Err(FrameError::Unknown)),
+    };
+    body.is_empty().then_some(Ok(frame))
+}
+
+fn put_pages(out: &mut Vec<u8>, applied: LogIndex, size: PageSize, pages: &[(PageNumber, Bytes)]) {
+    out.put_u64_le(applied.0);
+    out.put_u32_le(size.bytes());
+    for (number, page) in pages {
+        out.put_u32_le(number.0);
+        out.put_slice(page);
+    }
+}
+
+fn take_pages(body: &mut Bytes) -> Option<Frame> {
+    let applied = LogIndex(body.try_get_u64_le().ok()?);
+    let page_size = PageSize::new(body.try_get_u32_le().ok()?).ok()?;
+    let mut pages = Vec::new();
+    while !body.is_empty() {
+        let number = PageNumber(body.try_get_u32_le().ok()?);
+        pages.push((number, take(body, page_size.as_usize())?));
+    }
+    Some(Frame::Pages {
+        applied,
+        page_size,
+        pages,
+    })
+}
+
+fn put_position(out: &mut Vec<u8>, at: Position) {
+    out.put_u32_le(at.file);
+    out.put_u64_le(at.offset);
+}
+
+/// Rejects an offset that no file can have, so that adding to one cannot overflow.
+fn take_position(body: &mut Bytes) -> Option<Position> {
+    let file = body.try_get_u32_le().ok()?;
+    let offset = u64::try_from(body.try_get_i64_le().ok()?).ok()?;
+    Some(Position { file, offset })
+}
+
+fn take_flag(body: &mut Bytes) -> Option<bool> {
+    let flag = body.try_get_u8().ok()?;
+    (flag <= 1).then_some(flag == 1)
+}
+
+fn put_hashes(out: &mut Vec<u8>, at: Position, is_last: bool, hashes: &[BlockHash]) {
+    put_position(out, at);
+    out.put_u8(is_last.into());
+    out.put_slice(hashes.as_flattened());
+}
+
+fn take_hashes(body: &mut Bytes) -> Option<Frame> {
+    let (at, is_last) = (take_position(body)?, take_flag(body)?);
+    let rest = body.split_off(0);
+    let (hashes, partial) = rest.as_chunks();
+    let is_valid = partial.is_empty()
+        && hashes.len() <= delta::REUSED_BLOCKS_MAX
+        && (is_last || !hashes.is_empty());
+    is_valid.then(|| Frame::Hashes {
+        at,
+        is_last,
+        hashes: hashes.to_vec(),
+    })
+}
+
+fn put_delta(out: &mut Vec<u8>, delta: &Delta) {
+    put_position(out, delta.at);
+    out.put_u32_le(delta.bytes);
+    out.put_u32_le(delta.reused);
+    out.put_u8(delta.is_compressed.into());
+    out.put_slice(&delta.literals);
+}
+
+fn take_delta(body: &mut Bytes) -> Option<Delta> {
+    let delta = Delta {
+        at: take_position(body)?,
+        bytes: body.try_get_u32_le().ok()?,
+        reused: body.try_get_u32_le().ok()?,
+        is_compressed: take_flag(body)?,
+        literals: body.split_off(0),
+    };
+    let is_valid = (1..=CHUNK_BYTES_MAX).contains(&(delta.bytes as usize));
+    is_valid.then_some(delta)
+}
+
+/// Writes a head, which is also what a member keeps beside the files.
+pub(crate) fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
+    let configuration = head.configuration.encode();
+    out.put_u64_le(head.id.term.0);
+    out.put_u64_le(head.id.serial);
+    out.put_u64_le(head.base.index.0);
+    out.put_u64_le(head.base.term.0);
+    out.put_u32_le(configuration.len() as u32);
+    out.put_u32_le(head.databases.len() as u32);
+    out.put_slice(&configuration);
+    for database in &head.databases {
+        out.put_u64_le(database.id.0.0);
+        out.put_u64_le(database.applied.0);
+        out.put_u64_le(database.target.0);
+        out.put_u32_le(database.page_size.bytes());
+        out.put_u16_le(database.name.len() as u16);
+        out.put_u16_le(0);
+        out.put_slice(database.name.as_bytes());
+    }
+}
+
+/// Reads a head; `None` if it is none. What it names can be installed: the names are those of files
+/// that a database may have, and none is there twice.
+pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
+    let id = SnapshotId {
+        term: Term(body.try_get_u64_le().ok()?),
+        serial: body.try_get_u64_le().ok()?,
+    };
+    let base = EntryId {
+        index: LogIndex(body.try_get_u64_le().ok()?),
+        term: Term(body.try_get_u64_le().ok()?),
+    };
+    let configuration_bytes = body.try_get_u32_le().ok()? as usize;
+    let count = body.try_get_u32_le().ok()?;
+    let configuration = take(body, configuration_bytes)?;
+    let configuration = Configuration::decode(configuration).ok()?;
+    let mut databases = Vec::new();
+    for _ in 0..count {
+        databases.push(take_database(body)?);
+    }
+    let mut names: Vec<&str> = databases.iter().map(|file| file.name.as_str()).collect();
+    names.sort_unstable();
+    let is_sound = id.term >= base.term
+        && base.index > LogIndex::ZERO
+        && base.term > Term(0)
+        && [id.term, base.term].iter().all(|term| *term <= Term::MAX)
+        && base.index <= LogIndex::MAX
+        && !configuration.members().is_empty()
+        && names.windows(2).all(|pair| pair[0] != pair[1])
+        && databases.windows(2).all(|pair| pair[0].id < pair[1].id);
+    is_sound.then_some(SnapshotHead {
+        id,
+        base,
+        configuration,
+        databases,
+    })
+}
+
+fn take_database(body: &mut Bytes) -> Option<DatabaseFile> {
+    let id = DatabaseId(LogIndex(body.try_get_u64_le().ok()?));
+    let applied = LogIndex(body.try_get_u64_le().ok()?);
+    let target = LogIndex(body.try_get_u64_le().ok()?);
+    let page_size = PageSize::new(body.try_get_u32_le().ok()?).ok()?;
+    let name_bytes = body.try_get_u16_le().ok()?;
+    let zero = body.try_get_u16_le().ok()?;
+    let name = take(body, usize::from(name_bytes))?;
+    let name = String::from_utf8(name.into()).ok()?;
+    validate_database_name(&name).ok()?;
+    let is_sound = zero == 0 && applied <= target && target <= LogIndex::MAX;
+    is_sound.then_some(DatabaseFile {
+        id,
+        name,
+        page_size,
+        applied,
+        target,
+    })
+}
+
+fn take(body: &mut Bytes, bytes: usize) -> Option<Bytes> {
+    (bytes <= body.len()).then(|| body.split_to(bytes))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,202 @@
+//! Who may connect: no more clients than the process has descriptors for, less some for the node's
+//! own databases, its other files and its links to other nodes.
+
+use std::cell::Cell;
+use std::io::Result;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use rustix::net::sockopt;
+use rustix::process::{Resource, getrlimit};
+
+use crate::machine::memory::Reservation;
+use crate::machine::requirements;
+
+/// Clients leave at least so many descriptors to the node, or three eighths of all.
+const OWN_DESCRIPTORS_MIN: usize = 96;
+/// The databases may take a quarter of all.
+const DATABASES_SHARE: usize = 4;
+/// A database has a file, and one of checksums.
+const DESCRIPTORS_PER_DATABASE: usize = 2;
+/// A connection that has not said by then who it is, is closed.
+pub(super) const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
+/// A connection of which nothing was heard for so long is asked for signs of life, and closed if it
+/// gives none.
+const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
+const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(10);
+const SIGNS_OF_LIFE_MAX: u32 = 3;
+
+/// Has the kernel close the connection if the other end's machine has gone without a word.
+pub(super) fn notice_death(stream: &impl AsFd) -> Result<()> {
+    let socket = stream.as_fd();
+    sockopt::set_tcp_keepidle(socket, SILENCE_TIME_MAX)?;
+    sockopt::set_tcp_keepintvl(socket, SIGN_OF_LIFE_EVERY)?;
+    sockopt::set_tcp_keepcnt(socket, SIGNS_OF_LIFE_MAX)?;
+    sockopt::set_socket_keepalive(socket, true)?;
+    Ok(())
+}
+
+fn descriptors_of_process() -> usize {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}
+
+/// How many databases the process has descriptors for.
+pub(crate) fn databases_max() -> usize {
+    descriptors_of_process() / DATABASES_SHARE / DESCRIPTORS_PER_DATABASE
+}
+
+/// How many connections there are, on all shards of the node, and how many there may be.
+pub struct Admission {
+    descriptors: usize,
+    clients_max: usize,
+    connections_max: usize,
+    clients: AtomicUsize,
+    connections: AtomicUsize,
+    /// Filled when a connection ends.
+    ended: flume::Sender<()>,
+    has_ended: flume::Receiver<()>,
+}
+
+/// Admits as many connections as the process's limit of descriptors allows.
+impl Default for Admission {
+    fn default() -> Self {
+        // Without io_uring a connection has a copy for each of the two things it is watched for.
+        let each = requirements::no_ring().map_or(1, |_| 3);
+        Self::of(descriptors_of_process() / each)
+    }
+}
+
+impl Admission {
+    fn of(descriptors: usize) -> Self {
+        let own = OWN_DESCRIPTORS_MIN.max(descriptors / 8 * 3);
+        // The waiting task looks at the counts itself, so that one word is enough for any number of
+        // ends.
+        let (ended, has_ended) = flume::bounded(1);
+        Self {
+            descriptors,
+            clients_max: descriptors.saturating_sub(own).max(1),
+            // The rest is for the other nodes, and for those who have not said what they are.
+            connections_max: descriptors.saturating_sub(own / 6 * 5).max(2),
+            clients: AtomicUsize::new(0),
+            connections: AtomicUsize::new(0),
+            ended,
+            has_ended,
+        }
+    }
+
+    /// How many connections clients have.
+    pub fn clients(&self) -> usize {
+        self.clients.load(Ordering::Relaxed)
+    }
+
+    /// Waits until one more connection may be accepted. Only one task may wait.
+    pub(super) async fn room(&self) {
+        while self.connections.load(Ordering::SeqCst) >= self.connections_max {
+            // The channel never closes: both of its ends are here.
+            let _ = self.has_ended.recv_async().await;
+        }
+    }
+
+    /// Gives a place to a connection that was accepted.
+    pub(super) fn accepted(self: &Arc<Self>) -> Place {
+        self.connections.fetch_add(1, Ordering::SeqCst);
+        Place {
+            admission: Arc::clone(self),
+            is_client: AtomicBool::new(false),
+            request: Cell::default(),
+        }
+    }
+}
+
+/// The place of one connection, until it is dropped. It goes with the connection to another shard.
+pub struct Place {
+    admission: Arc<Admission>,
+    is_client: AtomicBool,
+    /// The memory of the request that is being served, if that is large.
+    request: Cell<Reservation>,
+}
+
+impl Place {
+    /// Takes note that the connection is a client's.
+    ///
+    /// # Errors
+    /// What to tell a client that is one too many.
+    pub(super) fn becomes_client(&self) -> std::result::Result<(), String> {
+        let admission = &self.admission;
+        let clients = admission.clients.fetch_add(1, Ordering::SeqCst);
+        if clients >= admission.clients_max {
+            admission.clients.fetch_sub(1, Ordering::SeqCst);
+            return Err(format!(
+                "this node has {} clients, as many as its {} file descriptors allow: close some, \
+                 or start it with a higher limit (ulimit -n)",
+                admission.clients_max, admission.descriptors
+            ));
+        }
+        self.is_client.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// A second place for the same client, for a connection to another node on its behalf.
+    ///
+    /// # Errors
+    /// Those of [`Place::becomes_client`].
+    pub(super) fn for_proxy(&self) -> std::result::Result<Self, String> {
+        let place = self.admission.accepted();
+        place.becomes_client().map(|()| place)
+    }
+
+    /// Keeps the reservation of a request until it is answered.
+    pub(super) fn hold(&self, reservation: Reservation) {
+        self.request.set(reservation);
+    }
+
+    /// The request has been answered.
+    pub(super) fn let_go(&self) {
+        self.request.take();
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let admission = &self.admission;
+        admission.connections.fetch_sub(1, Ordering::SeqCst);
+        if self.is_client.load(Ordering::SeqCst) {
+            admission.clients.fetch_sub(1, Ordering::SeqCst);
+        }
+        // If the channel is full, the task will wake as well.
+        let _ = admission.ended.try_send(());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    #[test]
+    fn clients_leave_descriptors_to_the_node_and_places_come_back() {
+        let admission = Arc::new(Admission::of(200));
+        let clients: Vec<_> = (0..104).map(|_| admission.accepted()).collect();
+        assert!(clients.iter().all(|place| place.becomes_client().is_ok()));
+        let mut others: Vec<_> = (0..16).map(|_| admission.accepted()).collect();
+        let refusal = others[0].becomes_client().unwrap_err();
+        assert!(refusal.contains("104 clients") && refusal.contains("200 file"));
+        block_on(async {
+            assert!(poll_once(admission.room()).await.is_none());
+            others.pop();
+            assert!(poll_once(admission.room()).await.is_some());
+        });
+        drop(clients);
+        assert!(others[0].becomes_client().is_ok());
+    }
+
+    #[test]
+    fn a_process_with_few_descriptors_serves_somebody() {
+        let admission = Arc::new(Admission::of(20));
+        assert!(admission.accepted().becomes_client().is_ok());
+    }
+}

@@ -1,0 +1,142 @@
+//! The shards of a node, as the threads of the process reach them.
+//!
+//! Shards share nothing on the way of a commit: each has its own executor, Raft group, log and
+//! databases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use ringlite_raft::NodeId;
+use ringlite_replica::{ClusterSettings, Guidance, ShardPlace, shard_of};
+
+use super::commands::{Commands, ShardCommand};
+use super::readers::Readers;
+use crate::users::Users;
+
+/// A shard as other threads reach it.
+#[derive(Clone)]
+pub struct ShardHandle {
+    pub commands: Commands,
+    pub readers: Arc<Readers>,
+}
+
+/// All shards of the node of this process, once it is known how many there are: a node that joins
+/// learns it from its cluster. Clones are of the same node.
+#[derive(Clone, Default)]
+pub struct Shards(Arc<Known>);
+
+#[derive(Default)]
+struct Known {
+    handles: OnceLock<Box<[ShardHandle]>>,
+    /// What the first shard has told the others.
+    guidance: Mutex<Option<Guidance>>,
+    /// The settings in effect; `None` until the first shard has read its log.
+    settings: Mutex<Option<ClusterSettings>>,
+    /// The voters that each shard but the first needs.
+    voters: Mutex<BTreeMap<u32, BTreeSet<NodeId>>>,
+    users: Arc<Users>,
+    /// Where the members are reached.
+    members: Mutex<Arc<[String]>>,
+}
+
+impl Shards {
+    /// Who may do what.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.0.users
+    }
+
+    /// Where the members are reached, as the first shard knows it.
+    pub fn members(&self) -> Arc<[String]> {
+        Arc::clone(&lock(&self.0.members))
+    }
+
+    pub(crate) fn set_members(&self, addresses: impl Iterator<Item = String>) {
+        *lock(&self.0.members) = addresses.collect();
+    }
+
+    /// Makes the shards known, in their order. To be called once.
+    pub fn set(&self, handles: Vec<ShardHandle>) {
+        let told = self.0.handles.set(handles.into());
+        debug_assert!(told.is_ok(), "a node has its shards for life");
+    }
+
+    /// The shards, in order; `None` before the node's cluster has formed.
+    pub fn all(&self) -> Option<&[ShardHandle]> {
+        self.0.handles.get().map(AsRef::as_ref)
+    }
+
+    /// The shard of a database.
+    pub fn of(&self, database: &str) -> Option<&ShardHandle> {
+        let all = self.all()?;
+        all.get(shard_of(database, all.len() as u32) as usize)
+    }
+
+    /// Tells all of them to stop: a node lives as long as all of its shards.
+    pub fn stop(&self) {
+        for shard in self.all().unwrap_or_default() {
+            // A shard that has stopped by itself needs no telling.
+            drop(shard.commands.send(ShardCommand::Stop));
+        }
+    }
+
+    /// What threads that read beside a shard share with it.
+    pub(crate) fn readers_of(&self, place: ShardPlace) -> &Arc<Readers> {
+        match self.all().and_then(|all| all.get(place.number as usize)) {
+            Some(handle) => &handle.readers,
+            None => unreachable!("the shards are told before one of them starts"),
+        }
+    }
+
+    /// What the first shard has told the others last.
+    pub(crate) fn guidance(&self) -> Option<Guidance> {
+        lock(&self.0.guidance).clone()
+    }
+
+    /// Tells all shards but the first what that one has decided.
+    pub(crate) fn guide(&self, guidance: Guidance) {
+        *lock(&self.0.guidance) = Some(guidance);
+        self.notify_followers();
+    }
+
+    /// The cluster-wide settings in effect; `None` until the first shard has read its log.
+    pub fn settings(&self) -> Option<ClusterSettings> {
+        *lock(&self.0.settings)
+    }
+
+    /// Publishes the first shard's settings. Returns the previous ones.
+    pub(crate) fn set_settings(&self, settings: ClusterSettings) -> Option<ClusterSettings> {
+        let before = lock(&self.0.settings).replace(settings);
+        if before != Some(settings) {
+            self.notify_followers();
+        }
+        before
+    }
+
+    /// The nodes that vote in any shard but the first.
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        lock(&self.0.voters).values().flatten().copied().collect()
+    }
+
+    /// Publishes the voters that a shard needs, for the first shard.
+    pub(crate) fn set_voters(&self, shard: u32, voters: &BTreeSet<NodeId>) {
+        let before = lock(&self.0.voters).insert(shard, voters.clone());
+        if before.as_ref() != Some(voters) {
+            notify(self.all().unwrap_or_default().iter().take(1));
+        }
+    }
+
+    fn notify_followers(&self) {
+        notify(self.all().unwrap_or_default().iter().skip(1));
+    }
+}
+
+fn notify<'a>(shards: impl Iterator<Item = &'a ShardHandle>) {
+    for shard in shards {
+        // A shard that has stopped follows nobody.
+        drop(shard.commands.send(ShardCommand::Follow));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

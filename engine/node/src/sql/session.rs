@@ -1,0 +1,792 @@
+//! One session's SQLite connection: its statements, its running query, its open transaction.
+
+mod adoption;
+mod attached;
+mod auto_vacuum;
+mod batch;
+mod configuration;
+mod connecting;
+mod deletion;
+mod here;
+mod kept;
+mod own;
+mod prepared;
+mod rebuild;
+mod repeat;
+mod rights;
+mod shared;
+mod slow;
+
+use std::cell::{Cell, RefCell};
+use std::ffi::{CStr, c_int};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use configuration::Configuration;
+use connecting::{cannot_open, configure, connection_to, damaged};
+use deletion::Deletion;
+pub use here::Wanted;
+pub use here::ends_with_its_call;
+pub(super) use here::{Running, rolled_back, too_many_parameters};
+use kept::{Home, Ready, TEXT_CACHE_STATEMENTS, Texts};
+use prepared::PreparedStatements;
+use rebuild::Rebuilds;
+use repeat::{Read, Reads};
+use ringlite_replica::{
+    DatabaseId, Error, Positions, ShardPlace,
+    request::{Executed, Outcome, Reply, RowLimit, SessionOptions, Source, Standing, Work},
+    rows::{Column, RowBatch, Value},
+};
+use ringlite_vfs::Database;
+use rusqlite::{Connection, ffi};
+pub use shared::looks_like_lone_write;
+use slow::Asked;
+
+use super::access::{Access, Allowed, Needs};
+use super::authorizer::Permissions;
+use super::joint_commit::{JointCommits, SessionDatabase};
+use super::statement::{Statement, Step};
+use super::watch::{RunLimits, Stopper, Watch};
+use super::writers::{Counts, User};
+
+/// How many rows, and bytes of rows, are read between two looks at the clock.
+const PAUSE_ROWS: usize = 64;
+const PAUSE_BYTES: usize = 64 << 10;
+
+/// A running query.
+struct Cursor {
+    statement: Statement,
+    /// Where the statement goes back to when the query ends.
+    home: Home,
+    columns: Arc<[Column]>,
+    limit: RowLimit,
+    /// What it has given, if it may have to be repeated.
+    read: Option<Read>,
+}
+
+/// Why a run stops early.
+pub(super) enum Stop {
+    NeedsWriteLock,
+    Failed(Error),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// A session with its connection. Dropping it rolls its transaction back.
+pub(super) struct SqlSession {
+    // Statements hold shares of the connection; it closes when the last one is gone.
+    cursor: Option<Cursor>,
+    /// Whether no transaction was open after one of the run's statements.
+    was_outside: bool,
+    /// What the run has read in databases that it has detached since.
+    detached: RefCell<Positions>,
+    /// What the open transaction has read.
+    reads: RefCell<Reads>,
+    /// Whether the transaction has moved on to the newest state in this run.
+    is_renewed: Cell<bool>,
+    deletion: Cell<Deletion>,
+    configuration: RefCell<Configuration>,
+    rebuilds: RefCell<Rebuilds>,
+    /// Numbers the temporary tables of rebuilds.
+    keys_saved: Cell<u64>,
+    prepared: PreparedStatements,
+    texts: Texts,
+    /// What begins and ends a transaction that only reads.
+    holds: [Option<Statement>; 2],
+    counts: Arc<Counts>,
+    /// Whether it writes for all sessions; else there is one that does as long as this is held.
+    pub(super) is_writer: bool,
+    /// Whether a thread of the program has had it last.
+    pub(super) was_lent: bool,
+    pub(super) user: Option<User>,
+    /// For whom it runs, if not for the node itself.
+    pub(super) access: Option<Access>,
+    /// What that one may do now.
+    allowed: RefCell<Option<Arc<Allowed>>>,
+    /// The rights that the open transaction, or the running query, has used.
+    used: RefCell<Needs>,
+    stopper: Arc<Stopper>,
+    connection: Rc<Connection>,
+    joint: Arc<JointCommits>,
+    pub(super) database: Database,
+    options: SessionOptions,
+}
+
+impl SqlSession {
+    pub(super) fn connect(
+        id: DatabaseId,
+        database: &Database,
+        options: SessionOptions,
+        look_steps: i32,
+        vacuum_directory: Option<Arc<Path>>,
+        place: ShardPlace,
+    ) -> Result<Self, Error> {
+        let place = Some(place);
+        Self::connect_as(id, database, options, look_steps, vacuum_directory, place)
+    }
+
+    /// A session in which nothing can be written, and nothing is seen that is not committed.
+    pub(super) fn connect_reader(id: DatabaseId, database: &Database) -> Result<Self, Error> {
+        let look_steps = RunLimits::default().look_steps;
+        Self::connect_as(
+            id,
+            database,
+            SessionOptions::default(),
+            look_steps,
+            None,
+            None,
+        )
+    }
+
+    fn connect_as(
+        id: DatabaseId,
+        database: &Database,
+        options: SessionOptions,
+        look_steps: i32,
+        vacuum_directory: Option<Arc<Path>>,
+        writes_in: Option<ShardPlace>,
+    ) -> Result<Self, Error> {
+        let only_reads = writes_in.is_none();
+        let failed = |error: &dyn std::fmt::Display| cannot_open(database, error);
+        let mut connection = connection_to(database, only_reads)?;
+        connection
+            .pragma_update(None, "query_only", only_reads)
+            .map_err(|error| failed(&error))?;
+        let permissions = Permissions {
+            page_bytes: database.page_size().bytes(),
+            vacuum_directory,
+            attaches_in: writes_in,
+        };
+        let counts = Arc::new(Counts::default());
+        let watch = Watch::new();
+        configure(&mut connection, permissions, Arc::clone(&watch))
+            .and_then(|()| counts.install(&connection))
+            .map_err(|error| failed(&error))?;
+        ringlite_vfs::accompany(&connection, "main", watch.clone());
+        watch
+            .watch_progress(&connection, look_steps)
+            .map_err(|error| failed(&error))?;
+        let own = SessionDatabase {
+            schema: c"main".into(),
+            id,
+            database: database.clone(),
+        };
+        let joint = Arc::new(JointCommits::new(Arc::clone(&watch), own));
+        joint
+            .install(&mut connection)
+            .map_err(|error| failed(&error))?;
+        Ok(Self {
+            cursor: None,
+            was_outside: false,
+            detached: RefCell::default(),
+            reads: RefCell::default(),
+            is_renewed: Cell::default(),
+            deletion: Cell::default(),
+            configuration: RefCell::default(),
+            rebuilds: RefCell::default(),
+            keys_saved: Cell::default(),
+            prepared: PreparedStatements::default(),
+            texts: Texts::new(TEXT_CACHE_STATEMENTS),
+            holds: [None, None],
+            counts,
+            is_writer: false,
+            was_lent: false,
+            user: None,
+            access: None,
+            allowed: RefCell::default(),
+            used: RefCell::default(),
+            stopper: Arc::new(Stopper {
+                watch,
+                interrupt: connection.get_interrupt_handle(),
+            }),
+            connection: Rc::new(connection),
+            joint,
+            database: database.clone(),
+            options,
+        })
+    }
+
+    /// Stops its runs from elsewhere, with what they look at.
+    pub(super) fn stopper(&self) -> &Arc<Stopper> {
+        &self.stopper
+    }
+
+    /// Runs one piece of work, within what [`Watch::begin`] was told.
+    pub(super) fn run(&mut self, work: Work) -> Outcome {
+        if work != Work::Continue {
+            self.stopper.watch.forget_stop();
+        }
+        self.begin_run();
+        let (begun, asked) = (Instant::now(), Asked::of(&work));
+        let outcome = self.run_work(work);
+        self.note_time(&asked, begun.elapsed());
+        match outcome {
+            Outcome::Failed(error) => Outcome::Failed(self.told(error)),
+            outcome => outcome,
+        }
+    }
+
+    fn begin_run(&mut self) {
+        self.was_outside = false;
+        self.detached.take();
+        self.is_renewed.set(false);
+        self.forget_deletion();
+        self.look_at_rights();
+    }
+
+    /// An error with its cause, where SQLite does not say it.
+    fn told(&self, error: Error) -> Error {
+        match error {
+            // SQLite says only that it was interrupted, or that its commit was vetoed.
+            Error::Sqlite {
+                code: ffi::SQLITE_INTERRUPT | ffi::SQLITE_CONSTRAINT_COMMITHOOK,
+                ..
+            } => self.stopper.watch.stop_error().unwrap_or(error),
+            // SQLite says only "disk I/O error".
+            Error::Sqlite {
+                code: ffi::SQLITE_IOERR_DATA,
+                ..
+            } => {
+                let databases = self.databases();
+                let of_it = databases.iter().find(|at| at.database.damage().is_some());
+                damaged(of_it.map_or(&self.database, |at| &at.database))
+            }
+            error => error,
+        }
+    }
+
+    fn run_work(&mut self, work: Work) -> Outcome {
+        if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work
+            && let Err(error) = self.end_query()
+        {
+            return Outcome::Failed(error);
+        }
+        let result = match work {
+            Work::Connect { .. } => unreachable!("a connected session is not connected again"),
+            Work::Lend => unreachable!("a session that is lent runs nothing here"),
+            Work::Prepare { sql, allow_tail } => self.prepare(&sql, allow_tail),
+            Work::Finalize(id) => self.finalize(id),
+            Work::Continue => self.fetch(),
+            Work::Interrupt => self.end_query().map(|()| Reply::Done),
+            Work::Abort | Work::Abandon(_) => self.abort(),
+            Work::Execute(source) => return self.execute(source),
+            Work::Query { source, limit } => return self.query(source, limit),
+            Work::Batch(batch) => return self.batch(batch),
+        };
+        match result {
+            Ok(reply) => Outcome::Reply(reply),
+            Err(error) => Outcome::Failed(error),
+        }
+    }
+
+    /// Its databases, its own one first.
+    pub(super) fn databases(&self) -> Arc<[SessionDatabase]> {
+        self.joint.databases()
+    }
+
+    fn transaction_state(&self, schema: &CStr) -> c_int {
+        // SAFETY: the connection is open, and the schema name is a NUL-terminated text.
+        unsafe { ffi::sqlite3_txn_state(self.connection.handle(), schema.as_ptr()) }
+    }
+
+    /// Whether the write lock of any of its databases is held.
+    pub(super) fn has_write_lock(&self) -> bool {
+        self.databases()
+            .iter()
+            .any(|at| self.transaction_state(&at.schema) == ffi::SQLITE_TXN_WRITE)
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        // SAFETY: the connection is open.
+        unsafe { ffi::sqlite3_get_autocommit(self.connection.handle()) == 0 }
+    }
+
+    /// Whether a roll-back, or the end of the database, has made its connection useless.
+    pub(super) fn is_ended(&self) -> bool {
+        ringlite_vfs::is_ended(&self.connection, "main")
+    }
+
+    /// Where the connection stands.
+    pub(super) fn standing(&self) -> Standing {
+        let databases = self.databases();
+        let mut snapshots = self.detached.borrow().clone();
+        self.note_snapshots(&mut snapshots);
+        let states = databases
+            .iter()
+            .map(|at| self.transaction_state(&at.schema));
+        let state = states.max().unwrap_or(ffi::SQLITE_TXN_NONE);
+        Standing {
+            in_transaction: self.in_transaction(),
+            was_outside: self.was_outside,
+            has_snapshot: state != ffi::SQLITE_TXN_NONE,
+            has_write_lock: state == ffi::SQLITE_TXN_WRITE,
+            is_renewed: self.is_renewed.get(),
+            ends_database: self.deletion.get() == Deletion::Committed,
+            snapshots,
+            attached: databases[1..].iter().map(|at| at.id).collect(),
+        }
+    }
+
+    /// Adds what was read last in each of its databases.
+    fn note_snapshots(&self, snapshots: &mut Positions) {
+        for at in self.databases().iter() {
+            let schema = at.schema.to_str().unwrap_or_default();
+            if let Some(position) = ringlite_vfs::read_position(&self.connection, schema) {
+                snapshots.raise(at.id, position);
+            }
+        }
+    }
+
+    /// Runs a statement to its next row or its end.
+    fn step(&self, statement: &mut Statement) -> Result<Step, Error> {
+        let stepped = statement.step();
+        self.joint.settle(&stepped);
+        stepped
+    }
+
+    /// Ends a statement, which commits if it is one that writes, has not come to its end, and is a
+    /// transaction of its own.
+    ///
+    /// # Errors
+    /// Those of [`Statement::reset`].
+    fn reset(&self, statement: &mut Statement) -> Result<(), Error> {
+        let ended = statement.reset();
+        self.joint.settle(&ended);
+        ended
+    }
+
+    fn abort(&mut self) -> Result<Reply, Error> {
+        // Whether its end has failed or not, nothing is to stay.
+        let _ = self.end_query();
+        if self.in_transaction() {
+            let (statement, _) = Statement::prepare(&self.connection, "ROLLBACK")?;
+            self.step(&mut statement.ok_or_else(empty_statement)?)?;
+        }
+        Ok(Reply::Done)
+    }
+
+    fn execute(&mut self, source: Source) -> Outcome {
+        match source {
+            Source::Prepared {
+                statement: id,
+                parameters,
+            } => {
+                let ran = self
+                    .take_prepared(id)
+                    .map_err(Stop::Failed)
+                    .and_then(|ready| self.execute_one(ready, &parameters));
+                self.executed(ran, || Source::Prepared {
+                    statement: id,
+                    parameters,
+                })
+            }
+            Source::Text {
+                sql,
+                mut from,
+                parameters,
+                mut parameters_used,
+            } => {
+                let ran = loop {
+                    let ready = match self.take_text(&sql, from) {
+                        Ok(Some(ready)) => ready,
+                        Ok(None) => break Ok(()),
+                        Err(error) => break Err(Stop::Failed(error)),
+                    };
+                    let end = ready.end;
+                    let takes = ready.statement.parameters() as usize;
+                    let given = &parameters[parameters_used.min(parameters.len())..];
+                    let given = &given[..takes.min(given.len())];
+                    if let Err(stop) = self.execute_one(ready, given) {
+                        break Err(stop);
+                    }
+                    self.was_outside |= !self.in_transaction();
+                    parameters_used += given.len();
+                    from = end;
+                    // A script is long although each of its statements is short.
+                    let has_more = !sql[from..].trim_ascii_start().is_empty();
+                    if has_more && self.stopper.watch.must_stop() {
+                        break Err(Stop::Failed(Error::interrupted()));
+                    }
+                };
+                self.executed(ran, || Source::Text {
+                    sql,
+                    from,
+                    parameters,
+                    parameters_used,
+                })
+            }
+        }
+    }
+
+    fn executed(&self, ran: Result<(), Stop>, rest: impl FnOnce() -> Source) -> Outcome {
+        match ran {
+            Ok(()) => Outcome::Reply(Reply::Executed(self.executed_counts())),
+            Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Execute(rest())),
+            Err(Stop::Failed(error)) => Outcome::Failed(error),
+        }
+    }
+
+    fn execute_one(&mut self, mut ready: Ready, parameters: &[Value]) -> Result<(), Stop> {
+        let yields_rows = || {
+            Stop::Failed(Error::Misuse {
+                what: "rows yielded when none expected for EXEC request".into(),
+                code: ffi::SQLITE_ERROR,
+            })
+        };
+        // It would have written before its first row.
+        let result = match !ready.statement.is_readonly() && ready.statement.returns_rows() {
+            true => Err(yields_rows()),
+            false => self
+                .start(&mut ready.statement, parameters)
+                .and_then(|step| self.skip_empty_rows(&mut ready.statement, step))
+                .and_then(|step| match step {
+                    Step::Done => Ok(()),
+                    Step::Row => Err(yields_rows()),
+                }),
+        };
+        self.put_back(ready.statement, ready.home);
+        result
+    }
+
+    /// SQLite gives a row without columns for each page that `PRAGMA incremental_vacuum` frees.
+    fn skip_empty_rows(&self, statement: &mut Statement, mut step: Step) -> Result<Step, Stop> {
+        while step == Step::Row && !statement.has_columns() {
+            step = self.step(statement)?;
+        }
+        Ok(step)
+    }
+
+    /// Checks that a statement may run now.
+    fn admit(&self, statement: &mut Statement) -> Result<(), Stop> {
+        statement.renew()?;
+        self.check_rights(statement)?;
+        self.check_deletion(statement)?;
+        self.check_transaction_settings(statement)?;
+        if !statement.is_readonly() {
+            if !self.stopper.watch.may_write() {
+                return Err(Stop::NeedsWriteLock);
+            }
+            self.stopper.watch.note_write(statement.verb());
+        }
+        if statement.optimizes() && self.joint.has_attached() {
+            return Err(Stop::Failed(optimizes_beside_attached()));
+        }
+        if statement.creates_view() && self.count_views()? >= VIEWS_MAX {
+            return Err(Stop::Failed(too_many_views()));
+        }
+        Ok(())
+    }
+
+    /// Binds and steps once. What may not write stops before it has done anything.
+    fn start(&self, statement: &mut Statement, parameters: &[Value]) -> Result<Step, Stop> {
+        for _ in 0..START_ATTEMPTS_MAX {
+            if let Some(step) = self.try_start(statement, parameters)? {
+                return Ok(step);
+            }
+        }
+        let what = "the statement was recompiled repeatedly without running: retry it";
+        Err(Error::misuse(ffi::SQLITE_SCHEMA, what).into())
+    }
+
+    /// One attempt of [`SqlSession::start`]. `None` if the statement was reset and has to be
+    /// started again.
+    fn try_start(
+        &self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Option<Step>, Stop> {
+        let defers_drops = self.apply_foreign_keys()?;
+        self.admit(statement)?;
+        if statement.special().is_some() {
+            return Ok(Some(self.step_special(statement, parameters)?));
+        }
+        // Binding can move the run off the core, and so can the recompilation that some bindings
+        // cause. Both have to be over before it returns there for the snapshots of a query.
+        let binds_first = self.joint.has_attached()
+            && !self.in_transaction()
+            && statement.is_readonly()
+            && statement.parameters() > 0;
+        if binds_first {
+            statement.bind(parameters)?;
+            statement.compile_for_bindings()?;
+        }
+        let takes_snapshots = self.take_snapshots()?;
+        let was_open = self.in_transaction();
+        let parent = self.before_rebuild_step(statement, defers_drops)?;
+        if !binds_first {
+            statement.bind(parameters)?;
+        }
+        if statement.counts_within() && statement.is_write_of_rows() {
+            // What it asks for is what the connection counts meanwhile.
+            self.counts.note_write();
+        }
+        let times_renewed = statement.times_renewed();
+        let (watch, is_costly) = (&self.stopper.watch, statement.is_costly());
+        let step = || self.step_past_drop_count(statement);
+        let stepped = watch.first_step(&self.connection, is_costly, takes_snapshots, step);
+        self.after_rebuild_step(statement, parent, was_open, stepped.is_ok());
+        // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.
+        let is_renewed = statement.times_renewed() > times_renewed && !self.in_transaction();
+        if takes_snapshots && is_renewed && statement.is_readonly() && self.stopper.watch.is_away()
+        {
+            // The schema has changed. While it was compiled anew the run has left the core, and has
+            // taken its snapshots one after the other. If it writes, nobody else commits meanwhile.
+            drop(self.reset(statement));
+            return Ok(None);
+        }
+        if statement.take_outdated() {
+            drop(self.reset(statement));
+            return match self.is_writer {
+                // Where it runs is judged again.
+                true => Err(Stop::NeedsWriteLock),
+                false => Ok(None),
+            };
+        }
+        if is_outdated_snapshot(&stepped) {
+            drop(self.reset(statement));
+            if self.moves_on()? {
+                return Ok(None);
+            }
+        }
+        self.note_first_step(statement, stepped).map(Some)
+    }
+
+    /// Records the effects of a statement's first step on the session.
+    fn note_first_step(
+        &self,
+        statement: &mut Statement,
+        stepped: Result<Step, Error>,
+    ) -> Result<Step, Stop> {
+        self.reads.borrow_mut().note(statement.control());
+        self.note_deletion(statement.control());
+        let has_run = stepped.is_ok() || !statement.is_expired();
+        let stepped = stepped.map_err(|error| match error {
+            // The write lock is with another session of this node: wait for it.
+            Error::Sqlite {
+                code: ffi::SQLITE_BUSY,
+                ..
+            } if !statement.is_readonly() => Stop::NeedsWriteLock,
+            error => Stop::Failed(error),
+        });
+        if has_run && statement.is_write_of_rows() && !matches!(stepped, Err(Stop::NeedsWriteLock))
+        {
+            self.counts.note_write();
+        }
+        if stepped.is_ok() {
+            self.note_used(statement);
+            self.note_settings(statement)?;
+        }
+        if matches!(stepped, Ok(Step::Done)) {
+            self.take_auto_vacuum(statement)?;
+        }
+        stepped
+    }
+
+    fn query(&mut self, source: Source, limit: RowLimit) -> Outcome {
+        match self.start_query(&source, limit) {
+            Ok(reply) => Outcome::Reply(reply),
+            Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Query { source, limit }),
+            Err(Stop::Failed(error)) => Outcome::Failed(error),
+        }
+    }
+
+    fn start_query(&mut self, source: &Source, limit: RowLimit) -> Result<Reply, Stop> {
+        let (mut ready, parameters) = match source {
+            Source::Prepared {
+                statement,
+                parameters,
+            } => (self.take_prepared(*statement)?, parameters),
+            Source::Text {
+                sql, parameters, ..
+            } => {
+                let ready = self.take_text(sql, 0)?.ok_or_else(empty_statement)?;
+                if let Err(error) = self.refuse_tail(&sql[ready.end..]) {
+                    self.put_back(ready.statement, ready.home);
+                    return Err(error.into());
+                }
+                (ready, parameters)
+            }
+        };
+        if parameters.len() > ready.statement.parameters() as usize {
+            let takes = ready.statement.parameters() as usize;
+            self.put_back(ready.statement, ready.home);
+            return Err(too_many_parameters(takes, parameters.len()).into());
+        }
+        let first = match self.start(&mut ready.statement, parameters) {
+            Ok(step) => step,
+            Err(stop) => {
+                self.put_back(ready.statement, ready.home);
+                return Err(stop);
+            }
+        };
+        self.cursor = Some(Cursor {
+            read: self.note_read(&ready.statement, parameters),
+            columns: ready.statement.columns(),
+            statement: ready.statement,
+            home: ready.home,
+            limit,
+        });
+        Ok(self.fetch_from(first)?)
+    }
+
+    fn fetch(&mut self) -> Result<Reply, Error> {
+        // One that writes has done so.
+        let reads = |cursor: &Cursor| cursor.statement.is_readonly();
+        if self.cursor.as_ref().is_some_and(reads)
+            && let Err(refused) = self.check_used()
+        {
+            drop(self.end_query());
+            return Err(refused);
+        }
+        let Some(cursor) = &mut self.cursor else {
+            return Err(Error::misuse(ffi::SQLITE_MISUSE, "no query is running"));
+        };
+        let step = cursor.statement.step();
+        self.joint.settle(&step);
+        let step = step.inspect_err(|_| drop(self.end_query()))?;
+        self.fetch_from(step)
+    }
+
+    /// Reads a batch, of which `step` is the first step.
+    fn fetch_from(&mut self, mut step: Step) -> Result<Reply, Error> {
+        let Some(cursor) = &mut self.cursor else {
+            unreachable!("the query is running")
+        };
+        // A statement that writes has written before its first row, and left between two of them it
+        // stays so. SQLite itself, if it finds that it shall stop, rolls it back.
+        let writes = !cursor.statement.is_readonly();
+        let returns = cursor.statement.is_write_of_rows();
+        self.stopper.watch.set_returning(returns);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut failed = None;
+        let mut is_cut = false;
+        let mut looked_at = 0;
+        while step == Step::Row {
+            let (row, row_bytes) = match cursor.statement.row() {
+                Ok(row) => row,
+                Err(error) => {
+                    failed = Some(error);
+                    break;
+                }
+            };
+            cursor.read.iter_mut().for_each(|read| read.add(&row));
+            rows.push(row);
+            bytes += row_bytes;
+            if matches!(cursor.limit, RowLimit::Batches { bytes: limit } if bytes >= limit) {
+                // Without a pause, in which the run would hold a huge row that no budget counts.
+                break;
+            }
+            if rows.len() % PAUSE_ROWS == 0 || bytes >= looked_at + PAUSE_BYTES {
+                looked_at = bytes;
+                if self.stopper.watch.must_stop() && !writes {
+                    failed = Some(Error::interrupted());
+                    break;
+                }
+            }
+            if matches!(cursor.limit, RowLimit::Whole { bytes_max } if bytes > bytes_max) {
+                is_cut = true;
+                failed = Some(too_many_rows(writes));
+                break;
+            }
+            let next = cursor.statement.step();
+            self.joint.settle(&next);
+            match next {
+                Ok(next) => step = next,
+                Err(error) => {
+                    failed = Some(error);
+                    break;
+                }
+            }
+        }
+        if let (Step::Done, Some(read)) = (step, &mut cursor.read) {
+            read.came_to_its_end();
+        }
+        let batch = RowBatch {
+            columns: Arc::clone(&cursor.columns),
+            rows,
+            complete: step == Step::Done,
+        };
+        if batch.complete || failed.is_some() {
+            let ended = self.end_query();
+            if is_cut && writes {
+                // It commits now, and not if that fails.
+                ended?;
+            }
+        }
+        failed.map_or(Ok(Reply::Rows(batch)), Err)
+    }
+
+    /// Ends the query that runs, if one does.
+    ///
+    /// # Errors
+    /// Those of [`Statement::reset`].
+    fn end_query(&mut self) -> Result<(), Error> {
+        let Some(mut cursor) = self.cursor.take() else {
+            return Ok(());
+        };
+        self.keep_read(cursor.read.take(), &cursor.statement);
+        let ended = self.reset(&mut cursor.statement);
+        self.stopper.watch.set_returning(false);
+        self.keep(cursor.statement, cursor.home);
+        ended
+    }
+
+    fn executed_counts(&self) -> Executed {
+        // SAFETY: the connection is open, and the counts are its own.
+        let (changes, _) = unsafe { self.counts.get(self.connection.handle()) };
+        Executed {
+            last_insert_rowid: self.connection.last_insert_rowid(),
+            changes: changes.cast_unsigned(),
+        }
+    }
+}
+
+/// What to tell of more rows than may be given at once.
+fn too_many_rows(writes: bool) -> Error {
+    match writes {
+        true => Error::returned_too_much(),
+        false => Error::result_too_large(),
+    }
+}
+
+/// Whether a transaction cannot write because others have written since it has read.
+fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
+    let code = stepped.as_ref().err().map(Error::code);
+    code == Some(ffi::SQLITE_BUSY_SNAPSHOT)
+}
+
+/// SQLite goes through views of views by recursion, and counts how deep only for those that it
+/// meets for the first time: some thousands are more than a stack holds.
+const VIEWS_MAX: i64 = 1_000;
+/// How often a statement may start again, as in SQLite after schema changes.
+const START_ATTEMPTS_MAX: usize = 50;
+
+fn too_many_views() -> Error {
+    Error::misuse(
+        ffi::SQLITE_ERROR,
+        format!("there are {VIEWS_MAX} views, which is as many as may be"),
+    )
+}
+
+/// Such a statement commits while it runs. With several databases each commit holds the core until
+/// SQLite returns, which may be long after that.
+fn optimizes_beside_attached() -> Error {
+    Error::misuse(
+        ffi::SQLITE_ERROR,
+        "what is called \"optimize\" cannot run while databases are attached: detach them, or use \
+         another session",
+    )
+}
+
+/// The peer reports it with code 0, after which Go's driver takes the connection for broken, three
+/// times over.
+fn empty_statement() -> Error {
+    Error::misuse(ffi::SQLITE_ERROR, "empty statement")
+}

@@ -1,0 +1,126 @@
+//! What a session may leave to the connection that writes for all, and what that one does with it.
+
+use std::sync::Arc;
+
+use ringlite_replica::request::{Batch, BatchUse, Source, Work};
+use rusqlite::ffi;
+
+use super::super::authorizer;
+use super::SqlSession;
+use super::kept::{SHARED_CACHE_STATEMENTS, Texts};
+
+/// A longer text stays on its session's connection: it has its values in it, most likely, and would
+/// take the place of others here.
+const TEXT_BYTES_MAX: usize = 1 << 10;
+
+/// Whether a text begins as a write of rows does. Only such ones may be compiled elsewhere: a
+/// PRAGMA can take effect by that alone.
+fn begins_write(sql: &str) -> bool {
+    let words = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
+    words.iter().any(|word| {
+        let start = sql.as_bytes().get(..word.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
+    })
+}
+
+/// Whether a text looks like a single write of rows.
+pub fn looks_like_lone_write(sql: &str) -> bool {
+    begins_write(sql)
+        && !sql.trim_end_matches(';').contains(';')
+        && !sql.ends_with(|letter: char| letter.is_ascii_whitespace())
+}
+
+/// The text of a batch that looks like one.
+fn lone_write(batch: &Batch) -> Option<&Arc<str>> {
+    let is_plain = !batch.is_transaction && batch.usage != BatchUse::Query;
+    match &*batch.statements {
+        [one] if is_plain && batch.progress.from == 0 && looks_like_lone_write(&one.sql) => {
+            Some(&one.sql)
+        }
+        _ => None,
+    }
+}
+
+impl SqlSession {
+    /// Whether whoever has the connection next finds nothing of those before.
+    pub(in super::super) fn is_as_new(&self) -> bool {
+        self.is_shareable() && self.has_initial_settings()
+    }
+
+    /// Whether another session can use the connection after adopting its own settings.
+    pub(in super::super) fn is_shareable(&self) -> bool {
+        !self.in_transaction() && !authorizer::has_private_state(&self.connection)
+    }
+
+    /// From now on it writes for all sessions of its database.
+    pub(in super::super) fn becomes_writer(&mut self) {
+        self.is_writer = true;
+        self.texts = Texts::new(SHARED_CACHE_STATEMENTS);
+    }
+
+    /// Reads the schema, if it is not known yet. A large one takes longer than a statement may
+    /// here, and SQLite forgets what it has read of it if it is stopped.
+    pub(in super::super) fn load_schema(&self) {
+        self.stopper.watch.forget_stop();
+        // If it fails, so does what is compiled next.
+        let _ = self
+            .connection
+            .table_exists(Some(c"main"), c"sqlite_schema");
+    }
+
+    /// The text of what another connection may run: a single one that is to be executed while
+    /// nothing of the session is on its own connection; and the memory that it takes here, if this
+    /// one has compiled it. Whether it is a lone write is looked at by [`SqlSession::takes`].
+    pub(in super::super) fn leaves(&self, work: &Work) -> Option<(Arc<str>, Option<usize>)> {
+        if self.cursor.is_some() || !self.is_as_new() {
+            return None;
+        }
+        let (text, compiled_bytes) = match work {
+            Work::Execute(Source::Prepared {
+                statement,
+                parameters,
+            }) => match self.prepared.get(*statement)? {
+                kept if kept.statement.is_lone_write()
+                    && parameters.len() <= kept.statement.parameters() as usize =>
+                {
+                    (kept.statement.text()?, Some(kept.bytes))
+                }
+                _ => return None,
+            },
+            Work::Execute(Source::Text { sql, from: 0, .. }) if looks_like_lone_write(sql) => {
+                (Arc::clone(sql), None)
+            }
+            Work::Batch(batch) if let Some(sql) = lone_write(batch) => (Arc::clone(sql), None),
+            _ => return None,
+        };
+        (text.len() <= TEXT_BYTES_MAX).then_some((text, compiled_bytes))
+    }
+
+    /// Whether this connection can run a text for any session: a single write that depends on
+    /// nothing but the database and what is counted. One that its session's connection has compiled
+    /// is not compiled here in the place of others.
+    pub(in super::super) fn takes(&mut self, sql: &str, compiled_bytes: Option<usize>) -> bool {
+        if compiled_bytes.is_some_and(|bytes| !self.texts.has_room_for(sql, bytes)) {
+            return false;
+        }
+        let Ok(Some(ready)) = self.take_text(sql, 0) else {
+            // Its own connection tells what is wrong.
+            return false;
+        };
+        let takes = ready.end == sql.len() && ready.statement.is_lone_write();
+        self.keep(ready.statement, ready.home);
+        // What is not kept would be compiled again when it runs.
+        takes && self.texts.has(sql)
+    }
+
+    /// Goes on from what SQLite has counted for the session of `other`.
+    pub(in super::super) fn take_counts(&self, other: &Self) {
+        let newest = other.connection.last_insert_rowid();
+        // SAFETY: both connections are open, and the counts are theirs.
+        unsafe {
+            let (here, there) = (self.connection.handle(), other.connection.handle());
+            ffi::sqlite3_set_last_insert_rowid(here, newest);
+            self.counts.set(here, other.counts.get(there));
+        }
+    }
+}

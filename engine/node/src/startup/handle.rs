@@ -1,0 +1,182 @@
+//! The handle through which any thread reaches a node.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+use ringlite_replica::{
+    Error, NodeAddress, Result, Status,
+    request::{Admin, Request, RequestId, SessionId, SessionOptions},
+};
+use ringlite_vfs::PageSize;
+
+use super::error::NodeError;
+use crate::client::leadership::LEADER_TIMEOUT;
+use crate::deadline;
+use crate::machine::cores::WorkerCores;
+use crate::server::Admission;
+use crate::server::http::HttpAccess;
+use crate::shard::commands::{Commands, ShardCommand};
+use crate::shard::handles::{ShardHandle, Shards};
+use crate::shard::waiting::Asker;
+use crate::tls::Tls;
+
+/// A node as other parts of its process reach it, which do not keep it alive.
+#[derive(Clone)]
+pub struct NodeHandle {
+    /// Those of its first shard, which forms the cluster and lives as long as the node.
+    pub(super) commands: Commands,
+    pub shards: Shards,
+    /// Counts the sessions of this process.
+    pub sessions: Arc<AtomicU64>,
+    /// Counts the connections.
+    pub admission: Arc<Admission>,
+    /// The data directory.
+    pub data: PathBuf,
+    pub tls: Option<Arc<Tls>>,
+    /// For threads beside the shards.
+    pub cores: WorkerCores,
+    pub http_access: Arc<HttpAccess>,
+    /// The SQLite extensions that the node loads.
+    pub extensions: Arc<[ringlite_vfs::Extension]>,
+}
+
+impl NodeHandle {
+    /// Where this node is reached, if it leads the shard of a database.
+    pub fn serves_at(&self, database: &str) -> Option<String> {
+        let is_serving = self.shards.of(database)?.readers.leadership().is_serving();
+        is_serving.then(|| self.leader_of(database)).flatten()
+    }
+
+    /// Where the node is reached that leads the shard of a database.
+    pub fn leader_of(&self, database: &str) -> Option<String> {
+        let leader = self.shards.of(database)?.readers.leadership().leader()?;
+        Some(leader.address)
+    }
+
+    pub fn create_database(&self, name: &str, page_size_bytes: u32) -> Result<()> {
+        let page_size = PageSize::new(page_size_bytes)
+            .map_err(|error| Error::misuse(rusqlite::ffi::SQLITE_MISUSE, error.to_string()))?;
+        let name = name.to_owned();
+        self.administer(self.shard_of(&name)?, &Admin::Create { name, page_size })
+    }
+
+    pub fn drop_database(&self, name: &str) -> Result<()> {
+        let name = name.to_owned();
+        self.administer(self.shard_of(&name)?, &Admin::Drop { name })
+    }
+
+    /// The shard that a database of this name is in. A node whose cluster has not formed waits for
+    /// that as for a leader.
+    pub fn shard_of(&self, name: &str) -> Result<&ShardHandle> {
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        loop {
+            if let Some(shard) = self.shards.of(name) {
+                return Ok(shard);
+            }
+            if self.commands.is_closed() {
+                return Err(Error::Stopped);
+            }
+            if Instant::now() >= deadline {
+                return Err(Error::NotLeader { leader: None });
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    fn administer(&self, shard: &ShardHandle, admin: &Admin) -> Result<()> {
+        let (reply, answer) = flume::bounded(1);
+        let session = SessionId(self.sessions.fetch_add(1, Ordering::Relaxed));
+        let asked = shard.commands.send(ShardCommand::Ask {
+            id: RequestId { session, serial: 0 },
+            options: SessionOptions::default(),
+            request: Request::Admin(admin.clone()),
+            asker: Asker::of(reply),
+        });
+        asked.map_err(|_| Error::Stopped)?;
+        match answer.recv().map_err(|_| Error::Stopped)? {
+            Err(Error::NotLeader { .. }) => shard.readers.leadership().administer(admin),
+            reply => reply.map(|_| ()),
+        }
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.commands.is_closed()
+    }
+
+    /// The status of the first shard, if it is running.
+    pub fn status(&self) -> Option<Status> {
+        block_on(self.status_async())
+    }
+
+    pub async fn status_async(&self) -> Option<Status> {
+        ask(&self.commands, ShardCommand::Status).await.ok()
+    }
+
+    pub(super) fn shard_statuses(&self) -> Result<Vec<Status>> {
+        block_on(self.ask_all(ShardCommand::Status))
+    }
+
+    /// Waits until each shard has a leader that serves.
+    pub(super) fn wait_for_all_leaders(
+        &self,
+        timeout: Duration,
+    ) -> std::result::Result<(), NodeError> {
+        let start = Instant::now();
+        loop {
+            let statuses = self.shard_statuses();
+            let is_led = |status: &Status| status.leader.is_some();
+            if statuses.is_ok_and(|statuses| statuses.iter().all(is_led)) {
+                return Ok(());
+            }
+            if start.elapsed() >= timeout || self.has_stopped() {
+                return Err(NodeError::NoLeader {
+                    waited: start.elapsed(),
+                });
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// Asks each shard, in order.
+    pub async fn ask_all<T>(
+        &self,
+        question: fn(flume::Sender<T>) -> ShardCommand,
+    ) -> Result<Vec<T>> {
+        let mut answers = Vec::new();
+        for shard in self.shards.all().ok_or(Error::Stopped)? {
+            answers.push(ask(&shard.commands, question).await?);
+        }
+        Ok(answers)
+    }
+
+    /// Gives up as soon as the leader is not wanted any more.
+    pub fn wait_for_leader(
+        &self,
+        timeout: Duration,
+        is_wanted: impl Fn() -> bool,
+    ) -> std::result::Result<NodeAddress, NodeError> {
+        let start = Instant::now();
+        let deadline = deadline::after(timeout);
+        loop {
+            if let Some(leader) = self.status().and_then(|status| status.leader) {
+                return Ok(leader);
+            }
+            if Instant::now() >= deadline || self.commands.is_closed() || !is_wanted() {
+                return Err(NodeError::NoLeader {
+                    waited: start.elapsed(),
+                });
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+/// Asks a shard.
+async fn ask<T>(shard: &Commands, question: fn(flume::Sender<T>) -> ShardCommand) -> Result<T> {
+    let (reply, answer) = flume::bounded(1);
+    shard.send(question(reply)).map_err(|_| Error::Stopped)?;
+    answer.recv_async().await.map_err(|_| Error::Stopped)
+}

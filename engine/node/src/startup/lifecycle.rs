@@ -1,0 +1,575 @@
+//! The life of a node on the executors of its shards, from its data directory to its end.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use ringlite_raft::{MemberRole, NodeId};
+use ringlite_replica::{Config, NodeAddress, Replica, SHARDS_MAX, ShardPlace, member::Member};
+use ringlite_vfs::{Extension, VfsOptions};
+use rustix::thread::CpuSet;
+use tracing::Span;
+
+use super::certificate_checks;
+use super::error::{NodeError, settings, stopped};
+use super::settings::ShardSettings;
+use crate::client::ClientError;
+use crate::executor::{self, Receiver, Spin};
+use crate::machine::awake::{self, Awake};
+use crate::machine::cores::WorkerCores;
+use crate::peers::Peers;
+use crate::peers::discovery::Discovery;
+use crate::peers::formation;
+use crate::peers::joining::{self, Introduction};
+use crate::peers::seeds::Seeds;
+use crate::server::{self, Door, Doors, Gateway, Listeners};
+use crate::shard::commands::{Commands, ShardCommand, refuse_until_stopped};
+use crate::shard::handles::{ShardHandle, Shards};
+use crate::shard::readers::Readers;
+use crate::shard::{self, Shard};
+use crate::sql::{self, Sql};
+use crate::storage::{self, DataDirectory, Identity, ManifestFile};
+use crate::tls::Tls;
+
+/// How long a stop may take to move what is committed into the database files.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Between two attempts to tell the leader what has changed about this node.
+const INTRODUCE_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// After so many ticks the first voter of a new cluster stands, and the others in steps of as many.
+const FIRST_TIMEOUT_TICKS: u32 = 5;
+
+/// What the shards of a node are made with.
+#[derive(Clone)]
+pub(super) struct ShardSetup {
+    pub(super) introduction: Introduction,
+    /// Where to look for the other members.
+    pub(super) seeds: Seeds,
+    pub(super) settings: ShardSettings,
+    /// Where `VACUUM INTO` may write.
+    pub(super) vacuum_directory: Option<PathBuf>,
+    pub(super) extensions: Vec<Extension>,
+    /// The cores of the executors, taken in turn.
+    pub(super) cores: Vec<usize>,
+    /// The cores that this process may use, as the thread sees them that starts the node. An
+    /// executor's own thread sees only its own.
+    pub(super) allowed_cores: Option<CpuSet>,
+    pub(super) spin: Spin,
+    /// Whether cores are asked to stay awake while there is work.
+    pub(super) keep_awake: bool,
+    /// All shards of the node, once they are known.
+    pub(super) shards: Shards,
+    /// The ways by which connections get to the other shards.
+    pub(super) doors: Doors,
+    pub(super) tls: Option<Arc<Tls>>,
+}
+
+impl ShardSetup {
+    /// What a shard shares with the threads that read beside it.
+    fn readers(&self) -> Readers {
+        Readers::new(
+            self.settings.limits,
+            self.settings.read_time,
+            self.worker_cores(),
+            self.tls.clone(),
+        )
+    }
+
+    pub(super) fn worker_cores(&self) -> WorkerCores {
+        WorkerCores::beside(self.allowed_cores, &self.cores)
+    }
+}
+
+/// The life of a node: that of its first shard, which forms the cluster and starts the others. It
+/// does not wait for their ends: as soon as this one serves nobody any more, its executor is to
+/// listen to nobody.
+pub(super) async fn run(
+    directory: DataDirectory,
+    setup: ShardSetup,
+    listeners: Listeners,
+    (own, commands): (Commands, Receiver<ShardCommand>),
+    others: OtherShards,
+    started: flume::Sender<()>,
+) -> std::result::Result<(), NodeError> {
+    let _stops_all = StopsAll(setup.shards.clone());
+    let gateway = gateway_of(&directory, &setup);
+    executor::spawn(server::serve(listeners, Rc::clone(&gateway))).detach();
+    if let Some(tls) = &setup.tls {
+        executor::spawn(certificate_checks::watch(Arc::clone(tls))).detach();
+    }
+    form_and_run(
+        directory,
+        setup,
+        &gateway,
+        (own, &commands),
+        others,
+        started,
+    )
+    .await
+}
+
+async fn form_and_run(
+    mut directory: DataDirectory,
+    mut setup: ShardSetup,
+    gateway: &Rc<Gateway>,
+    (own, commands): (Commands, &Receiver<ShardCommand>),
+    others: OtherShards,
+    started: flume::Sender<()>,
+) -> std::result::Result<(), NodeError> {
+    let forming = form(&mut directory, &setup, gateway);
+    match futures_lite::future::or(forming, stopped_early(commands)).await {
+        Err(NodeError::Halted { .. }) => return Ok(()),
+        formed => formed?,
+    }
+    // Cores without a shard are for what runs beside the shards.
+    setup.cores.truncate(directory.place().count as usize);
+    let mut doors = setup.doors.make(directory.place().count);
+    executor::spawn(doors.remove(0).serve(Rc::clone(gateway))).detach();
+    others.start(&directory, &setup, own, doors, &started)?;
+    run_shard(directory, &setup, gateway, commands, started).await
+}
+
+/// Tells all shards to stop when it is dropped: when one of them ends, also by a panic.
+struct StopsAll(Shards);
+
+impl Drop for StopsAll {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+pub(super) type ShardThread = JoinHandle<std::result::Result<(), NodeError>>;
+
+/// The threads of the shards of a node behind the first. Clones are of the same node.
+#[derive(Clone, Default)]
+pub(super) struct OtherShards(Arc<Mutex<Vec<ShardThread>>>);
+
+impl OtherShards {
+    fn start(
+        &self,
+        directory: &DataDirectory,
+        setup: &ShardSetup,
+        first: Commands,
+        doors: Vec<Door>,
+        started: &flume::Sender<()>,
+    ) -> std::result::Result<(), NodeError> {
+        let mut all = vec![first];
+        let mut incoming = Vec::new();
+        for _ in 1..directory.place().count {
+            let (commands, commanded) = executor::channel();
+            incoming.push(commanded);
+            all.push(commands);
+        }
+        let handles = all.into_iter().map(|commands| ShardHandle {
+            commands,
+            readers: Arc::new(setup.readers()),
+        });
+        setup.shards.set(handles.collect());
+        let ways = incoming.into_iter().zip(doors);
+        for (directory, (commands, door)) in directory.shards().skip(1).zip(ways) {
+            let number = directory.place().number;
+            let (own_setup, started) = (setup.clone(), started.clone());
+            let lock = directory.lock();
+            let thread = start_executor(setup, number, lock, move || async move {
+                let setup = own_setup;
+                let _stops_all = StopsAll(setup.shards.clone());
+                let gateway = gateway_of(&directory, &setup);
+                executor::spawn(door.serve(Rc::clone(&gateway))).detach();
+                run_shard(directory, &setup, &gateway, &commands, started).await
+            });
+            self.lock().push(thread?);
+        }
+        Ok(())
+    }
+
+    /// Waits until all have stopped, once the first one has, which starts them.
+    pub(super) fn wait(&self) -> std::result::Result<(), NodeError> {
+        let threads = std::mem::take(&mut *self.lock());
+        let ends = threads.into_iter().map(end_of);
+        ends.fold(Ok(()), std::result::Result::and)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<ShardThread>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How the thread of a shard has ended, waited for.
+pub(super) fn end_of(thread: ShardThread) -> std::result::Result<(), NodeError> {
+    thread.join().unwrap_or_else(|_| {
+        Err(NodeError::Halted {
+            reason: "a shard's thread has panicked".into(),
+        })
+    })
+}
+
+/// Lives the `life` of a shard on a thread of its own, which keeps the data directory from others
+/// until nothing is written there any more.
+pub(super) fn start_executor<Life>(
+    setup: &ShardSetup,
+    shard: u32,
+    lock: Arc<File>,
+    life: impl FnOnce() -> Life + Send + 'static,
+) -> std::result::Result<ShardThread, NodeError>
+where
+    Life: Future<Output = std::result::Result<(), NodeError>> + 'static,
+{
+    let name = format!("ringlite-s{shard}");
+    let core = setup.cores[shard as usize % setup.cores.len()];
+    let fails = move |reason: String| NodeError::Executor { core, reason };
+    let (beside, spin) = (setup.worker_cores(), setup.spin);
+    let thread = std::thread::Builder::new().name(name).spawn(move || {
+        let held = Arc::clone(&lock);
+        let lives = async move {
+            executor::hold(held.as_fd()).map_err(|error| fails(error.to_string()))?;
+            life().await
+        };
+        let ended = executor::run_pinned(Some(core), beside, spin, lives);
+        ended.map_err(|error| fails(error.to_string()))?
+    });
+    thread.map_err(|error| fails(error.to_string()))
+}
+
+/// What each log line of a node says of it, as a program may have several. Whoever has one turns
+/// the target off.
+pub(super) fn span_of(identity: &Identity, data: &Path) -> Span {
+    match identity.node {
+        // It gets its id when it joins a cluster.
+        0 => tracing::error_span!(target: "ringlite::node", "node", data = %data.display()),
+        id => tracing::error_span!(target: "ringlite::node", "node", id),
+    }
+}
+
+fn gateway_of(directory: &DataDirectory, setup: &ShardSetup) -> Rc<Gateway> {
+    Gateway::new(
+        Rc::new(RefCell::new(directory.identity().clone())),
+        setup.shards.clone(),
+        setup.doors.clone(),
+        setup.tls.clone(),
+        setup.worker_cores(),
+    )
+}
+
+/// Makes the node a member of a cluster, if it is none yet.
+async fn form(
+    directory: &mut DataDirectory,
+    setup: &ShardSetup,
+    gateway: &Gateway,
+) -> std::result::Result<(), NodeError> {
+    if directory.identity().cluster.is_some() {
+        return Ok(());
+    }
+    let (introduction, tls) = (&setup.introduction, setup.tls.as_ref());
+    let refused = |error: ClientError| NodeError::Join {
+        reason: error.to_string(),
+    };
+    let formed = match &setup.seeds {
+        _ if !directory.identity().joins => formation::form(&gateway.identity, tls)
+            .await
+            .map_err(|error| settings(error.to_string()))?,
+        Seeds::Named(seeds) => joining::join(directory.identity(), introduction, seeds, tls)
+            .await
+            .map_err(refused)?,
+        Seeds::Discovered { source, expected } => {
+            let discovery = Discovery {
+                source,
+                expected: *expected,
+                introduction,
+                tls,
+            };
+            let found = discovery.run(directory, &gateway.seeking).await?;
+            found.map_err(refused)?
+        }
+    };
+    if formed.joins {
+        info!("joined the cluster as node {}", formed.node);
+    }
+    directory.form(formed.clone())?;
+    gateway.identity.replace(formed);
+    Ok(())
+}
+
+/// Refuses commands while there is no shard, and ends when it is told to stop.
+async fn stopped_early<T>(commands: &Receiver<ShardCommand>) -> std::result::Result<T, NodeError> {
+    refuse_until_stopped(commands).await;
+    Err(stopped())
+}
+
+/// The life of a shard on its executor.
+async fn run_shard(
+    mut directory: DataDirectory,
+    setup: &ShardSetup,
+    gateway: &Rc<Gateway>,
+    commands: &Receiver<ShardCommand>,
+    started: flume::Sender<()>,
+) -> std::result::Result<(), NodeError> {
+    let starting = start_shard(&directory, setup, gateway);
+    let shard = match futures_lite::future::or(starting, stopped_early(commands)).await {
+        Ok(shard) => shard,
+        Err(NodeError::Halted { .. }) => return Ok(()),
+        Err(error) => return Err(error),
+    };
+    // Whoever started the node may have gone away.
+    let _ = started.send(());
+    let served = async {
+        shard.serve(commands).await;
+        // The first shard gives up leadership before the others, which follow it: theirs would else
+        // come back.
+        shard.hand_over_leadership().await;
+        setup.shards.stop();
+        shard.flush(FLUSH_TIMEOUT).await;
+        Ok(())
+    };
+    let halted = async {
+        Err(NodeError::Halted {
+            reason: shard.halted().await,
+        })
+    };
+    let ended = futures_lite::future::or(halted, served).await;
+    shard.stop().await;
+    if let Some(claim) = shard.claim() {
+        directory.give_way(claim)?;
+    }
+    ended
+}
+
+fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
+    let mut options = VfsOptions::new(directory.shard().databases(), directory.temporary());
+    options.transaction_bytes_max = setup.settings.transaction_bytes;
+    if options.transaction_bytes_max != sql::TRANSACTION_BYTES_DEFAULT {
+        // What an operator has allowed holds also for transactions that cannot be sent ahead, as
+        // far as a node can bear them in memory.
+        options.whole_bytes_max = options.transaction_bytes_max.min(1 << 30);
+    }
+    options.page_pool_bytes = setup.settings.page_cache_bytes;
+    options.extensions.clone_from(&setup.extensions);
+    options
+}
+
+fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Result<Sql, NodeError> {
+    let mut sql = Sql::with_options(vfs_options(directory, setup))
+        .map_err(|error| settings(format!("SQLite cannot be set up: {error}")))?;
+    if let Some(directory) = &setup.vacuum_directory {
+        sql.allow_vacuum_into(directory.clone());
+    }
+    sql.set_limits(setup.settings.limits);
+    sql.set_place(directory.place());
+    sql.set_users(Arc::clone(setup.shards.users()));
+    Ok(sql)
+}
+
+async fn start_shard(
+    directory: &DataDirectory,
+    setup: &ShardSetup,
+    gateway: &Gateway,
+) -> std::result::Result<Rc<Shard>, NodeError> {
+    let place = directory.place();
+    let identity = directory.identity().clone();
+    // A node that has joined may have no log yet that tells of the other members.
+    let recovered = directory.recover(!identity.joins && identity.members.len() == 1)?;
+    let config = replica_config(&identity, setup, place, recovered.hard_state.sequence)?;
+    let replica = Replica::new(
+        config,
+        ringlite_raft::HardState {
+            term: recovered.hard_state.term,
+            vote: recovered.hard_state.vote,
+        },
+        recovered.restored_log()?,
+        &recovered.manifest.databases,
+    )
+    .map_err(|error| settings(format!("the data directory does not fit: {error}")))?;
+    let sql = start_sql(directory, setup)?;
+    let (writer, log) = storage::start(directory, &recovered).await?;
+    let address = setup.introduction.address.clone();
+    let peers = Peers::new(identity, address, place.number, setup.tls.clone());
+    let peers = peers.with_homes(directory.load_homes());
+    let (manifest, _) = ManifestFile::open(directory)?;
+    let cores = shard::Cores {
+        workers: setup.worker_cores(),
+        awake: Awake::new(setup.keep_awake.then(awake::device).flatten()),
+    };
+    let shard = Shard::new(
+        replica,
+        sql,
+        shard::Disk {
+            writer,
+            log,
+            manifest,
+        },
+        peers,
+        setup.shards.clone(),
+        cores,
+        shard::Snapshots::new(
+            directory.shard().staging_area(),
+            setup.settings.snapshot_bytes_per_second,
+        ),
+    )
+    .map_err(|error| NodeError::Settings {
+        what: format!("the threads for long statements cannot be started: {error}"),
+    })?;
+    if place.is_first() {
+        shard.publish_settings();
+    }
+    shard.open_databases();
+    shard.skip(recovered.ended_databases()?);
+    recovered.for_each_committed(|entry| shard.replay(&entry))?;
+    shard.begin_with_users();
+    // No statement may run before the first shard has found the default for foreign keys.
+    while setup.shards.settings().is_none() {
+        executor::sleep(Duration::from_millis(1)).await;
+    }
+    shard.follow_other_shards();
+    shard.start();
+    gateway.shard.replace(Some(Rc::clone(&shard)));
+    meet_members(&shard, setup);
+    if place.is_first() {
+        executor::spawn(save_homes(Rc::clone(&shard), directory.clone())).detach();
+    }
+    Ok(shard)
+}
+
+/// Has a shard that has started look for the other members, and tell them about its node.
+fn meet_members(shard: &Rc<Shard>, setup: &ShardSetup) {
+    if !setup.seeds.is_empty() {
+        let seeds = setup.seeds.clone();
+        executor::spawn(Rc::clone(shard).look_for_members(seeds)).detach();
+    }
+    if shard.place().is_first() {
+        let introducing = introduce_changes(Rc::clone(shard), setup.introduction.clone());
+        executor::spawn(introducing).detach();
+        let with_options = Introduction {
+            options: setup.settings.cluster,
+            ..setup.introduction.clone()
+        };
+        executor::spawn(Rc::clone(shard).record_options(with_options)).detach();
+    }
+}
+
+/// Keeps the homes of the other members on disk, to recognise them after a restart.
+async fn save_homes(shard: Rc<Shard>, directory: DataDirectory) {
+    loop {
+        let (homes, directory) = (shard.peers().changed_homes().await, directory.clone());
+        if let Err(error) = executor::unblock_write(move || directory.save_homes(&homes)).await {
+            warn!("{error}");
+        }
+    }
+}
+
+/// The settings of a replica.
+fn replica_config(
+    identity: &Identity,
+    setup: &ShardSetup,
+    place: ShardPlace,
+    sequence: u64,
+) -> std::result::Result<Config, NodeError> {
+    let mut raft = ringlite_raft::Config::new(
+        NodeId(identity.node),
+        Vec::new(),
+        seed(identity, place, sequence),
+    );
+    if !identity.joins {
+        let founders = identity.members.iter().map(founder).collect();
+        raft.bootstrap = ringlite_raft::Configuration::new(founders)
+            .map_err(|error| settings(format!("the members do not make a cluster: {error}")))?;
+    }
+    raft.format_level_max = identity.format_level_max;
+    setup
+        .settings
+        .timeouts
+        .apply(setup.settings.lease, &mut raft);
+    let before = |member: &&storage::KnownMember| member.id < identity.node;
+    let turn = identity.members.iter().filter(before).count() as u32;
+    raft.first_timeout_ticks = Some(FIRST_TIMEOUT_TICKS * (turn + 1));
+    let known = identity.members.iter().map(|member| NodeAddress {
+        id: NodeId(member.id),
+        address: member.address.clone(),
+    });
+    let mut config = Config::new(raft, known.collect());
+    config.shard = place;
+    config.options = setup.settings.cluster;
+    config.databases_max = (server::databases_max() / place.count as usize).max(1);
+    config.snapshot_ticks = shard::ticks(setup.settings.read_time);
+    config.write_wait_ticks = shard::ticks(setup.settings.write_wait);
+    config.write_idle_ticks = shard::ticks(setup.settings.idle_time);
+    config.set_wal_bytes(setup.settings.wal_bytes);
+    config.log_window_bytes = setup.settings.log_window_bytes;
+    Ok(config)
+}
+
+/// A member that was there when its cluster began.
+fn founder(member: &storage::KnownMember) -> ringlite_raft::Member {
+    let founder = Member {
+        id: NodeId(member.id),
+        role: MemberRole::Voter,
+        address: member.address.clone(),
+        incarnation: member.incarnation,
+        failure_domain: 0,
+        weight: 0,
+        databases_max: 0,
+        assigned: None,
+    };
+    ringlite_raft::Member {
+        id: founder.id,
+        role: founder.role,
+        context: founder.context(),
+    }
+}
+
+/// Tells the leader which address, failure domain and weight this node was started with. What the
+/// log here has of it may be old: a spare gets no more of it.
+async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
+    loop {
+        match shard.introduce(&introduction).await {
+            Ok(()) => return,
+            Err(error) if joining::may_pass(&error) => {
+                debug!("the leader was not told of this node's settings: {error}");
+            }
+            Err(error) => {
+                return warn!("the cluster does not take this node's settings: {error}");
+            }
+        }
+        executor::sleep(INTRODUCE_AGAIN_AFTER).await;
+    }
+}
+
+/// The seed of the election timeouts: another one for each node, shard and start.
+fn seed(identity: &storage::Identity, place: ShardPlace, sequence: u64) -> u64 {
+    let start = sequence.wrapping_mul(u64::from(SHARDS_MAX)) + u64::from(place.number);
+    identity.incarnation ^ start.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sql::RunLimits;
+
+    #[test]
+    fn a_thread_of_a_shard_that_panics_stops_the_others() {
+        let (commands, commanded) = executor::channel();
+        let shards = Shards::default();
+        let cores = WorkerCores::beside(None, &[0]);
+        let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores, None);
+        shards.set(vec![ShardHandle {
+            commands,
+            readers: Arc::new(readers),
+        }]);
+        // One that waits as a shard does, and one in which a task fails.
+        let waits = executor::spawn_here(move || async move {
+            let command = commanded.recv().await;
+            assert!(matches!(command, Some(ShardCommand::Stop)));
+            Ok(())
+        });
+        let panics = executor::spawn_here(move || async move {
+            let _stops_all = StopsAll(shards);
+            executor::spawn(async { panic!("on purpose") }).detach();
+            std::future::pending::<std::result::Result<(), NodeError>>().await
+        });
+        let ended = end_of(panics).unwrap_err();
+        assert!(ended.to_string().contains("has panicked"), "{ended}");
+        end_of(waits).unwrap();
+    }
+}

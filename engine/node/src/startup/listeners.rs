@@ -1,0 +1,157 @@
+//! Where a node listens: at all addresses of the name that it was told, since a client may use any
+//! of them. `localhost`, for one, is `::1` and `127.0.0.1` on most machines.
+
+use std::io::{Error, ErrorKind, Result};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+
+use super::error::NodeError;
+use crate::server::Listeners;
+
+/// How long a port that is in use is waited for.
+///
+/// The kernel takes an io_uring apart behind a process's end, and only then closes the sockets
+/// that it waited for: a node that is started right after it was killed finds its own port taken
+/// for some milliseconds.
+const PORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Listens where `HOST:PORT` says. If that port is 0, the system chooses one for all addresses.
+pub(super) fn listen(address: &str) -> std::result::Result<Vec<TcpListener>, NodeError> {
+    let deadline = Instant::now() + PORT_TIMEOUT;
+    loop {
+        let addresses = address.to_socket_addrs().map(Vec::from_iter);
+        match addresses.and_then(|addresses| listen_at_all(&addresses)) {
+            Ok(listeners) => return Ok(listeners),
+            Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            Err(source) => {
+                return Err(NodeError::Listen {
+                    address: address.to_owned(),
+                    source,
+                });
+            }
+        }
+    }
+}
+
+/// Listens already if the system is to choose the port, which takes the place of the 0 that
+/// asks for one.
+pub(super) fn listen_at_any_port(
+    listen_at: &mut Option<String>,
+) -> std::result::Result<Option<Vec<TcpListener>>, NodeError> {
+    let Some(address) = listen_at.take_if(|address| address.ends_with(":0")) else {
+        return Ok(None);
+    };
+    let listeners = listen(&address)?;
+    match listeners[0].local_addr() {
+        Ok(chosen) => {
+            let host = address.trim_end_matches('0');
+            *listen_at = Some(format!("{host}{}", chosen.port()));
+            Ok(Some(listeners))
+        }
+        Err(source) => Err(NodeError::Listen { address, source }),
+    }
+}
+
+/// Listens wherever a node is to be reached. `chosen` are there already, at a port that the system
+/// has chosen.
+pub(super) fn listen_all(
+    chosen: Option<Vec<TcpListener>>,
+    address: Option<&str>,
+    http: Option<&str>,
+) -> std::result::Result<Listeners, NodeError> {
+    let if_told = |address: Option<&str>| address.map_or(Ok(Vec::new()), listen);
+    Ok(Listeners {
+        all: match chosen {
+            Some(listeners) => listeners,
+            None => if_told(address)?,
+        },
+        http: if_told(http)?,
+    })
+}
+
+/// Whoever reaches a node without TLS may do everything.
+pub(super) fn warn_of_open_doors(listeners: &Listeners) {
+    let all = listeners.all.iter().chain(&listeners.http);
+    let addresses = all.filter_map(|at| at.local_addr().ok());
+    for address in addresses.filter(|at| !at.ip().is_loopback()) {
+        warn!(
+            "everybody who reaches {address} can read and change all databases: protect it by a \
+             firewall, or with TLS (--tls-cert, --tls-key, --tls-ca, --tls-require-client-cert)"
+        );
+    }
+}
+
+/// Listens at each of these that this machine has.
+fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
+    let mut listeners: Vec<TcpListener> = Vec::new();
+    let mut places = Vec::new();
+    let mut missing = Error::new(ErrorKind::NotFound, "the name has no address");
+    for address in addresses {
+        let port = places.first().map_or(address.port(), SocketAddr::port);
+        let place = SocketAddr::new(address.ip(), port);
+        // A name may stand in the file of hosts twice.
+        if places.contains(&place) {
+            continue;
+        }
+        match TcpListener::bind(place) {
+            Ok(listener) => {
+                places.push(listener.local_addr()?);
+                listeners.push(listener);
+            }
+            Err(error) if is_elsewhere(&error) => missing = error,
+            Err(error) => return Err(error),
+        }
+    }
+    match listeners.is_empty() {
+        true => Err(missing),
+        false => Ok(listeners),
+    }
+}
+
+/// Whether this machine has no such address: most likely it does without IPv6.
+fn is_elsewhere(error: &Error) -> bool {
+    error.kind() == ErrorKind::AddrNotAvailable
+        || Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses<const N: usize>(all: [&str; N]) -> [SocketAddr; N] {
+        all.map(|address| address.parse().unwrap())
+    }
+
+    #[test]
+    fn it_listens_at_each_address_that_the_machine_has() {
+        // 192.0.2.1 is an example of the documents, and no machine's.
+        let all = addresses(["127.0.0.1:0", "192.0.2.1:0", "127.0.0.2:0", "127.0.0.1:0"]);
+        let listeners = listen_at_all(&all).unwrap();
+        let places = listeners.iter().map(|it| it.local_addr().unwrap());
+        let places: Vec<_> = places.collect();
+        let port = places[0].port();
+        assert_eq!(
+            places,
+            addresses(["127.0.0.1:0", "127.0.0.2:0"]).map(|it| SocketAddr::new(it.ip(), port))
+        );
+    }
+
+    #[test]
+    fn one_address_that_is_taken_refuses_all() {
+        let taken = TcpListener::bind("127.0.0.2:0").unwrap();
+        let port = taken.local_addr().unwrap().port();
+        let all = ["127.0.0.1", "127.0.0.2"].map(|ip| SocketAddr::new(ip.parse().unwrap(), port));
+        let refused = listen_at_all(&all).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::AddrInUse);
+    }
+
+    #[test]
+    fn a_name_of_another_machine_is_refused() {
+        let refused = listen_at_all(&addresses(["192.0.2.1:0"])).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::AddrNotAvailable);
+    }
+}

@@ -1,0 +1,479 @@
+//! Validating the settings and starting a node.
+
+mod certificate_checks;
+mod default_cores;
+mod error;
+mod extensions;
+mod handle;
+mod lifecycle;
+mod listeners;
+mod running;
+mod settings;
+mod shutdown;
+mod timeouts;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
+use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, Status, member::check_address};
+use rustix::thread::CpuSet;
+
+use self::default_cores::default_cores;
+pub use self::error::NodeError;
+use self::error::{settings, stopped};
+use self::extensions::Extensions;
+pub use self::handle::NodeHandle;
+use self::lifecycle::{OtherShards, ShardSetup};
+use self::listeners::{listen_all, listen_at_any_port, warn_of_open_doors};
+pub use self::running::RunningNode;
+pub use self::settings::{NodeSettings, ShardSettings};
+pub use self::shutdown::StopStep;
+use self::shutdown::Stopping;
+pub use self::timeouts::Timeouts;
+use crate::executor::{self, Spin};
+use crate::machine::{awake, requirements};
+use crate::peers::joining::Introduction;
+use crate::peers::seeds::{Seeds, Source};
+use crate::server::http::HttpAccess;
+use crate::server::{self, Doors, Listeners};
+use crate::shard::handles::Shards;
+use crate::storage::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
+use crate::tls::{Tls, TlsPolicy};
+
+/// Set in the ids of sessions in this process; those of connections count from 1.
+const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
+/// How long a shard's thread looks around before it sleeps where waking takes about as long.
+const SPIN_ASLEEP: Duration = Duration::from_micros(50);
+/// How long a node alone waits for a leader, unless it is certain to become the leader itself.
+const SERVES_WITHIN: Duration = Duration::from_secs(10);
+
+impl NodeSettings {
+    /// Starts the node on its own threads. A single-node cluster is ready when this returns.
+    pub fn start(mut self) -> std::result::Result<RunningNode, NodeError> {
+        self.check()?;
+        let discovered = self.discovered()?;
+        let vacuum_directory = self.vacuum_directory()?;
+        let extensions =
+            Extensions::read(std::mem::take(&mut self.extensions)).map_err(settings)?;
+        let tls = self.read_tls()?;
+        let at_any_port = listen_at_any_port(&mut self.listen)?;
+        let is_port_chosen = at_any_port.is_some();
+        let own_address = self.own_address()?;
+        if let Some(tls) = &tls {
+            certificate_checks::check_at_start(tls, &own_address, &self.data)?;
+        }
+        let listeners = listen_all(at_any_port, self.listen.as_deref(), self.http.as_deref())?;
+        if tls.is_none() {
+            warn_of_open_doors(&listeners);
+        }
+        let directory = self.open_directory(&own_address, extensions.digest)?;
+        let identity = directory.identity();
+        let _logs = lifecycle::span_of(identity, &self.data).entered();
+        let seeds = discovered.unwrap_or_else(|| self.named_seeds(identity));
+        // A cluster of one serves at once, unless others have joined since it began.
+        let is_alone = !identity.joins && identity.members.len() == 1;
+        if is_port_chosen && !is_alone {
+            return Err(settings(
+                "the other members look for this node at one port, also after a restart: name it \
+                 in place of 0 (--listen HOST:PORT)",
+            ));
+        }
+        let cores = self.shard_cores(identity);
+        // So many executors there will be.
+        let shards = identity.shards as usize;
+        let keep_awake = !self.save_power && awake::device().is_some();
+        let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
+        let spin = self.spin_or_default(keep_awake, allowed_cores);
+        let (started, has_started) = flume::unbounded();
+        let shards_of_node = Shards::default();
+        if tls.as_ref().is_some_and(|tls| !tls.allows_plain()) {
+            shards_of_node.users().set_protected();
+        }
+        let setup = ShardSetup {
+            introduction: self.introduction(own_address),
+            seeds,
+            settings: self.settings,
+            vacuum_directory,
+            extensions: extensions.list,
+            cores,
+            allowed_cores,
+            spin,
+            keep_awake,
+            shards: shards_of_node,
+            doors: Doors::default(),
+            tls,
+        };
+        let access = self.http_access;
+        let node = launch(&setup, directory, &self.data, listeners, access, started)?;
+        if !is_alone {
+            return Ok(node);
+        }
+        // A failed start drops its end; the reason is then in the thread's result.
+        if (0..shards).any(|_| has_started.recv().is_err()) {
+            return Err(node.wait().err().unwrap_or_else(stopped));
+        }
+        serving(node, self.data)
+    }
+
+    /// The cores that the shards are pinned to, taken in turn.
+    fn shard_cores(&self, identity: &Identity) -> Vec<usize> {
+        let mut cores = match self.cores.is_empty() {
+            false => self.cores.clone(),
+            true => default_cores(&self.data, identity),
+        };
+        if !identity.joins {
+            // The others are for what runs beside. Who joins does not know yet how many there are.
+            cores.truncate(identity.shards as usize);
+        }
+        cores
+    }
+
+    /// Where the others are discovered, if they are. Those that are expected are kept as voters.
+    fn discovered(&mut self) -> std::result::Result<Option<Seeds>, NodeError> {
+        let Some((expected, source)) = &self.discovery else {
+            return Ok(None);
+        };
+        if !self.seeds.is_empty() || !self.members.is_empty() || self.id.is_some() {
+            return Err(settings(
+                "nodes that discover each other find their ids and members by themselves: leave \
+                 out --discover, or --join, --cluster and --id",
+            ));
+        }
+        if !(1..=MEMBERS_MAX).contains(expected) {
+            return Err(settings(format!(
+                "a cluster begins with 1 to {MEMBERS_MAX} nodes (--expect)"
+            )));
+        }
+        if *expected > RoleTargets::default().voters {
+            self.settings.cluster.voters.get_or_insert(*expected);
+        }
+        let source = source.parse().map_err(|why: String| settings(why))?;
+        let (Source::Addresses { name, .. } | Source::Services { name }) = &source;
+        self.http_access.hosts.push(name.clone());
+        Ok(Some(Seeds::Discovered {
+            source,
+            expected: *expected,
+        }))
+    }
+
+    /// The members that the node was told of, or has given way to.
+    fn named_seeds(&self, identity: &Identity) -> Seeds {
+        Seeds::Named(match &identity.gave_way {
+            Some(claim) if self.seeds.is_empty() => vec![claim.member.clone()],
+            _ => self.seeds.clone(),
+        })
+    }
+
+    /// Whether an empty directory gets its cluster from others.
+    fn looks_for_cluster(&self) -> bool {
+        !self.seeds.is_empty() || self.discovery.is_some()
+    }
+
+    /// What the others hear of this node.
+    fn introduction(&self, address: String) -> Introduction {
+        Introduction {
+            address,
+            failure_domain: self.failure_domain,
+            weight: self.weight,
+            databases_max: Some(u16::try_from(server::databases_max()).unwrap_or(u16::MAX)),
+            // They are recorded when the node runs as a member.
+            options: ClusterSettings::default(),
+        }
+    }
+
+    /// Checks the settings that can be checked without the data directory.
+    fn check(&self) -> std::result::Result<(), NodeError> {
+        self.http_access.check().map_err(settings)?;
+        if self.id == Some(0) {
+            return Err(settings("a node's id is a number from 1"));
+        }
+        if !self.seeds.is_empty() && !self.members.is_empty() {
+            return Err(settings(
+                "a node either joins a cluster or starts one: leave out --join or --cluster",
+            ));
+        }
+        if self.format_level_max > FormatLevel::NEWEST {
+            return Err(settings(format!(
+                "this version understands format levels up to {}",
+                FormatLevel::NEWEST
+            )));
+        }
+        if self.format_level_max < FormatLevel::SETTINGS
+            && !self.settings.cluster.enforces_foreign_keys()
+        {
+            return Err(settings(format!(
+                "--foreign-keys off needs format level {}: leave out --format-level-max",
+                FormatLevel::SETTINGS
+            )));
+        }
+        if self.settings.cluster.voters == Some(0) {
+            return Err(settings("a cluster has at least one voter"));
+        }
+        if self.settings.read_time.is_zero() {
+            return Err(settings(
+                "a read needs some time: --read-timeout is more than 0",
+            ));
+        }
+        self.settings.timeouts.check(self.settings.lease)?;
+        if self
+            .shards
+            .is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards))
+        {
+            return Err(settings(format!("a node has 1 to {SHARDS_MAX} shards")));
+        }
+        self.check_members()
+    }
+
+    /// Opens the data directory, or makes it, for a node that is reached at `own_address`;
+    /// `extensions` is the digest of those that it loads.
+    fn open_directory(
+        &self,
+        own_address: &str,
+        extensions: u64,
+    ) -> std::result::Result<DataDirectory, NodeError> {
+        let joins = self.looks_for_cluster();
+        let owner = Owner {
+            node: self.node_id(),
+            cluster: &self.members,
+            alone_at: (!joins).then_some(own_address),
+            shards: self.shards,
+        };
+        let mut directory = DataDirectory::open(&self.data, &owner, SEGMENT_BYTES)?;
+        directory.set_extensions(extensions);
+        directory.set_format_level_max(self.format_level_max);
+        let election = self.settings.timeouts.election.as_millis();
+        directory.promise(match self.settings.lease {
+            true => u32::try_from(election).unwrap_or(u32::MAX),
+            false => 0,
+        })?;
+        if requirements::is_in_memory(&self.data) {
+            warn!(
+                "{} is in memory: what is there is lost with the machine's power, so that \
+                 acknowledged commits last only as long as other members have them",
+                self.data.display()
+            );
+        }
+        let identity = directory.identity();
+        if joins && identity.cluster.is_some() {
+            info!(
+                "{} is of a member of a cluster already, so {} only says where the others may be \
+                 found (a node that is to join another cluster starts with an empty directory)",
+                self.data.display(),
+                self.discovery.as_ref().map_or("--join", |_| "--discover")
+            );
+        }
+        let takes_its_place = identity.gave_way.is_some();
+        if identity.joins && identity.cluster.is_none() && !joins && !takes_its_place {
+            return Err(settings(
+                "the data directory is of a node that has still to join a cluster: name one of its \
+                 nodes with --join HOST:PORT, or where they are with --discover",
+            ));
+        }
+        Ok(directory)
+    }
+
+    /// How long its threads look around before they sleep.
+    fn spin_or_default(&self, keep_awake: bool, allowed_cores: Option<CpuSet>) -> Spin {
+        if let Some(time) = self.spin {
+            return Spin {
+                always: time,
+                for_answers: time,
+            };
+        }
+        let spin_if = |sleeps| if sleeps { SPIN_ASLEEP } else { Duration::ZERO };
+        // Who shares the only core with the others would keep them from answering.
+        let has_others = allowed_cores.is_none_or(|cores| cores.count() > 1);
+        Spin {
+            always: spin_if(!keep_awake),
+            for_answers: spin_if(has_others && !(keep_awake && awake::is_heeded())),
+        }
+    }
+
+    fn read_tls(&self) -> std::result::Result<Option<Arc<Tls>>, NodeError> {
+        let Some(files) = &self.tls else {
+            return match self.tls_allow_plain || self.tls_ask_clients {
+                true => Err(settings(
+                    "there is no TLS to allow or ask anything: name the node's certificate with \
+                     --tls-cert, --tls-key and --tls-ca",
+                )),
+                false => Ok(None),
+            };
+        };
+        if !files.has_certificate() {
+            return Err(settings(
+                "a node needs a certificate for TLS: name it with --tls-cert and --tls-key \
+                 (`ringlite certificates` makes one)",
+            ));
+        }
+        let policy = TlsPolicy {
+            asks_clients: self.tls_ask_clients,
+            allows_plain: self.tls_allow_plain,
+            is_node: true,
+        };
+        let tls = Tls::read(files, policy);
+        tls.map(Some).map_err(|error| settings(error.to_string()))
+    }
+
+    /// The absolute path of the directory for `VACUUM INTO`.
+    fn vacuum_directory(&self) -> std::result::Result<Option<PathBuf>, NodeError> {
+        let Some(directory) = &self.vacuum_directory else {
+            return Ok(None);
+        };
+        match directory.canonicalize() {
+            Ok(path) if path.is_dir() => Ok(Some(path)),
+            Ok(_) => Err("it is no directory".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+        .map_err(|reason| NodeError::Settings {
+            what: format!(
+                "VACUUM INTO cannot write into {}: {reason}; name a directory that is there",
+                directory.display()
+            ),
+        })
+    }
+
+    /// No two members have one id or one address, and each can be reached at its own.
+    fn check_members(&self) -> std::result::Result<(), NodeError> {
+        for seed in &self.seeds {
+            check_address(seed).map_err(|reason| settings(format!("--join: {reason}")))?;
+        }
+        for (position, member) in self.members.iter().enumerate() {
+            let mut before = self.members[..position].iter();
+            if before.any(|other| other.id == member.id || other.address == member.address) {
+                return Err(NodeError::Settings {
+                    what: format!("{member} is in the list of members twice"),
+                });
+            }
+            check_address(&member.address).map_err(|reason| {
+                settings(format!(
+                    "node {} in the list of members: {reason} (--listen says where it listens, if \
+                     that is elsewhere)",
+                    member.id.0
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The id that the node was told to have.
+    fn node_id(&self) -> Option<NodeId> {
+        // In a list of members one is 1, unless told otherwise.
+        let default = (!self.members.is_empty()).then_some(1);
+        self.id.or(default).map(NodeId)
+    }
+
+    /// The address by which clients and other nodes know this one; empty if it is to stay what it
+    /// is.
+    fn own_address(&self) -> std::result::Result<String, NodeError> {
+        let is_alone = self.members.is_empty() && !self.looks_for_cluster();
+        if self.listen.is_none() && !is_alone {
+            return Err(settings(
+                "a member of a cluster needs an address to listen on",
+            ));
+        }
+        let id = self.node_id();
+        let listed = self.members.iter().find(|member| Some(member.id) == id);
+        if listed.is_none()
+            && !self.members.is_empty()
+            && let Some(id) = id
+        {
+            return Err(settings(format!(
+                "node {} is not in the list of members",
+                id.0
+            )));
+        }
+        let listed = listed.map(|member| &member.address);
+        let address = self.address.as_ref().or(listed).or(self.listen.as_ref());
+        let Some(address) = address else {
+            return Ok(String::new());
+        };
+        check_address(address).map_err(|reason| {
+            settings(format!("{reason} (see --listen and --advertise-address)"))
+        })?;
+        Ok(address.clone())
+    }
+}
+
+/// Starts the thread of the first shard, which starts the others. Each tells `started`.
+fn launch(
+    setup: &ShardSetup,
+    directory: DataDirectory,
+    data: &Path,
+    listeners: Listeners,
+    http_access: HttpAccess,
+    started: flume::Sender<()>,
+) -> std::result::Result<RunningNode, NodeError> {
+    let (commands, incoming) = executor::channel();
+    let listens_at = listeners.all.first().and_then(|it| it.local_addr().ok());
+    let (own_setup, own) = (setup.clone(), commands.clone());
+    let others = OtherShards::default();
+    let lock = directory.lock();
+    let life = {
+        let others = others.clone();
+        move || {
+            lifecycle::run(
+                directory,
+                own_setup,
+                listeners,
+                (own, incoming),
+                others,
+                started,
+            )
+        }
+    };
+    Ok(RunningNode {
+        thread: Some(lifecycle::start_executor(setup, 0, lock, life)?),
+        others,
+        listens_at,
+        stopping: Stopping::default(),
+        doors: setup.doors.clone(),
+        handle: NodeHandle {
+            commands,
+            shards: setup.shards.clone(),
+            admission: setup.doors.admission(),
+            data: data.to_owned(),
+            sessions: Arc::new(AtomicU64::new(EMBEDDED_SESSION_BIT)),
+            tls: setup.tls.clone(),
+            cores: setup.worker_cores(),
+            http_access: Arc::new(http_access),
+            extensions: setup.extensions.as_slice().into(),
+        },
+    })
+}
+
+/// Whether a shard has a leader, or needs nothing but its own disk and CPU time to become one.
+fn will_have_leader(status: &Status) -> bool {
+    let is_sole_member = matches!(&status.members[..], [only] if only.member.id == status.id);
+    status.leader.is_some() || (is_sole_member && status.debt.is_none())
+}
+
+/// Waits until a node serves that was alone when it started, or tells why it does not.
+fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode, NodeError> {
+    let is_alone = |status: &Status| status.members.len() == 1;
+    if !node.handle.status().as_ref().is_some_and(is_alone) {
+        return Ok(node);
+    }
+    let error = loop {
+        let Err(error) = node.handle.wait_for_all_leaders(SERVES_WITHIN) else {
+            return Ok(node);
+        };
+        // A slow machine is no reason to fail: the next start would be as slow.
+        let statuses = node.handle.shard_statuses();
+        if !statuses.is_ok_and(|statuses| statuses.iter().all(will_have_leader)) {
+            break error;
+        }
+        warn!("still starting: the disk is slow or the machine is overloaded");
+    };
+    // It has stopped, and tells why.
+    if node.handle.has_stopped() {
+        return Err(node.wait().err().unwrap_or_else(stopped));
+    }
+    let statuses = node.handle.shard_statuses().unwrap_or_default();
+    Err(match statuses.iter().any(|status| status.debt.is_some()) {
+        true => NodeError::NotRepaired { data },
+        false => error,
+    })
+}

@@ -1,0 +1,79 @@
+//! The owner of a node's threads.
+
+use std::net::SocketAddr;
+
+use super::error::NodeError;
+use super::handle::NodeHandle;
+use super::lifecycle::{self, OtherShards, ShardThread};
+use super::shutdown::{StopStep, Stopping};
+use crate::server::Doors;
+use crate::server::http::HttpCaller;
+
+/// A node that has been started. Dropping it stops the node and waits for its threads.
+pub struct RunningNode {
+    pub(super) thread: Option<ShardThread>,
+    pub(super) others: OtherShards,
+    pub(super) listens_at: Option<SocketAddr>,
+    pub(super) doors: Doors,
+    pub(super) handle: NodeHandle,
+    pub(super) stopping: Stopping,
+}
+
+impl RunningNode {
+    pub fn handle(&self) -> &NodeHandle {
+        &self.handle
+    }
+
+    pub fn listens_at(&self) -> Option<SocketAddr> {
+        self.listens_at
+    }
+
+    /// Starts accepting HTTP connections, and returns them. To be called once.
+    pub fn open_http(&self) -> flume::Receiver<HttpCaller> {
+        self.doors.open_http()
+    }
+
+    /// The steps of a stop that the HTTP thread performs. To be called once.
+    pub fn stop_steps(&self) -> flume::Receiver<StopStep> {
+        self.stopping.subscribe()
+    }
+
+    /// Returns a function that stops the node from any thread.
+    pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
+        let (stopping, commands) = (self.stopping.clone(), self.handle.commands.clone());
+        move || stopping.begin(&commands)
+    }
+
+    /// Waits until the node has stopped, and returns its fatal error, if any.
+    pub fn wait(mut self) -> Result<(), NodeError> {
+        self.join()
+    }
+
+    /// Stops the node and waits for it.
+    pub fn stop(self) -> Result<(), NodeError> {
+        self.stopping.begin(&self.handle.commands);
+        self.wait()
+    }
+
+    fn join(&mut self) -> Result<(), NodeError> {
+        // The drop after `wait` or `stop` must not wait again: the HTTP thread may end without
+        // taking another step.
+        let Some(thread) = self.thread.take() else {
+            return Ok(());
+        };
+        let first = lifecycle::end_of(thread);
+        let ended = self.others.wait().and(first);
+        self.stopping.finish();
+        ended
+    }
+}
+
+impl Drop for RunningNode {
+    fn drop(&mut self) {
+        self.stopping.begin(&self.handle.commands);
+        let _logs = self.handle.cores.logs();
+        if let Err(error) = self.join() {
+            error!("{error}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! How soon consensus misses a leader.
+
+use std::time::Duration;
+
+use super::error::{NodeError, settings};
+use crate::shard;
+
+/// The timeouts of consensus, in whole ticks.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// The time between two signs of life of a leader.
+    pub heartbeat: Duration,
+    /// The shortest silence after which another one is elected.
+    pub election: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            heartbeat: Duration::from_millis(50),
+            election: Duration::from_millis(250),
+        }
+    }
+}
+
+impl Timeouts {
+    /// Checks that the timeouts fit together, and that a lease outlasts a heartbeat.
+    pub(super) fn check(self, lease: bool) -> std::result::Result<(), NodeError> {
+        let are_ticks = [self.heartbeat, self.election]
+            .iter()
+            .all(|time| time.as_millis() >= 10 && time.as_millis() % 10 == 0);
+        if are_ticks && self.heartbeat < self.election {
+            if !lease || self.lease_ticks() > shard::ticks(self.heartbeat) {
+                return Ok(());
+            }
+            return Err(settings(format!(
+                "a lease of {} ms is over before the next heartbeat, after {} ms, can renew it: \
+                 choose a longer election timeout than {} ms, or a shorter heartbeat",
+                shard::ticks_to_ms(self.lease_ticks()),
+                self.heartbeat.as_millis(),
+                self.election.as_millis()
+            )));
+        }
+        Err(settings(format!(
+            "a heartbeat every {} ms and an election after {} ms do not go together: both are \
+             multiples of 10 ms, and the election timeout is longer",
+            self.heartbeat.as_millis(),
+            self.election.as_millis()
+        )))
+    }
+
+    /// How long a lease is: over well before its voters elect another leader, however much their
+    /// clocks and the leader's differ within what is assumed of them.
+    fn lease_ticks(self) -> u64 {
+        (shard::ticks(self.election) - 1) * 4 / 5
+    }
+
+    /// Writes the timeouts into the configuration of consensus.
+    pub(super) fn apply(self, lease: bool, config: &mut ringlite_raft::Config) {
+        let ticks = |time| u32::try_from(shard::ticks(time)).unwrap_or(u32::MAX / 4);
+        config.heartbeat_ticks = ticks(self.heartbeat);
+        config.election_timeout_ticks_min = ticks(self.election);
+        config.election_timeout_ticks_max = 2 * ticks(self.election);
+        if lease {
+            config.lease_ticks = u32::try_from(self.lease_ticks()).unwrap_or(u32::MAX / 4);
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! A node's disk: its identity, the hard state, the log, and the files of its databases.
+//!
+//! ```text
+//! DATA/identity                whose directory this is
+//! DATA/lock                    held while a node uses the directory
+//! DATA/tmp/                    temporary files of SQLite that outgrow memory, already unlinked,
+//!                              and files of restores that are not whole; DATA/shard-K/tmp/ for
+//!                              K > 0
+//! DATA/shard-K/hard-state      term and vote, in two copies
+//! DATA/shard-K/manifest.a, .b  where the log begins and what the databases' files hold
+//! DATA/shard-K/log/*.seg       the segments of the log
+//! DATA/shard-K/databases/NAME  the databases
+//! DATA/shard-K/snapshot/        the databases of another node, on their way in
+//! ```
+//!
+//! Each shard K has its own; a node without `--shards` has only shard 0.
+
+pub(crate) mod database_mark;
+mod direct_file;
+mod directory;
+// Only the command line uses `force` and `inspect`. They are compiled without it, too: what they
+// call in the other modules would otherwise need the same condition.
+pub mod force;
+mod hard_state;
+mod identity;
+pub mod inspect;
+mod log;
+mod manifest;
+mod newer;
+mod recovery;
+mod segment;
+pub mod shard_directory;
+mod staging;
+#[cfg(test)]
+mod tests;
+mod twin;
+mod writer;
+
+use std::path::{Path, PathBuf};
+
+pub use directory::disk_use;
+pub use directory::is_in_use;
+pub(crate) use directory::{DataDirectory, Owner};
+pub(crate) use identity::{Claim, Identity, KeptPledge, KnownMember, now};
+pub(crate) use log::Log;
+#[cfg(fuzzing)]
+pub(crate) use manifest::fuzz as fuzz_manifest;
+pub(crate) use manifest::{LogStart, Manifest, ManifestFile};
+pub(crate) use recovery::Recovered;
+use ringlite_raft::{EntryId, Fault, LogIndex, RecoveryError};
+use rustix::io::Errno;
+pub(crate) use segment::SEGMENT_BYTES;
+pub use staging::Position;
+pub(crate) use staging::{KEPT_FOR, StagedFile, Staging, StagingArea};
+pub(crate) use writer::{LogWriter, WriteDone, start};
+
+/// The reason why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StorageError {
+    /// A file operation failed.
+    #[error("cannot {operation} {}: {source}", path.display())]
+    Io {
+        /// The operation.
+        operation: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// Another process uses the directory.
+    #[error(
+        "{} is in use by another node, or by the writes of one that was killed",
+        path.display()
+    )]
+    Locked {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The file system does not support direct IO.
+    #[error(
+        "{} does not support direct IO (O_DIRECT): {source}; put the data on ext4 or XFS",
+        path.display()
+    )]
+    NoDirectIo {
+        /// The directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// The identity file is corrupt or missing.
+    #[error(
+        "{} does not say any more whose directory this is: {what}; if the node was alone, or a \
+         majority of its cluster is lost, go on by `ringlite recover {}`; if not, start it with an \
+         empty data directory and --join",
+        path.display(), data.display()
+    )]
+    IdentityLost {
+        /// The file.
+        path: PathBuf,
+        /// The problem.
+        what: &'static str,
+        /// The data directory.
+        data: PathBuf,
+    },
+    /// The identity file is unreadable, or belongs to a node without data.
+    #[error("{} does not say whose directory this is: {what}", path.display())]
+    Identity {
+        /// The file.
+        path: PathBuf,
+        /// The problem.
+        what: String,
+    },
+    /// The file was written by a newer version.
+    #[error(
+        "{} has format {found}, and this version of Ringlite reads formats up to {known}: start \
+         the newer version that has written it (nothing is damaged, and nothing was changed)",
+        path.display()
+    )]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// The file's format version.
+        found: u32,
+        /// The newest format version that this release supports.
+        known: u32,
+    },
+    /// The directory belongs to another node.
+    #[error("{} belongs to {found}, but {wanted} is to be started", path.display())]
+    OtherNode {
+        /// The directory.
+        path: PathBuf,
+        /// The node that owns it.
+        found: String,
+        /// The node that tried to open it.
+        wanted: String,
+    },
+    /// The directory has a different number of shards.
+    #[error(
+        "{} was made for {found} shard(s), but --shards {wanted} is asked for: the number is fixed \
+         when a cluster forms; leave --shards out, or start a new cluster and copy the databases \
+         there with backup and restore",
+        path.display()
+    )]
+    OtherShards {
+        /// The directory.
+        path: PathBuf,
+        /// The directory's number of shards.
+        found: u32,
+        /// The requested number of shards.
+        wanted: u32,
+    },
+    /// The node abandoned its own new cluster when a member of another cluster contacted it.
+    #[error(
+        "the node of {} began a cluster of its own, and gave way when {member} called, whose \
+         cluster has a member at this address. If it is that member, start it with --join {member} \
+         (what was written here is kept aside). If the address is not theirs any more, remove that \
+         member there (`ringlite cluster remove`), and let this node go on alone: ringlite recover \
+         {}",
+        path.display(),
+        path.display()
+    )]
+    GaveWay {
+        /// The directory.
+        path: PathBuf,
+        /// A member of the other cluster.
+        member: String,
+    },
+    /// `ringlite recover` was interrupted.
+    #[error(
+        "`ringlite recover` was interrupted in {}, and the node has forgotten what it has promised \
+         to others: run it again",
+        path.display()
+    )]
+    HalfForced {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// Both copies of the hard state are corrupt.
+    #[error(
+        "both copies in {} are damaged: the node cannot know whom it has voted for, and must not \
+         start",
+        path.display()
+    )]
+    HardStateLost {
+        /// The file.
+        path: PathBuf,
+    },
+    /// Both copies of the manifest are corrupt or unsupported.
+    #[error(
+        "both copies of {} are damaged or of another version: the node cannot know what the files \
+         of its databases hold, and must not start",
+        path.display()
+    )]
+    ManifestLost {
+        /// The path of the files, without their suffixes.
+        path: PathBuf,
+    },
+    /// The log ends before an entry that the manifest records as durable.
+    #[error(
+        "the log in {} ends at {last}, but the file of database {database:?} may hold what was \
+         committed up to {target}: the end of the log is lost, and nobody else has it; restore a \
+         backup, or go on without it by `ringlite recover {}`",
+        path.display(), data.display()
+    )]
+    LogShort {
+        /// The directory.
+        path: PathBuf,
+        /// The last entry that was found.
+        last: LogIndex,
+        /// The database.
+        database: String,
+        /// An entry that the log must have contained.
+        target: LogIndex,
+        /// The data directory.
+        data: PathBuf,
+    },
+    /// A durable part of the log is corrupt, and there is no other member to repair it from.
+    #[error(
+        "the log is damaged in {} at offset {}: {fault}; nobody else has it: restore a backup, or \
+         go on with what is left for sure, which is everything up to {last}, by `ringlite recover \
+         {}`",
+        path.display(), fault.offset, data.display()
+    )]
+    LogCorrupt {
+        /// The segment file.
+        path: PathBuf,
+        /// The last entry before the corruption. If a whole epoch of the log may be missing, the
+        /// last entry known to be committed.
+        last: LogIndex,
+        /// The corruption and the evidence for it.
+        fault: Box<Fault>,
+        /// The data directory.
+        data: PathBuf,
+    },
+    /// Earlier log corruption was never repaired, and there is no other member to repair it from.
+    #[error(
+        "the log in {} was damaged and ends at {last}, but this node may have acknowledged entries \
+         up to {debt}, and nobody else has them: restore a backup, or go on without them by \
+         `ringlite recover {}`",
+        path.display(), data.display()
+    )]
+    DebtAlone {
+        /// The directory of the log.
+        path: PathBuf,
+        /// The last entry that was found.
+        last: LogIndex,
+        /// The last entry that may have been acknowledged.
+        debt: EntryId,
+        /// The data directory.
+        data: PathBuf,
+    },
+    /// The log is corrupt.
+    #[error("the log in {} cannot be used: {source}", path.display())]
+    Log {
+        /// Its directory.
+        path: PathBuf,
+        /// The corruption and its position.
+        source: Box<RecoveryError>,
+    },
+    /// A write was incomplete.
+    #[error(
+        "{} took {written} of {expected} bytes; is there no space left on its file system?",
+        path.display()
+    )]
+    ShortWrite {
+        /// The file.
+        path: PathBuf,
+        /// The number of bytes written.
+        written: usize,
+        /// The number of bytes requested.
+        expected: usize,
+    },
+}
+
+impl StorageError {
+    fn io(operation: &'static str, path: &Path, source: std::io::Error) -> Self {
+        Self::Io {
+            operation,
+            path: path.to_owned(),
+            source,
+        }
+    }
+
+    /// Whether something was lacking that may be there later: room on the disk, or a file
+    /// descriptor. Any other failure of the disk is final.
+    fn is_lack(&self) -> bool {
+        use std::io::ErrorKind::{OutOfMemory, QuotaExceeded, StorageFull};
+        let descriptors = [Errno::MFILE, Errno::NFILE].map(|errno| Some(errno.raw_os_error()));
+        match self {
+            Self::Io { source, .. } => {
+                matches!(source.kind(), StorageFull | QuotaExceeded | OutOfMemory)
+                    || descriptors.contains(&source.raw_os_error())
+            }
+            Self::ShortWrite { .. } => true,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,397 @@
+//! Certificate and key files, which are reloaded when they change.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ClientConfig, ServerConfig};
+
+use super::error::{TlsError, broken};
+use super::subject::Subject;
+use super::verifier::Verifier;
+use super::{diagnosis, host_of};
+
+/// How long files are taken to be as they were.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// The PEM files for TLS on a node or client, and optionally a client's user name and password.
+///
+/// ```no_run
+/// use ringlite::{Client, Node, TlsFiles};
+///
+/// let files = TlsFiles::trusting("ca.pem").with_certificate("db1.pem", "db1.key");
+/// let node = Node::builder("data").listen("db1:9001").tls(files).start()?;
+///
+/// let login = TlsFiles::trusting("ca.pem").with_password("alice", "secret");
+/// let client = Client::connect_with_tls(&["db1:9001".into()], Default::default(), &login)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    authority: PathBuf,
+    own: Option<OwnFiles>,
+    login: Option<Login>,
+}
+
+/// A user, and his password.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub user: String,
+    pub password: String,
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Login")
+            .field("user", &self.user)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone, Debug)]
+struct OwnFiles {
+    certificate: PathBuf,
+    key: PathBuf,
+}
+
+impl TlsFiles {
+    /// Trusts certificates signed by the certificate authorities (CAs) in this file.
+    pub fn trusting(authority: impl Into<PathBuf>) -> Self {
+        Self {
+            authority: authority.into(),
+            own: None,
+            login: None,
+        }
+    }
+
+    /// Makes a client authenticate as `user` on every connection. A client whose certificate names
+    /// a user needs no password.
+    #[must_use]
+    pub fn with_password(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
+        self.login = Some(Login {
+            user: user.into(),
+            password: password.into(),
+        });
+        self
+    }
+
+    /// Sets this side's certificate, including any intermediate certificates, and its private key.
+    #[must_use]
+    pub fn with_certificate(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        self.own = Some(OwnFiles {
+            certificate: certificate.into(),
+            key: key.into(),
+        });
+        self
+    }
+
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.own.is_some()
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &Path> {
+        let own = self.own.iter();
+        let own = own.flat_map(|own| [own.certificate.as_path(), &own.key]);
+        own.chain([self.authority.as_path()])
+    }
+
+    /// By what a change of the files shows.
+    fn stamps(&self) -> Vec<Option<(SystemTime, u64)>> {
+        let stamp = |path: &Path| {
+            let metadata = path.metadata().ok()?;
+            Some((metadata.modified().ok()?, metadata.len()))
+        };
+        self.paths().map(stamp).collect()
+    }
+}
+
+/// What the files hold.
+pub(super) struct Certificates {
+    pub(super) client: Arc<ClientConfig>,
+    /// `None` without a certificate.
+    pub(super) server: Option<Arc<ServerConfig>>,
+    verifier: Arc<Verifier>,
+    /// The own certificate and its intermediates.
+    chain: Vec<CertificateDer<'static>>,
+    /// The subjects of `chain`.
+    own: Vec<Subject>,
+}
+
+impl Certificates {
+    fn read(files: &TlsFiles, asks_clients: bool) -> Result<Self, TlsError> {
+        let provider = Arc::new(provider());
+        let verifier = Verifier::new(certificates(&files.authority)?, &provider, asks_clients);
+        let verifier = verifier.map_err(|error| wrong(&files.authority, error.to_string()))?;
+        let verifier = Arc::new(verifier);
+        let versions = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions();
+        let client = versions
+            .map_err(|error| wrong(&files.authority, error.to_string()))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::clone(&verifier) as _);
+        let Some(own) = &files.own else {
+            return Ok(Self {
+                client: Arc::new(client.with_no_client_auth()),
+                server: None,
+                verifier,
+                chain: Vec::new(),
+                own: Vec::new(),
+            });
+        };
+        let chain = certificates(&own.certificate)?;
+        let key = PrivateKeyDer::from_pem_file(&own.key);
+        let key = key.map_err(|error| {
+            let reason = format!("no unencrypted private key in PEM can be read from it: {error}");
+            wrong(&own.key, reason)
+        })?;
+        let client = client
+            .with_client_auth_cert(chain.clone(), key.clone_key())
+            .map_err(|error| unusable_pair(own, &error))?;
+        let server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map(|server| server.with_client_cert_verifier(Arc::clone(&verifier) as _))
+            .and_then(|server| server.with_single_cert(chain.clone(), key))
+            .map_err(|error| unusable_pair(own, &error))?;
+        Ok(Self {
+            client: Arc::new(client),
+            server: Some(Arc::new(server)),
+            verifier,
+            own: chain.iter().filter_map(Subject::of).collect(),
+            chain,
+        })
+    }
+
+    /// Whether these certificates are those of a node that is reached at `host`.
+    pub(super) fn check_node(
+        &self,
+        shown: Option<&[CertificateDer<'_>]>,
+        host: &str,
+    ) -> std::io::Result<()> {
+        let (own, between) = shown
+            .and_then(<[_]>::split_first)
+            .ok_or_else(|| broken(&rustls::Error::NoCertificatesPresented))?;
+        let checked = self.verifier.verify_server_cert(
+            own,
+            between,
+            &server_name(host)?,
+            &[],
+            UnixTime::now(),
+        );
+        checked.map(drop).map_err(|error| broken(&error))
+    }
+}
+
+/// `ring` builds everywhere in seconds. It lacks the key exchange that is safe from quantum
+/// computers.
+#[expect(
+    deprecated,
+    reason = "rustls would rather have the slower build of aws-lc-rs"
+)]
+fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let unreadable = |error| {
+        wrong(
+            path,
+            format!("no certificate in PEM can be read from it: {error}"),
+        )
+    };
+    let found = CertificateDer::pem_file_iter(path).map_err(unreadable)?;
+    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(unreadable)?;
+    match found.is_empty() {
+        true => Err(wrong(path, "it has no certificate in PEM")),
+        false => Ok(found),
+    }
+}
+
+fn wrong(path: &Path, reason: impl Into<String>) -> TlsError {
+    TlsError {
+        path: path.to_owned(),
+        reason: reason.into(),
+    }
+}
+
+fn unusable_pair(own: &OwnFiles, error: &rustls::Error) -> TlsError {
+    match error {
+        rustls::Error::InconsistentKeys(_) => {
+            let certificate = own.certificate.display();
+            let reason = format!("it is no key for the certificate in {certificate}: {error}");
+            wrong(&own.key, reason)
+        }
+        rustls::Error::InvalidCertificate(_) => wrong(
+            &own.certificate,
+            format!("it is not a valid X.509 version 3 certificate: {error}"),
+        ),
+        _ => wrong(
+            &own.key,
+            format!(
+                "the type of this key is not supported: use ECDSA (P-256 or P-384), RSA (2048 to \
+                 4096 bits) or Ed25519 ({error})"
+            ),
+        ),
+    }
+}
+
+pub(super) fn server_name(host: &str) -> std::io::Result<ServerName<'static>> {
+    ServerName::try_from(host.to_owned())
+        .map_err(|_| std::io::Error::other(format!("TLS fails: {host:?} is no name of a host")))
+}
+
+/// What a node does beside showing its certificate.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TlsPolicy {
+    /// Whether everybody who connects has to show a certificate.
+    pub(crate) asks_clients: bool,
+    /// Whether plain connections are served beside encrypted ones, and made where the other end
+    /// has no TLS.
+    pub(crate) allows_plain: bool,
+    /// Whether it is that of a node.
+    pub(crate) is_node: bool,
+}
+
+/// What a node or a client is known by, and whom it trusts. All its connections share it.
+pub struct Tls {
+    files: TlsFiles,
+    policy: TlsPolicy,
+    /// The host in the address of the node that uses this. Clients have none.
+    node_host: OnceLock<String>,
+    current: Mutex<Current>,
+}
+
+struct Current {
+    certificates: Arc<Certificates>,
+    stamps: Vec<Option<(SystemTime, u64)>>,
+    looked_at: Instant,
+    /// A reloaded certificate that is not used because it has a defect. It replaces the current one
+    /// when it becomes valid.
+    rejected: Option<Arc<Certificates>>,
+}
+
+impl std::fmt::Debug for Tls {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.files.fmt(out)
+    }
+}
+
+impl Tls {
+    /// # Errors
+    /// A file that cannot be read, or does not fit the others.
+    pub fn read(files: &TlsFiles, policy: TlsPolicy) -> Result<Arc<Self>, TlsError> {
+        let stamps = files.stamps();
+        let certificates = Arc::new(Certificates::read(files, policy.asks_clients)?);
+        Ok(Arc::new(Self {
+            files: files.clone(),
+            policy,
+            node_host: OnceLock::new(),
+            current: Mutex::new(Current {
+                certificates,
+                stamps,
+                looked_at: Instant::now(),
+                rejected: None,
+            }),
+        }))
+    }
+
+    /// Checks that this is a certificate for the node at `address`, now and at each reload.
+    ///
+    /// # Errors
+    /// Why other nodes would reject it.
+    pub(crate) fn check_for_node(&self, address: &str) -> Result<(), TlsError> {
+        self.node_host.get_or_init(|| host_of(address).to_owned());
+        self.check(&self.current())
+    }
+
+    /// The defect of the certificate that the node uses, or of the one that it will use after a
+    /// restart. Not for the core of a shard.
+    pub(crate) fn defect(&self) -> Option<TlsError> {
+        let used = self.current();
+        let rejected = self.lock().rejected.clone();
+        self.check(&rejected.unwrap_or(used)).err()
+    }
+
+    fn check(&self, certificates: &Certificates) -> Result<(), TlsError> {
+        let (Some(host), Some(own)) = (self.node_host.get(), &self.files.own) else {
+            return Ok(());
+        };
+        let defect = diagnosis::defect(&certificates.verifier, &certificates.chain, host);
+        defect.map_or(Ok(()), |defect| Err(wrong(&own.certificate, defect)))
+    }
+
+    pub(crate) fn allows_plain(&self) -> bool {
+        self.policy.allows_plain
+    }
+
+    /// Whether connections are made by a node, which says so.
+    pub(crate) fn is_node(&self) -> bool {
+        self.policy.is_node
+    }
+
+    /// As whom a client logs in.
+    pub(crate) fn login(&self) -> Option<&Login> {
+        self.files.login.as_ref()
+    }
+
+    /// Until when the own certificate can be used, and those between it and the authority. Not for
+    /// the core of a shard.
+    pub fn ends(&self) -> Option<SystemTime> {
+        self.current().own.iter().map(|subject| subject.ends).min()
+    }
+
+    /// The name in the own certificate.
+    pub fn own_name(&self) -> Option<String> {
+        self.current().own.first().map(|own| own.name.clone())
+    }
+
+    /// What the files hold now. Not for the core of a shard: they may have to be read.
+    pub(super) fn current(&self) -> Arc<Certificates> {
+        let mut current = self.lock();
+        if current.looked_at.elapsed() >= LOOK_AGAIN_AFTER {
+            current.looked_at = Instant::now();
+            let stamps = self.files.stamps();
+            if stamps != current.stamps {
+                current.stamps = stamps;
+                self.reload(&mut current);
+            } else if let Some(valid) = current.rejected.take_if(|it| self.check(it).is_ok()) {
+                info!("the new certificate has become valid, and is now in use");
+                current.certificates = valid;
+            }
+        }
+        Arc::clone(&current.certificates)
+    }
+
+    fn reload(&self, current: &mut Current) {
+        current.rejected = None;
+        let new = match Certificates::read(&self.files, self.policy.asks_clients) {
+            Ok(new) => Arc::new(new),
+            // Most likely one of two files has been replaced, and the other one will be.
+            Err(error) => return warn!("the certificates from before are used on: {error}"),
+        };
+        // A change of the trusted CAs always takes effect, since it may revoke one.
+        let previous = &current.certificates;
+        let has_same_cas = previous.verifier.trusted() == new.verifier.trusted();
+        match self.check(&new) {
+            Ok(()) => info!("the certificates have changed, and were read again"),
+            Err(defect) if has_same_cas && self.check(previous).is_ok() => {
+                warn!("{defect}. The previous certificate stays in use until this node restarts");
+                current.rejected = Some(new);
+                return;
+            }
+            Err(defect) => warn!("{defect}. Other nodes will reject this node"),
+        }
+        current.certificates = new;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,46 @@
+//! TLS: who a node or a client is, and connections that may be encrypted.
+//!
+//! | file | owns |
+//! |---|---|
+//! | `files.rs` | certificates and keys in files, which are read again when they change |
+//! | `verifier.rs` | certificate verification, including a shared self-signed certificate |
+//! | `diagnosis.rs` | a node's check of its own certificate |
+//! | `subject.rs` | whom a certificate is of |
+//! | `session.rs` | the TLS of one connection, without IO |
+//! | `stream.rs` | a connection of an executor, plain or encrypted |
+//! | `carried.rs` | the same on a thread that is no shard's |
+//! | `blocking.rs` | the same for a thread that waits |
+//! | `error.rs` | what goes wrong, in words that name the remedy |
+
+mod blocking;
+mod carried;
+mod diagnosis;
+mod error;
+mod files;
+mod session;
+mod stream;
+mod subject;
+mod verifier;
+
+pub(crate) use blocking::BlockingStream;
+pub use carried::Carried;
+pub use error::TlsError;
+pub use files::TlsFiles;
+pub use files::{Tls, TlsPolicy};
+pub(crate) use stream::{Detached, connect_as};
+pub use stream::{Stream, connect};
+pub use subject::Subject;
+
+/// The first bytes of TLS: a handshake record, of version 3.
+pub(crate) fn begins_tls(first: &[u8]) -> bool {
+    first.starts_with(&[0x16, 3])
+}
+
+/// What ends a TLS handshake with a node that has no certificate: the alert `handshake_failure`.
+pub(crate) const NO_TLS_HERE: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 40];
+
+/// The host of `HOST:PORT`.
+pub fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']')
+}

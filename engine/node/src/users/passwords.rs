@@ -1,0 +1,200 @@
+//! Passwords: how they are kept, and the thread that checks them.
+//!
+//! Argon2 takes some 20 ms and 19 MiB for each check, so that nobody finds a password by trying.
+//! One thread does that, beside the cores of the shards and behind everybody else. Once a password
+//! was right a proof of it is kept in memory, by which the next connection is let in at once.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use argon2::password_hash::{PasswordVerifier as _, phc::PasswordHash};
+use argon2::{Argon2, Params};
+use ring::hmac;
+use thread_priority::{
+    NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
+    set_thread_priority_and_policy, thread_native_id,
+};
+
+use crate::machine::cores::WorkerCores;
+
+/// The length of the thread's queue.
+const CHECKS_MAX: usize = 64;
+/// How many proofs are kept.
+const PROOFS_MAX: usize = 4_096;
+/// Whatever somebody has put into the table of users: a check takes no more than this.
+const MEMORY_KIB_MAX: u32 = 64 << 10;
+const ROUNDS_MAX: u32 = 8;
+const LANES_MAX: u32 = 4;
+/// The longest password, in bytes.
+const PASSWORD_BYTES_MAX: usize = 1_024;
+
+/// Why a password cannot be taken, or checked.
+#[derive(Debug, thiserror::Error)]
+pub enum PasswordError {
+    #[error("a password has 1 to {PASSWORD_BYTES_MAX} bytes")]
+    Length,
+    #[error("the thread that checks passwords is not running")]
+    NoThread,
+}
+
+pub(super) fn check_length(password: &str) -> Result<(), PasswordError> {
+    match (1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        true => Ok(()),
+        false => Err(PasswordError::Length),
+    }
+}
+
+/// Whether a password is the one that `hash` was made of.
+fn verify(hash: &str, password: &str) -> bool {
+    let Ok(hash) = PasswordHash::new(hash) else {
+        return false;
+    };
+    let is_bounded = Params::try_from(&hash).is_ok_and(|params| {
+        params.m_cost() <= MEMORY_KIB_MAX
+            && params.t_cost() <= ROUNDS_MAX
+            && params.p_cost() <= LANES_MAX
+    });
+    is_bounded
+        && Argon2::default()
+            .verify_password(password.as_bytes(), &hash)
+            .is_ok()
+}
+
+struct Check {
+    hash: String,
+    password: String,
+    is_right: flume::Sender<bool>,
+}
+
+/// Checks passwords.
+pub(crate) struct Passwords {
+    cores: WorkerCores,
+    /// The way to the thread, once there was a need for it. It ends with this.
+    checks: OnceLock<flume::Sender<Check>>,
+    /// Nobody can make use of proofs that are found in memory once this process has ended.
+    /// Without it there are none.
+    key: Option<hmac::Key>,
+    /// By what is kept of the password.
+    proofs: Mutex<HashMap<String, hmac::Tag>>,
+}
+
+impl Passwords {
+    pub(crate) fn new(cores: WorkerCores) -> Self {
+        let random = ring::rand::SystemRandom::new();
+        Self {
+            cores,
+            checks: OnceLock::new(),
+            key: hmac::Key::generate(hmac::HMAC_SHA256, &random).ok(),
+            proofs: Mutex::default(),
+        }
+    }
+
+    /// Whether a password is the one that `hash` was made of, if it was right before.
+    pub(crate) fn check_known(&self, hash: &str, password: &str) -> Option<bool> {
+        let proof = self.proofs().get(hash).copied()?;
+        let key = self.key.as_ref()?;
+        Some(hmac::verify(key, password.as_bytes(), proof.as_ref()).is_ok())
+    }
+
+    /// Whether a password is the one that `hash` was made of.
+    pub(crate) async fn check(
+        &self,
+        hash: String,
+        password: String,
+    ) -> Result<bool, PasswordError> {
+        check_length(&password)?;
+        if let Some(is_right) = self.check_known(&hash, &password) {
+            return Ok(is_right);
+        }
+        let proof = self.key.as_ref();
+        let proof = proof.map(|key| hmac::sign(key, password.as_bytes()));
+        let (is_right, answer) = flume::bounded(1);
+        let check = Check {
+            hash: hash.clone(),
+            password,
+            is_right,
+        };
+        let thread = self.checks.get_or_init(|| start(self.cores.clone()));
+        // If the queue is full the login waits, since its password may be correct.
+        let sent = thread.send_async(check).await;
+        sent.map_err(|_| PasswordError::NoThread)?;
+        let is_right = answer.recv_async().await;
+        let is_right = is_right.map_err(|_| PasswordError::NoThread)?;
+        if is_right && let Some(proof) = proof {
+            let mut proofs = self.proofs();
+            if proofs.len() >= PROOFS_MAX {
+                proofs.clear();
+            }
+            proofs.insert(hash, proof);
+        }
+        Ok(is_right)
+    }
+
+    fn proofs(&self) -> std::sync::MutexGuard<'_, HashMap<String, hmac::Tag>> {
+        self.proofs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn start(cores: WorkerCores) -> flume::Sender<Check> {
+    let (checks, waiting) = flume::bounded::<Check>(CHECKS_MAX);
+    let spawned = std::thread::Builder::new()
+        .name("ringlite-login".into())
+        .spawn(move || {
+            let _logs = cores.settle();
+            // Whoever else has something to do on its core goes first. A nice thread would still
+            // have milliseconds of its own.
+            let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
+            let own = thread_native_id();
+            if let Err(error) = set_thread_priority_and_policy(own, ThreadPriority::Min, idle) {
+                debug!("passwords are checked as fast as everything else: {error:?}");
+            }
+            while let Ok(check) = waiting.recv() {
+                // Whoever asked may have gone away.
+                if !check.is_right.is_disconnected() {
+                    let _ = check.is_right.send(verify(&check.hash, &check.password));
+                }
+            }
+        });
+    if let Err(error) = spawned {
+        warn!("the thread that checks passwords cannot be started: {error}");
+    }
+    checks
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::block_on;
+
+    use super::*;
+    use crate::users::hash_password;
+
+    #[test]
+    fn a_password_is_right_the_second_time_too_and_another_one_is_not() {
+        let passwords = Passwords::new(WorkerCores::beside(None, &[0]));
+        let hash = hash_password("Löwe 7").unwrap();
+        let check = |password: &str| block_on(passwords.check(hash.clone(), password.into()));
+        for (password, expected) in [
+            ("löwe 7", false),
+            ("Löwe 7", true),
+            ("Löwe 7", true),
+            ("löwe 7", false),
+        ] {
+            assert_eq!(check(password).unwrap(), expected, "{password}");
+        }
+        assert!(matches!(check(""), Err(PasswordError::Length)));
+        assert!(matches!(
+            check(&"x".repeat(2_000)),
+            Err(PasswordError::Length)
+        ));
+    }
+
+    #[test]
+    fn what_is_kept_of_a_password_costs_no_more_than_a_bound_to_check() {
+        let kept = hash_password("x").unwrap();
+        assert!(verify(&kept, "x"));
+        let greedy = kept.replace("m=19456", "m=4194304");
+        assert_ne!(greedy, kept);
+        assert!(!verify(&greedy, "x"));
+        assert!(!verify("x", "x"));
+    }
+}

@@ -1,0 +1,56 @@
+//! A codec for version 1 of the dqlite wire protocol, for both clients and servers. It does no IO.
+//!
+//! A connection starts with one little-endian word, the [`PROTOCOL_VERSION`], which gets no
+//! response. Each message is then a [`FrameHeader`] and a body of 8-byte words.
+//!
+//! Input is untrusted. Every count is checked against the available bytes before memory is
+//! allocated, and every defect is a [`WireError`], which says whether the connection remains
+//! usable.
+//!
+//! Request and response types from 0x80 are Ringlite's extensions.
+
+pub mod backup_head;
+mod body;
+mod cluster;
+mod dialect;
+mod error;
+mod frame;
+mod open_flags;
+mod own;
+mod principal;
+pub mod read_level;
+mod request;
+mod response;
+mod time_text;
+mod tuple;
+mod value;
+
+pub use cluster::{ClusterFormat, MemberEntry, Role, ServerEntry};
+pub(crate) use dialect::Dialect;
+pub use error::{FailureCode, WireError};
+pub use frame::tell_transaction;
+pub(crate) use frame::told_transaction;
+pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
+pub(crate) use open_flags::{
+    OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
+    OPEN_TRANSACTION,
+};
+pub use principal::{Password, Principal};
+pub use request::{
+    Request, VFS_NAME, encode_execute, encode_execute_sql, encode_query, encode_query_sql,
+};
+pub use response::{DatabaseEntry, DumpFile, Response, decode_servers, dump_around, encode_rows};
+pub use time_text::is_time;
+pub use tuple::PARAMETERS_MAX;
+pub use value::TypeCode;
+pub(crate) use value::is_text_with_nul;
+
+/// The word a client sends first.
+pub const PROTOCOL_VERSION: u64 = 1;
+
+/// The first word of clients older than dqlite 1.0. The only difference is that the response to
+/// LEADER is [`Response::LegacyServer`].
+pub const PROTOCOL_LEGACY: u64 = 0x8610_4dd7_6043_3fe5;
+
+/// The unit of the protocol, in bytes: every body is a multiple of it.
+pub const WORD_BYTES: usize = 8;

@@ -1,0 +1,247 @@
+//! Adapts the statements of a SQL dump so that a node can run them. There is no IO here.
+//!
+//! Three things in a dump cannot run as written:
+//!
+//! - A virtual table is inserted into `sqlite_schema` by hand, which a node rejects. It is deferred
+//!   until the commit, when its shadow tables have been loaded as ordinary tables.
+//! - `DELETE FROM sqlite_sequence` would also reset the counters of tables outside the dump.
+//! - The INSERT of a large row is longer than a node accepts. Its literals become parameters.
+
+use std::borrow::Cow;
+
+use data_encoding::HEXUPPER_PERMISSIVE;
+use ringlite_replica::rows::Value;
+
+use crate::literal::text_literal;
+use crate::tokens::{all_tokens, is_blank, tokens, unquoted};
+
+/// The longest statement of a dump: twice the largest row, as a BLOB has two digits for each byte,
+/// and a margin.
+pub const STATEMENT_BYTES_MAX: usize = 160 << 20;
+
+/// The longest statement that a node compiles.
+pub const SQL_BYTES_MAX: usize = 16 << 20;
+
+/// Shorter literals stay in the statement.
+const PARAMETER_BYTES_MIN: usize = 1 << 10;
+
+/// What to do with a statement.
+#[derive(Debug, PartialEq)]
+pub enum Step<'a> {
+    /// Run this instead, with these parameters.
+    Run(Cow<'a, str>, Vec<Value>),
+    /// Do not run it.
+    Skip,
+    /// Create these tables, then run the statement, which commits.
+    Commit(Vec<VirtualTable>),
+}
+
+/// A virtual table whose shadow tables have been loaded.
+#[derive(Debug, PartialEq, Eq)]
+pub struct VirtualTable {
+    pub name: String,
+    /// Its `CREATE VIRTUAL TABLE` statement.
+    pub sql: String,
+}
+
+impl VirtualTable {
+    /// The statement that adds it to the schema and keeps its shadow tables as they are.
+    pub fn adoption(&self) -> String {
+        let argument = serde_json::json!([self.name, self.sql]).to_string();
+        format!(
+            "PRAGMA adopt_virtual_table = {}",
+            text_literal(argument.as_bytes())
+        )
+    }
+}
+
+/// Follows the statements of one script. Only those between BEGIN and COMMIT can be of a dump.
+#[derive(Default)]
+pub struct DumpLoader {
+    transaction: Option<Transaction>,
+}
+
+#[derive(Default)]
+struct Transaction {
+    /// Whether the script has set `writable_schema`.
+    writes_schema: bool,
+    virtual_tables: Vec<VirtualTable>,
+    creates_tables: bool,
+    /// The names of the created tables with AUTOINCREMENT, as SQL literals.
+    counting_tables: Vec<String>,
+    /// Whether it has a kind of statement that no dump has.
+    is_handwritten: bool,
+}
+
+impl DumpLoader {
+    /// Decides on the next statement.
+    pub fn next<'a>(&mut self, sql: &'a str) -> Step<'a> {
+        let first = tokens(sql).next().unwrap_or_default().to_ascii_uppercase();
+        let is_to = |token: &str| token.eq_ignore_ascii_case("TO");
+        let step = match (first.as_str(), &mut self.transaction) {
+            ("BEGIN", transaction) => {
+                *transaction = Some(Transaction::default());
+                None
+            }
+            ("COMMIT" | "END", transaction) => transaction
+                .take()
+                .map(|ended| Step::Commit(ended.virtual_tables)),
+            ("ROLLBACK", transaction) if !tokens(sql).any(is_to) => {
+                *transaction = None;
+                None
+            }
+            (first, Some(transaction)) => transaction.next(first, sql),
+            (_, None) => None,
+        };
+        step.unwrap_or_else(|| match first.as_str() {
+            "INSERT" | "REPLACE" if sql.len() > SQL_BYTES_MAX => with_parameters(sql),
+            _ => Step::Run(sql.into(), Vec::new()),
+        })
+    }
+}
+
+impl Transaction {
+    /// `None` if the statement is to run as it is. `first` is its first word, in capitals.
+    fn next(&mut self, first: &str, sql: &str) -> Option<Step<'static>> {
+        if first == "INSERT" {
+            let table = self.writes_schema.then(|| inserted_virtual_table(sql))??;
+            self.virtual_tables.push(table);
+            return Some(Step::Skip);
+        }
+        let start: Vec<_> = tokens(sql).take(6).collect();
+        match start.join(" ").to_ascii_uppercase().as_str() {
+            "PRAGMA WRITABLE_SCHEMA = ON ;" => self.writes_schema = true,
+            "PRAGMA WRITABLE_SCHEMA = OFF ;" if self.writes_schema => self.writes_schema = false,
+            // SQLite creates it with the first table that needs it.
+            "CREATE TABLE IF NOT EXISTS SQLITE_SEQUENCE" if self.writes_schema => {}
+            "DELETE FROM SQLITE_SEQUENCE ;" if self.is_dump() => {
+                if !self.counting_tables.is_empty() {
+                    let names = self.counting_tables.join(",");
+                    let delete = format!("DELETE FROM sqlite_sequence WHERE name IN ({names});");
+                    return Some(Step::Run(delete.into(), Vec::new()));
+                }
+            }
+            start => {
+                if start.starts_with("CREATE TABLE ") {
+                    self.note_table(sql);
+                }
+                self.is_handwritten |= !matches!(first, "CREATE" | "ANALYZE" | "PRAGMA");
+                return None;
+            }
+        }
+        Some(Step::Skip)
+    }
+
+    fn is_dump(&self) -> bool {
+        (self.creates_tables || self.writes_schema) && !self.is_handwritten
+    }
+
+    fn note_table(&mut self, sql: &str) {
+        self.creates_tables = true;
+        if tokens(sql).any(|token| token.eq_ignore_ascii_case("AUTOINCREMENT")) {
+            let name = tokens(sql).take_while(|token| *token != "(").last();
+            let name = unquoted(name.unwrap_or_default());
+            self.counting_tables.push(text_literal(name.as_bytes()));
+        }
+    }
+}
+
+/// The virtual table that an INSERT writes into the schema table.
+fn inserted_virtual_table(sql: &str) -> Option<VirtualTable> {
+    if !matches!(tokens(sql).nth(2)?, "sqlite_schema" | "sqlite_master") {
+        return None;
+    }
+    let strings = tokens(sql).filter(|token| token.starts_with('\''));
+    let [_, name, _, sql] = strings.map(unquoted).collect::<Vec<_>>().try_into().ok()?;
+    sql.starts_with("CREATE VIRTUAL TABLE ")
+        .then_some(VirtualTable { name, sql })
+}
+
+/// An INSERT with its long literals as parameters, unless it has parameters already.
+pub(super) fn with_parameters(sql: &str) -> Step<'_> {
+    let (mut shortened, mut parameters) = (String::new(), Vec::new());
+    let (mut is_in_values, mut previous) = (false, "");
+    for token in all_tokens(sql) {
+        if token.starts_with(['?', ':', '@', '$']) {
+            return Step::Run(sql.into(), Vec::new());
+        }
+        is_in_values |= token.eq_ignore_ascii_case("VALUES");
+        let is_blob = previous.eq_ignore_ascii_case("X");
+        let is_long = is_in_values && token.len() >= PARAMETER_BYTES_MIN;
+        match is_long.then(|| literal_value(token, is_blob)).flatten() {
+            Some(value) => {
+                shortened.truncate(shortened.len() - usize::from(is_blob));
+                shortened.push_str("? ");
+                parameters.push(value);
+            }
+            None if is_blank(token) => shortened.push(' '),
+            None => shortened.push_str(token),
+        }
+        previous = token;
+    }
+    Step::Run(shortened.into(), parameters)
+}
+
+fn literal_value(token: &str, is_blob: bool) -> Option<Value> {
+    let content = token.strip_prefix('\'')?.strip_suffix('\'')?;
+    match is_blob {
+        true => HEXUPPER_PERMISSIVE
+            .decode(content.as_bytes())
+            .ok()
+            .map(Value::Blob),
+        false => Some(Value::Text(unquoted(token))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The step for the last statement.
+    fn last_step<'a>(script: &[&'a str]) -> Step<'a> {
+        let mut loader = DumpLoader::default();
+        let steps: Vec<_> = script.iter().map(|sql| loader.next(sql)).collect();
+        steps.into_iter().next_back().unwrap()
+    }
+
+    #[test]
+    fn only_a_dump_has_its_sequence_reset_limited() {
+        let counting = "CREATE TABLE IF NOT EXISTS \"a b\" (id INTEGER PRIMARY KEY AUTOINCREMENT);";
+        let delete = "DELETE FROM sqlite_sequence;";
+        let limited = "DELETE FROM sqlite_sequence WHERE name IN ('a b');";
+        let run = |sql: &'static str| Step::Run(sql.into(), Vec::new());
+        assert_eq!(last_step(&["BEGIN;", counting, delete]), run(limited));
+        assert_eq!(
+            last_step(&["BEGIN;", "CREATE TABLE t (a);", delete]),
+            Step::Skip
+        );
+        assert_eq!(last_step(&[counting, delete]), run(delete));
+        assert_eq!(last_step(&["BEGIN;", delete]), run(delete));
+        assert_eq!(
+            last_step(&["BEGIN;", counting, "DELETE FROM t;", delete]),
+            run(delete)
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn parameters_have_the_values_of_their_literals(
+            text in "[xX'a;?ä]{0,8}",
+            bytes: Vec<u8>,
+            repeats in prop::sample::select(&[1, 2000][..])
+        ) {
+            let (text, bytes) = (text.repeat(repeats), bytes.repeat(repeats));
+            let literal = text_literal(text.as_bytes());
+            let hex = HEXUPPER_PERMISSIVE.encode(&bytes);
+            let sql = format!("VALUES({literal}, -- '\n x'{hex}')");
+            let Step::Run(sql, parameters) = with_parameters(&sql) else { unreachable!() };
+            prop_assert!(sql.len() < 3 * PARAMETER_BYTES_MIN);
+            let connection = rusqlite::Connection::open_in_memory().unwrap();
+            let parameters = rusqlite::params_from_iter(parameters);
+            let row = connection.query_row(&sql, parameters, |row| row.try_into());
+            prop_assert_eq!(row.ok(), Some((text, bytes)));
+        }
+    }
+}

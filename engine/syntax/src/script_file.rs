@@ -1,0 +1,352 @@
+//! A script of any length, cut into its statements and commands as its bytes arrive.
+//!
+//! sqlite3 dumps a text with the bytes that it has, which need not be UTF-8. In a [`Statement`]
+//! each such byte, and each NUL, stands as [`MARK`] and two hexadecimal digits.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+use std::io::{self, BufRead};
+
+use crate::literal::text_literal;
+use crate::script::Script;
+use crate::tokens::{all_tokens, is_blank, unquoted};
+
+/// A code point that is no character. Where a script has it, it is marked too.
+const MARK: char = '\u{10ffff}';
+
+/// What sqlite3 writes behind the ROLLBACK of a dump that it could not finish.
+const GIVEN_UP: &[u8] = b"-- due to errors";
+
+/// What a script consists of.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Piece {
+    /// A line that begins with a dot.
+    Command(String),
+    Statement(Statement),
+}
+
+/// A statement, with the bytes that it has in its script.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Statement {
+    marked: String,
+    /// The line in which it begins.
+    pub line: u64,
+}
+
+/// A script that is being read.
+pub struct ScriptFile<R> {
+    input: R,
+    statement_bytes_max: usize,
+    script: Script,
+    /// What has arrived behind the last end of a line or semicolon.
+    rest: Vec<u8>,
+    is_at_line_start: bool,
+    line: u64,
+    /// Where the statement has begun that `script` has a part of, and how long that is.
+    first_line: u64,
+    pending_bytes: usize,
+    is_over: bool,
+    is_given_up: bool,
+}
+
+impl<R: BufRead> ScriptFile<R> {
+    pub fn new(input: R, statement_bytes_max: usize) -> Self {
+        Self {
+            input,
+            statement_bytes_max,
+            script: Script::default(),
+            rest: Vec::new(),
+            is_at_line_start: true,
+            line: 1,
+            first_line: 1,
+            pending_bytes: 0,
+            is_over: false,
+            is_given_up: false,
+        }
+    }
+
+    pub fn input(&self) -> &R {
+        &self.input
+    }
+
+    /// Waits for more input, and gives what that completes. `None` after the end.
+    pub fn next_pieces(&mut self) -> io::Result<Option<Vec<Piece>>> {
+        if self.is_over && self.is_given_up {
+            let what = "sqlite3 has ended this dump with ROLLBACK, since its database is damaged: \
+                        its .recover saves what is left";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        }
+        if self.is_over {
+            return Ok(None);
+        }
+        let mut rest = std::mem::take(&mut self.rest);
+        let arrived = self.input.fill_buf()?;
+        let bytes = arrived.len();
+        // A long literal is not searched again with each chunk.
+        let may_complete = bytes == 0 || memchr::memchr2(b'\n', b';', arrived).is_some();
+        rest.extend_from_slice(arrived);
+        self.input.consume(bytes);
+        self.is_over = bytes == 0;
+        let (mut pieces, mut taken) = (Vec::new(), 0);
+        while may_complete && let Some(bytes) = self.take(&rest[taken..], &mut pieces) {
+            taken += bytes;
+        }
+        rest.drain(..taken);
+        self.rest = rest;
+        if self.is_over {
+            pieces.extend(self.script.finish().map(|sql| self.statement(sql)));
+        }
+        if pieces.is_empty() && self.pending_bytes + self.rest.len() > self.statement_bytes_max {
+            let line = match self.script.is_pending() {
+                true => self.first_line,
+                false => self.line,
+            };
+            let what = format!(
+                "the statement in line {line} has more than {} MiB, or a quote in it is not closed",
+                self.statement_bytes_max >> 20
+            );
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
+        }
+        Ok(Some(pieces))
+    }
+
+    /// Takes a command, or SQL up to where a statement may end. Returns how many bytes that was.
+    fn take(&mut self, text: &[u8], pieces: &mut Vec<Piece>) -> Option<usize> {
+        let is_between = !self.script.is_pending();
+        let first = text.iter().find(|byte| !b" \t".contains(byte));
+        let sign = first.filter(|_| is_between && self.is_at_line_start);
+        let (is_command, is_comment) = (sign == Some(&b'.'), sign == Some(&b'#'));
+        let end = match is_command || is_comment {
+            true => memchr::memchr(b'\n', text),
+            false => memchr::memchr2(b'\n', b';', text),
+        };
+        let last = (self.is_over && !text.is_empty()).then_some(text.len());
+        let text = &text[..end.map(|at| at + 1).or(last)?];
+        if is_between {
+            (self.first_line, self.pending_bytes) = (self.line, 0);
+            // Comments between statements would else be kept with the next one.
+            self.script.forget_comments();
+        }
+        self.is_given_up |= is_between && !self.is_at_line_start && text.trim_ascii() == GIVEN_UP;
+        if is_command {
+            pieces.push(Piece::Command(String::from_utf8_lossy(text).into_owned()));
+        } else if !is_comment {
+            self.pending_bytes += text.len();
+            let statements = self.script.push(&marked(text)).into_iter();
+            pieces.extend(statements.map(|sql| self.statement(sql)));
+        }
+        self.is_at_line_start = text.ends_with(b"\n");
+        self.line += u64::from(self.is_at_line_start);
+        Some(text.len())
+    }
+
+    fn statement(&self, marked: String) -> Piece {
+        let line = self.first_line;
+        let marked = with_infinities(marked);
+        Piece::Statement(Statement { marked, line })
+    }
+}
+
+impl Statement {
+    /// Its bytes, as the script has them.
+    pub fn bytes(&self) -> Vec<u8> {
+        unmarked(&self.marked)
+    }
+
+    /// The same statement in UTF-8, with texts that have the bytes of the script. `None` if other
+    /// bytes stand in a name or in the schema.
+    pub fn sql(&self) -> Option<Cow<'_, str>> {
+        if !self.marked.contains(MARK) {
+            return Some(Cow::Borrowed(&self.marked));
+        }
+        let mut tokens = all_tokens(&self.marked).skip_while(|token| is_blank(token));
+        let mut sql = tokens
+            .next()
+            .filter(|first| !first.contains(MARK))?
+            .to_owned();
+        let is_kept = sql.eq_ignore_ascii_case("CREATE") || sql.eq_ignore_ascii_case("ALTER");
+        for token in tokens {
+            match token {
+                _ if !token.contains(MARK) => sql.push_str(token),
+                _ if is_kept => return None,
+                _ if is_blank(token) => sql.push(' '),
+                _ if token.starts_with('\'') && token.ends_with('\'') => {
+                    let _ = write!(sql, " {}", text_literal(&unmarked(&unquoted(token))));
+                }
+                _ => return None,
+            }
+        }
+        Some(Cow::Owned(sql))
+    }
+}
+
+/// Some versions of sqlite3 dump an infinity as `Inf`, which is a column to SQLite. A list of
+/// literals has no columns, so that no other statement is changed.
+fn with_infinities(sql: String) -> String {
+    let has_columns = |token: &str| {
+        let mut words = ["SELECT", "ON", "RETURNING"].iter();
+        words.any(|word| word.eq_ignore_ascii_case(token))
+    };
+    let may_have_one =
+        sql.starts_with("INSERT INTO ") && (sql.contains("Inf,") || sql.contains("Inf)"));
+    if !may_have_one || all_tokens(&sql).any(has_columns) {
+        return sql;
+    }
+    let mut is_in_values = false;
+    let mended = all_tokens(&sql).map(|token| {
+        is_in_values |= token == "VALUES";
+        match is_in_values && token == "Inf" {
+            true => "9e999",
+            false => token,
+        }
+    });
+    mended.collect()
+}
+
+fn marked(bytes: &[u8]) -> Cow<'_, str> {
+    let is_plain = |text: &&str| memchr::memchr2(0, 0xf4, text.as_bytes()).is_none();
+    if let Some(text) = std::str::from_utf8(bytes).ok().filter(is_plain) {
+        return Cow::Borrowed(text);
+    }
+    let mark = |text: &mut String, bytes: &[u8]| {
+        for byte in bytes {
+            let _ = write!(text, "{MARK}{byte:02x}");
+        }
+    };
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match c {
+                '\0' | MARK => mark(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()),
+                _ => text.push(c),
+            }
+        }
+        mark(&mut text, chunk.invalid());
+    }
+    Cow::Owned(text)
+}
+
+fn unmarked(text: &str) -> Vec<u8> {
+    let mut parts = text.split(MARK);
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at(2);
+        bytes.push(u8::from_str_radix(digits, 16).expect("a mark has its digits"));
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    bytes
+}
+
+/// Asserts that it makes no difference in which pieces a script arrives, and returns what it has.
+#[cfg(any(test, fuzzing))]
+pub fn assert_pieces_do_not_matter(bytes: &[u8]) -> Vec<Piece> {
+    let read = |piece_bytes| {
+        let input = io::BufReader::with_capacity(piece_bytes, bytes);
+        let (mut file, mut all) = (ScriptFile::new(input, usize::MAX), Vec::new());
+        while let Some(pieces) = file.next_pieces().ok()? {
+            all.extend(pieces);
+        }
+        Some(all)
+    };
+    let Some(whole) = read(bytes.len() + 1) else {
+        return Vec::new();
+    };
+    assert_eq!(read(1).as_ref(), Some(&whole));
+    assert_eq!(unmarked(&marked(bytes)), bytes);
+    let mut loader = super::dump_load::DumpLoader::default();
+    for piece in &whole {
+        if let Piece::Statement(statement) = piece
+            && let Some(sql) = statement.sql()
+        {
+            assert!(!sql.contains('\0'));
+            drop((loader.next(&sql), super::dump_load::with_parameters(&sql)));
+        }
+    }
+    whole
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn told(script: &[u8]) -> Vec<String> {
+        let tell = |piece: &Piece| match piece {
+            Piece::Command(line) => line.clone(),
+            Piece::Statement(statement) => format!("{} {:?}", statement.line, statement.sql()),
+        };
+        assert_pieces_do_not_matter(script)
+            .iter()
+            .map(tell)
+            .collect()
+    }
+
+    #[test]
+    fn commands_stand_between_statements_at_the_start_of_a_line() {
+        assert_eq!(
+            told(b"-- a; b\n\n .mode a;b\nSELECT 1\n.5; SELECT '\n.x;';\n.quit"),
+            [
+                " .mode a;b\n",
+                r#"4 Some("SELECT 1\n.5;")"#,
+                r#"5 Some("SELECT '\n.x;';")"#,
+                ".quit"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_text_keeps_bytes_that_are_no_utf8() {
+        assert_eq!(
+            told(
+                b"/* \xe4 */ SELECT'M\xfc''', 'a\0'/*\xe4*/;CREATE TABLE t(a DEFAULT '\xfc');\xfc"
+            ),
+            [
+                r#"1 Some("SELECT CAST(X'4DFC27' AS TEXT),  replace('a^','^',char(0)) ;")"#,
+                "1 None",
+                "1 None"
+            ]
+        );
+    }
+
+    #[test]
+    fn an_infinity_is_read_as_it_is_dumped() {
+        assert_eq!(
+            told(
+                b"# a; b\nINSERT INTO Inf(Inf) VALUES(-Inf,'Inf,');\
+                   INSERT INTO t VALUES((SELECT Inf));"
+            ),
+            [
+                r#"2 Some("INSERT INTO Inf(Inf) VALUES(-9e999,'Inf,');")"#,
+                r#"2 Some("INSERT INTO t VALUES((SELECT Inf));")"#
+            ]
+        );
+    }
+
+    #[test]
+    fn a_statement_has_a_bound() {
+        let endless = b"SELECT 1;\nSELECT '".chain(io::repeat(b'\n'));
+        let mut file = ScriptFile::new(io::BufReader::new(endless), 1 << 20);
+        let error = std::iter::repeat_with(|| file.next_pieces()).find_map(Result::err);
+        assert!(
+            error
+                .unwrap()
+                .to_string()
+                .contains("line 2 has more than 1 MiB")
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn pieces_do_not_matter(
+            script in prop::collection::vec(
+                prop::sample::select(&b"a.;'\"/*-\n \0\xc3\xa4\xf4\x8f\xbf"[..]),
+                0..60
+            )
+        ) {
+            assert_pieces_do_not_matter(&script);
+        }
+    }
+}

@@ -4,6 +4,8 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 
 use ringlite::{Node, Statements};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
@@ -23,9 +25,11 @@ fn each_line_says_from_which_node_it_is() {
     let lines = Lines::default();
     let written = lines.clone();
     tracing_subscriber::fmt()
-        .with_env_filter("ringlite=debug")
+        .with_max_level(tracing::Level::DEBUG)
         .with_ansi(false)
         .with_writer(move || written.clone())
+        .finish()
+        .with(Targets::new().with_target("ringlite", tracing::Level::DEBUG))
         .init();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = [7, 8].map(|id| {

@@ -13,6 +13,7 @@ mod generated;
 mod health;
 pub(crate) mod import;
 mod inspect;
+mod logging;
 mod members;
 mod output;
 mod progress;
@@ -73,19 +74,7 @@ enum Command {
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let filter = tracing_subscriber::EnvFilter::try_from_env("RINGLITE_LOG")
-        .unwrap_or_else(|_| "ringlite=info".into());
-    // All lines are of one node, and need not name it.
-    let of_one_node = "ringlite::node=off".parse().expect("a directive");
-    tracing_subscriber::fmt()
-        .with_env_filter(filter.add_directive(of_one_node))
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        // It would be printed where nothing can be, and panic: a node outlives the terminal that it
-        // was started on.
-        .log_internal_errors(false)
-        .with_target(false)
-        .init();
+    logging::init();
     finish(run(arguments))
 }
 

@@ -61,7 +61,7 @@ impl Error {
 impl From<ringlite::Error> for Error {
     fn from(error: ringlite::Error) -> Self {
         let error = match error {
-            // Its own words advise a kind of transaction that only Rust has.
+            // `SQLITE_BUSY` would make callers retry it.
             ringlite::Error::Busy { .. } if !error.is_retryable() => ringlite::Error::Sqlite {
                 code: ffi::SQLITE_TOOBIG,
                 message: "the result has more than 64 MiB: read it in parts, with LIMIT".into(),

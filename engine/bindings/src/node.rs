@@ -59,7 +59,7 @@ impl Node {
             Ok(shards) => Ok(status::of_node(&shards).to_string()),
             Err(stopped) if node.has_stopped() => Err(stopped.into()),
             Err(_) => Err(ringlite::Error::Busy {
-                what: "the node is starting, or waits for the other members to form its cluster",
+                what: "the node is starting, or waiting for the other members to form its cluster",
             }
             .into()),
         })

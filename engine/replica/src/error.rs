@@ -1,5 +1,12 @@
 //! The errors that callers receive.
 
+mod kind;
+mod released;
+
+use std::time::Duration;
+
+pub use kind::{BusyReason, ErrorKind};
+
 use crate::config::NodeAddress;
 
 /// The error of a statement or another request to a node.
@@ -39,18 +46,24 @@ pub enum Error {
     },
     /// The node was removed from its cluster, and no longer serves requests.
     #[error(
-        "not leader: this node was removed from the cluster; ask one of its members, or start it \
-             with an empty data directory and --join to make it a new one"
+        "not leader: this node was removed from the cluster; connect to a current member, or \
+         start this node with an empty data directory and --join to add it again"
     )]
     Removed,
     /// The request may or may not have been committed. Either leadership was lost during the
     /// commit, or a script was aborted after part of it had committed. Check the data before
     /// retrying.
     #[error(
-        "the outcome is unknown: leadership was lost, or the request was ended, after something of \
-             it had been committed"
+        "the outcome is unknown: leadership was lost, or the request was aborted, and it may have \
+         been committed; check the data before retrying"
     )]
     OutcomeUnknown,
+    /// The request was committed, but its rows were lost in a failover. Do not retry it.
+    #[error(
+        "the request was committed, but its result is no longer available; do not retry it, query \
+         the data instead"
+    )]
+    ResultLost,
     /// A resource limit was reached. The request was not executed, and can be retried.
     #[error("busy: {what}{}", retry_advice(what))]
     Busy {
@@ -59,8 +72,8 @@ pub enum Error {
     },
     /// A read at the level `local` exceeded its staleness bound. On a spare, a bounded read always
     /// does.
-    #[error("this node has not been up to date with a leader {}, and at most {limit_ms} ms was \
-             asked for: read at another node", stale(*age_ms))]
+    #[error("this node has not been up to date with a leader {}, and the staleness bound is \
+             {limit_ms} ms: read from another node", stale(*age_ms))]
     TooStale {
         /// The time since the node was up to date with a leader, in ms; `u64::MAX` if it never was.
         age_ms: u64,
@@ -72,7 +85,7 @@ pub enum Error {
     #[error("no database opened")]
     NoDatabaseOpened,
     /// The session's database was dropped or replaced. Its open transaction is rolled back.
-    #[error("the database {name:?} was {how}; open it again to go on")]
+    #[error("the database {name:?} was {how}; open it again to continue")]
     DatabaseGone {
         /// The database name.
         name: String,
@@ -102,13 +115,49 @@ pub const CODE_NOT_LEADER: i32 = 10 | (40 << 8);
 /// (10506) is not used, because it makes Go's `database/sql` run the request up to three times,
 /// even if it was committed.
 pub const CODE_OUTCOME_UNKNOWN: i32 = 4 | (41 << 8);
+/// The result code for a lost result, also an extended code of `SQLITE_ABORT`.
+const CODE_RESULT_LOST: i32 = 4 | (42 << 8);
 
-/// The part of an extended result code that is SQLite's plain one.
+/// The mask for the primary result code within an extended one.
 const PRIMARY_CODE: i32 = 0xff;
-const RESULT_TOO_LARGE: &str = "the result is larger than may be given at once: select fewer rows \
-                                or columns in each query";
+
+/// The values of `how` in [`Error::DatabaseGone`].
+pub(crate) const DROPPED: &str = "dropped";
+pub(crate) const REPLACED: &str = "replaced by a restored file";
+
+// `Error::Sqlite` has no field for its kind, so these prefixes of its message identify it. They are
+// the same in all releases.
+const SNAPSHOT_TOO_OLD: &str = "snapshot too old: ";
+const STATEMENT_TIMEOUT: &str = "the statement ran for longer than ";
 
 impl Error {
+    /// The kind of this error, which has a stable number and name.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Sqlite { code, message } => match *code {
+                rusqlite::ffi::SQLITE_ABORT_ROLLBACK if message.starts_with(SNAPSHOT_TOO_OLD) => {
+                    ErrorKind::SnapshotTooOld
+                }
+                rusqlite::ffi::SQLITE_INTERRUPT if message.starts_with(STATEMENT_TIMEOUT) => {
+                    ErrorKind::StatementTimeout
+                }
+                _ => ErrorKind::Sqlite,
+            },
+            Self::NotLeader { .. } => ErrorKind::NotLeader,
+            Self::Removed => ErrorKind::Removed,
+            Self::OutcomeUnknown => ErrorKind::OutcomeUnknown,
+            Self::ResultLost => ErrorKind::ResultLost,
+            Self::Busy { what } => BusyReason::from_text(what).kind(),
+            Self::TooStale { .. } => ErrorKind::TooStale,
+            Self::NoDatabaseOpened => ErrorKind::NoDatabaseOpened,
+            Self::DatabaseGone { how: REPLACED, .. } => ErrorKind::DatabaseReplaced,
+            Self::DatabaseGone { .. } => ErrorKind::DatabaseDropped,
+            Self::AlreadyOpen => ErrorKind::AlreadyOpen,
+            Self::Misuse { .. } => ErrorKind::Misuse,
+            Self::Stopped => ErrorKind::Stopped,
+        }
+    }
+
     /// The result code that client protocols report for this error.
     pub fn code(&self) -> i32 {
         match self {
@@ -116,6 +165,7 @@ impl Error {
             // Clients then look for the leader elsewhere.
             Self::NotLeader { .. } | Self::Removed | Self::Stopped => CODE_NOT_LEADER,
             Self::OutcomeUnknown => CODE_OUTCOME_UNKNOWN,
+            Self::ResultLost => CODE_RESULT_LOST,
             Self::NoDatabaseOpened => rusqlite::ffi::SQLITE_NOTFOUND,
             Self::DatabaseGone { .. } => rusqlite::ffi::SQLITE_CANTOPEN,
             Self::Busy { .. } | Self::TooStale { .. } | Self::AlreadyOpen => {
@@ -131,7 +181,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::NotLeader { .. } | Self::TooStale { .. } => true,
-            Self::Busy { what } => *what != RESULT_TOO_LARGE,
+            Self::Busy { .. } => self.kind() != ErrorKind::ResultTooLarge,
             Self::Sqlite { code, .. } | Self::Misuse { code, .. } => {
                 *code == rusqlite::ffi::SQLITE_ABORT_ROLLBACK
                     || *code & PRIMARY_CODE == rusqlite::ffi::SQLITE_BUSY
@@ -160,7 +210,43 @@ impl Error {
 /// Constructors and predicates for the node's own use. Applications do not need them.
 #[doc(hidden)]
 impl Error {
-    /// A client has asked for it.
+    /// A resource limit was reached.
+    pub const fn busy(reason: BusyReason) -> Self {
+        Self::Busy {
+            what: reason.text(),
+        }
+    }
+
+    /// The request was committed, but its result is no longer available.
+    pub fn result_lost() -> Self {
+        Self::ResultLost
+    }
+
+    /// The session's database was dropped.
+    pub fn database_dropped(name: &str) -> Self {
+        let (name, how) = (name.to_owned(), DROPPED);
+        Self::DatabaseGone { name, how }
+    }
+
+    /// The session's database was replaced by a restore.
+    pub fn database_replaced(name: &str) -> Self {
+        let (name, how) = (name.to_owned(), REPLACED);
+        Self::DatabaseGone { name, how }
+    }
+
+    /// A statement exceeded its timeout.
+    pub fn statement_timeout(timeout: Duration) -> Self {
+        Self::Sqlite {
+            code: rusqlite::ffi::SQLITE_INTERRUPT,
+            message: format!(
+                "{STATEMENT_TIMEOUT}{} ms, the limit that --statement-timeout or the request sets, \
+                 and was stopped",
+                timeout.as_millis()
+            ),
+        }
+    }
+
+    /// The client interrupted the statement.
     pub fn interrupted() -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_INTERRUPT,
@@ -168,7 +254,7 @@ impl Error {
         }
     }
 
-    /// An operator has.
+    /// An operator cancelled the transaction.
     pub fn stopped_by_operator() -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_INTERRUPT,
@@ -178,19 +264,17 @@ impl Error {
         }
     }
 
-    /// A request has waited for the write lock as long as it may.
+    /// The request timed out waiting for the write lock.
     pub fn write_lock_held() -> Self {
-        Self::Busy {
-            what: "another transaction has held the database's write lock all the time",
-        }
+        Self::busy(BusyReason::WriteLock)
     }
 
-    /// Whether it says that a statement was interrupted, of which nothing is left then.
+    /// Whether a statement was interrupted. It then had no effect.
     pub fn is_interrupt(&self) -> bool {
         matches!(self, Self::Sqlite { code, .. } if *code == rusqlite::ffi::SQLITE_INTERRUPT)
     }
 
-    /// Whether it says that nothing of the request was done.
+    /// Whether no part of the request was executed.
     pub(crate) fn denies_request(&self) -> bool {
         matches!(
             self,
@@ -204,37 +288,34 @@ impl Error {
         )
     }
 
-    /// The rows that a statement returns which has written have more bytes than may be given at
-    /// once.
+    /// The `RETURNING` rows of a write exceed the size limit.
     pub fn returned_too_much() -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_TOOBIG,
             message:
-                "the rows that the statement returns are larger than may be given at once; what it \
-                      has written stays"
+                "the returned rows are larger than the limit for one response; the statement's \
+                 changes remain in effect"
                     .into(),
         }
     }
 
-    /// A result has more bytes than may be given at once.
+    /// A result exceeds the size limit.
     pub fn result_too_large() -> Self {
-        Self::Busy {
-            what: RESULT_TOO_LARGE,
-        }
+        Self::busy(BusyReason::ResultTooLarge)
     }
 
-    /// A reader has held its snapshot for longer than the node keeps old pages for it.
+    /// A read transaction exceeded the read timeout.
     pub fn snapshot_too_old() -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-            message: "snapshot too old: this read has held its snapshot for longer than the limit \
-                 that --read-timeout sets, and was ended so that old pages can be let go; run it \
-                 again"
-                .into(),
+            message: format!(
+                "{SNAPSHOT_TOO_OLD}this read held its snapshot for longer than --read-timeout \
+                 allows, and was aborted because it blocked a checkpoint; retry it"
+            ),
         }
     }
 
-    /// The request does not fit; `code` is what the client protocols report.
+    /// The request is invalid; `code` is what the client protocols report.
     pub fn misuse(code: i32, what: impl Into<String>) -> Self {
         Self::Misuse {
             what: what.into(),
@@ -249,8 +330,8 @@ fn named(leader: Option<&NodeAddress>) -> String {
 
 /// A result that is too large stays too large.
 fn retry_advice(what: &str) -> &'static str {
-    match what {
-        RESULT_TOO_LARGE => "",
+    match BusyReason::from_text(what) {
+        BusyReason::ResultTooLarge => "",
         _ => "; retry later",
     }
 }
@@ -272,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_did_nothing_may_be_repeated_unless_it_would_fail_again() {
+    fn errors_without_effect_are_retryable_unless_permanent() {
         let sqlite = |code| Error::Sqlite {
             code,
             message: String::new(),
@@ -289,6 +370,7 @@ mod tests {
         }
         for error in [
             Error::OutcomeUnknown,
+            Error::result_lost(),
             Error::Stopped,
             Error::Removed,
             Error::result_too_large(),

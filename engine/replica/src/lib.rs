@@ -72,7 +72,7 @@ pub use databases::{
 };
 use deltas::Deltas;
 pub use driver::{Driver, Step};
-pub use error::{CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, Result};
+pub use error::{BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result};
 pub use interface::{ClusterNews, DatabaseEffect, Effect, Input, Status};
 use log_window::LogWindow;
 use member::Member;

@@ -13,6 +13,7 @@ mod read_levels;
 mod service;
 mod snapshot;
 mod statements;
+mod typed_errors;
 mod wire_client;
 mod wire_properties;
 mod wire_vectors;

@@ -8,7 +8,7 @@ use std::{
 
 use ringlite_replica::{request::TransactionState, rows::Value};
 
-use super::{error::ClientError, success};
+use super::{error::ClientError, success, typed_error::TypedFailure};
 use crate::deadline;
 use crate::tls::{BlockingStream, Tls, host_of};
 use crate::wire::{
@@ -44,6 +44,8 @@ pub(super) struct Connection {
     told: Option<TransactionState>,
     /// The dialect that the server has confirmed.
     dialect: Dialect,
+    /// The last response, if it was a typed FAILURE.
+    pub(super) failure: Option<TypedFailure>,
 }
 
 /// Tells whether a server that has been silent for all its time has a reason.
@@ -112,6 +114,7 @@ impl Connection {
             at_work: None,
             told: None,
             dialect: Dialect::Dqlite,
+            failure: None,
         };
         if let Some(tls) = tls {
             connection.introduce(tls, timeout)?;
@@ -256,7 +259,9 @@ impl Connection {
             self.outgoing
                 .extend_from_slice(&PROTOCOL_VERSION.to_le_bytes());
         }
+        let start = self.outgoing.len();
         encode(&mut self.outgoing).map_err(ClientError::Request)?;
+        FrameHeader::announce_typed_errors(&mut self.outgoing[start..]);
         self.is_new = false;
         let written = self.stream.write_all(&self.outgoing);
         if self.outgoing.capacity() > BUFFER_BYTES_KEPT {
@@ -273,7 +278,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the next message.
+    /// Waits for the next message. A typed FAILURE is returned as a plain one.
     pub(super) fn receive(&mut self) -> Result<Response, ClientError> {
         self.fill(FRAME_HEADER_BYTES)?;
         let mut bytes = [0; FRAME_HEADER_BYTES];
@@ -295,7 +300,22 @@ impl Connection {
             self.received = vec![0; RECEIVE_BYTES_MIN];
             (self.start, self.end) = (0, 0);
         }
-        response.map_err(|source| self.protocol_error(source))
+        self.failure = None;
+        match response.map_err(|source| self.protocol_error(source))? {
+            Response::TypedFailure {
+                code,
+                message,
+                error,
+            } => {
+                self.failure = Some(TypedFailure {
+                    code,
+                    message: message.clone(),
+                    error: *error,
+                });
+                Ok(Response::Failure { code, message })
+            }
+            other => Ok(other),
+        }
     }
 
     /// Reads until `needed` bytes are there.

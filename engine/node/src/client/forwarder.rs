@@ -20,7 +20,7 @@ use ringlite_syntax::statement_text::may_return_written;
 
 use super::interrupter::Interrupter;
 use super::leader_session::{LeaderSession, RecordedSettings, Unanswered};
-use super::leadership::{Leadership, told_by};
+use super::leadership::Leadership;
 use super::{Client, ClientError, QueryEnd};
 
 /// What has become of a request that was to go to the leader.
@@ -229,7 +229,10 @@ impl Worker {
                 self.disconnect();
                 failed(Error::OutcomeUnknown)
             }
-            Unanswered::Failed(error) | Unanswered::RolledBack(error) => failed(told_by(error)),
+            Unanswered::Failed(error) | Unanswered::RolledBack(error) => {
+                let leader = self.leader.as_ref().expect("the session that failed");
+                failed(leader.client.typed_error(error))
+            }
         }
     }
 
@@ -237,7 +240,10 @@ impl Worker {
     fn ask(&mut self, question: &Question) -> std::result::Result<Result<Reply>, Unanswered> {
         let leader = match &mut self.leader {
             Some(leader) => leader,
-            None => self.leader.insert(self.connect(question)?),
+            None => match self.connect(question)? {
+                Ok(leader) => self.leader.insert(leader),
+                Err(error) => return Ok(Err(error)),
+            },
         };
         let Request::Sql(work) = &question.request else {
             return Ok(Ok(Reply::Opened));
@@ -267,21 +273,24 @@ impl Worker {
     }
 
     /// Opens the database on a new connection to the leader.
-    fn connect(&self, question: &Question) -> std::result::Result<LeaderSession, Unanswered> {
+    fn connect(
+        &self,
+        question: &Question,
+    ) -> std::result::Result<Result<LeaderSession>, Unanswered> {
         let mut client = self.leadership.connect(self.deadline(question))?;
         let create = matches!(question.request, Request::Open { create: true, .. });
         let opened = client.open_for(self.options, &self.database, create);
         // To open the database again does no harm.
-        opened.map_err(|error| Unanswered::alone(error, false))?;
+        match opened.map_err(|error| Unanswered::alone(error, false)) {
+            Err(Unanswered::Failed(error)) => return Ok(Err(client.typed_error(error))),
+            opened => opened?,
+        }
         let interrupter = Arc::clone(&self.interrupter);
         client.on_sent(move || interrupter.begin());
         self.interrupter.connected(client.second_handle());
         let (is_transaction, settings) = (self.options.is_transaction, self.settings.get());
-        Ok(LeaderSession::with_settings(
-            client,
-            is_transaction,
-            settings,
-        ))
+        let session = LeaderSession::with_settings(client, is_transaction, settings);
+        Ok(Ok(session))
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ringlite_replica::{Error, NodeAddress, Result, request::Admin};
-use rusqlite::ffi;
 
 use super::leader_session::Unanswered;
 use super::{Client, ClientError, ClientOptions};
@@ -26,74 +25,6 @@ const LOOK_AT_LEADER_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_GRACE: Duration = Duration::from_secs(10);
 /// How long a leader may be silent if statements may run for ever.
 const ANSWER_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
-
-/// How a node begins what it refuses by itself, where SQLite has no code but that of any error.
-const OWN_WORDS: [&str; 8] = [
-    "cannot ATTACH ",
-    "cannot DETACH a database",
-    "empty statement",
-    "nonempty statement tail",
-    "PRAGMA delete_database ",
-    "rows yielded when none expected",
-    "there are ",
-    "what is called \"optimize\"",
-];
-
-/// What a caller of the Rust API is told when the leader refuses a request: the error that a caller
-/// there is told, as far as its code and its text let know which one it is.
-pub(super) fn told_by(error: ClientError) -> Error {
-    let ClientError::Failure { code, message } = error else {
-        return Error::misuse(ffi::SQLITE_ERROR, error.to_string());
-    };
-    let code = i32::try_from(code).unwrap_or(ffi::SQLITE_ERROR);
-    let same = |known: &Error| known.code() == code && known.to_string() == message;
-    if let Some(known) = busy(&message).or_else(|| gone(&message)).filter(same) {
-        return known;
-    }
-    let is_sqlites = match code {
-        ffi::SQLITE_ERROR => !OWN_WORDS.iter().any(|own| message.starts_with(own)),
-        ffi::SQLITE_MISUSE | ffi::SQLITE_NOTFOUND | ffi::SQLITE_RANGE => false,
-        ffi::SQLITE_ABORT_ROLLBACK => message == "abort due to ROLLBACK",
-        ffi::SQLITE_CANTOPEN => message.starts_with("unable to open"),
-        _ => true,
-    };
-    match is_sqlites {
-        true => Error::Sqlite { code, message },
-        false => Error::misuse(code, message),
-    }
-}
-
-fn busy(message: &str) -> Option<Error> {
-    let what = message.strip_prefix("busy: ")?;
-    let what = lasting(what.strip_suffix("; retry later")?)?;
-    Some(Error::Busy { what })
-}
-
-fn gone(message: &str) -> Option<Error> {
-    let (name, how) = message
-        .strip_prefix("the database \"")?
-        .split_once("\" was ")?;
-    let how = lasting(how.strip_suffix("; open it again to go on")?)?;
-    let name = name.to_owned();
-    Some(Error::DatabaseGone { name, how })
-}
-
-/// Words of a leader that programs may keep for ever. It has a few that it says again and again.
-fn lasting(words: &str) -> Option<&'static str> {
-    const KEPT_MAX: usize = 64;
-    const BYTES_MAX: usize = 256;
-    static KEPT: Mutex<Vec<&str>> = Mutex::new(Vec::new());
-    let mut kept = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(known) = kept.iter().find(|known| **known == words) {
-        return Some(known);
-    }
-    let has_room = kept.len() < KEPT_MAX && words.len() <= BYTES_MAX;
-    has_room.then(|| {
-        let words: &str = Box::leak(words.into());
-        kept.push(words);
-        words
-    })
-}
 
 /// What is known here of the leader of a shard. The shard publishes it for all other threads.
 pub struct Leadership {
@@ -222,17 +153,17 @@ impl Leadership {
     ) -> Result<T> {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         loop {
-            let answer = self.connect(deadline).and_then(|mut client| {
-                ask(&mut client).map_err(|error| Unanswered::alone(error, may_commit))
-            });
-            match answer {
-                Ok(done) => return Ok(done),
-                Err(Unanswered::Elsewhere(_)) => self.look_again(deadline)?,
-                Err(Unanswered::Unknown(_)) => return Err(Error::OutcomeUnknown),
-                Err(Unanswered::Failed(error) | Unanswered::RolledBack(error)) => {
-                    return Err(told_by(error));
+            if let Ok(mut client) = self.connect(deadline) {
+                match ask(&mut client).map_err(|error| Unanswered::alone(error, may_commit)) {
+                    Ok(done) => return Ok(done),
+                    Err(Unanswered::Elsewhere(_)) => {}
+                    Err(Unanswered::Unknown(_)) => return Err(Error::OutcomeUnknown),
+                    Err(Unanswered::Failed(error) | Unanswered::RolledBack(error)) => {
+                        return Err(client.typed_error(error));
+                    }
                 }
             }
+            self.look_again(deadline)?;
         }
     }
 
@@ -243,52 +174,5 @@ impl Leadership {
             Admin::Drop { name } => client.drop_database(name),
             other => unreachable!("a caller of the Rust API asks for no {other:?}"),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_is_the_same_behind_the_wire() {
-        let sqlite = |code, message: &str| Error::Sqlite {
-            code,
-            message: message.into(),
-        };
-        let gone = |how| Error::DatabaseGone {
-            name: "app".into(),
-            how,
-        };
-        for error in [
-            sqlite(
-                ffi::SQLITE_CONSTRAINT_UNIQUE,
-                "UNIQUE constraint failed: t.x",
-            ),
-            sqlite(ffi::SQLITE_BUSY, "database is locked"),
-            sqlite(ffi::SQLITE_CANTOPEN, "unable to open database file"),
-            sqlite(ffi::SQLITE_ABORT_ROLLBACK, "abort due to ROLLBACK"),
-            Error::Busy { what: "too many" },
-            gone("dropped"),
-            gone("replaced by a restored file"),
-            Error::misuse(ffi::SQLITE_ABORT_ROLLBACK, "it was rolled back"),
-            Error::misuse(ffi::SQLITE_MISUSE, "it has ended"),
-            Error::misuse(ffi::SQLITE_CANTOPEN, "there is one already"),
-        ] {
-            let told = told_by(ClientError::Failure {
-                code: u64::try_from(error.code()).unwrap(),
-                message: error.to_string(),
-            });
-            assert_eq!(told, error);
-        }
-        // A leader that says ever other words takes no more memory.
-        let busy = |number: usize| {
-            let message = format!("busy: {number}; retry later");
-            told_by(ClientError::Failure { code: 5, message })
-        };
-        (0..1_000).for_each(|number| drop(busy(number)));
-        let other = busy(1_000);
-        assert!(matches!(other, Error::Sqlite { code: 5, .. }), "{other:?}");
-        assert!(other.is_retryable());
     }
 }

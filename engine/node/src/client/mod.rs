@@ -16,6 +16,7 @@ pub mod leadership;
 mod members;
 mod options;
 mod source_file;
+mod typed_error;
 
 use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
@@ -25,18 +26,18 @@ pub(crate) use interruption::QueryEnd;
 pub use options::ClientOptions;
 pub use ringlite_replica::request::Executed;
 use ringlite_replica::{
-    Error,
     request::{SessionOptions, TransactionState},
     rows::{RowBatch, Value},
 };
 pub use source_file::SourceFile;
+use typed_error::TypedFailure;
 
 use crate::deadline;
 use crate::tls::{Tls, TlsFiles, TlsPolicy};
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    self, ClusterFormat, FailureCode, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN,
-    OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION, Request, Response, ServerEntry, VFS_NAME, WireError,
+    self, ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED,
+    OPEN_TELLS, OPEN_TRANSACTION, Request, Response, ServerEntry, VFS_NAME, WireError,
 };
 
 /// The one database of a connection has this id.
@@ -110,6 +111,7 @@ pub struct Client {
     tls: Option<Arc<Tls>>,
     /// What the last answer has told of the session's transaction, if its server tells.
     told: Option<TransactionState>,
+    last_failure: Option<TypedFailure>,
 }
 
 impl Client {
@@ -172,6 +174,7 @@ impl Client {
             options,
             tls,
             told: None,
+            last_failure: None,
         };
         client.reconnect()?;
         Ok(client)
@@ -708,17 +711,13 @@ impl Client {
     }
 
     fn success(&self, response: Response) -> Result<Response, ClientError> {
-        success(response).map_err(|error| match error {
-            // As opposed to one that has never opened any.
-            ClientError::Failure { code, message }
-                if self.database.is_some()
-                    && code == FailureCode::NotFound as u64
-                    && message == Error::NoDatabaseOpened.to_string() =>
-            {
-                ClientError::SessionEnded
+        match success(response) {
+            // As opposed to a client that has never opened one.
+            Err(error) if self.database.is_some() && self.is_session_end(&error) => {
+                Err(ClientError::SessionEnded)
             }
-            error => error,
-        })
+            result => result,
+        }
     }
 
     fn exchange_any(
@@ -751,8 +750,11 @@ impl Client {
 
     /// Drops the connection after an error that leaves its two ends in disagreement.
     fn keep_if_usable<T>(&mut self, result: Result<T, ClientError>) -> Result<T, ClientError> {
-        let connection = self.connection.as_ref();
-        self.told = connection.and_then(Connection::told_transaction);
+        let connection = self.connection.as_mut();
+        self.told = connection.as_ref().and_then(|at| at.told_transaction());
+        if let Some(failure) = connection.and_then(|at| at.failure.take()) {
+            self.last_failure = Some(failure);
+        }
         if let Err(error) = &result
             && error.is_connection_lost()
         {

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use ringlite_replica::Error;
+use ringlite_replica::{BusyReason, Error};
 
 /// The size of the budget.
 const BUDGET_BYTES: usize = 384 << 20;
@@ -31,9 +31,7 @@ pub enum Exhausted {
 impl From<Exhausted> for Error {
     fn from(exhausted: Exhausted) -> Self {
         match exhausted {
-            Exhausted::ForNow => Self::Busy {
-                what: "other requests are using the node's memory for requests and results",
-            },
+            Exhausted::ForNow => Self::busy(BusyReason::Memory),
             Exhausted::Always => Self::Sqlite {
                 code: rusqlite::ffi::SQLITE_TOOBIG,
                 message: format!(

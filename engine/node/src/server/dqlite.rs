@@ -226,6 +226,10 @@ impl ClientConnection {
     /// Sends a response, which is in memory only once meanwhile.
     async fn write(&mut self, response: Response) -> std::io::Result<()> {
         self.place.let_go();
+        let response = match self.incoming.has_typed_errors {
+            true => response,
+            false => response.untyped(),
+        };
         let buffer = std::mem::take(&mut self.outgoing);
         let encoded = large_messages::encode(response, (self.dialect, self.told), buffer).await?;
         let buffer = self.stream.send(encoded.bytes).await?;
@@ -409,7 +413,7 @@ impl ClientConnection {
         let may_doubt = self.knows_doubt && is_commit(&request);
         let answer = self.ask(request).await?;
         let mut response = response_to(answer.reply);
-        if let Response::Failure { code, .. } = &mut response
+        if let Response::TypedFailure { code, .. } = &mut response
             && *code == FailureCode::OutcomeUnknown as u64
             && may_doubt
         {
@@ -469,7 +473,7 @@ impl ClientConnection {
                 // The interrupt, if there was one, came too late, and what became of the statement
                 // is told all the same.
                 let mut response = response_to(reply);
-                if let Response::Failure { code, .. } = &mut response
+                if let Response::TypedFailure { code, .. } = &mut response
                     && has_sent_rows
                 {
                     *code = code_behind_rows(*code);
@@ -536,9 +540,6 @@ fn response_to(reply: Result<Reply, Error>) -> Response {
         Ok(Reply::Prepared { .. } | Reply::Joined { .. } | Reply::Batch { .. } | Reply::Done) => {
             Response::Empty
         }
-        Err(error) => Response::Failure {
-            code: u64::try_from(error.code()).unwrap_or(1),
-            message: error.to_string(),
-        },
+        Err(error) => Response::from(error),
     }
 }

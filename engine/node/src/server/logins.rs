@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::Error;
+use ringlite_replica::{BusyReason, Error};
 use throttle::{Admission, Credentials, Throttle};
 
 use super::refusals::{Refusals, make_room};
@@ -30,9 +30,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const NAME_CHARACTERS_MAX: usize = 100;
 
 const WRONG_PASSWORD: &str = "the name of the user or the password is wrong";
-const TOO_MANY_GUESSES: Error = Error::Busy {
-    what: "too many different wrong passwords came from this address",
-};
+const TOO_MANY_GUESSES: Error = Error::busy(BusyReason::WrongPasswords);
 
 /// Authenticates the clients of one executor.
 pub struct Logins {
@@ -153,9 +151,7 @@ impl Logins {
         match self.passwords.check(hash, password.to_owned()).await {
             Ok(is_correct) => Ok(is_correct.then_some(id)),
             Err(PasswordError::Length) => Ok(None),
-            Err(PasswordError::NoThread) => Err(Error::Busy {
-                what: "the thread that checks passwords is not running",
-            }),
+            Err(PasswordError::NoThread) => Err(Error::busy(BusyReason::PasswordThread)),
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringlite_raft::{Configuration, LogIndex};
 use ringlite_replica::{
-    DatabaseFile, DatabaseId, Error, Input, Replica, Result,
+    BusyReason, DatabaseFile, DatabaseId, Error, Input, Replica, Result,
     request::{Reply, RequestId, TransactionState},
 };
 use ringlite_vfs::{CommitPoint, Database, VfsError};
@@ -138,9 +138,9 @@ impl Shard {
     /// Hashes pages on another thread, and answers the request.
     pub(super) fn hash_pages(self: &Rc<Self>, request: RequestId, pages: Result<PinnedPages>) {
         let pages = match pages {
-            Ok(_) if self.digests_running.get() >= DIGESTS_RUNNING_MAX => Err(Error::Busy {
-                what: "as many digests as may be at once are being taken",
-            }),
+            Ok(_) if self.digests_running.get() >= DIGESTS_RUNNING_MAX => {
+                Err(Error::busy(BusyReason::DigestsRunning))
+            }
             pages => pages,
         };
         let pages = match pages {

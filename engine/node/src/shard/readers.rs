@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use freshness::Freshness;
 use interrupts::Interrupts;
 use ringlite_replica::{
-    DatabaseId, Error, Result,
+    BusyReason, DatabaseId, Error, Result,
     request::{Batch, BatchAnswer, Nanoseconds, RequestId, SessionId},
     rows::{RowBatch, Value},
 };
@@ -603,9 +603,7 @@ impl Readers {
             waiting.retain(|waiting| !waiting.applied.is_disconnected());
         }
         if waiting.len() >= JOBS_MAX {
-            return Err(Error::Busy {
-                what: "too many reads wait for what this node has not applied",
-            });
+            return Err(Error::busy(BusyReason::IndexQueueFull));
         }
         self.has_waiting.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
@@ -631,9 +629,7 @@ impl Readers {
         match self.leadership.is_stopped() {
             false if self.interrupts.covers(read) => Error::interrupted(),
             true => Error::Stopped,
-            false => Error::Busy {
-                what: "this node has not applied the index that was asked for",
-            },
+            false => Error::busy(BusyReason::IndexNotApplied),
         }
     }
 

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::MemberRole;
-use ringlite_replica::{DatabaseId, DatabaseStatus, Error, NodeAddress, Result};
+use ringlite_replica::{BusyReason, DatabaseId, DatabaseStatus, Error, NodeAddress, Result};
 use ringlite_vfs::{PageNumber, PageSize, VfsError};
 
 use super::Shard;
@@ -188,9 +188,7 @@ impl Shard {
 }
 
 fn not_whole() -> Error {
-    Error::Busy {
-        what: "this node has not got all that belongs to the file of the database yet",
-    }
+    Error::busy(BusyReason::DatabaseIncomplete)
 }
 
 fn cannot(why: &str) -> Error {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
-    Error, Input, Result,
+    Error, ErrorKind, Input, Result,
     request::{Reply, Request, RequestId, SessionId, SessionOptions, TransactionState},
 };
 
@@ -286,7 +286,7 @@ impl Shard {
             Err(Error::NotLeader { .. }) => Err(Error::NotLeader {
                 leader: self.leader(),
             }),
-            Err(error) if error == Error::write_lock_held() => {
+            Err(error) if error.kind() == ErrorKind::WriteLockTimeout => {
                 let told = self.sql.borrow().what_holds(request.session);
                 Err(told.unwrap_or(error))
             }

@@ -1,10 +1,10 @@
-//! What a statement that writes does, in a word that others may hear: its text is its client's.
+//! The kind of a writing statement. Unlike its SQL, it may be shown to other users.
 
-use ringlite_replica::Error;
+use ringlite_replica::{BusyReason, Error};
 use rusqlite::hooks::{AuthAction, AuthContext};
 
 macro_rules! verbs {
-    ($($verb:ident $name:literal,)*) => {
+    ($($verb:ident $name:literal $reason:ident,)*) => {
         /// The kind of a statement.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         pub(crate) enum Verb {
@@ -25,34 +25,27 @@ macro_rules! verbs {
                 }
             }
 
-            /// What a writer hears that has waited for it in vain.
+            /// The error for a writer that timed out waiting for such a statement.
             pub(super) fn holds(self) -> Error {
-                let what = match self {
-                    Self::Other => verbs!(@holds "transaction"),
-                    $(Self::$verb => verbs!(@holds $name),)*
-                };
-                Error::Busy { what }
+                Error::busy(match self {
+                    Self::Other => BusyReason::LongTransaction,
+                    $(Self::$verb => BusyReason::$reason,)*
+                })
             }
         }
-    };
-    (@holds $name:literal) => {
-        concat!(
-            "a long ", $name, " has held the database's write lock all the time (`ringlite ",
-            "cluster status` shows its progress, `ringlite cluster cancel` ends it)"
-        )
     };
 }
 
 verbs! {
-    Insert "INSERT",
-    Update "UPDATE",
-    Delete "DELETE",
-    CreateTable "CREATE TABLE",
-    CreateIndex "CREATE INDEX",
-    Reindex "REINDEX",
-    Alter "ALTER TABLE",
-    Drop "DROP",
-    Vacuum "VACUUM",
+    Insert "INSERT" LongInsert,
+    Update "UPDATE" LongUpdate,
+    Delete "DELETE" LongDelete,
+    CreateTable "CREATE TABLE" LongCreateTable,
+    CreateIndex "CREATE INDEX" LongCreateIndex,
+    Reindex "REINDEX" LongReindex,
+    Alter "ALTER TABLE" LongAlter,
+    Drop "DROP" LongDrop,
+    Vacuum "VACUUM" LongVacuum,
 }
 
 impl Verb {

@@ -29,24 +29,17 @@ const REASONS: [StopReason; 5] = [
 ];
 
 fn error_of(reason: StopReason, statement_time: Duration) -> Error {
-    let interrupted = |message: String| Error::Sqlite {
-        code: ffi::SQLITE_INTERRUPT,
-        message,
-    };
     match reason {
         StopReason::Interrupted => Error::interrupted(),
-        StopReason::StatementTime => interrupted(format!(
-            "the statement ran for longer than {} ms, the limit that --statement-timeout or the \
-             request sets, and was stopped",
-            statement_time.as_millis()
-        )),
+        StopReason::StatementTime => Error::statement_timeout(statement_time),
         // Not "busy", after which clients run the statement again: SQLite has rolled the
         // transaction back that it was to write in.
-        StopReason::TooManyLong => interrupted(
-            "too many long statements run at once, and this one was stopped; a transaction in \
-             which it has written was rolled back"
+        StopReason::TooManyLong => Error::Sqlite {
+            code: ffi::SQLITE_INTERRUPT,
+            message: "too many long statements are running, so this one was stopped; if it has \
+                      written, its transaction was rolled back"
                 .into(),
-        ),
+        },
         StopReason::SnapshotTooOld => Error::snapshot_too_old(),
         StopReason::Operator => Error::stopped_by_operator(),
     }

@@ -16,6 +16,10 @@ pub const BODY_BYTES_MAX: u64 = 256 << 20;
 /// The largest body of any frame. dqlite stores the length in bytes in 32 bits.
 pub const FRAME_BYTES_MAX: u64 = u32::MAX as u64 & !7;
 
+/// The byte of a request's header that holds flags.
+const REQUEST_FLAGS_AT: usize = 7;
+const TYPED_ERRORS: u8 = 1;
+
 const _: () = assert!(FRAME_HEADER_BYTES == WORD_BYTES);
 const _: () = assert!(BODY_BYTES_MAX <= FRAME_BYTES_MAX);
 const _: () = assert!(BODY_BYTES_MAX.is_multiple_of(WORD_BYTES as u64));
@@ -27,7 +31,8 @@ const _: () = assert!(BODY_BYTES_MAX.is_multiple_of(WORD_BYTES as u64));
 /// byte 4     u8   type
 /// byte 5     u8   schema of that type
 /// byte 6     u8   0; in a response, if the client requested it: the transaction state
-/// byte 7     u8   0; in a response, if the client requested it: the dialect
+/// byte 7     u8   0; in a response, if the client requested it: the dialect;
+///                 in a request: 1 to announce typed errors
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
@@ -54,6 +59,17 @@ impl FrameHeader {
     pub fn encode(self) -> [u8; FRAME_HEADER_BYTES] {
         let [b0, b1, b2, b3] = self.words.to_le_bytes();
         [b0, b1, b2, b3, self.kind, self.schema, 0, 0]
+    }
+
+    /// Marks an encoded request, so that the server sends typed errors from then on. dqlite and
+    /// older nodes ignore the mark.
+    pub(crate) fn announce_typed_errors(request: &mut [u8]) {
+        request[REQUEST_FLAGS_AT] |= TYPED_ERRORS;
+    }
+
+    /// Whether a request, of which at least the header has arrived, announces typed errors.
+    pub(crate) fn announces_typed_errors(request: &[u8]) -> bool {
+        request[REQUEST_FLAGS_AT] & TYPED_ERRORS != 0
     }
 
     /// The length of the body in bytes.

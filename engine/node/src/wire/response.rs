@@ -1,5 +1,8 @@
 //! Server responses.
 
+mod failure;
+
+use ringlite_replica::Error;
 use ringlite_replica::rows::{Column, ColumnKind, RowBatch};
 
 use super::{
@@ -70,6 +73,13 @@ pub enum Response {
         code: u64,
         /// The error message.
         message: String,
+    },
+    /// 0: a FAILURE with the server's error, for a peer that has announced typed errors.
+    #[doc(hidden)]
+    TypedFailure {
+        code: u64,
+        message: String,
+        error: Box<Error>,
     },
     /// 1: the leader.
     Server {
@@ -218,7 +228,7 @@ impl Response {
     /// The name of the response type in the protocol's specification.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Failure { .. } => "FAILURE",
+            Self::Failure { .. } | Self::TypedFailure { .. } => "FAILURE",
             Self::Server { .. } | Self::LegacyServer { .. } => "SERVER",
             Self::Welcome { .. } => "WELCOME",
             Self::Servers { .. } => "SERVERS",
@@ -240,7 +250,7 @@ impl Response {
 
     fn kind(&self) -> u8 {
         match self {
-            Self::Failure { .. } => kind::FAILURE,
+            Self::Failure { .. } | Self::TypedFailure { .. } => kind::FAILURE,
             Self::Server { .. } | Self::LegacyServer { .. } => kind::SERVER,
             Self::Welcome { .. } => kind::WELCOME,
             Self::Servers { .. } => kind::SERVERS,
@@ -267,6 +277,11 @@ impl Response {
                 put_u64(out, *code);
                 put_text(out, message);
             }
+            Self::TypedFailure {
+                code,
+                message,
+                error,
+            } => return Ok(failure::put(out, *code, message, error)),
             Self::Server { id, address } => {
                 put_u64(out, *id);
                 put_text(out, address);
@@ -380,15 +395,7 @@ impl Response {
     pub fn decode(kind: u8, schema: u8, body: &[u8]) -> Result<Self, WireError> {
         let reader = &mut BodyReader::new(body);
         Ok(match kind {
-            kind::FAILURE => {
-                let code = reader.u64("the failure code")?;
-                // A message that is not UTF-8 must not hide the failure.
-                let message = reader.text_bytes("the failure message")?;
-                Self::Failure {
-                    code,
-                    message: String::from_utf8_lossy(message).into_owned(),
-                }
-            }
+            kind::FAILURE => failure::read(reader, schema)?,
             kind::SERVER => Self::Server {
                 id: reader.u64("the id of the leader")?,
                 address: reader.text("the address of the leader")?.to_owned(),

@@ -17,6 +17,7 @@ use ringlite_vfs::Capture;
 
 use super::session::Session;
 use crate::databases::{DatabaseId, DatabaseState};
+use crate::error::BusyReason;
 use crate::request::{RequestId, SessionId, StopReason, Work};
 use crate::{Effect, Error, Replica};
 
@@ -150,8 +151,7 @@ impl Replica {
         }
         // What ends a transaction is not refused.
         if session.waiting.len() >= waiting_max && !matches!(work, Work::Abandon(_)) {
-            let what = "too many requests wait for what the session runs";
-            self.refuse(id, Error::Busy { what });
+            self.refuse(id, Error::busy(BusyReason::SessionQueueFull));
         } else {
             session.waiting.push_back((id, work));
         }

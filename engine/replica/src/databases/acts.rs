@@ -11,13 +11,12 @@ use rusqlite::ffi;
 use super::DatabaseId;
 use super::file::FileState;
 use crate::clients::Until;
+pub(super) use crate::error::{DROPPED, REPLACED};
 use crate::payload::{DatabaseAct, RestoreId, encode_act};
 use crate::request::{Admin, Reply, RequestId};
 use crate::{DatabaseEffect, Effect, Error, Replica};
 
 /// How a database ended, in words.
-pub(super) const DROPPED: &str = "dropped";
-pub(super) const REPLACED: &str = "replaced by a restored file";
 
 impl Replica {
     pub(crate) fn administer(&mut self, id: RequestId, request: Admin) {

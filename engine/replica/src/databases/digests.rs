@@ -2,6 +2,7 @@
 
 use ringlite_raft::LogIndex;
 
+use crate::error::BusyReason;
 use crate::request::RequestId;
 use crate::{Effect, Error, Replica};
 
@@ -21,8 +22,7 @@ impl Replica {
     /// Somebody wants a digest of a database, not before `index_min` is applied.
     pub(crate) fn ask_digest(&mut self, request: RequestId, database: String, index_min: LogIndex) {
         if self.databases.digests.len() >= DIGESTS_WAITING_MAX {
-            let what = "as many digests as may be wait for what they ask for to be applied";
-            self.refuse(request, Error::Busy { what });
+            self.refuse(request, Error::busy(BusyReason::DigestsPending));
             return;
         }
         self.databases.digests.push(WaitingDigest {
@@ -68,8 +68,7 @@ impl Replica {
         let waiting = &mut self.databases.digests;
         let late = waiting.extract_if(.., |digest| digest.deadline <= now);
         for digest in late.collect::<Vec<_>>() {
-            let what = "this node has not applied the index that was asked for";
-            self.refuse(digest.request, Error::Busy { what });
+            self.refuse(digest.request, Error::busy(BusyReason::IndexNotApplied));
         }
     }
 }

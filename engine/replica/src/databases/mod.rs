@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use ringlite_raft::LogIndex;
 use ringlite_vfs::{CommitPoint, PageSize};
 
+use crate::error::BusyReason;
 use crate::payload::DatabaseChange;
 use crate::{DatabaseEffect, Effect, Error, Replica, Result};
 pub(crate) use acts::no_database;
@@ -176,9 +177,7 @@ impl Replica {
         let found = self.databases.catalogue.find(name);
         match found.and_then(|id| self.databases.catalogue.get(id)) {
             Some(state) if !self.is_whole(state) || self.databases.snapshots.is_switching() => {
-                Err(Error::Busy {
-                    what: "this node has not got all that belongs to the file of the database yet",
-                })
+                Err(Error::busy(BusyReason::DatabaseIncomplete))
             }
             _ => Ok(()),
         }

@@ -15,6 +15,7 @@ use super::DatabaseId;
 use super::acts::{REPLACED, gone};
 use super::file::FileState;
 use crate::clients::Until;
+use crate::error::BusyReason;
 use crate::payload::{DatabaseAct, RestoreId};
 use crate::request::{Reply, RequestId, SessionId};
 use crate::{DatabaseEffect, Effect, Error, Replica, file_header};
@@ -109,9 +110,7 @@ impl Replica {
             false => self.check_is_free(&name)?,
         }
         if self.databases.restores.uploads.len() >= UPLOADS_MAX {
-            return Err(Error::Busy {
-                what: "as many files as may be at once are being restored",
-            });
+            return Err(Error::busy(BusyReason::Restores));
         }
         // Until its end, the log has the file, too.
         let all_bytes = file_bytes.saturating_add(self.databases.restores.bytes_to_come());

@@ -14,6 +14,7 @@ use super::following::voter_lost_by;
 use super::member::{Member, check_address};
 use super::roles::{Candidate, Presence, next_change};
 use crate::clients::Until;
+use crate::error::BusyReason;
 use crate::request::{MemberRequest, Reply, RequestId};
 use crate::{ClusterSettings, Effect, Error, Replica};
 
@@ -41,7 +42,7 @@ enum Step {
     /// The configuration has to store these settings.
     Store(Bytes),
     /// Something has to happen first; what is the matter if it does not.
-    Wait(&'static str),
+    Wait(BusyReason),
 }
 
 /// A member and its replication progress.
@@ -136,8 +137,7 @@ impl Replica {
             return;
         }
         if self.members.goals.len() >= GOALS_MAX {
-            let what = "as many changes of members as may wait are waiting";
-            self.refuse(request, Error::Busy { what });
+            self.refuse(request, Error::busy(BusyReason::MemberChangesPending));
             return;
         }
         self.members.goals.push(Goal {
@@ -184,24 +184,20 @@ impl Replica {
             return true;
         }
         let step = self.next_step(goal).map(|step| match step {
-            Step::Change(change) if self.loses_quorum(&change) => Step::Wait(
-                "without it, those of the voters that answer would be no majority: bring the \
-                 others back, or remove one of them first",
-            ),
-            Step::Change(change) => self.after_other_shards(change).map_or(
-                Step::Wait(
-                    "other shards still need the member's vote: leave the node running, and retry",
-                ),
-                Step::Change,
-            ),
+            Step::Change(change) if self.loses_quorum(&change) => {
+                Step::Wait(BusyReason::QuorumAtRisk)
+            }
+            Step::Change(change) => self
+                .after_other_shards(change)
+                .map_or(Step::Wait(BusyReason::VoteNeeded), Step::Change),
             step => step,
         });
         let proposed = match step {
             Ok(Step::Change(change)) => self.raft.change_membership(&change),
             Ok(Step::Store(settings)) => self.raft.change_settings(settings),
             Ok(Step::Wait(_)) if self.now < goal.deadline => return true,
-            Ok(Step::Wait(what)) => {
-                self.refuse(id, Error::Busy { what });
+            Ok(Step::Wait(reason)) => {
+                self.refuse(id, Error::busy(reason));
                 return false;
             }
             Ok(Step::Done(reply)) => return self.end_goal(id, Ok(reply)),
@@ -322,8 +318,7 @@ impl Replica {
     fn step_to_settings(&self, options: ClusterSettings) -> Result<Step, Error> {
         if self.format_level() < FormatLevel::SETTINGS {
             // Not a wait: the level may stay for days, and a waiting goal blocks changes of roles.
-            let what = "the cluster has not reached the format level that stores settings";
-            return Err(Error::Busy { what });
+            return Err(Error::busy(BusyReason::FormatLevel));
         }
         let settings = self.settings_with(options);
         Ok(settings.map_or(Step::Done(Reply::Done), Step::Store))
@@ -343,11 +338,11 @@ impl Replica {
         }
         // A voter that is not there may be the one that a majority lacks.
         if member.incarnation == 0 || self.is_silent(id) {
-            Step::Wait("the member is not there: it will vote when its node runs and has caught up")
+            Step::Wait(BusyReason::MemberUnreachable)
         } else if self.is_caught_up(id) {
             Step::Change(MembershipChange::SetRole { id, role })
         } else {
-            Step::Wait("the member has not caught up yet")
+            Step::Wait(BusyReason::MemberLagging)
         }
     }
 
@@ -445,7 +440,7 @@ impl Replica {
             return Ok(Step::Change(MembershipChange::Remove { id }));
         }
         if self.now < asked_at + patience {
-            return Ok(Step::Wait("the node that has this address answers"));
+            return Ok(Step::Wait(BusyReason::AddressInUse));
         }
         Err(refused(format!(
             "{} is there; give each node an address of its own",

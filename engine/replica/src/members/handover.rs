@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use ringlite_raft::{NodeId, Role, TransferOutcome};
 
 use crate::clients::Until;
+use crate::error::BusyReason;
 use crate::request::{Reply, Request, RequestId, SessionId, SessionOptions};
 use crate::{Error, Replica};
 
@@ -40,9 +41,7 @@ impl Replica {
     /// Begins to hand leadership over to a voter, or the best one.
     pub(crate) fn hand_over(&mut self, request: Option<RequestId>, to: Option<NodeId>) {
         let refusal = if self.members.handover.is_some() {
-            Some(Error::Busy {
-                what: "leadership is being handed over already",
-            })
+            Some(Error::busy(BusyReason::LeadershipTransfer))
         } else if !self.serving {
             Some(self.not_leader())
         } else if self.raft.configuration().voter_count() < 2 {

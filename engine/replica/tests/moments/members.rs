@@ -127,7 +127,7 @@ fn a_place_that_nobody_has_taken_gets_no_vote() {
         lone.confirm();
     }
     let error = lone.reply(assigned).unwrap_err();
-    assert!(error.to_string().contains("is not there"), "{error}");
+    assert!(error.to_string().contains("is unreachable"), "{error}");
     let members = lone.replica().members();
     let member = members.iter().find(|member| member.id == id).unwrap();
     assert_eq!((member.role, member.assigned), (MemberRole::Standby, role));
@@ -265,7 +265,7 @@ fn a_voter_leaves_only_if_the_others_that_answer_can_do_without_it() {
         let removed = ask_members(&mut lone, MemberRequest::Remove { id });
         hear_node_2(&mut lone, 60);
         let error = lone.reply(removed).unwrap_err();
-        assert!(error.to_string().contains("no majority"), "{error}");
+        assert!(error.to_string().contains("not form a quorum"), "{error}");
         assert!(!is_told_to_stand(&lone));
     }
     assert_eq!(lone.last(), last);

@@ -27,6 +27,8 @@ pub(super) struct Inbox {
     handled: usize,
     /// The longest request that is taken.
     body_bytes_max: u64,
+    /// Whether a request has announced typed errors.
+    pub(super) has_typed_errors: bool,
 }
 
 impl Inbox {
@@ -37,6 +39,7 @@ impl Inbox {
             bytes: unread,
             handled: 0,
             body_bytes_max: BODY_BYTES_MAX,
+            has_typed_errors: false,
         }
     }
 
@@ -60,6 +63,9 @@ impl Inbox {
     ) -> Result<Option<std::result::Result<Request, Rejection>>> {
         let mut begun: Option<Instant> = None;
         loop {
+            if let Some(header) = self.rest().get(..FRAME_HEADER_BYTES) {
+                self.has_typed_errors |= FrameHeader::announces_typed_errors(header);
+            }
             if let Some(request) = self.take_request() {
                 return Ok(Some(request.map_err(Rejection::Malformed)));
             }

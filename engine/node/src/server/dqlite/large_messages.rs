@@ -188,7 +188,9 @@ fn estimate(response: &Response) -> usize {
             bytes += names.sum::<usize>();
             bytes += batch.rows.iter().flatten().map(value_bytes).sum::<usize>();
         }
-        Response::Failure { message, .. } => bytes += message.len(),
+        Response::Failure { message, .. } | Response::TypedFailure { message, .. } => {
+            bytes += message.len()
+        }
         Response::BackupChunk { bytes: chunk } => bytes += chunk.len(),
         _ => {}
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ringlite_replica::{Error, Result};
+use ringlite_replica::{BusyReason, Error, Result};
 
 use crate::machine::cores::WorkerCores;
 
@@ -47,9 +47,7 @@ impl Threads {
         }
         self.jobs.try_send(job).map_err(|_| {
             self.unfinished.fetch_sub(1, Ordering::SeqCst);
-            Error::Busy {
-                what: "too many reads wait for a thread",
-            }
+            Error::busy(BusyReason::ReaderQueueFull)
         })
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use ringlite_replica::{Error, request::StatementId};
+use ringlite_replica::{BusyReason, Error, request::StatementId};
 use rusqlite::ffi;
 
 use super::super::statement::Statement;
@@ -56,9 +56,7 @@ impl PreparedStatements {
     pub(super) fn check_room(&self, text_bytes: usize) -> Result<(), Error> {
         let is_full = self.next_free() >= STATEMENTS_MAX;
         match is_full || self.text_bytes + text_bytes > TEXT_BYTES_MAX {
-            true => Err(Error::Busy {
-                what: "the session holds too many prepared statements: finalize some",
-            }),
+            true => Err(Error::busy(BusyReason::PreparedStatements)),
             false => Ok(()),
         }
     }

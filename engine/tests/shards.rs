@@ -129,11 +129,11 @@ fn a_directory_keeps_its_number_of_shards() {
     drop(start(data.path(), Some(2)).unwrap());
     let refusal = start(data.path(), Some(3)).err().unwrap().to_string();
     assert!(
-        refusal.contains("made for 2 shard(s)") && refusal.contains("--shards 3"),
+        refusal.contains("created with 2 shard(s)") && refusal.contains("--shards 3"),
         "{refusal}"
     );
     let refusal = start(data.path(), Some(1)).err().unwrap().to_string();
-    assert!(refusal.contains("made for 2 shard(s)"), "{refusal}");
+    assert!(refusal.contains("created with 2 shard(s)"), "{refusal}");
     drop(start(data.path(), Some(2)).unwrap());
     assert!(start(directory().path(), Some(0)).is_err());
 }

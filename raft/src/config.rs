@@ -179,8 +179,8 @@ pub enum ConfigError {
     },
     /// The log may hold what this node does not understand.
     #[error(
-        "the log is at format level {reached}, and this node understands levels up to \
-         {understood}: it takes a newer version, or a higher --format-level-max if that is set"
+        "the log is at format level {reached}, but this node supports levels up to {understood}: \
+         use a newer version, or raise --format-level-max if it is set"
     )]
     FormatLevel {
         /// The level of the log.
@@ -211,7 +211,7 @@ pub enum ConfigError {
     #[error("window_bytes_max is 0, so no entry could ever be sent")]
     NoWindow,
     /// The term runs of the restored log do not describe a log.
-    #[error("the restored term runs are no log: the run at {first} with {term} is out of order")]
+    #[error("the restored term runs are invalid: the run at {first} with {term} is out of order")]
     TermRuns {
         /// Where the first wrong run starts.
         first: LogIndex,
@@ -231,10 +231,7 @@ pub enum ConfigError {
     },
     /// The log begins or ends where none can: the base is half a base, or above the last or the
     /// commit index.
-    #[error(
-        "a log behind {base} cannot end at {last} with everything up to {commit} \
-         committed"
-    )]
+    #[error("a log that starts after {base} cannot end at {last} with commit index {commit}")]
     Base {
         /// The base.
         base: EntryId,
@@ -268,7 +265,7 @@ pub enum ConfigError {
         source: ConfigurationError,
     },
     /// An entry was given as a configuration of the log and is none.
-    #[error("the entry at {index} is no configuration of this log")]
+    #[error("the entry at {index} is not a configuration of this log")]
     NotAConfiguration {
         /// The index of the entry.
         index: LogIndex,

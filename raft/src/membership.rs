@@ -403,7 +403,7 @@ impl MembershipChange {
 #[non_exhaustive]
 pub enum ConfigurationError {
     /// A node would be there twice.
-    #[error("{id} is a member already")]
+    #[error("{id} is already a member")]
     MemberTwice {
         /// The node.
         id: NodeId,
@@ -432,15 +432,13 @@ pub enum ConfigurationError {
     #[error("a cluster needs at least one voter")]
     NoVoter,
     /// More members than the bound.
-    #[error("{members} members are more than the {MEMBERS_MAX} that a cluster may have")]
+    #[error("{members} members exceed the limit of {MEMBERS_MAX} for a cluster")]
     TooManyMembers {
         /// How many they would be.
         members: usize,
     },
     /// A longer context than the bound.
-    #[error(
-        "the context of {id} has {context_bytes} bytes, but {CONTEXT_BYTES_MAX} is the most allowed"
-    )]
+    #[error("the context of {id} has {context_bytes} bytes, but the limit is {CONTEXT_BYTES_MAX}")]
     ContextTooLong {
         /// The member.
         id: NodeId,
@@ -457,7 +455,7 @@ pub enum ConfigurationError {
         found: u16,
     },
     /// The bytes are not what an encoder writes.
-    #[error("the bytes are no configuration: the field \"{field}\" is wrong")]
+    #[error("invalid configuration: the field \"{field}\" is wrong")]
     Malformed {
         /// The name of the first field that is wrong.
         field: &'static str,

@@ -168,7 +168,7 @@ impl RecordHeader {
 #[non_exhaustive]
 pub enum RecordError {
     /// There are fewer bytes than a header, or than the header announces.
-    #[error("a record of {needed} bytes does not fit into the {found} bytes at hand")]
+    #[error("a record of {needed} bytes does not fit into the {found} available bytes")]
     TooShort {
         /// How many bytes the record needs.
         needed: usize,
@@ -176,10 +176,10 @@ pub enum RecordError {
         found: usize,
     },
     /// No record starts here.
-    #[error("there is no record mark")]
+    #[error("the record mark is missing")]
     NoMagic,
     /// The header is damaged.
-    #[error("the header's checksum is {found:#010x}, but its bytes give {expected:#010x}")]
+    #[error("header checksum mismatch: stored {found:#010x}, computed {expected:#010x}")]
     HeaderChecksum {
         /// What the bytes give.
         expected: u32,
@@ -187,13 +187,13 @@ pub enum RecordError {
         found: u32,
     },
     /// The header is whole, but of another format.
-    #[error("the record has format version {found}, but this program reads 2 and 3")]
+    #[error("the record has format version {found}, but this version reads 2 and 3")]
     UnknownVersion {
         /// The version of the record.
         found: u16,
     },
     /// The header is whole, but a field has a value that this version never writes.
-    #[error("the field \"{field}\" has the impossible value {found}")]
+    #[error("the field \"{field}\" has the invalid value {found}")]
     Field {
         /// The name of the field.
         field: &'static str,
@@ -201,7 +201,7 @@ pub enum RecordError {
         found: u64,
     },
     /// The payload is damaged.
-    #[error("the payload's checksum is {found:#010x}, but its bytes give {expected:#010x}")]
+    #[error("payload checksum mismatch: stored {found:#010x}, computed {expected:#010x}")]
     PayloadChecksum {
         /// What the bytes give.
         expected: u32,

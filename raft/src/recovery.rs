@@ -127,8 +127,8 @@ impl std::fmt::Display for Cut {
         } = self;
         write!(
             formatter,
-            "the unfinished write at offset {offset} of segment {segment}, from {index} on, was \
-             cut off with {headers_after} whole record headers ({reason})"
+            "the incomplete write at offset {offset} of segment {segment}, starting at {index}, \
+             was truncated with {headers_after} complete record headers ({reason})"
         )
     }
 }
@@ -389,7 +389,7 @@ impl Assembly {
             })
         };
         if epoch < self.epoch {
-            return Err(inconsistent("log epochs never fall"));
+            return Err(inconsistent("log epochs never decrease"));
         }
         if epoch == self.epoch {
             let same =
@@ -418,7 +418,7 @@ impl Assembly {
         self.follow_on(segment, place)?;
         if self.epoch > 0 || self.found.base.index == LogIndex::ZERO {
             if first < self.found.base.index {
-                return Err(inconsistent("no epoch voids what the log was cut behind"));
+                return Err(inconsistent("no epoch invalidates compacted entries"));
             }
             self.found.records.retain(|record| record.index < first);
             self.found.last = first.prev();
@@ -463,7 +463,7 @@ impl Assembly {
             _ => Err(Stop::Refused(RecoveryError::Inconsistent {
                 segment,
                 offset: 0,
-                rule: "what was committed is never replaced",
+                rule: "committed entries are never replaced",
             })),
         }
     }
@@ -512,7 +512,7 @@ impl Assembly {
             .last()
             .map_or(base.term, |record| record.term);
         if header.term < last_term || header.term == Term(0) {
-            return Err(inconsistent("terms never fall"));
+            return Err(inconsistent("terms never decrease"));
         }
         let position = RecordPosition::new(segment, offset, header);
         self.found.records.push(position);

@@ -5,7 +5,7 @@ use crate::types::{LogIndex, NodeId, Term};
 
 /// This replica does not lead; nothing was proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this node does not lead{}", leader_clause(.leader))]
+#[error("this node is not the leader{}", leader_clause(.leader))]
 pub struct NotLeader {
     /// Who does, if known.
     pub leader: Option<NodeId>,
@@ -13,7 +13,7 @@ pub struct NotLeader {
 
 fn leader_clause(leader: &Option<NodeId>) -> String {
     match leader {
-        Some(leader) => format!("; {leader} does"),
+        Some(leader) => format!("; {leader} is"),
         None => String::new(),
     }
 }
@@ -39,7 +39,7 @@ pub enum ProposeError {
 #[non_exhaustive]
 pub enum Unfit {
     /// It has not answered within the shortest election timeout.
-    #[error("{id} has not been heard from for {silent_ticks} ticks")]
+    #[error("{id} has not responded for {silent_ticks} ticks")]
     Silent {
         /// The member.
         id: NodeId,
@@ -47,9 +47,7 @@ pub enum Unfit {
         silent_ticks: u32,
     },
     /// It lacks too much of the log.
-    #[error(
-        "{id} holds the log up to {matched} only, and the end is {last}: let it catch up first"
-    )]
+    #[error("{id} has the log only up to {matched} of {last}: let it catch up first")]
     Lagging {
         /// The member.
         id: NodeId,
@@ -69,16 +67,16 @@ pub enum ChangeError {
     NotLeader(#[from] NotLeader),
     /// No entry of this leader's own term is committed yet. Until then an earlier leader's change
     /// may still come to light (Ongaro, raft-dev, 2015).
-    #[error("this node has only just become leader: try again when it serves")]
+    #[error("this node has only just become leader: retry when it is serving")]
     NotServing,
     /// There is one change at a time.
-    #[error("the change of members at {index} is not committed yet: try again later")]
+    #[error("the membership change at {index} is not committed yet: retry later")]
     InProgress {
         /// The index of that change.
         index: LogIndex,
     },
     /// Leadership is being transferred.
-    #[error("leadership is being transferred to {to}: ask the new leader")]
+    #[error("leadership is being transferred to {to}: retry at the new leader")]
     Transferring {
         /// Who is to lead.
         to: NodeId,
@@ -99,7 +97,7 @@ pub enum TransferError {
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
     /// Another transfer is under way.
-    #[error("leadership is being transferred to {to} already")]
+    #[error("leadership is already being transferred to {to}")]
     Transferring {
         /// Who is to lead.
         to: NodeId,
@@ -111,7 +109,7 @@ pub enum TransferError {
         to: NodeId,
     },
     /// No other voter is fit to lead.
-    #[error("no other voter is in touch and has caught up")]
+    #[error("no other voter is reachable and up to date")]
     Nobody,
     /// The chosen voter is not fit to lead.
     #[error("leadership cannot be transferred: {0}")]
@@ -123,11 +121,11 @@ pub enum TransferError {
 #[non_exhaustive]
 pub enum InstallError {
     /// This replica leads or stands for election.
-    #[error("this node is no follower")]
+    #[error("this node is not a follower")]
     NotAFollower,
     /// The log goes as far as the snapshot, and further: nothing is missing here, and something
     /// might get lost. Throw the snapshot away.
-    #[error("this node has everything up to {base} already")]
+    #[error("this node already has the log up to {base}")]
     NotNeeded {
         /// The last index that the snapshot covers.
         base: LogIndex,
@@ -135,13 +133,16 @@ pub enum InstallError {
     /// The hard state must be at the snapshot's term first, durably; else a crash after the
     /// installation would leave a log that is ahead of it. The next heartbeat brings that about:
     /// try again.
-    #[error("the snapshot ends in {snapshot}, and this node's hard state is not durable there yet")]
+    #[error(
+        "the snapshot ends in {snapshot}, and this node's hard state is not yet durable in that \
+         term"
+    )]
     TermNotDurable {
         /// The term of the last entry that the snapshot covers.
         snapshot: Term,
     },
     /// One is being installed.
-    #[error("a snapshot up to {base} is being installed already")]
+    #[error("a snapshot up to {base} is already being installed")]
     Installing {
         /// The last index that it covers.
         base: LogIndex,
@@ -156,9 +157,9 @@ mod tests {
     fn refusals_are_sentences() {
         let leader = Some(NodeId(2));
         let not_leader = NotLeader { leader };
-        assert_eq!(not_leader.to_string(), "this node does not lead; n2 does");
+        assert_eq!(not_leader.to_string(), "this node is not the leader; n2 is");
         let nobody = ProposeError::from(NotLeader { leader: None });
-        assert_eq!(nobody.to_string(), "this node does not lead");
+        assert_eq!(nobody.to_string(), "this node is not the leader");
         let lagging = Unfit::Lagging {
             id: NodeId(3),
             matched: LogIndex(4),
@@ -166,8 +167,8 @@ mod tests {
         };
         assert_eq!(
             ChangeError::from(lagging).to_string(),
-            "the member cannot be made a voter: n3 holds the log up to i4 only, and the end is \
-             i90: let it catch up first"
+            "the member cannot be made a voter: n3 has the log only up to i4 of i90: let it catch \
+             up first"
         );
     }
 }

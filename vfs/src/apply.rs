@@ -66,7 +66,7 @@ impl Database {
         let max_frame = u32::try_from(staged_frames + pages.len())
             .ok()
             .and_then(|count| live.max_frame().checked_add(count))
-            .ok_or_else(|| self.invalid_pages(0, "is one frame more than a WAL can hold"))?;
+            .ok_or_else(|| self.invalid_pages(0, "exceeds the capacity of the WAL"))?;
         let numbers = staged.iter().flat_map(Staged::numbers);
         let numbers = numbers.chain(pages.iter().map(|(number, _)| *number));
         epoch.live.index.append(live.max_frame() + 1, numbers);
@@ -116,11 +116,11 @@ impl Database {
         let mut previous = 0;
         for (number, page) in pages {
             let reason = if number.0 <= previous {
-                "is out of order, or twice in the set"
+                "is out of order, or a duplicate"
             } else if number.0 > page_count {
-                "lies above the size of the database"
+                "is beyond the end of the database"
             } else if page.len() != self.page_size().as_usize() {
-                "has not the page size of the database"
+                "does not have the database's page size"
             } else {
                 previous = number.0;
                 continue;

@@ -29,16 +29,16 @@ pub fn validate_database_name(name: &str) -> Result<(), VfsError> {
     } else if name.len() > NAME_BYTES_MAX {
         "it is longer than 128 bytes"
     } else if !name.bytes().all(allowed) {
-        "only letters, digits, '.', '_' and '-' may be in it"
+        "it may contain only letters, digits, '.', '_' and '-'"
     } else if name.starts_with('.') {
         "it begins with a dot"
     } else if ["-wal", "-shm", "-journal"]
         .iter()
         .any(|suffix| name.ends_with(suffix))
     {
-        "it ends like a companion file of SQLite"
+        "its suffix is reserved for SQLite's companion files"
     } else if name.ends_with(page_sums::SUFFIX) {
-        "it ends like the checksums of a database"
+        "its suffix is reserved for checksum files"
     } else {
         return Ok(());
     };
@@ -161,7 +161,7 @@ pub(crate) fn page_size_of(start: &[u8]) -> Result<PageSize, &'static str> {
         return Err("it is shorter than a database header");
     }
     if !start.starts_with(MAGIC) {
-        return Err("it does not begin as a SQLite database does");
+        return Err("it does not have a SQLite header");
     }
     if start[VERSIONS] != [2, 2] {
         return Err("it is not in WAL mode");

@@ -91,7 +91,7 @@ impl DatabaseInner {
         let page_count = u32::try_from(file.bytes().div_ceil(u64::from(page_size.bytes())))
             .map_err(|_| VfsError::NotADatabase {
                 path: directory.join(name),
-                reason: "it has more pages than SQLite can number",
+                reason: "it has more pages than SQLite supports",
             })?
             .max(1);
         let header = IndexHeader::empty(page_size, page_count);
@@ -148,7 +148,7 @@ impl DatabaseInner {
         if damage.is_none() {
             *damage = Some(number);
             drop(damage);
-            tracing::error!("the database {} is faulty: {error}", self.name);
+            tracing::error!("the database {} has failed: {error}", self.name);
             lock(&self.vfs.damaged).push(self.label.load(Ordering::Relaxed));
         }
     }

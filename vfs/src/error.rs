@@ -20,13 +20,13 @@ pub enum VfsError {
         reason: &'static str,
     },
     /// A page size outside of what SQLite allows.
-    #[error("{bytes} is no page size: a power of two from 512 to 65536 is needed")]
+    #[error("{bytes} is not a valid page size: use a power of two from 512 to 65536")]
     InvalidPageSize {
         /// The size as it was given, in bytes.
         bytes: u32,
     },
     /// The file system refused an operation.
-    #[error("could not {operation} {}: {source}", path.display())]
+    #[error("cannot {operation} {}: {source}", path.display())]
     Io {
         /// What was tried, as a verb.
         operation: &'static str,
@@ -39,9 +39,8 @@ pub enum VfsError {
     /// changed it since. It is never given out. The database is told by
     /// [`Database::damage`](crate::Database::damage) until it is repaired.
     #[error(
-        "page {page} of {}, at offset {offset}, is damaged: it is not what was written there. A \
-         node of a cluster gets it from another one; on a node that is alone, restore the database \
-         from a backup",
+        "page {page} of {}, at offset {offset}, is corrupt: checksum mismatch. A node in a cluster \
+         repairs it from another node; on a single node, restore the database from a backup",
         path.display()
     )]
     DamagedPage {
@@ -53,7 +52,7 @@ pub enum VfsError {
         offset: u64,
     },
     /// A file, or a first page, that cannot be the base of an in-memory WAL.
-    #[error("{} is not a database that can be opened: {reason}", path.display())]
+    #[error("cannot open {} as a database: {reason}", path.display())]
     NotADatabase {
         /// The file.
         path: PathBuf,
@@ -73,7 +72,7 @@ pub enum VfsError {
         name: String,
     },
     /// SQLite did not take the VFS.
-    #[error("SQLite refused to register the VFS (result code {code})")]
+    #[error("SQLite failed to register the VFS (result code {code})")]
     Register {
         /// SQLite's result code.
         code: i32,
@@ -87,7 +86,7 @@ pub enum VfsError {
         reason: String,
     },
     /// SQLite refused to open or to set up a connection.
-    #[error("could not {operation} on the database {name}: {source}")]
+    #[error("cannot {operation} on the database {name}: {source}")]
     Connect {
         /// What was tried, as a verb.
         operation: &'static str,
@@ -131,7 +130,7 @@ pub enum VfsError {
     /// A commit whose pages have been replaced by newer ones, by a checkpoint or by pruning.
     #[error(
         "{position} of the database {name} is too old: the oldest readable commit ends at frame \
-         {backfilled} (pin a commit that is to be read for long)"
+         {backfilled} (pin a commit for long reads)"
     )]
     SnapshotTooOld {
         /// The database.

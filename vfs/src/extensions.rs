@@ -155,7 +155,7 @@ fn load_one(connection: &Connection, extension: &Extension) -> Result<(), VfsErr
     let entry_point = extension.entry_point.as_deref().map(CString::new);
     let entry_point = entry_point
         .transpose()
-        .map_err(|_| failed("the name of its entry point has a zero byte".into()))?;
+        .map_err(|_| failed("the name of its entry point contains a NUL".into()))?;
     let entry_point = entry_point
         .as_ref()
         .map_or(std::ptr::null(), |name| name.as_ptr());
@@ -190,6 +190,6 @@ fn load_one(connection: &Connection, extension: &Extension) -> Result<(), VfsErr
 fn path_text(path: &Path) -> Result<CString, VfsError> {
     CString::new(path.as_os_str().as_bytes()).map_err(|_| VfsError::Extension {
         path: path.to_owned(),
-        reason: "its path has a zero byte".into(),
+        reason: "its path contains a NUL".into(),
     })
 }

@@ -155,7 +155,7 @@ impl Staged {
             return Err(VfsError::InvalidPages {
                 name: self.name.clone(),
                 page: number.0,
-                reason: "is no page of the database",
+                reason: "is not a page of the database",
             });
         }
         let has_memory = self.has_memory_for(pages.len());

@@ -198,7 +198,7 @@ impl MainFile {
     pub(crate) fn sync(&self) -> Result<(), VfsError> {
         let mut failed = lock(&self.sync_failed);
         if *failed {
-            let source = io::Error::other("an earlier sync has failed");
+            let source = io::Error::other("an earlier sync failed");
             return Err(VfsError::io("sync", &self.path, source));
         }
         let synced = self
@@ -285,6 +285,6 @@ mod tests {
         assert!(file.sync().is_err());
         file.file = whole;
         let error = file.sync().unwrap_err().to_string();
-        assert!(error.contains("an earlier sync has failed"), "{error}");
+        assert!(error.contains("an earlier sync failed"), "{error}");
     }
 }

@@ -57,8 +57,8 @@ impl PageSums {
         let file = match open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 tracing::warn!(
-                    "{} is missing: it is made from {name} as it is, so that damage to {name} \
-                     from before now stays unknown",
+                    "{} is missing: rebuilding it from {name}, so earlier corruption of {name} \
+                     cannot be detected",
                     path.display()
                 );
                 sums_of_file(&directory.join(name), page_size)?.install(directory, name)?;

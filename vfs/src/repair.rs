@@ -107,7 +107,7 @@ impl FileCheck {
                 return Err(VfsError::InvalidPages {
                     name: inner.name.clone(),
                     page: number.0,
-                    reason: "has not the size of a page",
+                    reason: "does not have the size of a page",
                 });
             }
             if self.damaged.contains(number) && !has(&changed, *number) {

@@ -109,7 +109,7 @@ impl Slot {
             return Ok(());
         }
         let number = self.frame.number;
-        let what = format!("page {number} of a large transaction is not what was written");
+        let what = format!("page {number} of a large transaction is corrupt");
         Err(io::Error::new(io::ErrorKind::InvalidData, what))
     }
 }

@@ -87,7 +87,7 @@ impl From<io::Error> for Failure {
         if is_disk_full(&error) {
             return Self::Refused(Refusal::NoRoom);
         }
-        tracing::error!("the file of a large transaction cannot be used: {error}");
+        tracing::error!("cannot use the file of a large transaction: {error}");
         Self::Broken
     }
 }

@@ -64,7 +64,7 @@ impl From<ringlite::Error> for Error {
             // `SQLITE_BUSY` would make callers retry it.
             ringlite::Error::Busy { .. } if !error.is_retryable() => ringlite::Error::Sqlite {
                 code: ffi::SQLITE_TOOBIG,
-                message: "the result has more than 64 MiB: read it in parts, with LIMIT".into(),
+                message: "the result is larger than 64 MiB: read it in parts, with LIMIT".into(),
             },
             error => error,
         };
@@ -82,7 +82,7 @@ impl From<ringlite::Error> for Error {
             // These callers do not choose a node, so that "not leader" would tell them nothing.
             ringlite::Error::NotLeader { .. } => {
                 "the leader has changed, or there is none, and nothing was committed: run the \
-                 transaction again, and see that a majority of the nodes runs"
+                 transaction again, and check that a majority of the nodes is running"
                     .into()
             }
             _ => error.to_string(),

@@ -21,8 +21,8 @@ pub fn check_process() -> Result<()> {
         return Ok(());
     }
     Err(Error::misuse(
-        "this process was forked from one that had started a node, and can use none: start nodes \
-         after the fork, or start the child as a new program",
+        "this process was forked from one that had started a node, so it cannot use nodes: start \
+         nodes after the fork, or spawn the child with exec",
     ))
 }
 

@@ -19,8 +19,8 @@ pub(crate) fn call(work: impl FnOnce() -> Result<()>) -> c_int {
             let words = panic.downcast_ref::<String>().map(String::as_str);
             let words = words.or(panic.downcast_ref::<&str>().copied());
             failed(&Error::of_node(format!(
-                "Ringlite has met a bug of its own, which is worth a report: {}",
-                words.unwrap_or("it has no words")
+                "internal error in Ringlite, please report it: {}",
+                words.unwrap_or("no message")
             )));
             RINGLITE_BUG
         }
@@ -33,7 +33,7 @@ pub(crate) fn make<T>(
     work: impl FnOnce() -> Result<T>,
 ) -> c_int {
     call(|| {
-        let place = given(place, "the place for the handle")?.write(None);
+        let place = given(place, "the output pointer for the handle")?.write(None);
         *place = Some(Box::new(work()?));
         Ok(())
     })
@@ -65,7 +65,7 @@ unsafe fn bytes<'a>(start: *const c_char, name: &str) -> Result<&'a [u8]> {
 pub(crate) unsafe fn text<'a>(start: *const c_char, name: &str) -> Result<&'a str> {
     // SAFETY: the caller vouches for the same.
     let text = std::str::from_utf8(unsafe { bytes(start, name) }?);
-    text.map_err(|error| Error::misuse(format!("{name} has to be UTF-8: {error}")))
+    text.map_err(|error| Error::misuse(format!("{name} must be UTF-8: {error}")))
 }
 
 /// # Safety
@@ -87,7 +87,7 @@ pub(crate) unsafe fn items<'a, T>(start: *const T, count: usize, name: &str) -> 
     given((!start.is_null()).then_some(()), name)?;
     if std::alloc::Layout::array::<T>(count).is_err() {
         return Err(Error::misuse(format!(
-            "{name} cannot have the length {count}: pass the true one, which is not negative"
+            "{name} has the invalid length {count}: pass its actual, non-negative length"
         )));
     }
     // SAFETY: it is not NULL, its size is possible, and the caller vouches for the rest.

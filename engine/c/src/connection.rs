@@ -230,7 +230,7 @@ pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level
                 RINGLITE_READ_LEADER => ReadLevel::Leader,
                 RINGLITE_READ_LOCAL => ReadLevel::LOCAL,
                 _ => Err(Error::misuse(format!(
-                    "{level} is no read level: pass one of RINGLITE_READ_LINEARIZABLE to \
+                    "{level} is not a read level: pass one of RINGLITE_READ_LINEARIZABLE to \
                      RINGLITE_READ_LOCAL"
                 )))?,
             });

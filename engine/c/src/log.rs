@@ -52,7 +52,7 @@ pub unsafe extern "C" fn ringlite_set_log(
     call(|| match LEVELS.iter().find(|(known, _)| *known == level) {
         Some((_, level)) => log::set(*level, sink),
         None => Err(Error::misuse(format!(
-            "{level} is no level: pass one of RINGLITE_LOG_ERROR to RINGLITE_LOG_DEBUG"
+            "{level} is not a log level: pass one of RINGLITE_LOG_ERROR to RINGLITE_LOG_DEBUG"
         ))),
     })
 }

@@ -69,7 +69,7 @@ pub extern "C" fn ringlite_rows_get(
         let Rows { names, values } = given(rows, "rows")?;
         let Some(stored) = values.get(row).and_then(|values| values.get(column)) else {
             return Err(Error::misuse(format!(
-                "nothing is in row {row}, column {column}: there are {} rows of {} columns, \
+                "row {row}, column {column} is out of range: there are {} rows of {} columns, \
                  counted from 0",
                 values.len(),
                 names.len()

@@ -48,12 +48,12 @@ impl Value {
             RINGLITE_TEXT => match std::str::from_utf8(bytes()?) {
                 Ok(text) => Ok(Stored::Text(text.into())),
                 Err(error) => Err(Error::misuse(format!(
-                    "a text has to be UTF-8, so pass these bytes as a blob: {error}"
+                    "a TEXT value must be UTF-8, so pass these bytes as a blob: {error}"
                 ))),
             },
             RINGLITE_BLOB => Ok(Stored::Blob(bytes()?.into())),
             other => Err(Error::misuse(format!(
-                "{other} is no type of a value: pass one of RINGLITE_NULL to RINGLITE_BLOB"
+                "{other} is not a value type: pass one of RINGLITE_NULL to RINGLITE_BLOB"
             ))),
         }
     }

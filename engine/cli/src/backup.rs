@@ -91,8 +91,8 @@ pub(crate) enum RestoreError {
     NotDone(#[from] ClientError),
     /// Nobody knows whether it has happened.
     #[error(
-        "the file was sent, but the answer to the last request was lost: the restore may have \
-         happened or not, look before you repeat it ({0})"
+        "the file was sent, but the final response was lost: the restore may or may not have \
+         happened, check before you retry it ({0})"
     )]
     OutcomeUnknown(#[source] ClientError),
 }

@@ -47,23 +47,23 @@ pub(crate) struct CertificatesArgs {
 /// Why there are no certificates, or not all of them.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertificatesError {
-    #[error("say for whom: --host HOST for a node, --client NAME for a client")]
+    #[error("specify the subject: --host HOST for a node, --client NAME for a client")]
     ForNobody,
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error(
-        "{} is there already: to renew it, make the new one in another directory that has a copy \
-         of ca.pem and ca.key, and write it over this one", .0.display()
+        "{} already exists: to renew it, create the new one in another directory that has a copy \
+         of ca.pem and ca.key, and copy it over this one", .0.display()
     )]
     Exists(PathBuf),
-    #[error("{} has no key of an authority: {reason}", path.display())]
+    #[error("{} is not a valid CA key: {reason}", path.display())]
     Authority { path: PathBuf, reason: String },
     #[error(
         "{} is not the CA that this command created with the ca.key next to it: sign certificates \
          with the tool that created that CA, or use an empty directory", .0.display()
     )]
     ForeignAuthority(PathBuf),
-    #[error("{name:?} cannot have a certificate: {reason}")]
+    #[error("cannot create a certificate for {name:?}: {reason}")]
     Name { name: String, reason: String },
 }
 
@@ -176,7 +176,7 @@ fn sign(
     if name.is_empty() || file.contains('/') {
         return Err(CertificatesError::Name {
             name: name.to_owned(),
-            reason: "it is no name".to_owned(),
+            reason: "it is not a valid name".to_owned(),
         });
     }
     let mut params = CertificateParams::new(hosts).map_err(refused)?;

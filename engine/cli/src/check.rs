@@ -40,12 +40,12 @@ pub(crate) struct CheckArgs {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckError {
-    #[error("no node can run with its data in {}: {source}", directory.display())]
+    #[error("a node cannot store its data in {}: {source}", directory.display())]
     Disk {
         directory: PathBuf,
         source: io::Error,
     },
-    #[error("the answer cannot be written: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 
@@ -122,16 +122,15 @@ fn disk(directory: &Path) -> io::Result<Finding> {
     let [p50, p99] = [0.5, 0.99].map(|quantile| times.value_at_quantile(quantile) / 1_000);
     let advice = match () {
         () if requirements::is_in_memory(directory) => Some(
-            "these files are in memory, and gone when the machine restarts: name a directory on a \
+            "these files are in memory, and lost when the machine restarts: use a directory on a \
              disk",
         ),
-        () if p50 > FAST_WRITE_US => Some(
-            "a commit takes at least as long: choose a disk that keeps what it has in its cache \
-             when the power fails",
-        ),
+        () if p50 > FAST_WRITE_US => {
+            Some("a commit takes at least as long: use a disk with power-loss protection")
+        }
         () => None,
     };
-    let found = format!("a durable write of 8 KiB takes {p50} µs, and one in a hundred {p99} µs");
+    let found = format!("a durable write of 8 KiB takes {p50} µs (p99: {p99} µs)");
     Ok(Finding::new("disk", found, advice))
 }
 
@@ -147,27 +146,27 @@ fn cores_found() -> Finding {
     // The standard library knows the quota of the control group, too.
     let usable = std::thread::available_parallelism().map_or(count, usize::from);
     if usable < count {
-        let advice = "whenever the quota is used up, the node stands still for up to 100 ms: give \
-                      it cores of its own in its place, as by `docker run --cpuset-cpus`";
+        let advice = "whenever the quota is used up, the node stalls for up to 100 ms: give it \
+                      dedicated cores instead, for example with `docker run --cpuset-cpus`";
         let found = format!(
             "{count} for this process, with a quota for less than {}",
             usable + 1
         );
         return Finding::new("cores", found, Some(advice));
     }
-    let advice = "give the node a second core: else long statements are in the way of short ones";
+    let advice = "give the node a second core: otherwise long statements delay short ones";
     let found = format!("{count} for this process");
     Finding::new("cores", found, (count < 2).then_some(advice))
 }
 
 fn idle_cores() -> Finding {
     let (found, advice) = match (awake::device(), awake::is_heeded()) {
-        (Some(_), true) => ("stay awake while a node works", None),
+        (Some(_), true) => ("stay awake while a node is active", None),
         (Some(_), false) => (
             "sleep between the steps of a commit",
             Some(
-                "the kernel has no driver that would keep them awake: in a virtual machine of KVM \
-                 load the module cpuidle_haltpoll",
+                "the kernel has no driver that can keep them awake: in a KVM guest, load the \
+                 module cpuidle_haltpoll",
             ),
         ),
         (None, _) => (
@@ -182,8 +181,8 @@ fn clock() -> Finding {
     let clock = std::fs::read_to_string(CLOCK).unwrap_or_default();
     let clock = clock.trim();
     let is_fast = clock.is_empty() || FAST_CLOCKS.contains(&clock);
-    let advice = "each look at it takes a system call: see whether the kernel's log says why it \
-                  does not use tsc";
+    let advice =
+        "each clock read is a system call: check the kernel log for why it does not use tsc";
     let found = if clock.is_empty() { "unknown" } else { clock };
     Finding::new("clock", found, (!is_fast).then_some(advice))
 }
@@ -191,8 +190,8 @@ fn clock() -> Finding {
 fn descriptors() -> Finding {
     let allowed = getrlimit(Resource::Nofile).maximum;
     let found = allowed.map_or_else(|| "without a limit".into(), |allowed| allowed.to_string());
-    let advice = "each client and each database takes some: allow more by `ulimit -n`, or by \
-                  LimitNOFILE in a unit of systemd";
+    let advice = "each client and each database needs some: raise the limit with `ulimit -n`, or \
+                  LimitNOFILE in a systemd unit";
     let is_low = allowed.is_some_and(|allowed| allowed < DESCRIPTORS_MIN);
     Finding::new("descriptors", found, is_low.then_some(advice))
 }

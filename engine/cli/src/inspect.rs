@@ -35,7 +35,7 @@ pub(crate) enum InspectError {
     #[error("{0}")]
     Storage(#[from] StorageError),
     /// The answer cannot be printed.
-    #[error("cannot write the answer: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 

@@ -32,13 +32,13 @@ pub(crate) enum RecoverError {
     #[error("{0}")]
     Storage(#[from] StorageError),
     /// The node starts without it.
-    #[error("{} needs no recovery: it is whole, and its node is the only member", path.display())]
+    #[error("{} needs no recovery: it is intact, and its node is the only member", path.display())]
     Needless {
         /// The directory.
         path: PathBuf,
     },
     /// Nobody has said yes.
-    #[error("nothing was changed: say yes on a terminal, or use --yes")]
+    #[error("nothing was changed: confirm on a terminal, or use --yes")]
     NotConfirmed,
     /// The terminal cannot be used.
     #[error("cannot ask: {0}")]
@@ -71,8 +71,8 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     }
     Forced::carry_out_all(forced, |place, done| {
         tell(format_args!(
-            "node {} is a cluster of its own now, with its log{} up to {}; what was changed is in \
-             {}",
+            "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
+             files are in {}",
             done.node,
             match place.count {
                 1 => String::new(),
@@ -94,9 +94,9 @@ fn explain(forced: &Forced) -> Vec<String> {
     let (node, others) = forced.members();
     if forced.identity_lost() {
         lines.push(
-            "Its identity is damaged or missing, and is made anew from what its other files tell, \
-             which need not name all members. If it belongs to a cluster that can still run, do \
-             not do this: start it with an empty data directory and --join."
+            "Its identity is corrupt or missing, and is rebuilt from its other files, which may \
+             not list all members. If it belongs to a cluster that can still run, do not do this: \
+             start it with an empty data directory and --join."
                 .to_owned(),
         );
     }
@@ -108,38 +108,34 @@ fn explain(forced: &Forced) -> Vec<String> {
         };
         if forced.lacks_members() {
             names += if names.is_empty() { "" } else { " and " };
-            names += "those that have joined in the part of its log that is lost";
+            names += "any members that joined in the lost part of its log";
         }
         lines.push(format!(
-            "Node {node} will be the only member of its cluster, without {names}. Whatever they \
-             have acknowledged without it is lost. Never start them again with their old \
-             directories: empty these first. If a majority of the members can still run, do not do \
-             this."
+            "Node {node} will be the only member of its cluster, without {names}. Writes that they \
+             acknowledged without it are lost. Never start them again with their old directories: \
+             empty these first. If a majority of the members can still run, do not do this."
         ));
     } else if !forced.identity_lost() {
         lines.push(format!("Node {node} is the only member of its cluster."));
     }
     if let Some(fault) = forced.fault() {
-        lines.push(format!("Its log is damaged: {fault}."));
+        lines.push(format!("Its log is corrupt: {fault}."));
     }
     lines.push(format!("Its log is kept up to {}.", forced.last()));
     if let Some(owed) = forced.owed() {
         lines.push(format!(
-            "LOST: everything behind that. It may have acknowledged entries up to {owed}."
+            "LOST: everything after that. It may have acknowledged entries up to {owed}."
         ));
     }
     for database in forced.torn_databases() {
         lines.push(format!(
-            "The file of database {database:?} may hold a part of what is lost, and may be no \
-             sound database any more: run PRAGMA integrity_check, or restore it from a backup."
+            "The file of database {database:?} may hold part of the lost entries, and may be \
+             corrupt: run PRAGMA integrity_check, or restore it from a backup."
         ));
     }
     lines.extend(forced.missing_databases().map(explain_missing));
     if forced.votes_lost() {
-        lines.push(
-            "Both copies of its hard state are damaged: whom it has voted for is unknown."
-                .to_owned(),
-        );
+        lines.push("Both copies of its hard state are corrupt: its vote is unknown.".to_owned());
     }
     lines
 }

@@ -13,13 +13,13 @@ const TOKEN_BYTES: usize = 32;
 pub(crate) enum SecretError {
     #[error("cannot read the password from {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("cannot ask for the password: {0}")]
+    #[error("cannot prompt for the password: {0}")]
     Terminal(#[source] io::Error),
-    #[error("there is no terminal to ask for the password of {0}: name a file that has it")]
+    #[error("there is no terminal to prompt for the password of {0}: pass a file that contains it")]
     NoTerminal(String),
     #[error("the two passwords differ")]
     Differ,
-    #[error("the system gives no random numbers")]
+    #[error("cannot get random numbers from the system")]
     NoRandomness,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn ask(whose: &str) -> Result<String, SecretError> {
     if !io::stdin().is_terminal() {
         return Err(SecretError::NoTerminal(whose.to_owned()));
     }
-    rpassword::prompt_password(format!("password of {whose}: ")).map_err(SecretError::Terminal)
+    rpassword::prompt_password(format!("password for {whose}: ")).map_err(SecretError::Terminal)
 }
 
 /// Asks for a new password.

@@ -14,7 +14,7 @@ const MARK_BYTES: usize = 4;
 const NO_TEXTS: [(&[u8], &str); 9] = [
     (
         b"SQLite format 3\0",
-        "it is a SQLite database: `ringlite restore` takes it",
+        "it is a SQLite database: load it with `ringlite restore`",
     ),
     (
         b"PK\x03\x04",
@@ -22,7 +22,7 @@ const NO_TEXTS: [(&[u8], &str); 9] = [
     ),
     (
         b"\xd0\xcf\x11\xe0",
-        "it is a workbook of Excel: save the sheet as CSV",
+        "it is an Excel workbook: save the sheet as CSV",
     ),
     (b"\x1f\x8b", "it is compressed: pipe it through `gzip -d`"),
     (
@@ -147,7 +147,7 @@ impl<R: Read> BufRead for TextFile<R> {
                 State::Ended => break,
                 State::Broken(encoding) => {
                     let name = encoding.name();
-                    let what = format!("it is not in {name}, or is cut off within a character");
+                    let what = format!("it is not in {name}, or is truncated within a character");
                     return Err(io::Error::new(io::ErrorKind::InvalidData, what));
                 }
             }

@@ -192,50 +192,50 @@ pub(crate) enum UserError {
     Password(#[from] HashError),
     #[error(transparent)]
     Secret(#[from] SecretError),
-    #[error("there are no users yet: everybody who reaches a node may do everything")]
+    #[error("there are no users yet: anyone who can reach a node has full access")]
     NoUsers,
     #[error("there is no user {0:?}")]
     NoUser(String),
-    #[error("there is a user {0:?} already: see `ringlite user password`, grant and revoke")]
+    #[error("the user {0:?} already exists: see `ringlite user password`, grant and revoke")]
     Exists(String),
     #[error(
-        "{0:?} is no right: there are read, write, schema, create, backup, operate, users and all"
+        "{0:?} is not a permission: use read, write, schema, create, backup, operate, users or all"
     )]
     NoRight(String),
-    #[error("a name has 1 to {NAME_BYTES_MAX} bytes")]
+    #[error("a name must have 1 to {NAME_BYTES_MAX} bytes")]
     Name,
     #[error("--on names no database: is a variable empty?")]
     NoDatabase,
-    #[error("a node runs on {}: stop it first", .0.display())]
+    #[error("a node is running on {}: stop it first", .0.display())]
     Runs(PathBuf),
-    #[error("{0:?} has no such right")]
+    #[error("{0:?} has no such permission")]
     HasNone(String),
     #[error(
-        "{0:?} has the right {1:?} in all databases: revoke it without --on, and grant it in those \
-         where it is to stay"
+        "{0:?} has the permission {1:?} in all databases: revoke it without --on, and grant it \
+         again for individual databases"
     )]
     Everywhere(String, String),
-    #[error("the first user has all rights: leave out --grant")]
+    #[error("the first user has all permissions: omit --grant")]
     FirstHasAll,
     #[error(
-        "nobody could get in as {0:?}: give the first user a password (--password or --token), or \
-         the name that your certificate has"
+        "it would be impossible to log in as {0:?}: give the first user a password (--password or \
+         --token), or the name in your certificate"
     )]
     FirstIsUnknown(String),
     #[error(transparent)]
     Import(#[from] rqlite::ImportError),
     #[error(
-        "the first user has all rights, and no user in the file has `all` and a password: first \
-         run `ringlite user add` for an administrator"
+        "the first user has all permissions, and no user in the file has `all` and a password: \
+         first run `ringlite user add` for an administrator"
     )]
     ImportsNoFirst,
-    #[error("{0:?} is a right of the whole cluster: leave out --on")]
+    #[error("{0:?} is a cluster-wide permission: omit --on")]
     OfCluster(String),
-    #[error("cannot write the answer: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[source] io::Error),
     #[error("cannot write {}: {source}", path.display())]
     Regain { path: PathBuf, source: io::Error },
-    #[error("{} is no data directory of a node", .0.display())]
+    #[error("{} is not a node's data directory", .0.display())]
     NoDirectory(PathBuf),
 }
 
@@ -524,8 +524,8 @@ fn add(
         Err(error) => Err(error.into()),
         Ok(()) if is_first && name != ANYBODY => {
             tell(format_args!(
-                "{name:?} is the first user and has all rights. From now on the cluster serves \
-                 only its users"
+                "{name:?} is the first user and has all permissions. The cluster now requires \
+                 authentication"
             ));
             Ok(())
         }
@@ -543,7 +543,7 @@ fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
         let name = &user.name;
         check_name(name)?;
         if !are_first && exists(&mut client, name)? {
-            report.push(format!("{name:?} is there already, and stays as it is"));
+            report.push(format!("{name:?} already exists, and is unchanged"));
             continue;
         }
         let words: Vec<_> = match user.rights {
@@ -553,11 +553,14 @@ fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
         let new = NewUser::new(name, user.password.as_deref(), grants(&words, None)?)?;
         has_administrator |= user.rights == Rights::ALL && new.can_log_in();
         users.push(new);
-        report.push(format!("{name:?} has the rights: {}", words.join(", ")));
+        report.push(format!(
+            "{name:?} has the permissions: {}",
+            words.join(", ")
+        ));
         if user.loads {
             report.push(format!(
-                "{name:?} can load SQL; to load SQLite files takes the right `operate`, which \
-                 allows much more: see `ringlite user grant --help`"
+                "{name:?} can load SQL; loading SQLite files requires the permission `operate`, \
+                 which allows much more: see `ringlite user grant --help`"
             ));
         }
     }
@@ -566,7 +569,7 @@ fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
     }
     insert(&mut client, are_first, &users)?;
     if are_first {
-        report.push("From now on the cluster serves only its users".to_owned());
+        report.push("The cluster now requires authentication".to_owned());
     }
     tell(format_args!("{}", report.join("\n")));
     Ok(())
@@ -603,7 +606,7 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
     let written = file.and_then(|mut file| file.write_all(word.to_string().as_bytes()));
     written.map_err(|source| UserError::Regain { path, source })?;
     tell(format_args!(
-        "start the node: {name:?} can then log in, and has all rights"
+        "start the node: {name:?} can then log in, and has all permissions"
     ));
     Ok(())
 }
@@ -617,7 +620,7 @@ pub(super) fn apply_admin_reset(node: &Node, directory: &Path) {
     let word: serde_json::Value = serde_json::from_str(&word).unwrap_or_default();
     let (Some(name), Some(password)) = (word["user"].as_str(), word["password"].as_str()) else {
         error!(
-            "{} is damaged: run `ringlite user reset-admin` again",
+            "{} is corrupt: run `ringlite user reset-admin` again",
             path.display()
         );
         return;
@@ -626,18 +629,18 @@ pub(super) fn apply_admin_reset(node: &Node, directory: &Path) {
         let users = node.database(USERS_DATABASE);
         match users.and_then(|users| give_all_rights(&users, name, password)) {
             Err(Error::NotLeader { .. }) => {
-                info!("{name:?} gets back in once there is a leader");
+                info!("the access of {name:?} will be reset once there is a leader");
             }
             given => break given,
         }
     };
     match given.map(|()| fs::remove_file(&path)) {
-        Ok(Ok(())) => warn!("user {name:?} has all rights and a new password"),
+        Ok(Ok(())) => warn!("user {name:?} has all permissions and a new password"),
         Ok(Err(error)) => error!(
-            "remove {}, or each start gives {name:?} the same password: {error}",
+            "remove {}, or each start resets the password of {name:?}: {error}",
             path.display()
         ),
-        Err(error) => error!("{name:?} does not get back in: {error}"),
+        Err(error) => error!("cannot reset the access of {name:?}: {error}"),
     }
 }
 

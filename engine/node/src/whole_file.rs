@@ -28,7 +28,7 @@ impl WholeFile {
         refuse_companions(path).map_err(io::Error::other)?;
         if std::fs::metadata(path).is_ok_and(|there| !there.is_file()) {
             // It would be replaced, which root may do with a device, too.
-            let what = "it is there and no file: name one that appears when it is whole";
+            let what = "it exists and is not a regular file: give the path of a regular file";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
         let mut partial = OsString::from(path);
@@ -45,7 +45,7 @@ impl WholeFile {
         // The one before may have got its name, or have been removed, just now.
         let is_there = std::fs::metadata(&partial)?.ino() == file.metadata()?.ino();
         if is_locked || !is_there {
-            let what = format!("{} is being written by another one", partial.display());
+            let what = format!("{} is being written by another process", partial.display());
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, what));
         }
         file.set_len(0)?;
@@ -100,16 +100,16 @@ pub(crate) fn refuse_companions(path: &Path) -> Result<(), String> {
     let read = File::open(&journal).and_then(|mut file| file.read_exact(&mut start));
     if read.is_ok() && start == JOURNAL_MAGIC {
         return Err(format!(
-            "it has a hot journal, {}: a program writes it now, or has died in a transaction; \
-             open it once with sqlite3 to roll that back",
+            "it has a hot journal, {}: an application is writing to it, or crashed in a \
+             transaction; open it once with sqlite3 to roll that back",
             journal.display()
         ));
     }
     let wal = companion("-wal");
     if std::fs::metadata(&wal).is_ok_and(|metadata| metadata.len() > 0) {
         return Err(format!(
-            "a part of it may be in {}: end the programs that use it, or run \
-             sqlite3 FILE 'PRAGMA wal_checkpoint(TRUNCATE)'",
+            "part of it may be in {}: stop the applications that use it, or run sqlite3 FILE \
+             'PRAGMA wal_checkpoint(TRUNCATE)'",
             wal.display()
         ));
     }

@@ -59,7 +59,7 @@ pub(crate) fn aside<T: Send + 'static>(
             Ok(worked) => return worked.map_err(|error| raised(py, error)),
             Err(flume::RecvTimeoutError::Timeout) => py.check_signals()?,
             Err(flume::RecvTimeoutError::Disconnected) => {
-                let panic = thread.join().expect_err("it has ended without an answer");
+                let panic = thread.join().expect_err("the call ended without a result");
                 std::panic::resume_unwind(panic);
             }
         }

@@ -60,8 +60,8 @@ impl Session {
             Ok(mut place) => work(&mut place),
             Err(TryLockError::Poisoned(poisoned)) => work(&mut poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => Err(Error::misuse(
-                "this connection runs the statement during which the signal came: a handler may \
-                 interrupt it, raise an exception, or use another connection",
+                "this connection is running the statement that the signal interrupted: a handler \
+                 may interrupt it, raise an exception, or use another connection",
             )),
         }
     }
@@ -82,7 +82,7 @@ impl Session {
             "local" => ReadLevel::LOCAL,
             other => {
                 let known = r#""linearizable", "leader" or "local""#;
-                let what = format!("{other:?} is no read level: choose {known}");
+                let what = format!("{other:?} is not a read level: choose {known}");
                 return Err(raised(py, Error::misuse(what)));
             }
         };

@@ -117,7 +117,7 @@ fn each_rule_refuses_its_breach() {
         role,
         context: context(),
     };
-    check(add(2, MemberRole::Spare), "n2 is a member already");
+    check(add(2, MemberRole::Spare), "n2 is already a member");
     check(
         add(4, MemberRole::Voter),
         "n4 cannot join as a voter: add it as a standby, and promote it when it has caught up",

@@ -64,7 +64,7 @@ pub enum DecodeError {
         body_bytes: u32,
     },
     /// The body has another length than the header announced.
-    #[error("the frame announces a body of {expected} bytes, but {found} bytes came")]
+    #[error("the frame announces a body of {expected} bytes, but has {found}")]
     BodyLength {
         /// The announced length, in bytes.
         expected: usize,
@@ -72,7 +72,7 @@ pub enum DecodeError {
         found: usize,
     },
     /// The checksum does not match.
-    #[error("the frame's checksum is {found:#010x}, but its bytes give {expected:#010x}")]
+    #[error("frame checksum mismatch: stored {found:#010x}, computed {expected:#010x}")]
     Checksum {
         /// What the bytes give.
         expected: u32,
@@ -80,7 +80,7 @@ pub enum DecodeError {
         found: u32,
     },
     /// The format version is not ours.
-    #[error("the frame has version {found}, but this node speaks version {FRAME_VERSION}")]
+    #[error("the frame has version {found}, but this node supports version {FRAME_VERSION}")]
     Version {
         /// The version of the frame.
         found: u16,
@@ -92,13 +92,13 @@ pub enum DecodeError {
         found: u8,
     },
     /// The body ends in the middle of a field.
-    #[error("the body of message type {message_type} ends too early")]
+    #[error("the body of message type {message_type} is truncated")]
     TooShort {
         /// The type byte.
         message_type: u8,
     },
     /// The body goes on after the message.
-    #[error("the body of message type {message_type} has {extra_bytes} bytes too many")]
+    #[error("the body of message type {message_type} has {extra_bytes} trailing bytes")]
     TooLong {
         /// The type byte.
         message_type: u8,
@@ -106,9 +106,7 @@ pub enum DecodeError {
         extra_bytes: usize,
     },
     /// A field has a value that no correct peer sends.
-    #[error(
-        "the field \"{field}\" of message type {message_type} has the impossible value {found}"
-    )]
+    #[error("the field \"{field}\" of message type {message_type} has the invalid value {found}")]
     Field {
         /// The type byte.
         message_type: u8,

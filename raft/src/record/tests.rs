@@ -166,7 +166,7 @@ fn what_this_version_never_writes_is_named() {
         let error = decode_record(&sealed(record)).expect_err(text);
         assert!(error.to_string().contains(text), "{error}");
     };
-    check(|record| record[MAGIC_AT] = 0, "no record mark");
+    check(|record| record[MAGIC_AT] = 0, "record mark is missing");
     check(|record| record[VERSION_AT] = 9, "format version 9");
     check(|record| record[KIND_AT] = 0, "\"kind\"");
     check(|record| record[ZERO_AT] = 1, "\"zero byte\"");
@@ -189,10 +189,7 @@ fn what_this_version_never_writes_is_named() {
     );
     check(|record| record[EPOCH_AT] = 0, "\"epoch\"");
     check(|record| record[EPOCH_FIRST_AT] = 0, "\"epoch\"");
-    check(
-        |record| record[RECORD_HEADER_BYTES] = 0,
-        "payload's checksum",
-    );
+    check(|record| record[RECORD_HEADER_BYTES] = 0, "payload checksum");
     check(|record| record[4095] = 1, "padding");
     check(|record| record.truncate(4095), "does not fit");
     let short = decode_header(&[0; 143]);

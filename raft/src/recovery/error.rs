@@ -18,7 +18,7 @@ pub enum Evidence {
         durable_upto: LogIndex,
     },
     /// The hard state says so.
-    #[error("the hard state says that {index} of epoch {epoch} was durable")]
+    #[error("the hard state records that {index} of epoch {epoch} was durable")]
     DurableMark {
         /// What was durable.
         index: LogIndex,
@@ -26,13 +26,13 @@ pub enum Evidence {
         epoch: u64,
     },
     /// The log was cut behind it, so that it was durable.
-    #[error("the log begins behind {index}, whose record is kept")]
+    #[error("the log starts after {index}, whose record is kept")]
     Base {
         /// The index of the base.
         index: LogIndex,
     },
     /// A record that was written later, or this one itself, lies in its place.
-    #[error("the record {index} of segment {segment} lies here")]
+    #[error("the record {index} of segment {segment} is stored here")]
     Misplaced {
         /// The segment that the record names.
         segment: u64,
@@ -40,7 +40,7 @@ pub enum Evidence {
         index: LogIndex,
     },
     /// A later segment of the same epoch goes on behind it.
-    #[error("segment {segment} goes on with {index}")]
+    #[error("segment {segment} continues with {index}")]
     LaterSegment {
         /// The later segment.
         segment: u64,
@@ -60,8 +60,8 @@ pub enum Evidence {
     /// A later epoch follows on another entry than the one that is left: the epoch that held it is
     /// gone.
     #[error(
-        "the epoch {epoch} in segment {segment} follows on {index} of {term}, of which nothing is \
-         left, and not on that of {found}"
+        "the epoch {epoch} in segment {segment} follows {index} of {term}, which is missing, and \
+         not that of {found}"
     )]
     EntryBefore {
         /// A segment of the later epoch.
@@ -85,8 +85,8 @@ pub enum Evidence {
 /// [debt](Fault::debt) durable first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the record {index} at offset {offset} of segment {segment} was durable and is damaged or \
-     missing now: {evidence}"
+    "the record {index} at offset {offset} of segment {segment} was durable, but is now corrupt or \
+     missing: {evidence}"
 )]
 pub struct Fault {
     /// The segment.
@@ -153,7 +153,7 @@ pub enum RecoveryError {
     /// A record that another version of this program wrote.
     #[error(
         "the record at offset {offset} of segment {segment} has format version {found}, which this \
-         program does not read: start the newer version that has written it"
+         version cannot read: start the newer version that wrote it"
     )]
     UnknownVersion {
         /// The segment.
@@ -164,7 +164,7 @@ pub enum RecoveryError {
         found: u16,
     },
     /// Whole records that contradict each other. No crash or damage does that; a bug did.
-    #[error("the record at offset {offset} of segment {segment} breaks the rule that {rule}")]
+    #[error("the record at offset {offset} of segment {segment} violates the rule that {rule}")]
     Inconsistent {
         /// The segment.
         segment: u64,

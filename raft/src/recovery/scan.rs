@@ -223,9 +223,9 @@ impl SegmentScan {
         let rule = if !same_epoch {
             "a segment holds one epoch"
         } else if header.index != before.index.next() {
-            "indexes in a segment follow each other"
+            "indexes in a segment are consecutive"
         } else if header.term < before.term {
-            "terms never fall"
+            "terms never decrease"
         } else {
             return Ok(());
         };

@@ -431,8 +431,8 @@ fn row_8_torn_an_unfinished_write_is_cut_with_all_its_records() {
     );
     assert_eq!(
         cut.to_string(),
-        "the unfinished write at offset 8192 of segment 1, from i3 on, was cut off with 2 whole \
-         record headers (nothing was written here, but headers follow)"
+        "the incomplete write at offset 8192 of segment 1, starting at i3, was truncated with 2 \
+         complete record headers (nothing was written here, but headers follow)"
     );
     // The first write of a segment.
     let log = Writer::new().write(2).segment().write(2);
@@ -545,8 +545,8 @@ fn whole_records_that_contradict_each_other_are_a_bug_not_damage() {
         assert!(error.to_string().contains(text), "{error}");
     };
     check(|log| log.epoch = 2, "one epoch");
-    check(|log| log.next = 3, "follow each other");
-    check(|log| log.term = 0, "terms never fall");
+    check(|log| log.next = 3, "are consecutive");
+    check(|log| log.term = 0, "terms never decrease");
     check(
         |log| {
             *log = Writer::new().write(3).segment();
@@ -559,7 +559,7 @@ fn whole_records_that_contradict_each_other_are_a_bug_not_damage() {
             *log = Writer::new().write(3).epoch(3).write(1).segment();
             log.epoch = 1;
         },
-        "epochs never fall",
+        "epochs never decrease",
     );
     let scan = |number| scan_segment(&[], number, &IDENTITY).expect("an empty segment");
     let error = recover(vec![scan(2), scan(2)], NO_MARK, NO_BASE).expect_err("an order");

@@ -126,7 +126,7 @@ fn nothing_changes_before_an_entry_of_the_own_term_is_committed() {
     assert_eq!(a.change_membership(&change), Ok(LogIndex(3)));
     let mut b = restarted(B, &[1], 1);
     let refused = b.change_membership(&change).expect_err("a follower");
-    assert_eq!(refused.to_string(), "this node does not lead");
+    assert_eq!(refused.to_string(), "this node is not the leader");
 }
 
 #[test]
@@ -145,8 +145,8 @@ fn a_member_that_lags_or_is_silent_is_not_promoted() {
         .expect_err("it has nothing");
     assert_eq!(
         lagging.to_string(),
-        "the member cannot be made a voter: n4 holds the log up to i0 only, and the end is i3: let \
-         it catch up first"
+        "the member cannot be made a voter: n4 has the log only up to i0 of i3: let it catch up \
+         first"
     );
     accept(&mut a, D, 1);
     for _ in 0..25 {
@@ -154,11 +154,7 @@ fn a_member_that_lags_or_is_silent_is_not_promoted() {
         accept(&mut a, B, 3);
     }
     let silent = a.change_membership(&promote(D)).expect_err("it is gone");
-    assert!(
-        silent
-            .to_string()
-            .contains("not been heard from for 25 ticks")
-    );
+    assert!(silent.to_string().contains("not responded for 25 ticks"));
     accept(&mut a, D, 1);
     assert_eq!(a.change_membership(&promote(D)), Ok(LogIndex(4)));
 }
@@ -353,7 +349,7 @@ fn a_restart_knows_its_members_from_the_base_and_the_log() {
     };
     check(
         |log| log.configurations[0].index = LogIndex(3),
-        "the entry at i3 is no configuration of this log",
+        "the entry at i3 is not a configuration of this log",
     );
     check(
         |log| log.configurations[0].payload = Bytes::from_static(b"x"),
@@ -449,13 +445,13 @@ fn a_snapshot_takes_the_place_of_the_log() {
     };
     assert_eq!(
         refused(&mut b, base(3, 2)),
-        "this node has everything up to i3 already"
+        "this node already has the log up to i3"
     );
     assert_eq!(
         refused(&mut b, base(1, 1)),
-        "this node has everything up to i1 already"
+        "this node already has the log up to i1"
     );
-    assert!(refused(&mut b, base(9, 5)).contains("not durable there yet"));
+    assert!(refused(&mut b, base(9, 5)).contains("not yet durable"));
     let heartbeat = Message::Heartbeat {
         term: Term(5),
         commit: LogIndex(0),
@@ -464,7 +460,7 @@ fn a_snapshot_takes_the_place_of_the_log() {
     };
     receive(&mut b, A, heartbeat);
     assert!(
-        refused(&mut b, base(9, 5)).contains("not durable there yet"),
+        refused(&mut b, base(9, 5)).contains("not yet durable"),
         "not written yet"
     );
     turn(&mut b);

@@ -99,15 +99,15 @@ static void nonsense(ringlite_connection *db) {
 
     const char *insert = "INSERT INTO t VALUES (?)";
     ringlite_value values[] = {{.type = 77}, ringlite_text("\xff"), ringlite_blob("", -1)};
-    REFUSED(ringlite_execute(db, insert, &values[0], 1, NULL), "no type");
+    REFUSED(ringlite_execute(db, insert, &values[0], 1, NULL), "not a value type");
     REFUSED(ringlite_execute(db, insert, &values[1], 1, NULL), "as a blob");
     REFUSED(ringlite_execute(db, insert, &values[2], 1, NULL), "length");
     REFUSED(run(db, insert), "takes 1 parameters, and 0");
     REFUSED(run(db, "SELECT '\xff'"), "UTF-8");
     REFUSED(run(db, " -- nothing"), "no statement");
     REFUSED(run(db, "DELETE FROM t; DELETE FROM t"), "script");
-    REFUSED(ringlite_set_read_level(db, -1), "no read level");
-    REFUSED(ringlite_set_log(0, NULL, NULL), "no level");
+    REFUSED(ringlite_set_read_level(db, -1), "not a read level");
+    REFUSED(ringlite_set_log(0, NULL, NULL), "not a log level");
     FAILS(run(db, "SELEC"), RINGLITE_ERROR, "syntax error");
     FAILS(run(db, "SELECT 1"), RINGLITE_ERROR, "rows");
     FAILS(ringlite_backup(db, "missing/copy"), RINGLITE_ERROR, "missing/copy");

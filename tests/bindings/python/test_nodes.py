@@ -19,7 +19,7 @@ def test_connections_to_a_directory_share_a_node_up_to_the_last(tmp_path: Path) 
     second = ringlite.connect(tmp_path / ".")
     with pytest.raises(ringlite.ProgrammingError, match="other settings"):
         ringlite.connect(tmp_path, lease=True)
-    with pytest.raises(ringlite.ProgrammingError, match="no read level"):
+    with pytest.raises(ringlite.ProgrammingError, match="not a read level"):
         ringlite.connect(tmp_path, read_level="any")  # type: ignore[arg-type]
     first.close()
     assert ids(second) == [1]

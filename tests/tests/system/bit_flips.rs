@@ -272,7 +272,7 @@ fn read_until_repaired(cluster: &mut LocalCluster, id: usize, told_before: usize
             assert_eq!(found.digest, expected.digest, "{what}");
         }
         let told = std::fs::read_to_string(cluster.log_of(id)).unwrap();
-        if told[told_before..].contains("as other nodes have them: 1\n") {
+        if told[told_before..].contains("corrupt pages replaced: 1\n") {
             return;
         }
         assert!(
@@ -299,10 +299,10 @@ fn copy_directory(from: &Path, to: &Path) {
 /// Whether the node has found damage, by what it has `told`, and has done something about it.
 fn is_mended(told: &str) -> bool {
     let words = [
-        " is damaged",
+        " is corrupt",
         "one of the two copies",
         // If what lies behind it is void, nothing proves that it was durable.
-        "unfinished end was cut",
+        "truncated the incomplete end",
     ];
     words.iter().any(|words| told.contains(words))
 }

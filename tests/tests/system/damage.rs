@@ -112,7 +112,7 @@ fn a_damaged_page_is_told_and_no_wrong_answer_is_given() {
         let digest = sound.digest(ROTTEN, 0).unwrap_err().to_string();
         let path = data.join("shard-0/databases").join(ROTTEN);
         let place = format!(
-            "{}, at offset {}, is damaged",
+            "{}, at offset {}, is corrupt",
             path.display(),
             page * PAGE_BYTES
         );
@@ -127,18 +127,17 @@ fn a_damaged_page_is_told_and_no_wrong_answer_is_given() {
     let count = scene::integer(&mut sound, "SELECT count(*) FROM t");
     assert_eq!(count as u64, pages, "the other database has gone on");
     let words = node.words();
-    assert_eq!(words.matches("is faulty").count(), 1, "{words}");
+    assert_eq!(words.matches("has failed: page").count(), 1, "{words}");
     assert!(words.contains("no other node has it"), "{words}");
     assert_eq!(node.stop().code, Some(0));
 }
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const REPAIRED: &str = "is right again";
 
-/// How often a node has said that a database is right again.
+/// How often a node has logged the repair of a database.
 fn repairs(cluster: &LocalCluster, id: usize, database: &str) -> usize {
     let words = std::fs::read_to_string(cluster.log_of(id)).unwrap();
-    let said = format!("the database {database} {REPAIRED}");
+    let said = format!("repaired database {database} from");
     words.lines().filter(|line| line.contains(&said)).count()
 }
 

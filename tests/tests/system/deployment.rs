@@ -101,10 +101,7 @@ fn a_new_cluster_at_reused_addresses_continues_unless_all_members_are_recognised
     start_after_power_loss(&mut nodes);
     wait_until("two refusals", || {
         let words = nodes.words(2).split_off(old_words);
-        let are_refused = words
-            .matches("another node answers at this address")
-            .count()
-            >= 2;
+        let are_refused = words.matches("listens at this address").count() >= 2;
         are_refused.then_some(()).ok_or(words)
     });
     nodes.kill(2);
@@ -134,7 +131,7 @@ fn a_cluster_that_moves_to_a_reused_machine_continues() {
     nodes.nodes[1].data.clone_from(&retired.data);
     nodes.join_as(1);
     nodes.wait_for_roles([1, 1, 0]);
-    wait_for_words(&old, 0, "another node answers at this address");
+    wait_for_words(&old, 0, "listens at this address");
     nodes
         .cluster(&["assign", &retired.address, "voter"])
         .succeeded();

@@ -186,7 +186,7 @@ fn the_pods_of_the_manifest_become_a_cluster() {
         scene.nodes.nodes[number].address = address;
         scene.nodes.restart(number);
     }
-    scene.wait_for_words(0, "dns:ringlite:9001 leads to nothing");
+    scene.wait_for_words(0, "dns:ringlite:9001 resolves to nothing");
     scene.names.serve(&records);
     scene.assert_one_cluster();
     let trusting = &certificates::options(&keys, "")[..2];

@@ -90,7 +90,8 @@ fn all_sessions_have_them_and_a_node_with_another_one_is_left_out() {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let words = std::fs::read_to_string(cluster.log_of(leader)).unwrap();
-        if words.contains("refuses this node: it was started with another list of --extension") {
+        if words.contains("refuses this node: it was started with a different list of --extension")
+        {
             break;
         }
         assert!(Instant::now() < deadline, "it does not say so: {words}");

@@ -420,7 +420,7 @@ fn of_a_disk_that_has_no_room_for_a_database() {
                     INSERT INTO t SELECT randomblob(100000) FROM n";
         write(client, node, rows, 1);
         fill(path, 0);
-        let tells = |node: &LoneNode| node.words().matches("stays in memory").count();
+        let tells = |node: &LoneNode| node.words().matches("stay in memory").count();
         let deadline = Instant::now() + DECISION_TIMEOUT;
         while tells(node) == 0 {
             assert!(Instant::now() < deadline, "{}", node.words());

@@ -104,7 +104,7 @@ fn a_large_pool_logs_in_at_once() {
 fn a_client_with_an_old_password_does_not_lock_out_its_address() {
     let server = Server::with_users();
     for outcome in server.log_in_concurrently(&["outdated"; 4]) {
-        assert!(outcome.unwrap_err().contains("password is wrong"));
+        assert!(outcome.unwrap_err().contains("wrong user name or password"));
     }
     for outcome in server.log_in_concurrently(&["secret-1"; 30]) {
         outcome.unwrap();

@@ -221,9 +221,5 @@ fn what_the_disk_has_changed_of_it_is_not_given_out() {
     let read = pair
         .leader
         .read_pages_at(&pair.leader.commit_point(), &mut |_, _| {});
-    assert!(
-        read.unwrap_err()
-            .to_string()
-            .contains("is not what was written")
-    );
+    assert!(read.unwrap_err().to_string().contains("is corrupt"));
 }

@@ -46,13 +46,13 @@ pub(crate) struct DemoArgs {
 /// Why the demo failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DemoError {
-    #[error("the directory for the data cannot be made: {source}")]
+    #[error("cannot create the data directory: {source}")]
     Directory { source: std::io::Error },
-    #[error("a node cannot be started: {source}")]
+    #[error("cannot start a node: {source}")]
     Start { source: std::io::Error },
-    #[error("node {id} died; its last words: {words}")]
+    #[error("node {id} died; its last output: {words}")]
     Died { id: usize, words: String },
-    #[error("the disk cannot be measured: {source}")]
+    #[error("cannot measure the disk: {source}")]
     RawWrite { source: std::io::Error },
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -118,7 +118,7 @@ fn end_on_interrupt(
             let mut cluster = lock(&cluster);
             cluster.kill_all();
             if let Some(Err(error)) = left_behind.map(std::fs::remove_dir_all) {
-                eprintln!("the data cannot be removed: {error}");
+                eprintln!("cannot remove the data: {error}");
             }
             std::process::exit(INTERRUPTED_STATUS);
         }
@@ -314,7 +314,11 @@ fn check(
             }
             compare_pages(&mut client, &addresses)
         },
-        |_| format!("node {restarted} is back; no acknowledged row is lost, no row is too much"),
+        |_| {
+            format!(
+                "node {restarted} is back; no acknowledged row is lost, and there are no extra rows"
+            )
+        },
     )
 }
 

@@ -58,7 +58,7 @@ impl<'a> Delimited<'a> {
             let names: Vec<_> = names.iter().map(|name| shown(name)).collect();
             let (name, names) = (shown(name), names.join(", "));
             return Err(ImportError::File(format!(
-                "it has no column {name}, but {names}"
+                "it has no column {name}; its columns are {names}"
             )));
         }
         let survey = |name: String| {
@@ -91,8 +91,8 @@ impl<'a> Delimited<'a> {
             total.filter(|_| rows_behind <= FOOTERS_MAX && !options.has_layout())
         {
             return Err(ImportError::File(format!(
-                "line {line} ({row}) looks like a total: --omit {line} leaves it out, and \
-                 --header or --no-header says that it is data"
+                "line {line} ({row}) looks like a total: --omit {line} skips it, and --header or \
+                 --no-header imports it as data"
             )));
         }
         if empty_rows > 0 {
@@ -144,7 +144,7 @@ impl<'a> Delimited<'a> {
         if doubts.len() > DOUBTS_MAX {
             let more = doubts.drain(DOUBTS_MAX..).count();
             doubts.push(format!(
-                "and so in {more} more columns; --text keeps all as they are"
+                "likewise in {more} more columns; --text keeps all values unchanged"
             ));
         }
         match doubts.is_empty() {
@@ -170,8 +170,7 @@ impl<'a> Delimited<'a> {
             && typed.any(|(_, cell)| !cell.is_empty() && !is_year(cell));
         match fits && target.is_new() && !self.options.has_layout() {
             true => Err(ImportError::File(format!(
-                "line {} ({}) looks like data, and not like names of columns: give --no-header, \
-                 or --header",
+                "line {} ({}) looks like data, not column names: pass --no-header or --header",
                 first.line,
                 first.shown()
             ))),
@@ -211,12 +210,12 @@ impl<'a> Delimited<'a> {
                 .skip(first.len().max(self.width))
                 .any(|cell| !cell.is_empty()) =>
             {
-                "a text with the separator in it needs quotes, or --separator names another one"
+                "quote values that contain the separator, or choose another one with --separator"
             }
             _ => return Ok(()),
         };
         Err(ImportError::File(format!(
-            "line {line} ({}) has {} of {} fields: {way}; --omit {line} leaves it out",
+            "line {line} ({}) has {} of {} fields: {way}; --omit {line} skips it",
             record.shown(),
             record.len(),
             self.width,
@@ -290,8 +289,8 @@ fn names(layout: &Layout, target: &Target) -> Result<(Vec<String>, usize)> {
         0 => (Vec::new(), cells.len()),
         count if used > count => {
             return Err(ImportError::File(format!(
-                "line {} has {used} fields and no header, and the table has {count} columns: if \
-                 it is a header, give --header",
+                "line {} has {used} fields and no header, but the table has {count} columns: if it \
+                 is a header, pass --header",
                 layout.first.line
             )));
         }

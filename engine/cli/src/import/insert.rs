@@ -43,12 +43,12 @@ impl Committed {
         );
         let (rows, last) = (crate::rows(self.rows), self.last_line);
         match (last, is_unknown) {
-            (0, true) => "Its first transaction is imported as a whole, or nothing.".into(),
-            (0, false) => "Nothing is imported.".into(),
+            (0, true) => "Its first transaction is imported completely or not at all.".into(),
+            (0, false) => "Nothing was imported.".into(),
             (_, true) => {
                 format!("Imported: {rows}, up to line {last}, and perhaps the next batch.")
             }
-            (_, false) => format!("Imported: {rows}. To go on, give --after {last}."),
+            (_, false) => format!("Imported: {rows}. To continue, pass --after {last}."),
         }
     }
 }

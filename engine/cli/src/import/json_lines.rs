@@ -200,7 +200,7 @@ fn each_object(
                         let rest = text.get(error.column().saturating_sub(1)..).unwrap_or(text);
                         no_object(
                             line,
-                            &format!("is no object of JSON at {}", shown(rest.trim_end())),
+                            &format!("is not a JSON object at {}", shown(rest.trim_end())),
                         )
                     })?;
                 for (_, value) in &mut members {
@@ -235,8 +235,8 @@ fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<usize> 
 
 fn no_object(line: u64, what: &str) -> ImportError {
     ImportError::File(format!(
-        "line {line} {what}. --omit {line} leaves it out; `jq -c '.[]'` makes lines of an array, \
-         and `jq -c .` of objects that have several; --csv reads it as CSV"
+        "line {line} {what}. --omit {line} skips it; `jq -c '.[]'` converts an array to lines, and \
+         `jq -c .` multi-line objects; --csv reads it as CSV"
     ))
 }
 

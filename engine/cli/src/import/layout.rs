@@ -87,10 +87,10 @@ impl Layout {
     pub(super) fn note(&self, options: &Options) -> Option<String> {
         let is_asked = self.has_header || options.has_layout() || options.skip > 0;
         match self.last_title {
-            Some(line) => Some(format!("the titles up to line {line} are left out")),
+            Some(line) => Some(format!("the titles up to line {line} are skipped")),
             None if is_asked => None,
             None => Some(format!(
-                "line {} names no column, and is taken as data",
+                "line {} names no column, and is imported as data",
                 self.first.line
             )),
         }
@@ -215,8 +215,8 @@ fn start_of_table(records: &[Record], target: &Target) -> Result<usize> {
     match unsure.or_else(|| top.iter().find(could_begin)) {
         Some(start) if start.line > first.line && !names_columns(first, target) => {
             Err(ImportError::File(format!(
-                "line {} ({}) looks like a title, and the table to begin in line {}: give --skip \
-                 {}. If the line is a part of the table, give --header or --no-header",
+                "line {} ({}) looks like a title, and the table seems to start in line {}: pass \
+                 --skip {}. If the line is part of the table, pass --header or --no-header",
                 first.line,
                 first.shown(),
                 start.line,
@@ -239,8 +239,9 @@ fn is_header(first: &Record, target: &Target) -> Result<bool> {
     }
     match first.cells().any(|cell| target.column(cell).is_some()) {
         true => Err(ImportError::File(format!(
-            "line {line} ({}) has some names of the table's columns. If it is a header, give \
-             --header to go by names or --skip {line} to go by places; if it is data, --no-header",
+            "line {line} ({}) has some of the table's column names. If it is a header, pass \
+             --header to match by name or --skip {line} to match by position; if it is data, pass \
+             --no-header",
             first.shown(),
             line = first.line,
         ))),

@@ -148,7 +148,7 @@ pub(crate) fn run(args: &ImportArgs) -> std::result::Result<(), Box<dyn std::err
         .table
         .clone()
         .or(named)
-        .ok_or("name a table behind the file")?;
+        .ok_or("name a table after the file")?;
     let mut session = shell::open(&args.nodes, &args.db, Format::Json)?;
     session.stop_on_interrupt()?;
     let done = import(&mut session, &args.file, (None, &table), &args.options)?;
@@ -166,13 +166,10 @@ pub(super) fn command(
     let mut args = CommandArgs::try_parse_from(arguments).map_err(|error| {
         let text = error.to_string();
         let what = text.trim_start_matches("error: ").split("\n\n").next();
-        ImportError::Usage(format!(
-            "{}\n.help import tells more",
-            what.unwrap_or_default()
-        ))
+        ImportError::Usage(format!("{}\nsee .help import", what.unwrap_or_default()))
     })?;
     if args.file.as_os_str() == "-" || args.file.to_string_lossy().starts_with('|') {
-        let way = "the shell runs no programs: pipe into `ringlite import ADDR - TABLE`";
+        let way = "the shell does not run programs: pipe into `ringlite import ADDR - TABLE`";
         return Err(ImportError::Usage(way.into()));
     }
     if let Some(separator) = separator.filter(|_| !args.options.csv) {
@@ -251,7 +248,7 @@ fn check_column_count(count: usize) -> Result<()> {
         0 => Err(ImportError::File("it has no columns".into())),
         1..=COLUMNS_MAX => Ok(()),
         _ => Err(ImportError::File(format!(
-            "it has {count} columns, and a table may have {COLUMNS_MAX}"
+            "it has {count} columns, but a table may have at most {COLUMNS_MAX}"
         ))),
     }
 }

@@ -104,26 +104,26 @@ pub(super) fn separator(text: &str) -> Result<u8, String> {
     match unescaped(text).as_bytes() {
         b"tab" => Ok(b'\t'),
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
-        _ => Err("a separator is tab, or one character of ASCII that is no quote".into()),
+        _ => Err("a separator is tab, or one ASCII character other than a quote".into()),
     }
 }
 
 fn encoding(name: &str) -> Result<&'static Encoding, String> {
     let known = |name: &str| Encoding::for_label_no_replacement(name.as_bytes());
     let found = known(name).or_else(|| known(&name.replace(['-', '_'], "")));
-    found.ok_or_else(|| "it is none that browsers know: convert the file with iconv".into())
+    found.ok_or_else(|| "unknown encoding: convert the file with iconv".into())
 }
 
 fn lines(text: &str) -> Result<RangeInclusive<u64>, String> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     match (first.trim().parse(), last.trim().parse()) {
         (Ok(first), Ok(last)) if first <= last => Ok(first..=last),
-        _ => Err("it is a line as 2, or lines as 90-95".into()),
+        _ => Err("expected a line such as 2, or a range such as 90-95".into()),
     }
 }
 
 fn column_type(text: &str) -> Result<(String, Type), String> {
     let parts = text.rsplit_once('=');
     let read = parts.and_then(|(name, kind)| Some((name.into(), Type::from_str(kind, true).ok()?)));
-    read.ok_or_else(|| "it is COLUMN=text, integer, real, date, blob or skip".into())
+    read.ok_or_else(|| "expected COLUMN=text, integer, real, date, blob or skip".into())
 }

@@ -249,7 +249,7 @@ impl<R: BufRead> Records<R> {
             {
                 None if partial.place == Place::Quoted => {
                     return Err(refused(format!(
-                        "line {first} has a quote that is never closed: the file is cut off, or \
+                        "line {first} has a quote that is never closed: the file is truncated, or \
                          needs --no-quotes"
                     )));
                 }
@@ -259,8 +259,8 @@ impl<R: BufRead> Records<R> {
                 None | Some(Step::Ends) => break,
                 Some(Step::StrayQuote) => {
                     return Err(refused(format!(
-                        "line {first} has a field that goes on behind its closing quote: double \
-                         the quotes within it, or give --no-quotes or the right --separator"
+                        "line {first} has a field that continues after its closing quote: double \
+                         the quotes within it, or pass --no-quotes or the right --separator"
                     )));
                 }
                 Some(Step::GoesOn) => {}
@@ -268,7 +268,7 @@ impl<R: BufRead> Records<R> {
             if partial.bytes.len() > ROW_BYTES_MAX || partial.fields.len() > FIELDS_MAX {
                 return Err(refused(format!(
                     "line {first} begins a row of more than {} MiB or {COLUMNS_MAX} columns. If a \
-                     quote there is not closed, mend it or give --no-quotes",
+                     quote there is not closed, fix it or pass --no-quotes",
                     ROW_BYTES_MAX >> 20
                 )));
             }

@@ -103,7 +103,7 @@ impl Read for Reading<'_> {
 
 /// The second reading has not found what the first one has.
 pub(super) fn changed() -> ImportError {
-    ImportError::File("it was written while it was read: import a copy that nobody uses".into())
+    ImportError::File("it was modified while being read: import a copy that is not in use".into())
 }
 
 /// The refusal of a line that is no UTF-8, with the encoding that it and what follows look like.
@@ -122,8 +122,8 @@ pub(super) fn not_utf8(line: u64, bytes: &[u8], following: &[u8]) -> ImportError
         .rposition(|byte| b"\t,;|".contains(byte));
     let sample = &bytes[start.map_or(0, |at| at + 1)..];
     ImportError::File(format!(
-        "line {line} is not in UTF-8. If it reads {}, give --encoding {}; else the encoding that \
-         it has",
+        "line {line} is not valid UTF-8. If it reads {}, pass --encoding {}; otherwise pass its \
+         actual encoding",
         shown(&encoding.decode_without_bom_handling(sample).0),
         encoding.name().to_lowercase()
     ))
@@ -135,7 +135,7 @@ fn state_of(file: &File) -> io::Result<(u64, Option<SystemTime>)> {
 }
 
 fn copy_of(mut pipe: impl Read) -> io::Result<File> {
-    let cannot = |error| io::Error::other(format!("a copy cannot be kept in TMPDIR: {error}"));
+    let cannot = |error| io::Error::other(format!("cannot store a copy in TMPDIR: {error}"));
     let mut copy = tempfile::tempfile().map_err(cannot)?;
     let (progress, mut buffer, mut done) = (Progress::begin("receiving"), vec![0; 64 << 10], 0);
     loop {

@@ -432,11 +432,12 @@ impl<'a> Survey<'a> {
             _ if self.options.dates.is_some() => None,
             (Some(cell), _) => Some((
                 cell,
-                "has a year of two digits\n  --dates dmy, mdy or ymd tells the order",
+                "has a two-digit year\n  --dates dmy, mdy or ymd sets the order",
             )),
-            (_, Some(cell)) if is_either => {
-                Some((cell, "may be two days\n  --dates dmy or mdy tells which"))
-            }
+            (_, Some(cell)) if is_either => Some((
+                cell,
+                "is an ambiguous date\n  --dates dmy or mdy sets the order",
+            )),
             _ => None,
         };
         // Its table may have dates just as they are written.
@@ -481,7 +482,7 @@ impl<'a> Survey<'a> {
             return Err(self.stranger(other, "number"));
         }
         if let Some(other) = &numbers.other_units.first {
-            return Err(self.doubt(other, "has another unit than the cells above it"));
+            return Err(self.doubt(other, "has a different unit than the cells above it"));
         }
         if self.options.decimal.is_none() {
             // Other columns may say that a mark is the decimal one, and never that it is not.
@@ -495,7 +496,7 @@ impl<'a> Survey<'a> {
             if let Some(cell) = self.two_faced.first.as_ref().filter(|_| is_open) {
                 return Err(self.doubt(
                     cell,
-                    "may be two numbers\n  --decimal point or comma tells which",
+                    "is an ambiguous number\n  --decimal point or comma sets the decimal separator",
                 ));
             }
             if let Some(cell) = &self.numbers[Mark::Point as usize].others.first
@@ -513,7 +514,7 @@ impl<'a> Survey<'a> {
         };
         let as_number = self.option(if numbers.has_reals { "real" } else { "integer" });
         if let Some(cell) = &numbers.dressed.first {
-            let what = format!("is more than a number\n  {as_number} takes the number alone");
+            let what = format!("is more than a number\n  {as_number} imports only the number");
             return Err(self.doubt(cell, &what));
         }
         match &self.filled.first {
@@ -523,9 +524,8 @@ impl<'a> Survey<'a> {
                     && self.affinity.is_none() =>
             {
                 let as_date = self.option("date");
-                let what = format!(
-                    "may be a date as spreadsheets count\n  {as_date} or {as_number} decides"
-                );
+                let what =
+                    format!("may be a spreadsheet serial date\n  {as_date} or {as_number} decides");
                 Err(self.doubt(cell, &what))
             }
             _ => Ok(Reading::Number(mark, declared)),
@@ -537,7 +537,7 @@ impl<'a> Survey<'a> {
         let Example { cell, .. } = self.dates.written.first.as_ref()?;
         match (reading, reading.value(cell)?) {
             (Reading::Date(..), Value::Text(date)) => Some(format!(
-                "in column {}, dates as {} are stored as {date}",
+                "in column {}, dates such as {} are stored as {date}",
                 shown(&self.name),
                 shown(cell)
             )),
@@ -547,7 +547,7 @@ impl<'a> Survey<'a> {
 
     fn stranger(&self, example: &Example, kind: &str) -> String {
         let what = format!(
-            "is no {kind}\n  --null {} makes it NULL\n  --omit {} leaves its row out",
+            "is not a valid {kind}\n  --null {} makes it NULL\n  --omit {} skips its row",
             typed(&example.cell),
             example.line
         );

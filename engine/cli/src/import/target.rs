@@ -52,7 +52,7 @@ impl Target {
                 takes_null: not_null == Value::Integer(0),
             }),
             _ => Err(ImportError::Usage(format!(
-                "a column of {table} is not named in UTF-8"
+                "a column name of {table} is not valid UTF-8"
             ))),
         };
         Ok(Self {
@@ -80,7 +80,7 @@ impl Target {
     /// Why a column of the file has no place.
     pub(super) fn lacks(&self, name: &str) -> String {
         format!(
-            "the table has no column {}: add it, or leave it out with --type {}",
+            "the table has no column {}: add it, or skip it with --type {}",
             shown(name),
             typed(&format!("{name}=skip"))
         )

@@ -24,8 +24,8 @@ pub(crate) enum ImportError {
         source: std::io::Error,
     },
     #[error(
-        "{path} is no file of rqlite's users, which is a list like \
-         [{{\"username\": \"ada\", \"password\": \"...\", \"perms\": [\"all\"]}}]: {source}"
+        "{path} is not an rqlite user file, which is a list like [{{\"username\": \"ada\", \
+         \"password\": \"...\", \"perms\": [\"all\"]}}]: {source}"
     )]
     Form {
         path: String,
@@ -34,8 +34,8 @@ pub(crate) enum ImportError {
     #[error("{user:?} has the permission {name:?}, which rqlite does not have")]
     Permission { user: String, name: String },
     #[error(
-        "{0:?} has the hash of a password, which nobody can log in with here: write the password \
-         into the file, or leave it out and use `ringlite user password`"
+        "{0:?} has a password hash, which is not supported: put the password in the file, or omit \
+         it and use `ringlite user password`"
     )]
     Hash(String),
     #[error("the file has more than one entry for {0:?}: merge them")]
@@ -151,15 +151,15 @@ mod tests {
     #[test]
     fn another_file_is_refused_with_what_is_wrong() {
         for (text, words) in [
-            ("", "no file of rqlite's users"),
-            ("{}", "no file of rqlite's users"),
+            ("", "not an rqlite user file"),
+            ("{}", "not an rqlite user file"),
             ("[{\"password\": \"x\"}]", "username"),
             (
                 &format!(
                     "[{{\"username\": \"ada\", \"password\": \"$2b$12${}\"}}]",
                     "x".repeat(53)
                 ),
-                "hash of a password",
+                "password hash",
             ),
             (
                 "[{\"username\": \"ada\", \"perms\": [\"everything\"]}]",

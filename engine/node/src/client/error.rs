@@ -79,7 +79,7 @@ pub enum ClientError {
     },
     /// The server has closed the session, because it lost leadership or the database was replaced
     /// or dropped. The request was not executed.
-    #[error("the database is not open any more; reconnect")]
+    #[error("the database is no longer open; reconnect")]
     SessionEnded,
     /// A certificate or key file cannot be used.
     #[error(transparent)]
@@ -103,7 +103,7 @@ pub enum ClientError {
         reason: String,
     },
     /// The server's response violates the protocol.
-    #[error("{address} does not speak the protocol ({source}); check the address and its version")]
+    #[error("protocol error from {address} ({source}); check the address and the server's version")]
     Protocol {
         /// The node's address.
         address: String,
@@ -111,7 +111,7 @@ pub enum ClientError {
         source: WireError,
     },
     /// The response has the wrong type for the request.
-    #[error("{address} answered {found} where {expected} was due; check its version")]
+    #[error("{address} responded with {found} instead of {expected}; check its version")]
     UnexpectedResponse {
         /// The node's address.
         address: String,
@@ -121,7 +121,7 @@ pub enum ClientError {
         found: &'static str,
     },
     /// A node's status is not valid JSON.
-    #[error("the status of {address} is no JSON ({source}); check its version")]
+    #[error("the status of {address} is not valid JSON ({source}); check its version")]
     StatusJson {
         /// The node's address.
         address: String,
@@ -132,7 +132,7 @@ pub enum ClientError {
     #[error("the request was not sent: {0}")]
     Request(#[source] WireError),
     /// The connection was lost during an earlier request. This request was not sent.
-    #[error("the connection to {address} was lost before; reconnect")]
+    #[error("the connection to {address} was lost earlier; reconnect")]
     NotConnected {
         /// The node's address.
         address: String,

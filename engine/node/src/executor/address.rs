@@ -93,7 +93,7 @@ async fn resolve(address: &str) -> Resolved {
 
 /// Tries the addresses of a name in turn.
 async fn connect_to_any(addresses: &[SocketAddr], time: Duration) -> std::io::Result<TcpStream> {
-    let mut refused = Error::new(ErrorKind::NotFound, "the name has no address");
+    let mut refused = Error::new(ErrorKind::NotFound, "the name resolves to no address");
     for (address, time) in deadline::attempts(addresses, time) {
         match TcpStream::connect(*address, time).await {
             Ok(stream) => return Ok(stream),

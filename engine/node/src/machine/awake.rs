@@ -23,8 +23,8 @@ pub fn device() -> Option<File> {
     let device = OpenOptions::new().write(true).open(DEVICE);
     if let Err(error) = &device {
         info!(
-            "cores sleep between the steps of a commit, which makes it slower: {DEVICE} cannot be \
-             opened for writing: {error}"
+            "cores sleep between the steps of a commit, which increases latency: cannot open \
+             {DEVICE} for writing: {error}"
         );
     }
     device.ok()
@@ -80,7 +80,7 @@ impl Awake {
         if let Some(device) = &mut *self.device.borrow_mut()
             && let Err(error) = device.write_all(&latency.to_ne_bytes())
         {
-            warn!("{DEVICE} does not take what the node asks for: {error}");
+            warn!("{DEVICE} rejected the latency request: {error}");
         }
     }
 }

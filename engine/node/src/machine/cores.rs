@@ -102,7 +102,7 @@ impl WorkerCores {
     pub fn settle(&self) -> EnteredSpan {
         let logs = self.logs();
         if let Err(error) = rustix::thread::sched_setaffinity(None, &self.allowed) {
-            warn!("a thread stays on the shard's core: {error}");
+            warn!("cannot move a thread off the shard's core: {error}");
         }
         logs
     }

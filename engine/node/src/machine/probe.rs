@@ -75,7 +75,8 @@ impl RawWriter {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!(
-                    "a direct write of {bytes} bytes is no multiple of {ALIGN} up to {FILE_BYTES}"
+                    "a direct write of {bytes} bytes is not a multiple of {ALIGN} up to \
+                     {FILE_BYTES}"
                 ),
             ));
         }

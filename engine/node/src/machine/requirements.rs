@@ -46,19 +46,19 @@ pub fn is_in_memory(path: &Path) -> bool {
 
 fn why_no_ring(error: &io::Error) -> String {
     format!(
-        "a commit takes longer here, since io_uring is refused ({error}): in a container, allow it \
-         by a seccomp profile (`docker run --security-opt seccomp=docker-seccomp.json`, a file of \
-         Ringlite's docs); elsewhere look at `sysctl kernel.io_uring_disabled`, which has to be 0, \
-         and at the kernel, which has to be Linux 6.1 or newer"
+        "commits are slower because io_uring is refused ({error}): in a container, allow it with a \
+         seccomp profile (`docker run --security-opt seccomp=docker-seccomp.json`, a file in \
+         Ringlite's docs); otherwise check that `sysctl kernel.io_uring_disabled` is 0 and that \
+         the kernel is Linux 6.1 or newer"
     )
 }
 
 fn check_lockable(bytes: Option<u64>) -> Result<(), String> {
     match bytes {
         Some(bytes) if bytes < LOCKABLE_BYTES_MIN => Err(format!(
-            "a commit takes longer here, since io_uring needs 512 KiB of locked memory, and this \
-             process may lock {bytes} bytes: allow more by `ulimit -l 8192`, by LimitMEMLOCK=8M in \
-             a unit of systemd, or by `docker run --ulimit memlock=8388608`"
+            "commits are slower because io_uring needs 512 KiB of locked memory, and this process \
+             may lock {bytes} bytes: raise the limit with `ulimit -l 8192`, LimitMEMLOCK=8M in a \
+             systemd unit, or `docker run --ulimit memlock=8388608`"
         )),
         _ => Ok(()),
     }

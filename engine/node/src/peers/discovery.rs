@@ -178,7 +178,7 @@ impl Discovery<'_> {
                     match joining::introduce(identity, self.introduction, &members, self.tls).await
                     {
                         Err(error) if joining::may_pass(&error) => {
-                            format!("a place in the cluster: {error}")
+                            format!("admission to the cluster: {error}")
                         }
                         joined => return Ok(joined),
                     }
@@ -187,7 +187,7 @@ impl Discovery<'_> {
             if Instant::now() >= told_at {
                 told_at = Instant::now() + TOLD_EVERY;
                 let (source, places) = (self.source, round.places());
-                info!("{source} leads to {places}; waiting for {waits}");
+                info!("{source} resolves to {places}; waiting for {waits}");
             }
             pause = match round.unknown {
                 Some(_) => ASK_AGAIN_AFTER_MAX.min(pause * 2),
@@ -228,22 +228,21 @@ impl Discovery<'_> {
     /// Completes "waiting for ...".
     fn explain(&self, obstacle: &Obstacle) -> String {
         match obstacle {
-            Obstacle::Silence => "all of these to answer, or to leave the name".into(),
+            Obstacle::Silence => "all of these to respond, or to be removed from the name".into(),
             Obstacle::TooFew { found } => {
                 format!(
-                    "{} nodes (--expect), of which {found} are there",
+                    "{} nodes (--expect), of which {found} were found",
                     self.expected
                 )
             }
-            Obstacle::Unlisted => "the name to lead to this node too".into(),
+            Obstacle::Unlisted => "the name to resolve to this node too".into(),
             Obstacle::Twins(one, other) if one.address == other.address => format!(
-                "each node to have an address of its own: two say that they are {} \
-                 (--advertise-address)",
+                "each node to have its own address: two advertise {} (--advertise-address)",
                 one.address
             ),
             Obstacle::Twins(one, other) => format!(
-                "each node to have a data directory of its own: those of {} and {} are copies of \
-                 one (empty one of them)",
+                "each node to have its own data directory: those of {} and {} are copies of one \
+                 (empty one of them)",
                 one.address, other.address
             ),
             Obstacle::Disagreement => {
@@ -251,15 +250,15 @@ impl Discovery<'_> {
                     .into()
             }
             Obstacle::Proposer(proposer) => format!(
-                "{}, which may have begun a cluster with this node (if it is gone for good, and no \
-                 node has a cluster, empty the data directories of all)",
+                "{}, which may have bootstrapped a cluster with this node (if it is permanently \
+                 gone and no node has a cluster, empty all data directories)",
                 proposer.address
             ),
-            Obstacle::ClusterGone => "the cluster that was there before (if it is gone for good, \
-                                      start this node again)"
-                .into(),
+            Obstacle::ClusterGone => {
+                "the previous cluster (if it is permanently gone, restart this node)".into()
+            }
             Obstacle::SeveralClusters => {
-                "the name to lead to one cluster only: these are members of several".into()
+                "the name to resolve to one cluster only: these are members of several".into()
             }
         }
     }
@@ -277,7 +276,7 @@ fn founder(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
     (formed.pledge, formed.gave_way) = (None, None);
     let addresses: Vec<_> = formed.members.iter().map(|at| &*at.address).collect();
     info!(
-        "the cluster begins with {}; this is node {}",
+        "bootstrapping the cluster with {}; this is node {}",
         addresses.join(", "),
         formed.node
     );

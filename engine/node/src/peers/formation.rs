@@ -32,9 +32,9 @@ const REMIND_AFTER_ROUNDS: u32 = 100;
 pub(crate) enum FormationError {
     /// The others know this node with another directory.
     #[error(
-        "this data directory is empty, but {peer} says that the cluster has started before with \
-         node {}: its old directory may have voted, so it must not start anew under the same \
-         id (restore the old directory, or remove the member and let a new one join)", node.0
+        "this data directory is empty, but {peer} reports that the cluster has started before with \
+         node {}: its old directory may have voted, so it must not start empty under the same id \
+         (restore the old directory, or remove the member and join a new one)", node.0
     )]
     Amnesia { peer: NodeAddress, node: NodeId },
     /// A member is configured differently.

@@ -106,13 +106,13 @@ pub enum Frame {
 /// Why bytes are no frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("a frame is not as long as it says, or longer than any may be")]
+    #[error("a frame's length is wrong or exceeds the limit")]
     Length,
-    #[error("the checksum of a frame is wrong")]
+    #[error("frame checksum mismatch")]
     Checksum,
-    #[error("the version or the type of a frame is unknown")]
+    #[error("unknown frame version or type")]
     Unknown,
-    #[error("a frame says what none may say")]
+    #[error("a frame has an invalid field")]
     Content,
 }
 

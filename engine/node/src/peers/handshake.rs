@@ -88,32 +88,32 @@ pub enum Verdict {
 impl std::fmt::Display for Verdict {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
-            Self::None => "it gives no reason",
-            Self::Welcome => "it does not, it is welcome",
-            Self::NotFormed => "it has not started up yet",
+            Self::None => "no reason given",
+            Self::Welcome => "the connection was accepted",
+            Self::NotFormed => "it is still starting",
             Self::OtherCluster => {
                 "the two nodes belong to different clusters, perhaps because `ringlite recover` \
-                 has made one of them a cluster of its own (whichever is to join the other one's \
-                 cluster starts with an empty data directory and --join)"
+                 was run on one of them (to join the other's cluster, start a node with an empty \
+                 data directory and --join)"
             }
             Self::NotMe => {
-                "another node answers at this address, or one with another data directory"
+                "a different node, or one with a different data directory, listens at this address"
             }
             Self::NotMember => "this node is not in its list of members (--cluster)",
             Self::OtherIncarnation => {
-                "it knows this node with another data directory (start a new node with an empty \
-                 directory and --join)"
+                "it knows this node with a different data directory (start a new node with an \
+                 empty directory and --join)"
             }
             Self::NoCommonVersion => {
-                "the two nodes have no version of the protocol in common (upgrade the older one)"
+                "the two nodes have no protocol version in common (upgrade the older one)"
             }
             Self::OtherExtensions => {
-                "it was started with another list of --extension (the names, entry points and \
+                "it was started with a different list of --extension (the names, entry points and \
                  contents of the files must be equal, in order)"
             }
             Self::OtherLeases => {
                 "only one of the two nodes was started with --lease, or their --election-timeout \
-                 differs (give all nodes the same)"
+                 differs (use the same values on all nodes)"
             }
             Self::OtherShards => {
                 "the two nodes have different numbers of shards (start a new node with the \
@@ -161,9 +161,9 @@ pub struct Hello {
 /// Why a hello cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
-    #[error("it does not begin with the magic of a node")]
+    #[error("it does not start with a node's magic number")]
     Magic,
-    #[error("its checksum is wrong")]
+    #[error("checksum mismatch")]
     Checksum,
     #[error("its {0} is unknown")]
     Unknown(&'static str),
@@ -279,8 +279,8 @@ impl Hello {
         };
         let level = version_min.saturating_sub(1);
         format!(
-            "{whose} version of Ringlite does not understand format level {level}, which the \
-             cluster has reached (upgrade {whom})"
+            "{whose} version of Ringlite does not support format level {level}, which the cluster \
+             has reached (upgrade {whom})"
         )
     }
 }

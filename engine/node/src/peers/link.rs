@@ -154,7 +154,7 @@ impl PeerLink {
                     last_refusal = None;
                     peers.note_home(&answer);
                     if outage.is_told {
-                        info!("{} is reached again", self.peer);
+                        info!("{} is reachable again", self.peer);
                     }
                     let understood = answer.format_level_max();
                     self.outbox
@@ -190,7 +190,7 @@ impl PeerLink {
     fn tell_of(&self, outage: &mut Outage, reason: &dyn std::fmt::Display) {
         if self.shard == 0 && !outage.is_told && outage.begun.elapsed() >= OUTAGE_TOLD_AFTER {
             outage.is_told = true;
-            warn!("{} cannot be reached: {reason}", self.peer);
+            warn!("{} is unreachable: {reason}", self.peer);
         }
     }
 
@@ -332,7 +332,7 @@ async fn receive_all(
     let mut acknowledge_at = None;
     while let Ok(bytes @ 1..) = stream.read(&mut chunk).await {
         if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut take) {
-            warn!("node {from} sent what is no message, so the link is cut: {error}");
+            warn!("node {from} sent an invalid message, closing the link: {error}");
             break;
         }
         // An older dialler sends no keepalive, and would take an acknowledgement for the end.

@@ -100,8 +100,8 @@ impl FromStr for Source {
         };
         source.ok_or_else(|| {
             format!(
-                "{text:?} is nowhere to discover nodes: say dns:NAME:PORT for the addresses of a \
-                 name, or dns-srv:NAME for its SRV records, which have the ports"
+                "{text:?} is not a discovery source: use dns:NAME:PORT for the addresses of a \
+                 name, or dns-srv:NAME for its SRV records, which include the ports"
             )
         })
     }

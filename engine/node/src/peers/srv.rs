@@ -81,7 +81,7 @@ fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
         RCODE::NoError | RCODE::NameError => {
             Ok(answer.answers.iter().filter_map(address).collect())
         }
-        code => Err(Error::other(format!("it answers {code:?}"))),
+        code => Err(Error::other(format!("it responded with {code:?}"))),
     }
 }
 
@@ -106,7 +106,7 @@ fn exchange(server: SocketAddr, name: &str, edns: Option<OPT<'static>>) -> Resul
     };
     let id = header_buffer::id(&bytes).map_err(Error::other)?;
     if id != query.id() || !has_flag(&bytes, PacketFlag::RESPONSE)? {
-        return Err(Error::other("it answers another question"));
+        return Err(Error::other("its response does not match the query"));
     }
     Ok(bytes)
 }

@@ -130,8 +130,8 @@ impl Place {
         if clients >= admission.clients_max {
             admission.clients.fetch_sub(1, Ordering::SeqCst);
             return Err(format!(
-                "this node has {} clients, as many as its {} file descriptors allow: close some, \
-                 or start it with a higher limit (ulimit -n)",
+                "this node has {} clients, the maximum that its {} file descriptors allow: close \
+                 some, or start it with a higher limit (ulimit -n)",
                 admission.clients_max, admission.descriptors
             ));
         }

@@ -29,7 +29,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// How much of a rejected user name is logged.
 const NAME_CHARACTERS_MAX: usize = 100;
 
-const WRONG_PASSWORD: &str = "the name of the user or the password is wrong";
+const WRONG_PASSWORD: &str = "wrong user name or password";
 const TOO_MANY_GUESSES: Error = Error::busy(BusyReason::WrongPasswords);
 
 /// Authenticates the clients of one executor.

@@ -108,18 +108,18 @@ impl Shard {
         if self.is_nearly_full.replace(is_full) != is_full {
             match is_full {
                 true => warn!(
-                    "{prefix}the disk has {free_bytes} bytes left, and is nearly full until it \
-                     has {}: free some room",
+                    "{prefix}the disk is nearly full, with {free_bytes} bytes left of the {} \
+                     required: free some space",
                     2 * reserve_bytes
                 ),
-                false => info!("{prefix}the disk has room again"),
+                false => info!("{prefix}the disk has enough free space again"),
             }
         }
         let refusal = self.with_replica(Replica::check_disks).err();
         if self.refuses_writes.replace(refusal.is_some()) != refusal.is_some() {
             match refusal {
                 Some(refusal) => error!("{prefix}{refusal}"),
-                None => info!("{prefix}writes are refused no longer"),
+                None => info!("{prefix}writes are accepted again"),
             }
         }
     }
@@ -201,7 +201,7 @@ impl Shard {
                     shard.log_start.set(manifest.log);
                     shard.push(Input::ManifestSaved);
                 }
-                Err(error) => shard.halt(format!("the manifest cannot be saved: {error}")),
+                Err(error) => shard.halt(format!("cannot save the manifest: {error}")),
             }
         })
         .detach();
@@ -289,8 +289,8 @@ impl Shard {
                 if !self.is_disk_full.replace(true) {
                     let prefix = self.place().prefix();
                     error!(
-                        "{prefix}{error}: free some room; until then what is committed stays in \
-                         memory and in the log, and when the log has no room either this node stops"
+                        "{prefix}{error}: free some space; until then commits stay in memory and \
+                         in the log, and this node stops when the log cannot grow"
                     );
                 }
                 return true;
@@ -303,5 +303,5 @@ impl Shard {
 }
 
 pub(super) fn unusable(error: &VfsError) -> String {
-    format!("a database cannot be used any more: {error}")
+    format!("a database is no longer usable: {error}")
 }

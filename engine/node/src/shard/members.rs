@@ -94,7 +94,7 @@ impl Shard {
         if self.peers.set_format_level(format_level) {
             info!(
                 "{}the format level has risen to {format_level}: versions of Ringlite that do not \
-                 understand it are refused",
+                 support it are rejected",
                 self.place().prefix()
             );
         }

@@ -70,7 +70,7 @@ pub(crate) async fn ask_for_pages(
             Ok(GivenPages { applied, pages })
         }
         Frame::Refused { reason } => Err(refused(reason)),
-        _ => Err(refused("it said something out of turn".into())),
+        _ => Err(refused("unexpected message".into())),
     }
 }
 
@@ -79,7 +79,7 @@ async fn read_pages(shard: &Shard, asked: AskedPages) -> Result<Frame> {
     let id = asked.database;
     let (pages, page_size) = shard.pin_pages(id).map_err(Error::other)?;
     if asked.numbers.len() * page_size.as_usize() > ASKED_BYTES_MAX {
-        return Err(refused("these are too many pages".into()));
+        return Err(refused("too many pages requested".into()));
     }
     let applied = pages.applied();
     let read = executor::unblock(move || pages.read(&asked.numbers));
@@ -104,7 +104,7 @@ impl Shard {
             numbers,
         } = Frame::read(&mut stream).await?
         else {
-            return Err(refused("this is no question for pages".into()));
+            return Err(refused("not a page request".into()));
         };
         let asked = AskedPages {
             database,
@@ -126,7 +126,7 @@ impl Shard {
             if Instant::now() >= deadline {
                 return Err(Error::new(
                     ErrorKind::TimedOut,
-                    format!("what is in the log up to {index} is not applied here yet"),
+                    format!("this node has not applied the log up to {index} yet"),
                 ));
             }
             executor::sleep(LOOK_AFTER).await;

@@ -72,16 +72,12 @@ impl Shard {
             match self.repair_file(id).await {
                 Ok((name, pages)) => {
                     info!(
-                        "the database {name} is right again; damaged pages of its file that were \
-                         written anew as other nodes have them: {pages}"
+                        "repaired database {name} from other nodes; corrupt pages replaced: {pages}"
                     );
                     return;
                 }
                 Err(Error::Stopped) => return,
-                Err(error) => warn!(
-                    "a damaged database file cannot be repaired now, and this is tried again: \
-                     {error}"
-                ),
+                Err(error) => warn!("cannot repair a corrupt database file yet, retrying: {error}"),
             }
         }
     }
@@ -121,7 +117,7 @@ impl Shard {
                 let given = match ask_for_pages(self, &other, asked).await {
                     Ok(given) => given,
                     Err(error) => {
-                        debug!("{other} gives no pages: {error}");
+                        debug!("cannot fetch pages from {other}: {error}");
                         continue;
                     }
                 };
@@ -150,7 +146,7 @@ impl Shard {
                 };
             }
             if let Some(page) = missing.first() {
-                return Err(cannot(&format!("no other node has given page {page}")));
+                return Err(cannot(&format!("no other node has provided page {page}")));
             }
         }
         let database = self.with_sql(|sql| sql.database(id).cloned())?;

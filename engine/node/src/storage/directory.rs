@@ -456,7 +456,7 @@ fn check_identity(root: &Path, identity: &Identity, owner: &Owner<'_>) -> Result
 pub(super) fn random<const N: usize>(root: &Path) -> Result<[u8; N], StorageError> {
     let mut bytes = [0; N];
     rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .map_err(|error| StorageError::io("make an identity in", root, error.into()))?;
+        .map_err(|error| StorageError::io("create an identity in", root, error.into()))?;
     Ok(bytes)
 }
 
@@ -476,7 +476,7 @@ fn begin_again(
         });
     }
     let aside = root.join(format!("set-aside-{:016x}", gave_way.incarnation));
-    let failed = |source| StorageError::io("set aside what is in", root, source);
+    let failed = |source| StorageError::io("move aside the contents of", root, source);
     make(&aside)?;
     // Should this be interrupted, it goes on with the rest.
     for shard in (0..gave_way.shards).map(|shard| shard_directory::path_in(root, shard)) {
@@ -488,8 +488,8 @@ fn begin_again(
     (kept.begun, kept.created, kept.gave_way) = (0, 0, None);
     kept.save(&aside)?;
     warn!(
-        "what was written while this node took itself for a new cluster is in {}, which is a data \
-         directory of its own",
+        "the data written while this node ran as a new cluster was moved to {}, which is a \
+         separate data directory",
         aside.display()
     );
     let owner = Owner {

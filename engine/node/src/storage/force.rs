@@ -74,7 +74,7 @@ impl Forced {
         };
         let identity = identity.ok_or_else(|| StorageError::Identity {
             path: root.join("identity"),
-            what: "its cluster has never formed, so that it holds nothing".to_owned(),
+            what: "its cluster has never formed, so it holds no data".to_owned(),
         })?;
         (0..identity.shards)
             .map(|number| Self::plan_shard(root, &identity, number, Arc::clone(&lock)))

@@ -309,9 +309,9 @@ impl Identity {
         };
         let (json, crc) = text
             .split_once('\n')
-            .ok_or_else(|| lost("it is cut short"))?;
+            .ok_or_else(|| lost("it is truncated"))?;
         if crc.trim() != format!("{:08x}", crc32fast::hash(json.as_bytes())) {
-            return Err(lost("its checksum is wrong"));
+            return Err(lost("checksum mismatch"));
         }
         let unreadable = |error| bad(format!("it cannot be read: {error}"));
         // Of a newer one nothing else is known.

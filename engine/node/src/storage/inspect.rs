@@ -182,10 +182,10 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
         Ok(None) if !shard.exists() => {
             return Err(StorageError::Identity {
                 path: root.to_owned(),
-                what: "it has no data of a node".to_owned(),
+                what: "it contains no node data".to_owned(),
             });
         }
-        Ok(None) => Found::Bad("there is none".to_owned()),
+        Ok(None) => Found::Bad("not found".to_owned()),
         Err(error) => Found::Bad(error.to_string()),
     };
     let hard_states = hard_state::copies(&shard);
@@ -216,7 +216,7 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
             };
             look_at_segments(&log, &owner, manifest, records)
         }
-        None => (Vec::new(), Err("nobody knows whose log it is".to_owned())),
+        None => (Vec::new(), Err("the log's owner is unknown".to_owned())),
     };
     let recovered = scans.and_then(|scans| judge(scans, newest_state, manifest));
     Ok(Inspection {
@@ -229,7 +229,7 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
         identity,
         hard_state: hard_states.map(|copy| match copy {
             Some(copy) => Found::Good(hard_state_of(&copy)),
-            None => Found::Bad("it is damaged, missing or of another version".to_owned()),
+            None => Found::Bad("it is corrupt, missing or of another version".to_owned()),
         }),
         segments,
         log: recovered.map_or_else(Found::Bad, Found::Good),
@@ -237,7 +237,7 @@ pub fn inspect(root: &Path, number: u32, records: bool) -> Result<Inspection, St
         unknown_files: unknown_files(&shard, manifest),
         manifest: manifests.map(|copy| match copy {
             Some((stamp, manifest)) => Found::Good(manifest_copy_of(&stamp, &manifest)),
-            None => Found::Bad("it is damaged, missing or of another version".to_owned()),
+            None => Found::Bad("it is corrupt, missing or of another version".to_owned()),
         }),
     })
 }
@@ -356,7 +356,7 @@ fn judge(
     hard_state: Option<&HardStateRecord>,
     manifest: Option<&Manifest>,
 ) -> Result<InspectedLog, String> {
-    let manifest = manifest.ok_or("without a manifest nobody knows where the log begins")?;
+    let manifest = manifest.ok_or("the start of the log is unknown without a manifest")?;
     let mark = hard_state.map_or(DurableMark::default(), |state| DurableMark {
         epoch: state.log_epoch,
         index: state.durable_mark,

@@ -372,7 +372,7 @@ impl<'a> OpenSegment<'a> {
         if (entry.index, entry.term) != (index, place.term) {
             let (found, term) = (entry.index, entry.term);
             return Err(damaged(format!(
-                "{found} of {term} is where {index} of {} was written",
+                "found {found} of {term} where {index} of {} was written",
                 place.term
             )));
         }

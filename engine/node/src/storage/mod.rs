@@ -90,9 +90,9 @@ pub enum StorageError {
     },
     /// The identity file is corrupt or missing.
     #[error(
-        "{} does not say any more whose directory this is: {what}; if the node was alone, or a \
-         majority of its cluster is lost, go on by `ringlite recover {}`; if not, start it with an \
-         empty data directory and --join",
+        "the identity file {} is unusable: {what}; if this is a single node, or its cluster has \
+         lost its quorum, run `ringlite recover {}`; otherwise start it with an empty data \
+         directory and --join",
         path.display(), data.display()
     )]
     IdentityLost {
@@ -104,7 +104,7 @@ pub enum StorageError {
         data: PathBuf,
     },
     /// The identity file is unreadable, or belongs to a node without data.
-    #[error("{} does not say whose directory this is: {what}", path.display())]
+    #[error("the identity file {} is unusable: {what}", path.display())]
     Identity {
         /// The file.
         path: PathBuf,
@@ -113,8 +113,8 @@ pub enum StorageError {
     },
     /// The file was written by a newer version.
     #[error(
-        "{} has format {found}, and this version of Ringlite reads formats up to {known}: start \
-         the newer version that has written it (nothing is damaged, and nothing was changed)",
+        "{} has format {found}, but this version of Ringlite reads formats up to {known}: start \
+         the newer version that wrote it (nothing is corrupt, and nothing was changed)",
         path.display()
     )]
     Newer {
@@ -126,7 +126,7 @@ pub enum StorageError {
         known: u32,
     },
     /// The directory belongs to another node.
-    #[error("{} belongs to {found}, but {wanted} is to be started", path.display())]
+    #[error("{} belongs to {found}, but the options specify {wanted}", path.display())]
     OtherNode {
         /// The directory.
         path: PathBuf,
@@ -137,9 +137,9 @@ pub enum StorageError {
     },
     /// The directory has a different number of shards.
     #[error(
-        "{} was made for {found} shard(s), but --shards {wanted} is asked for: the number is fixed \
-         when a cluster forms; leave --shards out, or start a new cluster and copy the databases \
-         there with backup and restore",
+        "{} was created with {found} shard(s), but --shards {wanted} was given: the number is \
+         fixed when a cluster forms; omit --shards, or start a new cluster and copy the databases \
+         with backup and restore",
         path.display()
     )]
     OtherShards {
@@ -152,11 +152,11 @@ pub enum StorageError {
     },
     /// The node abandoned its own new cluster when a member of another cluster contacted it.
     #[error(
-        "the node of {} began a cluster of its own, and gave way when {member} called, whose \
-         cluster has a member at this address. If it is that member, start it with --join {member} \
-         (what was written here is kept aside). If the address is not theirs any more, remove that \
-         member there (`ringlite cluster remove`), and let this node go on alone: ringlite recover \
-         {}",
+        "the node in {} bootstrapped its own cluster, and stopped when it was contacted by \
+         {member}, whose cluster has a member at this address. If it is that member, start it with \
+         --join {member} (the data written here is moved aside). If that cluster no longer uses \
+         the address, remove the member there (`ringlite cluster remove`), and continue with this \
+         node alone: ringlite recover {}",
         path.display(),
         path.display()
     )]
@@ -168,8 +168,8 @@ pub enum StorageError {
     },
     /// `ringlite recover` was interrupted.
     #[error(
-        "`ringlite recover` was interrupted in {}, and the node has forgotten what it has promised \
-         to others: run it again",
+        "`ringlite recover` was interrupted in {}, and the node's Raft state is incomplete: run it \
+         again",
         path.display()
     )]
     HalfForced {
@@ -178,8 +178,7 @@ pub enum StorageError {
     },
     /// Both copies of the hard state are corrupt.
     #[error(
-        "both copies in {} are damaged: the node cannot know whom it has voted for, and must not \
-         start",
+        "both copies in {} are corrupt: the node's vote is unknown, so it must not start",
         path.display()
     )]
     HardStateLost {
@@ -188,8 +187,8 @@ pub enum StorageError {
     },
     /// Both copies of the manifest are corrupt or unsupported.
     #[error(
-        "both copies of {} are damaged or of another version: the node cannot know what the files \
-         of its databases hold, and must not start",
+        "both copies of {} are corrupt or of another version: the state of the database files is \
+         unknown, so the node must not start",
         path.display()
     )]
     ManifestLost {
@@ -198,9 +197,9 @@ pub enum StorageError {
     },
     /// The log ends before an entry that the manifest records as durable.
     #[error(
-        "the log in {} ends at {last}, but the file of database {database:?} may hold what was \
-         committed up to {target}: the end of the log is lost, and nobody else has it; restore a \
-         backup, or go on without it by `ringlite recover {}`",
+        "the log in {} ends at {last}, but the file of database {database:?} may hold commits up \
+         to {target}: the end of the log is lost, and no other node has it; restore a backup, or \
+         continue without it by running `ringlite recover {}`",
         path.display(), data.display()
     )]
     LogShort {
@@ -217,9 +216,8 @@ pub enum StorageError {
     },
     /// A durable part of the log is corrupt, and there is no other member to repair it from.
     #[error(
-        "the log is damaged in {} at offset {}: {fault}; nobody else has it: restore a backup, or \
-         go on with what is left for sure, which is everything up to {last}, by `ringlite recover \
-         {}`",
+        "the log is corrupt in {} at offset {}: {fault}; no other node has it: restore a backup, \
+         or continue with the intact entries, up to {last}, by running `ringlite recover {}`",
         path.display(), fault.offset, data.display()
     )]
     LogCorrupt {
@@ -235,9 +233,9 @@ pub enum StorageError {
     },
     /// Earlier log corruption was never repaired, and there is no other member to repair it from.
     #[error(
-        "the log in {} was damaged and ends at {last}, but this node may have acknowledged entries \
-         up to {debt}, and nobody else has them: restore a backup, or go on without them by \
-         `ringlite recover {}`",
+        "the log in {} was corrupt and ends at {last}, but this node may have acknowledged entries \
+         up to {debt}, and no other node has them: restore a backup, or continue without them by \
+         running `ringlite recover {}`",
         path.display(), data.display()
     )]
     DebtAlone {
@@ -260,7 +258,7 @@ pub enum StorageError {
     },
     /// A write was incomplete.
     #[error(
-        "{} took {written} of {expected} bytes; is there no space left on its file system?",
+        "short write to {}: {written} of {expected} bytes; check the free space on its file system",
         path.display()
     )]
     ShortWrite {

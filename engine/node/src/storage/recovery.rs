@@ -97,7 +97,7 @@ impl Recovered {
             log.commit = log.commit.max(database.target.min(log.last));
         }
         if let Some(cut) = &log.cut {
-            info!("the log's unfinished end was cut: {cut}");
+            info!("truncated the incomplete end of the log: {cut}");
         }
         // The reserve of an earlier life, never written to. A life makes its own, so that without
         // this each start would leave some behind. And what the log was cut behind.
@@ -188,9 +188,9 @@ impl Recovered {
     fn new_debt(&self) -> Option<EntryId> {
         let fault = self.log.fault.map(|fault| {
             warn!(
-                "the log in {} is damaged: {fault}; it is kept up to {} and repaired from the \
-                 leader, and until then this node does not campaign and votes for no log that ends \
-                 before its own did",
+                "the log in {} is corrupt: {fault}; it is kept up to {} and will be repaired from \
+                 the leader; until then this node does not campaign, or vote for a node whose log \
+                 ends before its own did",
                 self.directory.log().display(),
                 self.log.last
             );
@@ -204,8 +204,8 @@ impl Recovered {
         let short = short.filter(|(_, target)| !is_covered(*target));
         let short = short.map(|(database, target)| {
             warn!(
-                "the log in {} ends at {}, but the file of database {database:?} may hold what was \
-                 committed up to {target}: the rest comes from the leader",
+                "the log in {} ends at {}, but the file of database {database:?} may hold commits \
+                 up to {target}: the rest will be fetched from the leader",
                 self.directory.log().display(),
                 self.log.last
             );

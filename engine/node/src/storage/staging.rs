@@ -353,9 +353,7 @@ impl Staging {
 
     fn sync_file(&mut self) -> Result<(), StorageError> {
         let synced = match &self.file {
-            _ if self.has_failed => {
-                Err(std::io::Error::other("a write or a sync of it has failed"))
-            }
+            _ if self.has_failed => Err(std::io::Error::other("an earlier write or sync failed")),
             Some(file) => file.sync_data(),
             None => Ok(()),
         };

@@ -21,7 +21,7 @@ pub(super) fn choose<T>(
         [Some(_), Some(b)] => Some((b, Some(0))),
         [Some(one), None] | [None, Some(one)] => {
             warn!(
-                "one of the two copies of {} is bad; it is written anew",
+                "one of the two copies of {} is corrupt; rewriting it",
                 path.display()
             );
             Some((one, Some(usize::from(is_a))))

@@ -27,38 +27,41 @@ fn words(error: &rustls::Error) -> String {
                 "its certificate has expired"
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "its certificate is not valid yet (is a clock wrong?)"
+                "its certificate is not valid yet (check the clocks)"
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate was not signed by the authority that is trusted here (--tls-ca)"
+                "its certificate was not signed by a trusted CA (--tls-ca)"
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "its certificate is for other names than the one that it is reached by"
+                "its certificate is not valid for the name that was used to connect"
             }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-                "its certificate is for another purpose: that of a client opens no link between \
-                 nodes, and that of a node serves no client"
+                "its certificate is for another purpose: a client certificate cannot be used \
+                 between nodes, nor a node certificate by a client"
             }
-            _ => return format!("TLS fails: its certificate is refused: {error}"),
+            _ => return format!("TLS fails: its certificate was rejected: {error}"),
         },
-        rustls::Error::NoCertificatesPresented => "it shows no certificate, and has to",
-        rustls::Error::InvalidMessage(_) => "it does not speak TLS",
+        rustls::Error::NoCertificatesPresented => {
+            "it presented no certificate, but one is required"
+        }
+        rustls::Error::InvalidMessage(_) => "it does not use TLS",
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateExpired => {
-                "it refuses the certificate of this side, which has expired"
+                "it rejected the local certificate, which has expired"
             }
             // The second one if another authority has the same name.
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "it does not trust the authority that has signed the certificate of this side"
+                "it does not trust the CA that signed the local certificate"
             }
             AlertDescription::CertificateRequired => {
-                "it serves only who shows a certificate (--tls-cert and --tls-key)"
+                "it requires a client certificate (--tls-cert and --tls-key)"
             }
             AlertDescription::BadCertificate
             | AlertDescription::UnsupportedCertificate
-            | AlertDescription::CertificateUnknown => "it refuses the certificate of this side",
+            | AlertDescription::CertificateUnknown => "it rejected the local certificate",
             AlertDescription::HandshakeFailure => {
-                "it has no TLS (a node has it with --tls-cert), or none in common with this side"
+                "it has no TLS (enable it with --tls-cert), or no TLS version or cipher in common \
+                 with this side"
             }
             _ => return format!("TLS fails: {error}"),
         },

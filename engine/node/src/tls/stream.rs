@@ -39,7 +39,7 @@ pub(crate) async fn connect_as(
     match executor::in_time(time, secured).await {
         // It may be of a version that has no TLS, or not be told yet.
         Err(error) if tls.allows_plain() => {
-            debug!("{address} is asked without TLS: {error}");
+            debug!("connecting to {address} without TLS: {error}");
             Ok(Stream::plain(connect_socket(address, time).await?))
         }
         secured => secured,
@@ -95,7 +95,8 @@ impl Stream {
         let (tls, first) = (Arc::clone(tls), first.to_vec());
         let begun = executor::unblock(move || {
             let server = tls.current().server.clone();
-            let server = server.ok_or_else(|| std::io::Error::other("there is no certificate"))?;
+            let server =
+                server.ok_or_else(|| std::io::Error::other("no certificate is configured"))?;
             let connection = ServerConnection::new(server).map_err(|error| broken(&error))?;
             let mut session = Session::new(connection);
             session.arrive(first);

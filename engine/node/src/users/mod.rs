@@ -213,14 +213,14 @@ impl Users {
             Known::Users(table) => match state.principals.get(place as usize) {
                 Some(principal) if user_of(table, principal).is_some() => Ok(()),
                 Some(Principal::Certificate { name }) => Err(Refused::Because(format!(
-                    "{name:?}, as the certificate says, is no user here"
+                    "the certificate's name {name:?} is not a user"
                 ))),
-                Some(Principal::User { name, .. }) => Err(Refused::Because(format!(
-                    "{name:?} is no user here any more"
-                ))),
+                Some(Principal::User { name, .. }) => {
+                    Err(Refused::Because(format!("{name:?} is no longer a user")))
+                }
                 _ => Err(Refused::Because(
-                    "only users are served here: show a certificate with the name of one, or log \
-                     in with a password (--user)"
+                    "authentication required: present a user's certificate, or log in with a \
+                     password (--user)"
                         .into(),
                 )),
             },
@@ -234,14 +234,14 @@ impl Users {
         }
         if !self.has_any() {
             return Refused::Because(
-                "there can be no users before all connections are protected: start all nodes with \
-                 --tls-ca, --tls-cert and --tls-key, and without --tls-allow-plain"
+                "users require TLS on all connections: start all nodes with --tls-ca, --tls-cert \
+                 and --tls-key, and without --tls-allow-plain"
                     .into(),
             );
         }
         if database == Some(USERS_DATABASE) && self.rights(account, None).has(Rights::USERS) {
             return Refused::Because(
-                "the database of the users cannot be changed like this: see `ringlite user`".into(),
+                "the users database cannot be changed this way: see `ringlite user`".into(),
             );
         }
         let words: Vec<_> = lacking.words().collect();

@@ -31,7 +31,7 @@ const PASSWORD_BYTES_MAX: usize = 1_024;
 /// Why a password cannot be taken, or checked.
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordError {
-    #[error("a password has 1 to {PASSWORD_BYTES_MAX} bytes")]
+    #[error("a password must have 1 to {PASSWORD_BYTES_MAX} bytes")]
     Length,
     #[error("the thread that checks passwords is not running")]
     NoThread,
@@ -146,7 +146,7 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
             let idle = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
             let own = thread_native_id();
             if let Err(error) = set_thread_priority_and_policy(own, ThreadPriority::Min, idle) {
-                debug!("passwords are checked as fast as everything else: {error:?}");
+                debug!("cannot lower the priority of password checks: {error:?}");
             }
             while let Ok(check) = waiting.recv() {
                 // Whoever asked may have gone away.
@@ -156,7 +156,7 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
             }
         });
     if let Err(error) = spawned {
-        warn!("the thread that checks passwords cannot be started: {error}");
+        warn!("cannot start the thread that checks passwords: {error}");
     }
     checks
 }

@@ -56,8 +56,8 @@ pub enum WireError {
     },
     /// A string lacks its terminating NUL.
     #[error(
-        "malformed message: {field} is a text without a terminating NUL; \
-         the connection is closed, check the client's encoding"
+        "malformed message: {field} has no terminating NUL; the connection is closed, check the \
+         client's encoding"
     )]
     Unterminated {
         /// The field.
@@ -73,8 +73,8 @@ pub enum WireError {
     },
     /// A message exceeds the size limit.
     #[error(
-        "message too large: {bytes} bytes where {bytes_max} are accepted; \
-         send the data in several statements"
+        "message too large: {bytes} bytes, but the limit is {bytes_max}; send the data in several \
+         statements"
     )]
     TooLarge {
         /// The body's size in bytes.
@@ -92,7 +92,7 @@ pub enum WireError {
     },
     /// Bytes follow the last parameter. This happens when a client sends a TEXT value that contains
     /// a NUL, which misaligns all later parameters.
-    #[error("a text has a NUL in it, which would end it here; pass such bytes as a BLOB")]
+    #[error("a TEXT value contains a NUL, which would truncate it; pass such bytes as a BLOB")]
     NulInText,
     /// SQL or a name contains a NUL, which would truncate it.
     #[error("{field} contains a NUL character; pass such a value as a parameter")]
@@ -141,7 +141,7 @@ pub enum WireError {
         code: u8,
     },
     /// More parameters than a message can carry.
-    #[error("{count} parameters where a statement may have {count_max}")]
+    #[error("{count} parameters, but a statement may have at most {count_max}")]
     TooManyParameters {
         /// The number of parameters.
         count: usize,
@@ -167,7 +167,7 @@ pub enum WireError {
         role: u64,
     },
     /// A file in a dump is not a whole number of words, which the format cannot represent.
-    #[error("cannot dump {name}: its {bytes} bytes are no multiple of 8")]
+    #[error("cannot dump {name}: its size of {bytes} bytes is not a multiple of 8")]
     UnalignedFile {
         /// The file's name.
         name: String,

@@ -179,8 +179,8 @@ fn what_no_correct_peer_sends_is_named() {
     check(0, |frame| frame[TYPE_AT] = 0, "unknown message type 0");
     check(0, |frame| frame[TYPE_AT] = 12, "unknown message type 12");
     check(0, |frame| frame[ZERO_AT] = 1, "zero byte");
-    check(0, |frame| frame.push(0), "1 bytes too many");
-    check(0, |frame| frame.truncate(30), "ends too early");
+    check(0, |frame| frame.push(0), "1 trailing bytes");
+    check(0, |frame| frame.truncate(30), "is truncated");
     check(
         0,
         |frame| frame[FRAME_HEADER_BYTES + 15] = 0x80,
@@ -201,7 +201,7 @@ fn what_no_correct_peer_sends_is_named() {
     check(4, |frame| frame[ENTRIES] = 0xff, "\"entry term\"");
     check(4, |frame| frame[ENTRIES + 1] = 0, "\"entry term\"");
     check(4, |frame| frame[ENTRIES + 11] = 0xff, "\"payload length\"");
-    check(4, |frame| frame[ENTRIES + 8] = 0xff, "ends too early");
+    check(4, |frame| frame[ENTRIES + 8] = 0xff, "is truncated");
     check(4, |frame| frame[ENTRIES + 12] = 5, "\"entry kind\"");
     check(4, |frame| frame[ENTRIES + 13] = 1, "\"entry padding\"");
 }

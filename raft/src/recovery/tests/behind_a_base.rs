@@ -72,12 +72,18 @@ fn an_epoch_that_voids_what_was_cut_is_no_history_of_this_log() {
         .recover_from(1, id(2, 4), NO_MARK)
         .expect_err("not a log")
         .refusal();
-    assert!(error.to_string().contains("no epoch voids"), "{error}");
+    assert!(
+        error.to_string().contains("no epoch invalidates"),
+        "{error}"
+    );
     let error = log
         .recover_from(1, id(1, 4), NO_MARK)
         .expect_err("not a log")
         .refusal();
-    assert!(error.to_string().contains("no epoch voids"), "{error}");
+    assert!(
+        error.to_string().contains("no epoch invalidates"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -120,7 +120,7 @@ fn the_epoch_behind_the_base_follows_on_the_base() {
     let error = error.epoch(5).write(1).recover_from(1, base, NO_MARK);
     let error = error.expect_err("not a log").refusal().to_string();
     assert!(
-        error.contains("what was committed is never replaced"),
+        error.contains("committed entries are never replaced"),
         "{error}"
     );
 }

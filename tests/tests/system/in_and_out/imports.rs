@@ -82,7 +82,7 @@ fn a_row_that_is_refused_leaves_nothing_but_whole_batches() {
         .succeeded();
     assert_told(
         &desk.run("$R import $A t.csv"),
-        &["line 4501: UNIQUE", "Nothing is imported"],
+        &["line 4501: UNIQUE", "Nothing was imported"],
     );
     assert_eq!(count(), "1\n");
     let within = "BEGIN; DELETE FROM t;\n.import t.csv t\nSELECT count(*) FROM t; ROLLBACK";

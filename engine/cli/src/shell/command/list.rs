@@ -60,21 +60,21 @@ const OTHER_NAMES: [(&str, &str); 4] = [
 /// Commands of sqlite3 and rqlite that are missing, and the nearest thing.
 #[rustfmt::skip]
 const NEAREST: [(&[&str], &str); 15] = [
-    (&["open", "connection"], "start the shell with --db NAME; .restore FILE brings a file in"),
-    (&["bail"], "a script always ends at its first error"),
-    (&["changes"], "rows are counted after each typed write; a script has SELECT changes()"),
+    (&["open", "connection"], "start the shell with --db NAME; .restore FILE loads a file"),
+    (&["bail"], "a script always stops at its first error"),
+    (&["changes"], "typed writes report their changed rows; in a script, use SELECT changes()"),
     (&["clone", "boot"], ".backup FILE and .restore FILE copy a database"),
     (&["consistency"], "start the shell with --level"),
-    (&["echo", "trace", "log"], ".print TEXT prints a text, and an error names its statement"),
+    (&["echo", "trace", "log"], ".print TEXT prints a message, and an error names its statement"),
     (&["eqp", "explain", "expert", "scanstats"], "put EXPLAIN QUERY PLAN before a statement"),
     (&["excel", "www"], ".mode csv or .mode html, and .once FILE, write a file to open"),
     (&["fullschema", "lint"], ".schema prints the schema"),
-    (&["dbinfo", "stats", "expvar", "sysdump"], ".databases and .status tell what is known"),
+    (&["dbinfo", "stats", "expvar", "sysdump"], "use .databases and .status"),
     (&["recover", "intck", "selftest"], "PRAGMA integrity_check examines the database"),
     (&["sha3sum"], "`ringlite cluster digest` compares copies of a database"),
-    (&["load", "extensions"], "a program that embeds a node can give it functions"),
+    (&["load", "extensions"], "an application that embeds a node can register functions"),
     (&["width", "crlf"], ".mode sets how results are printed, and a table fits the terminal"),
-    (&["shell", "system", "cd"], "ctrl-z leads to your own shell, and fg back"),
+    (&["shell", "system", "cd"], "ctrl-z suspends this shell, and fg resumes it"),
 ];
 
 /// Where the text of `.help` begins in a line.

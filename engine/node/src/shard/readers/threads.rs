@@ -66,7 +66,7 @@ impl Threads {
             });
         match spawned {
             Ok(_) => drop(self.count.fetch_add(1, Ordering::SeqCst)),
-            Err(error) => warn!("a thread for reads cannot be started: {error}"),
+            Err(error) => warn!("cannot start a reader thread: {error}"),
         }
     }
 }

@@ -397,7 +397,7 @@ fn a_base_whose_record_is_damaged_or_missing_is_refused() {
         }
     });
     assert!(
-        error.contains("i50") && error.contains("begins behind i50"),
+        error.contains("i50") && error.contains("starts after i50"),
         "{error}"
     );
 }
@@ -484,7 +484,10 @@ fn a_record_in_another_ones_place_is_not_given_for_it() {
         std::fs::write(&path, bytes).unwrap();
         let read = life.log.read(LogIndex(2), LogIndex(2), usize::MAX).await;
         let error = read.unwrap_err().to_string();
-        assert!(error.contains("i1 of t1 is where i2 of t1 was"), "{error}");
+        assert!(
+            error.contains("found i1 of t1 where i2 of t1 was"),
+            "{error}"
+        );
     });
 }
 

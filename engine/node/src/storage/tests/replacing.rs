@@ -175,7 +175,7 @@ fn a_new_log_without_its_first_record_is_refused() {
     bytes[100] ^= 1;
     std::fs::write(&segment, &bytes).unwrap();
     let error = recover(data.path()).map(|_| ()).unwrap_err().to_string();
-    assert!(error.contains("damaged or missing now"), "{error}");
+    assert!(error.contains("now corrupt or missing"), "{error}");
     bytes.fill(0);
     std::fs::write(&segment, &bytes).unwrap();
     assert!(recover(data.path()).is_err());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use ringlite::rusqlite::ffi;
 use ringlite::wire::{BODY_BYTES_MAX, FrameHeader, PROTOCOL_VERSION, Request, Response};
-use ringlite::{Client, Error};
+use ringlite::{Client, Error, ReadLevel};
 use ringlite_raft::NodeId;
 use ringlite_replica::{BusyReason, ErrorKind, NodeAddress};
 
@@ -78,6 +78,27 @@ fn every_kind_of_error_survives_the_wire() {
 }
 
 #[test]
+fn the_reference_page_lists_every_kind() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    for error in examples() {
+        let (code, retry) = match (error.kind(), error.is_retryable()) {
+            (ErrorKind::Sqlite | ErrorKind::Misuse, _) => ("varies".into(), "by code"),
+            (_, true) => (error.code().to_string(), "yes"),
+            (_, false) => (error.code().to_string(), "no"),
+        };
+        let (number, name) = (error.kind().number(), error.kind().name());
+        let row = format!("| {number} | `{name}` | {code} | {retry} |");
+        assert!(page.contains(&row), "missing: {row}");
+    }
+    let is_kind = |row: &&str| row.starts_with(|at: char| at.is_ascii_digit());
+    assert_eq!(
+        page.split("\n| ").filter(is_kind).count(),
+        ErrorKind::ALL.len()
+    );
+}
+
+#[test]
 fn the_layout_of_a_typed_failure_is_stable() {
     let mut expected = vec![8, 0, 0, 0, 0, 0x80, 0, 0];
     expected.extend(5_u64.to_le_bytes());
@@ -135,10 +156,9 @@ fn only_a_client_that_announces_typed_errors_gets_them() {
     });
 
     // The code and the text alone would make this an error of SQLite.
-    let error = typed.execute("PRAGMA wal_checkpoint; ATTACH ':memory:' AS m", &[]);
-    let expected = leader.database("app").unwrap();
-    let expected = expected.execute("PRAGMA wal_checkpoint; ATTACH ':memory:' AS m", ());
-    assert_eq!(typed.typed_error(error.unwrap_err()), expected.unwrap_err());
+    let (level, write) = (ReadLevel::Leader, "CREATE TABLE t (a)");
+    let error = typed.query_at(level, "app", write).unwrap_err();
+    assert_eq!(typed.typed_error(error).kind(), ErrorKind::Misuse);
 
     leader.drop_database("app").unwrap();
     let error = typed.execute("CREATE TABLE t (a)", &[]).unwrap_err();
@@ -156,7 +176,7 @@ fn only_a_client_that_announces_typed_errors_gets_them() {
     let mut client = Client::connect_to(&follower).unwrap();
     let error = client.create_database("other", 4096).unwrap_err();
     let error = client.typed_error(error);
-    assert_eq!(error.kind(), ErrorKind::NotLeader);
+    assert!(matches!(error, Error::NotLeader { .. }), "{error:?}");
 }
 
 #[test]

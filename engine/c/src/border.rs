@@ -108,6 +108,6 @@ mod tests {
         assert_eq!(unsafe { place.assume_init() }, None);
         // SAFETY: the message lasts until the next failure.
         let message = unsafe { text(ringlite_error_message(), "the message") }.unwrap();
-        assert!(message.ends_with("report: on purpose"), "{message}");
+        assert!(message.ends_with("report it: on purpose"), "{message}");
     }
 }

@@ -411,7 +411,7 @@ fn nonsense_is_a_protocol_error_and_not_an_allocation() {
     assert!(
         error
             .to_string()
-            .contains("answered EMPTY where SERVER was due"),
+            .contains("responded with EMPTY instead of SERVER"),
         "{error}"
     );
     assert!(!client.is_connected());

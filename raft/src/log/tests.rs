@@ -260,7 +260,7 @@ fn what_cannot_be_a_log_is_refused() {
         let error = Log::restore(found, voters(), 1).expect_err(text);
         assert!(error.to_string().contains(text), "{error}");
     };
-    check(|found| found.runs.clear(), "no log");
+    check(|found| found.runs.clear(), "are invalid");
     check(|found| found.runs[0].first = LogIndex(2), "at i2 with t1");
     check(|found| found.runs[1].term = Term(1), "at i2 with t1");
     check(|found| found.commit = LogIndex(4), "above the last index");
@@ -272,9 +272,9 @@ fn what_cannot_be_a_log_is_refused() {
     };
     check_base(1, 1, |_| (), "breaks at i1");
     check_base(1, 1, |found| drop(found.tail.remove(0)), "");
-    check_base(1, 0, |_| (), "behind i1 of t0");
-    check_base(0, 1, |_| (), "behind i0 of t1");
-    check_base(2, 2, |_| (), "behind i2 of t2");
+    check_base(1, 0, |_| (), "after i1 of t0");
+    check_base(0, 1, |_| (), "after i0 of t1");
+    check_base(2, 2, |_| (), "after i2 of t2");
     check_base(1, 3, |_| (), "at i2 with t2");
     check_base(
         1,
@@ -282,7 +282,7 @@ fn what_cannot_be_a_log_is_refused() {
         |found| found.runs[0].first = LogIndex(3),
         "at i3 with t2",
     );
-    check_base(1, 1, |found| found.runs.clear(), "no log");
+    check_base(1, 1, |found| found.runs.clear(), "are invalid");
 }
 
 /// A log of three entries behind a base, with the first one committed; `text` is what is said of

@@ -137,7 +137,7 @@ fn each_rule_refuses_its_breach() {
     let long = Bytes::from(vec![0; CONTEXT_BYTES_MAX + 1]);
     check(
         MembershipChange::SetContext { id, context: long },
-        "the context of n1 has 1025 bytes, but 1024 is the most allowed",
+        "the context of n1 has 1025 bytes, but the limit is 1024",
     );
     let many = (0..=MEMBERS_MAX as u64).map(NodeId);
     assert_eq!(

@@ -353,8 +353,8 @@ fn a_restart_knows_its_members_from_the_base_and_the_log() {
     );
     check(
         |log| log.configurations[0].payload = Bytes::from_static(b"x"),
-        "the configuration at i4 cannot be restored: the bytes are no configuration: the field \
-         \"header\" is wrong",
+        "the configuration at i4 cannot be restored: invalid configuration: the field \"header\" \
+         is wrong",
     );
 }
 

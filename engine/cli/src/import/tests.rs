@@ -250,7 +250,7 @@ fn json_keeps_its_types() {
     assert_eq!(told(file, ""), expected);
     for (file, named) in [
         ("[{\"a\":1}]", "jq -c '.[]'"),
-        ("{\"a\":1}\n{\"a\":", "line 2 is no object"),
+        ("{\"a\":1}\n{\"a\":", "line 2 is not a JSON object"),
         ("{\"a\":1,\"A\":2}", "two values"),
     ] {
         let refusal = read_with(file.as_bytes(), "").unwrap_err().to_string();

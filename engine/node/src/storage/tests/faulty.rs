@@ -182,7 +182,7 @@ fn an_epoch_that_is_gone_in_the_middle_is_missed() {
         .err()
         .expect("a refusal")
         .to_string();
-    let follows = format!("the epoch 4 in segment {last} follows on i17 of t3");
+    let follows = format!("the epoch 4 in segment {last} follows i17 of t3");
     for part in [path(2).to_str().unwrap(), "i17", &follows] {
         assert!(said.contains(part), "{part} in {said}");
     }

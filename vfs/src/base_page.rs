@@ -7,18 +7,8 @@ use crate::database::Database;
 use crate::frames::{Image, NewestFrame};
 use crate::header::CommitPoint;
 use crate::lock;
+use crate::main_file::Reach;
 use crate::page::{Page, PageNumber};
-
-/// Where a page that is not in memory is looked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
-    /// In the kernel's page cache, if SQLite has read it recently. This never starts a disk read.
-    RecentlyRead,
-    /// In the kernel's page cache. A miss does not wait, but may start a read in the background.
-    Cached,
-    /// On the disk. This blocks.
-    Disk,
-}
 
 impl Database {
     /// The image of a page as of the commit `at`, if it is within reach. It may be wrong if the

@@ -11,9 +11,9 @@ use crate::database::Database;
 use crate::error::VfsError;
 use crate::extensions;
 use crate::ffi_file::{MAIN_METHODS, handle_of};
-use crate::header::WalPosition;
 use crate::large::{Companion, Refusal};
 use crate::main_handle::MainHandle;
+use crate::wal_position::WalPosition;
 
 impl Database {
     /// Opens a new SQLite connection on this database.
@@ -128,20 +128,20 @@ pub fn is_ended(connection: &Connection, schema: &str) -> bool {
 /// Whether the last write transaction of a connection on one of its schemas got `SQLITE_FULL`
 /// because it had put [`crate::VfsOptions::transaction_bytes_max`] bytes into the WAL.
 pub fn transaction_is_too_large(connection: &Connection, schema: &str) -> bool {
-    let is_it = |handle: &MainHandle| *handle.doings.refusal.borrow() == Some(Refusal::TooLarge);
+    let is_it = |handle: &MainHandle| *handle.activity.refusal.borrow() == Some(Refusal::TooLarge);
     with_handle(connection, schema, is_it).unwrap_or(false)
 }
 
 /// Why the last write transaction of a connection on one of its schemas got `SQLITE_FULL` from the
 /// WAL, if it did and this is the first time that somebody asks.
 pub fn take_refusal(connection: &Connection, schema: &str) -> Option<Refusal> {
-    with_handle(connection, schema, |handle| handle.doings.refusal.take()).flatten()
+    with_handle(connection, schema, |handle| handle.activity.refusal.take()).flatten()
 }
 
 /// Gives one of the schemas of a connection a companion, unless it has one.
 pub fn accompany(connection: &Connection, schema: &str, companion: Arc<dyn Companion>) {
     with_handle(connection, schema, |handle| {
-        drop(handle.doings.companion.set(companion));
+        drop(handle.activity.companion.set(companion));
     });
 }
 

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::header::WalPosition;
 use crate::page::PageNumber;
+use crate::wal_position::WalPosition;
 
 /// What can go wrong at the Rust face of this crate. Towards SQLite the callbacks speak in result
 /// codes instead.

@@ -12,8 +12,8 @@ use crate::ffi_file::{
     buffer, check_reserved_lock, close, content, device_characteristics, guarded, handle_of,
     no_file_control, sector_size, sync, unlock,
 };
-use crate::registration::VfsInner;
 use crate::temporary::TemporaryContent;
+use crate::vfs_state::VfsInner;
 
 /// The handle of a temporary file, the only one that it has.
 pub(crate) struct TemporaryHandle {

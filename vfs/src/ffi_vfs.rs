@@ -12,8 +12,8 @@ use crate::extensions;
 use crate::ffi_file::{FileSlot, MAIN_METHODS, WAL_METHODS, fill_slot, guarded, handle_of};
 use crate::ffi_temporary::{TEMPORARY_METHODS, TemporaryHandle};
 use crate::main_handle::MainHandle;
-use crate::registration::VfsInner;
 use crate::temporary::TemporaryContent;
+use crate::vfs_state::VfsInner;
 use crate::view::ViewKind;
 use crate::wal_handle::WalHandle;
 

@@ -12,7 +12,6 @@ use std::collections::HashMap;
 use std::io;
 
 use crate::page::{Page, PageNumber, PageSize};
-use crate::prune::Pruned;
 use crate::spill::{Slot, Spill, SpilledFrame};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -88,6 +87,15 @@ enum Extent {
     InMemory(Vec<Frame>),
     /// All those of one transaction.
     Spilled(Spill),
+}
+
+/// How far a WAL has been pruned since its last restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pruned {
+    /// The last frame of the oldest commit that can still be read.
+    pub horizon: u32,
+    /// The number of frames whose image was dropped.
+    pub dropped: u32,
 }
 
 /// What a store holds; moves from epoch to epoch in a roll-back.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::header::{CommitPoint, IndexHeader, WalPosition};
+use crate::header::{CommitPoint, IndexHeader};
+use crate::wal_position::WalPosition;
 
 /// What has committed, what of it was captured, and which commits are being read.
 pub(crate) struct History {

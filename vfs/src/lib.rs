@@ -63,6 +63,7 @@ macro_rules! mutation {
     };
 }
 
+mod activity;
 mod apply;
 mod aside;
 mod backfill;
@@ -89,9 +90,11 @@ mod main_handle;
 #[cfg(feature = "mutations")]
 #[doc(hidden)]
 pub mod mutation;
+mod options;
 mod page;
 mod page_pool;
 mod page_sums;
+mod past_state;
 mod pin;
 mod prune;
 mod registration;
@@ -103,13 +106,14 @@ mod spill;
 mod sync;
 mod temporary;
 mod unnamed_file;
+mod vfs_state;
 mod view;
 mod wal_handle;
 mod wal_index;
+mod wal_position;
 
 pub use aside::spawn_aside;
 pub use backfill::Backfill;
-pub use base_page::Reach;
 pub use capture::Capture;
 pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, read_position, schema_database,
@@ -118,20 +122,24 @@ pub use connection::{
 pub use creation::{
     create_database_file, create_marked_database_file, first_page, validate_database_name,
 };
-pub use database::{Database, PastState};
+pub use database::Database;
 pub use disk_wait::{DiskWait, Missing, with_disk_wait};
 pub use error::VfsError;
 pub use extensions::Extension;
-pub use header::{CommitPoint, WalPosition};
+pub use frames::Pruned;
+pub use header::CommitPoint;
 pub use joint_commit::JointCommit;
 pub use large::{Companion, LargeCommit, Progress, Refusal, Staged, Verdict};
+pub use main_file::Reach;
+pub use options::VfsOptions;
 pub use page::{Page, PageNumber, PageSize};
 pub use page_sums::{DATABASE_FILE_SUFFIXES, PageSumsBuilder};
+pub use past_state::PastState;
 pub use pin::Pin;
-pub use prune::Pruned;
-pub use registration::{Vfs, VfsOptions};
+pub use registration::Vfs;
 pub use repair::FileCheck;
 pub use restart::Parking;
+pub use wal_position::WalPosition;
 
 use std::sync::PoisonError;
 

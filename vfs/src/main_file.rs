@@ -6,7 +6,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::base_page::Reach;
 use crate::creation::page_size_of;
 use crate::disk_wait;
 use crate::error::VfsError;
@@ -23,6 +22,17 @@ const HEADER_BYTES: usize = 100;
 
 /// Gives each file that is opened a number of its own.
 static FILES_OPENED: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+
+/// Where a page that is not in memory is looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// In the kernel's page cache, if SQLite has read it recently. This never starts a disk read.
+    RecentlyRead,
+    /// In the kernel's page cache. A miss does not wait, but may start a read in the background.
+    Cached,
+    /// On the disk. This blocks.
+    Disk,
+}
 
 /// The open file of one database, with the checksums of its pages. Reads and writes go through the
 /// page cache, so that a reader sees what a backfill has written before it is durable.

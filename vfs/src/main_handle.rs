@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use rusqlite::ffi;
 
+use crate::activity::Activity;
 use crate::database::DatabaseInner;
 use crate::epoch::Epoch;
 use crate::error::VfsError;
-use crate::header::WalPosition;
 use crate::locks::{CHECKPOINT, READ_FIRST, RECOVER, SLOTS, WRITE, WritePurpose};
 use crate::page::{Page, PageNumber};
 use crate::page_pool::PooledPage;
 use crate::sync::atomic::Ordering;
 use crate::view::{View, ViewKind};
-use crate::wal_handle::Doings;
 use crate::wal_index::REGION_BYTES;
+use crate::wal_position::WalPosition;
 
 /// Regions that an index may have: as many as 2^32 frames need.
 const REGIONS_MAX: usize = 1 << 20;
@@ -33,7 +33,7 @@ pub(crate) struct MainHandle {
     exclusive: Cell<u8>,
     snapshot: Cell<Option<WalPosition>>,
     /// Shared with the WAL handle of the same connection.
-    pub(crate) doings: Rc<Doings>,
+    pub(crate) activity: Rc<Activity>,
 }
 
 impl MainHandle {
@@ -47,7 +47,7 @@ impl MainHandle {
             shared: Cell::new(0),
             exclusive: Cell::new(0),
             snapshot: Cell::new(None),
-            doings: Rc::default(),
+            activity: Rc::default(),
         }
     }
 
@@ -75,7 +75,7 @@ impl MainHandle {
 
     /// `xRead`.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
-        self.doings.reads(&self.epoch);
+        self.activity.reads(&self.epoch);
         let found = self.read_file(offset, into);
         // After the read: whatever ends an epoch may from then on change the file too.
         if self.epoch.is_dead() {
@@ -193,7 +193,7 @@ impl MainHandle {
             if slot >= READ_FIRST && !self.holds_write_lock() {
                 // A read transaction begins. (A writer comes here too, when its first frame makes
                 // it leave READ(0); nobody may wait for anything while it holds WRITE.)
-                self.doings.begin();
+                self.activity.begin();
                 self.database.wait_while_parked();
                 let is_live = self.kind == ViewKind::Live;
                 if is_live && self.database.jointly_committed.load(Ordering::SeqCst) {
@@ -251,7 +251,7 @@ impl MainHandle {
         }
         self.exclusive.set(self.exclusive.get() | 1 << first);
         if first == WRITE {
-            self.doings.refusal.take();
+            self.activity.refusal.take();
         }
         ffi::SQLITE_OK
     }
@@ -268,7 +268,7 @@ impl MainHandle {
         let held = self.exclusive.get() & mask;
         self.exclusive.set(self.exclusive.get() & !held);
         if held & 1 << WRITE != 0 {
-            let sent_up_to = self.doings.sent_up_to.take();
+            let sent_up_to = self.activity.sent_up_to.take();
             self.database.note_write_released(&self.epoch, sent_up_to);
         }
         for slot in (0..SLOTS).filter(|slot| held & 1 << slot != 0) {

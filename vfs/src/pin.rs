@@ -4,8 +4,9 @@ use std::fmt;
 
 use crate::database::Database;
 use crate::error::VfsError;
-use crate::header::{CommitPoint, WalPosition};
+use crate::header::CommitPoint;
 use crate::lock;
+use crate::wal_position::WalPosition;
 
 /// Keeps a commit readable by [`Database::read_pages_at`] until it is dropped: no backfill goes
 /// beyond it, and the WAL is not restarted. For reads that take long, such as a backup; the WAL

@@ -23,18 +23,10 @@
 
 use crate::database::Database;
 use crate::error::VfsError;
+use crate::frames::Pruned;
 use crate::header::CommitPoint;
 use crate::lock;
 use crate::locks::CHECKPOINT;
-
-/// How far a WAL has been pruned since its last restart.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
-    /// The last frame of the oldest commit that can still be read.
-    pub horizon: u32,
-    /// The number of frames whose image was dropped.
-    pub dropped: u32,
-}
 
 impl Database {
     /// Drops the page images that are superseded as of the newest of `ends` that no reader and no

@@ -3,80 +3,25 @@
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::fmt;
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, Weak};
 
 use rusqlite::ffi;
 
 use crate::creation::validate_database_name;
 use crate::database::{Database, DatabaseInner};
 use crate::error::VfsError;
-use crate::extensions::{self, Extension};
+use crate::extensions;
 use crate::ffi_vfs::new_sqlite3_vfs;
 use crate::lock;
+use crate::options::VfsOptions;
 use crate::page::PageSize;
 use crate::page_pool::PagePool;
 use crate::sync::Mutex;
+use crate::vfs_state::{RawVfs, VfsInner};
 
 /// Counts the registrations of this process, for their names.
 static REGISTRATIONS: AtomicU64 = AtomicU64::new(0);
-
-/// Where a [`Vfs`] has its files.
-#[derive(Clone, Debug)]
-pub struct VfsOptions {
-    /// The directory of the database files.
-    pub directory: PathBuf,
-    /// The directory for temporary files that do not fit in memory. They have no name there.
-    pub temporary_directory: PathBuf,
-    /// How large one temporary file may grow in memory before it moves to the directory, in bytes.
-    pub temporary_memory_bytes: usize,
-    /// How many bytes of page images one write transaction may put into the WAL of one database.
-    /// Beyond it the statement fails with `SQLITE_FULL`, and [`crate::take_refusal`] says why.
-    pub transaction_bytes_max: u64,
-    /// How many of these bytes stay in memory. A transaction that writes more is *large*: all its
-    /// frames go into a file in the directory for temporary files.
-    pub transaction_memory_bytes: usize,
-    /// How large one may be that is not sent ahead, and so comes back into memory as a whole.
-    pub whole_bytes_max: u64,
-    /// How many bytes of pages that were read from database files are kept for all connections.
-    pub page_pool_bytes: usize,
-    /// Libraries that are loaded into every connection, in this order.
-    pub extensions: Vec<Extension>,
-}
-
-impl VfsOptions {
-    /// 1 MiB.
-    pub const TEMPORARY_MEMORY_BYTES_DEFAULT: usize = 1 << 20;
-    /// 1 TiB.
-    pub const TRANSACTION_BYTES_MAX_DEFAULT: u64 = 1 << 40;
-
-    /// 16 MiB.
-    pub const TRANSACTION_MEMORY_BYTES_DEFAULT: usize = 16 << 20;
-
-    /// 64 MiB.
-    pub const WHOLE_BYTES_MAX_DEFAULT: u64 = 64 << 20;
-
-    /// 16 MiB.
-    pub const PAGE_POOL_BYTES_DEFAULT: usize = 16 << 20;
-
-    /// Options with defaults for everything but the directories.
-    pub fn new(
-        directory: impl Into<PathBuf>,
-        temporary_directory: impl Into<PathBuf>,
-    ) -> VfsOptions {
-        VfsOptions {
-            directory: directory.into(),
-            temporary_directory: temporary_directory.into(),
-            temporary_memory_bytes: Self::TEMPORARY_MEMORY_BYTES_DEFAULT,
-            transaction_bytes_max: Self::TRANSACTION_BYTES_MAX_DEFAULT,
-            transaction_memory_bytes: Self::TRANSACTION_MEMORY_BYTES_DEFAULT,
-            whole_bytes_max: Self::WHOLE_BYTES_MAX_DEFAULT,
-            page_pool_bytes: Self::PAGE_POOL_BYTES_DEFAULT,
-            extensions: Vec::new(),
-        }
-    }
-}
 
 /// A VFS that is registered with SQLite under a name of its own. Several may be, as for several
 /// nodes in one process. A clonable handle; the registration ends when the last handle, the last
@@ -85,48 +30,6 @@ impl VfsOptions {
 pub struct Vfs {
     pub(crate) inner: Arc<VfsInner>,
 }
-
-/// What the handles of a VFS, its databases and SQLite share.
-pub(crate) struct VfsInner {
-    pub(crate) options: VfsOptions,
-    /// The name that SQLite knows this VFS by.
-    pub(crate) registered_name: CString,
-    pub(crate) databases: Mutex<HashMap<String, Weak<DatabaseInner>>>,
-    /// The labels of databases that were found damaged and are not told yet.
-    pub(crate) damaged: Mutex<Vec<u64>>,
-    /// What was read of the databases' files lately.
-    pub(crate) pages: Arc<PagePool>,
-    raw: RawVfs,
-}
-
-/// The C structure. It is never freed: `sqlite3_close` calls its `xDlClose` for each extension
-/// after it has closed the connection's files, which may have ended the registration.
-struct RawVfs(*mut ffi::sqlite3_vfs);
-
-/// The structures of ended registrations, which later ones reuse.
-static RETIRED: std::sync::Mutex<Vec<RawVfs>> = std::sync::Mutex::new(Vec::new());
-
-impl RawVfs {
-    fn new(vfs: ffi::sqlite3_vfs) -> Self {
-        let retired = RETIRED.lock().unwrap_or_else(PoisonError::into_inner).pop();
-        let Some(raw) = retired else {
-            return Self(Box::into_raw(Box::new(vfs)));
-        };
-        // SAFETY: the structure is allocated and unregistered. A connection that is still closing
-        // reads only `xDlClose`, and registrations differ only in these two fields.
-        unsafe {
-            (*raw.0).zName = vfs.zName;
-            (*raw.0).pAppData = vfs.pAppData;
-        }
-        raw
-    }
-}
-
-// SAFETY: after its registration only SQLite uses the structure, under its own mutex, until it is
-// unregistered in the drop of the owner.
-unsafe impl Send for RawVfs {}
-// SAFETY: as above; nothing here reads through a shared reference.
-unsafe impl Sync for RawVfs {}
 
 impl Vfs {
     /// Registers a new VFS. The directories have to exist by the time they are used. Fails with
@@ -199,23 +102,6 @@ impl Vfs {
         )?);
         databases.insert(name.to_owned(), Arc::downgrade(&inner));
         Ok(Database { inner })
-    }
-}
-
-impl VfsInner {
-    /// The open database of that name.
-    pub(crate) fn find(&self, name: &str) -> Option<Arc<DatabaseInner>> {
-        lock(&self.databases).get(name)?.upgrade()
-    }
-}
-
-impl Drop for VfsInner {
-    fn drop(&mut self) {
-        // SAFETY: the structure is the one that was registered (or rejected, which this ignores).
-        // No file uses it any more, because each holds its database and that holds this.
-        unsafe { ffi::sqlite3_vfs_unregister(self.raw.0) };
-        let mut retired = RETIRED.lock().unwrap_or_else(PoisonError::into_inner);
-        retired.push(RawVfs(self.raw.0));
     }
 }
 

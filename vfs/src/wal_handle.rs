@@ -1,6 +1,6 @@
 //! One connection's handle of a WAL, and what it shares with the handle of the main file.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::Cell;
 use std::ffi::c_int;
 use std::io;
 use std::rc::Rc;
@@ -8,67 +8,15 @@ use std::sync::Arc;
 
 use rusqlite::ffi;
 
+use crate::activity::Activity;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
 use crate::error::is_disk_full;
 use crate::frames::{FrameFault, Part};
-use crate::large::{Companion, LargeCommit, Progress, Refusal, Verdict};
+use crate::large::{LargeCommit, Refusal, Verdict};
 use crate::main_handle::MainHandle;
 use crate::spill::Spill;
 use crate::unnamed_file::Owner;
-
-/// After so many pages a companion hears of them: about a millisecond's work.
-const LOOK_PAGES: u32 = 256;
-
-/// What a connection does in one database.
-#[derive(Default)]
-pub(crate) struct Doings {
-    pub(crate) companion: OnceCell<Arc<dyn Companion>>,
-    /// Since the transaction has begun, or the companion was told.
-    pages_read: Cell<u32>,
-    pages_written: Cell<u32>,
-    /// How many frames the WAL had when the companion was told.
-    frames: Cell<usize>,
-    /// Why the last write transaction was refused a frame.
-    pub(crate) refusal: RefCell<Option<Refusal>>,
-    /// The last frame of the open transaction, if all of them were sent ahead.
-    pub(crate) sent_up_to: Cell<Option<u32>>,
-}
-
-impl Doings {
-    /// A transaction begins: a short one is never interrupted by a companion.
-    pub(crate) fn begin(&self) {
-        self.pages_read.set(0);
-        self.pages_written.set(0);
-    }
-
-    /// A page is about to be read. That is never refused: a roll-back reads too.
-    pub(crate) fn reads(&self, epoch: &Epoch) {
-        self.pages_read.update(|pages| pages + 1);
-        self.goes_on(epoch);
-    }
-
-    /// A page is about to be written; false if it must not be.
-    fn writes(&self, epoch: &Epoch) -> bool {
-        self.pages_written.update(|pages| pages + 1);
-        self.goes_on(epoch)
-    }
-
-    fn goes_on(&self, epoch: &Epoch) -> bool {
-        if self.pages_read.get() + self.pages_written.get() < LOOK_PAGES {
-            return true;
-        }
-        let frames = epoch.frames.length();
-        let progress = Progress {
-            pages_read: self.pages_read.take(),
-            pages_written: self.pages_written.take(),
-            has_grown: self.frames.replace(frames) < frames,
-            pages_in_all: frames as u64 + u64::from(epoch.live.index.live_header().page_count()),
-        };
-        let companion = self.companion.get();
-        companion.is_none_or(|companion| companion.goes_on(progress))
-    }
-}
 
 /// Why a write has failed.
 enum Failure {
@@ -96,7 +44,7 @@ impl From<io::Error> for Failure {
 pub(crate) struct WalHandle {
     database: Arc<DatabaseInner>,
     epoch: Arc<Epoch>,
-    doings: Rc<Doings>,
+    activity: Rc<Activity>,
     /// The size of the database, between the header of a commit's last frame and its image.
     commits: Cell<Option<u32>>,
 }
@@ -108,14 +56,14 @@ impl WalHandle {
         WalHandle {
             database: Arc::clone(&main.database),
             epoch: Arc::clone(&main.epoch),
-            doings: Rc::clone(&main.doings),
+            activity: Rc::clone(&main.activity),
             commits: Cell::new(None),
         }
     }
 
     /// `xRead`.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
-        self.doings.reads(&self.epoch);
+        self.activity.reads(&self.epoch);
         let slot = match self.epoch.frames.read(offset, into) {
             Ok(None) => return ffi::SQLITE_OK,
             Ok(Some(slot)) => slot,
@@ -141,7 +89,7 @@ impl WalHandle {
         match self.write_part(offset, from) {
             Ok(()) => ffi::SQLITE_OK,
             Err(Failure::Refused(refusal)) => {
-                self.doings.refusal.replace(Some(refusal));
+                self.activity.refusal.replace(Some(refusal));
                 ffi::SQLITE_FULL
             }
             Err(Failure::Broken) => ffi::SQLITE_IOERR_WRITE,
@@ -160,7 +108,7 @@ impl WalHandle {
             }
             Part::Page(index) => {
                 let commits = self.commits.take();
-                if !self.doings.writes(&self.epoch) {
+                if !self.activity.writes(&self.epoch) {
                     return Err(Failure::Refused(Refusal::Stopped));
                 }
                 let Some(slot) = frames.write_page(index, from)? else {
@@ -185,7 +133,7 @@ impl WalHandle {
     }
 
     fn before_spill(&self) {
-        if let Some(companion) = self.doings.companion.get() {
+        if let Some(companion) = self.activity.companion.get() {
             companion.before_spill();
         }
     }
@@ -221,7 +169,7 @@ impl WalHandle {
         let spill = frames.spill_up_to(index)?;
         // It may have gone back to a savepoint.
         let is_large = bytes > options.transaction_memory_bytes as u64;
-        let companion = self.doings.companion.get().filter(|_| is_large);
+        let companion = self.activity.companion.get().filter(|_| is_large);
         let verdict = companion.map_or(Verdict::Whole(Refusal::TooLarge), |companion| {
             let inner = Arc::clone(&self.database);
             companion.before_commit(LargeCommit {
@@ -233,7 +181,7 @@ impl WalHandle {
         match verdict {
             Verdict::Sent => {
                 let last = u32::try_from(index + 1).map_err(|_| Failure::Broken)?;
-                self.doings.sent_up_to.set(Some(last));
+                self.activity.sent_up_to.set(Some(last));
                 Ok(())
             }
             Verdict::Whole(refusal) if is_large && bytes > options.whole_bytes_max => {

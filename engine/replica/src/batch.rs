@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ringlite_raft::EntryKind;
 use ringlite_vfs::{Capture, CommitPoint, Page, PageNumber};
 
-use crate::databases::DatabaseId;
+use crate::DatabaseId;
 use crate::payload::{DatabaseChange, encode_ahead, encode_changes};
 
 /// Pieces of large transactions are shorter than parts by this: the next commit of another database

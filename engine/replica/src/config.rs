@@ -1,27 +1,9 @@
 //! What a replica is told at its start: the members, its patience, and its bounds.
 
-use std::fmt;
-
-use ringlite_raft::NodeId;
-
-use crate::members::ClusterSettings;
+use crate::cluster_settings::ClusterSettings;
+use crate::member::NodeAddress;
 use crate::payload;
 use crate::shard_place::ShardPlace;
-
-/// A node and where it listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeAddress {
-    /// The node.
-    pub id: NodeId,
-    /// `HOST:PORT`, exactly as the members were configured.
-    pub address: String,
-}
-
-impl fmt::Display for NodeAddress {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "node {} at {}", self.id.0, self.address)
-    }
-}
 
 /// How large the WAL of a database gets before it is begun anew.
 pub const WAL_BYTES_DEFAULT: u64 = 32 << 20;

@@ -39,10 +39,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use ringlite_raft::{Entry, IoId, Message, NodeId};
 
-use crate::databases::DatabaseId;
 use crate::interface::{Effect, Input};
 use crate::request::{Admin, BatchUse, Reply, Request, RequestId, Work};
-use crate::{Replica, Result, deltas};
+use crate::{DatabaseId, Replica, Result, deltas};
 
 /// For how long a turn takes news, and for how long it takes requests, in µs; one of each at least.
 pub const STAGE_TIME_MAX_US: u64 = 5_000;

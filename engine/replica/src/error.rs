@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub use kind::{BusyReason, ErrorKind};
 
-use crate::config::NodeAddress;
+use crate::member::NodeAddress;
 
 /// The error of a statement or another request to a node.
 ///

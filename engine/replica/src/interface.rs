@@ -9,15 +9,13 @@ use ringlite_raft::{
 };
 use ringlite_vfs::{Capture, CommitPoint, Page, PageNumber, PageSize, Verdict};
 
+use crate::DatabaseId;
 use crate::Error;
-use crate::config::NodeAddress;
-use crate::databases::DatabaseFile;
-use crate::databases::DatabaseId;
-use crate::databases::{Offer, SnapshotHead, SnapshotId, SnapshotOutcome};
-use crate::deltas::Bases;
-use crate::members::MemberStatus;
-use crate::members::member::Member;
-use crate::members::{ClusterSettings, Guidance};
+use crate::bases::Bases;
+use crate::cluster_settings::ClusterSettings;
+use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::member::Member;
+use crate::member::NodeAddress;
 use crate::payload::{DatabaseChange, RestoreId};
 use crate::request::{
     MayWrite, Ran, Reply, Request, RequestId, SessionId, SessionOptions, StopReason,
@@ -569,4 +567,43 @@ pub struct Status {
     pub databases: Vec<String>,
     /// The number of sessions with an open database.
     pub sessions: usize,
+}
+
+/// A large transaction that waits before its commit.
+#[derive(Clone, Copy, Debug)]
+pub struct Offer {
+    /// Whose it is.
+    pub session: SessionId,
+    /// The database that it changes.
+    pub database: DatabaseId,
+    /// Tells it from all other offers on this node.
+    pub serial: u64,
+    /// How many frames it has.
+    pub frames: usize,
+    /// The size of the database after it, in pages.
+    pub page_count: u32,
+}
+
+/// A member and its replication progress.
+#[derive(Clone, Debug)]
+pub struct MemberStatus {
+    /// The member.
+    pub member: Member,
+    /// The last log index known to be durable on the member; `None` unless this node is the leader.
+    pub matched: Option<LogIndex>,
+    /// Ticks of 10 ms since the member last responded; `None` unless this node is the leader.
+    pub silent_ticks: Option<u64>,
+}
+
+/// What the first shard's group has decided, as this node knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Guidance {
+    /// The members, as committed; without this node if it was removed.
+    pub members: Vec<Member>,
+    /// Who leads it. While nobody is known to, the members may be those of long ago.
+    pub leader: Option<NodeId>,
+    /// Whether this node is a member no more, and is to lead nothing.
+    pub is_removed: bool,
+    /// What its log may hold. Those of the other shards may hold no more.
+    pub format_level: FormatLevel,
 }

@@ -34,18 +34,23 @@ macro_rules! mutation {
     };
 }
 
+mod bases;
 mod batch;
 mod clients;
+mod cluster_settings;
 mod config;
+mod database_id;
 mod databases;
 pub mod deltas;
 pub mod driver;
 mod error;
 pub mod file_header;
+mod files;
 mod interface;
 mod invariants;
 mod leadership;
 mod log_window;
+pub mod member;
 mod members;
 pub mod payload;
 mod positions;
@@ -64,22 +69,24 @@ use ringlite_raft::{
 
 use batch::SealedBatch;
 use clients::{Clients, INTERNAL_SERIAL};
-pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, NodeAddress, WAL_BYTES_DEFAULT};
+pub use cluster_settings::{ClusterSettings, RoleTargets};
+pub use config::{Config, LOG_WINDOW_BYTES_DEFAULT, WAL_BYTES_DEFAULT};
+pub use database_id::DatabaseId;
 use databases::Databases;
-pub use databases::{
-    DIGESTS_WAITING_MAX, DatabaseFile, DatabaseId, DatabaseStatus, Offer, RESTORE_CHUNK_BYTES_MAX,
-    SnapshotHead, SnapshotId, SnapshotOutcome,
-};
+pub use databases::{DIGESTS_WAITING_MAX, DatabaseStatus, RESTORE_CHUNK_BYTES_MAX};
 use deltas::Deltas;
 pub use driver::{Driver, Step};
 pub use error::{BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result};
-pub use interface::{ClusterNews, DatabaseEffect, Effect, Input, Status};
+pub use files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
+pub use interface::{
+    ClusterNews, DatabaseEffect, Effect, Guidance, Input, MemberStatus, Offer, Status,
+};
 use log_window::LogWindow;
 use member::Member;
+pub use member::NodeAddress;
 use members::Members;
 pub use members::{
-    Caller, ClusterSettings, FormatLevels, Guidance, GuidanceStamp, MemberStatus, OwnCluster,
-    RoleTargets, discovery, follows, gives_way, is_young, member,
+    Caller, FormatLevels, GuidanceStamp, OwnCluster, discovery, follows, gives_way, is_young,
 };
 pub use positions::Positions;
 use request::{MayWrite, SessionId};

@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ringlite_raft::{EntryKind, LogIndex};
 use ringlite_vfs::{Page, PageNumber, PageSize};
 
-use crate::databases::DatabaseId;
+use crate::DatabaseId;
 
 /// By default a payload is closed and the next part begun once it is this long; a part can exceed
 /// it by one page. It bounds what one entry, and one message between nodes, holds.

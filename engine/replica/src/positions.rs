@@ -2,7 +2,7 @@
 
 use ringlite_vfs::WalPosition;
 
-use crate::databases::DatabaseId;
+use crate::DatabaseId;
 
 /// A position in the WAL of each of a few databases; mostly of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, NodeId};
 use ringlite_vfs::{Capture, PageSize};
 
+use crate::DatabaseId;
 use crate::Error;
-use crate::databases::DatabaseId;
 use crate::positions::Positions;
 use crate::rows::{PackedRows, RowBatch, Value};
 
@@ -544,4 +544,17 @@ pub struct Ran {
     /// The databases whose snapshot in `standing` holds a commit that is in no capture yet: another
     /// thread is about to complete it.
     pub ahead: Vec<DatabaseId>,
+}
+
+/// What a reply waits for that no run has given.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Until {
+    /// Nothing: it does not tell what the log holds.
+    Now,
+    /// Leadership is confirmed.
+    Confirmed,
+    /// All that the log holds now is committed, and leadership is confirmed.
+    AllOfTheLog,
+    /// This entry is committed, which was made for the request.
+    Committed(LogIndex),
 }

@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, VecDeque};
 use ringlite_raft::LogIndex;
 use ringlite_vfs::Capture;
 
+use crate::DatabaseId;
 use crate::batch::{Batch, SealedBatch};
-use crate::databases::DatabaseId;
 use crate::payload::DatabaseChange;
 
 /// How many pieces of large transactions may be in the log and not committed. What commits in other

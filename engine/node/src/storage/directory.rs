@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
-use ringlite_replica::{NodeAddress, SHARDS_MAX, ShardPlace};
+use ringlite_replica::{NodeAddress, ShardPlace};
 use rustix::fs::{FlockOperation, OFlags};
 
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
 use super::identity::{self, Claim, Identity, KeptPledge, KnownMember};
 use super::manifest::{self, Stamp};
 use super::recovery::Recovered;
-use super::shard_directory::{self, ShardDirectory};
+use super::shard_directory::{self, ShardDirectory, count_shards};
 use super::{StorageError, newer};
 
 /// For how long a lock is waited for. It belongs to an open file, which a program's child has, too,
@@ -314,19 +314,6 @@ fn reject_file(root: &Path) -> Result<(), StorageError> {
     };
     let source = std::io::Error::new(ErrorKind::NotADirectory, why);
     Err(StorageError::io("use", root, source))
-}
-
-/// How many shards a directory has.
-pub(super) fn count_shards(root: &Path) -> u32 {
-    let shards =
-        (0..SHARDS_MAX).take_while(|shard| shard_directory::path_in(root, *shard).exists());
-    shards.count() as u32
-}
-
-/// Whether a node has promised anything here.
-pub(super) fn has_hard_state(root: &Path) -> bool {
-    let mut shards = (0..count_shards(root)).map(|shard| shard_directory::path_in(root, shard));
-    shards.any(|shard| hard_state::path_in(&shard).exists())
 }
 
 /// What the files of a node take of its disk, and what that has left.

@@ -64,9 +64,9 @@ impl Forced {
     /// nothing can be concluded from it.
     pub fn plan(root: &Path) -> Result<Vec<Self>, StorageError> {
         let lock = Arc::new(directory::lock_existing(root)?);
-        super::newer::refuse(root, directory::count_shards(root))?;
+        super::newer::refuse(root, shard_directory::count_shards(root))?;
         let identity = match Identity::load(root) {
-            Err(StorageError::IdentityLost { .. }) if directory::has_hard_state(root) => {
+            Err(StorageError::IdentityLost { .. }) if shard_directory::has_hard_state(root) => {
                 Some(Self::conclude_identity(root, &lock)?)
             }
             Err(StorageError::IdentityLost { .. }) => None,
@@ -87,7 +87,7 @@ impl Forced {
         let (stamp, _) = manifest::load(&shard_directory::path_in(root, 0))?;
         let mut identity = Identity::new(NodeId(0), stamp.incarnation, Vec::new());
         identity.cluster = Some(stamp.cluster);
-        identity.shards = directory::count_shards(root);
+        identity.shards = shard_directory::count_shards(root);
         identity.is_concluded = true;
         let first = Self::plan_shard(root, &identity, 0, Arc::clone(lock))?;
         let own = first.own_member();

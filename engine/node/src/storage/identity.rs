@@ -12,7 +12,7 @@ use ringlite_raft::{FormatLevel, NodeId, RecordIdentity};
 use ringlite_replica::discovery::{Newcomer, Pledge, Proposal};
 use serde::{Deserialize, Serialize};
 
-use super::{StorageError, directory};
+use super::{StorageError, shard_directory};
 
 const FILE: &str = "identity";
 const FORMAT: u32 = 1;
@@ -295,7 +295,7 @@ impl Identity {
         let bytes = match std::fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return match directory::has_hard_state(data) {
+                return match shard_directory::has_hard_state(data) {
                     true => Err(lost("it is missing")),
                     false => Ok(None),
                 };

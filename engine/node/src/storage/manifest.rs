@@ -13,9 +13,7 @@ use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
 use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_vfs::PageSize;
 
-use super::direct_file::DirectFile;
-use super::{DataDirectory, StorageError, twin};
-use crate::executor;
+use super::{StorageError, twin};
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
 pub(super) const VERSION: u32 = 2;
@@ -271,42 +269,6 @@ fn rewrite(shard: &Path, copy: usize, bytes: &[u8]) -> Result<(), StorageError> 
         File::open(shard)?.sync_all()
     };
     write().map_err(|source| StorageError::io("write", path, source))
-}
-
-/// The manifest's two files, open for writing.
-pub struct ManifestFile {
-    copies: [DirectFile; 2],
-    stamp: Stamp,
-}
-
-impl ManifestFile {
-    /// Opens the manifest of a formed directory, and tells what it says.
-    ///
-    /// # Errors
-    /// Both copies are bad, or it is another node's.
-    pub fn open(directory: &DataDirectory) -> Result<(Self, Manifest), StorageError> {
-        let shard = directory.shard();
-        let (stamp, manifest) = shard.manifest()?;
-        let [a, b] = shard.manifests();
-        let copies = [DirectFile::open_durable(&a)?, DirectFile::open_durable(&b)?];
-        Ok((Self { copies, stamp }, manifest))
-    }
-
-    /// Replaces the manifest. It is durable, in both copies, when this returns.
-    ///
-    /// # Errors
-    /// If a write failed. Either manifest may be found by the next start, and nothing may be done
-    /// that only one of them allows: the node has to stop.
-    pub(crate) async fn save(&mut self, manifest: &Manifest) -> Result<(), StorageError> {
-        self.stamp.sequence += 1;
-        let bytes = encode(&self.stamp, manifest);
-        for copy in &self.copies {
-            let mut buffer = executor::allocate(bytes.len());
-            buffer.as_bytes_mut().copy_from_slice(&bytes);
-            copy.write(buffer, 0).await?;
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

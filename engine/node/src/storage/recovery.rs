@@ -16,6 +16,7 @@ use ringlite_replica::{DatabaseFile, DatabaseId, payload};
 
 use super::StorageError;
 use super::hard_state::{self, HardStateRecord};
+use super::level_tracker::LevelTracker;
 use super::log::StoredRecord;
 use super::manifest::{Manifest, Stamp};
 use super::segment;
@@ -399,6 +400,23 @@ fn is_hiding(bytes: &[u8], scan: &SegmentScan) -> bool {
         hides_record(&record[..record_bytes(header.payload_bytes as usize)])
     };
     damage.is_some() || scan.records().iter().any(hides)
+}
+
+impl LevelTracker {
+    /// For a recovered log.
+    ///
+    /// # Errors
+    /// If one of its configurations cannot be read.
+    pub fn recover(recovered: &Recovered) -> Result<Self, StorageError> {
+        let mut tracker = Self::new(&recovered.manifest.configuration);
+        let log = recovered.log();
+        for record in &log.records {
+            if record.kind == EntryKind::Configuration {
+                tracker.append(&recovered.entry(record)?, log.commit);
+            }
+        }
+        Ok(tracker)
+    }
 }
 
 fn map(directory: &Path, number: u64) -> Result<MappedSegment, StorageError> {

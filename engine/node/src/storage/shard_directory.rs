@@ -5,12 +5,13 @@
 use std::path::{Path, PathBuf};
 
 use ringlite_raft::{NodeId, RecordIdentity};
+use ringlite_replica::SHARDS_MAX;
 
 pub use super::hard_state::{COPY_BYTES as HARD_STATE_COPY_BYTES, HardStateRecord};
+pub use super::level_tracker::LevelTracker;
 pub use super::manifest::{LogStart, Manifest, Stamp, encode as encode_manifest};
 pub use super::recovery::Recovered;
 pub use super::staging::StagingArea;
-pub use super::writer::compression::LevelTracker;
 use super::{StorageError, hard_state, manifest, segment, staging};
 
 /// The directory of one shard.
@@ -153,4 +154,16 @@ pub(super) fn log_in(data: &Path, shard: u32) -> PathBuf {
 /// Where the directory of a shard is in a data directory.
 pub(super) fn path_in(data: &Path, shard: u32) -> PathBuf {
     data.join(format!("shard-{shard}"))
+}
+
+/// How many shards a directory has.
+pub(super) fn count_shards(root: &Path) -> u32 {
+    let shards = (0..SHARDS_MAX).take_while(|shard| path_in(root, *shard).exists());
+    shards.count() as u32
+}
+
+/// Whether a node has promised anything here.
+pub(super) fn has_hard_state(root: &Path) -> bool {
+    let mut shards = (0..count_shards(root)).map(|shard| path_in(root, shard));
+    shards.any(|shard| hard_state::path_in(&shard).exists())
 }

@@ -22,11 +22,13 @@ use ringlite_raft::{
     RecordPlace, RecordVersion, Term, hides_record, record_bytes,
 };
 
-use self::compression::{Compressor, LevelTracker};
+use self::compression::Compressor;
 use super::direct_file::DirectFile;
 use super::hard_state::{COPY_BYTES, HardStateRecord};
+use super::level_tracker::LevelTracker;
 use super::log::{Log, StoredRecord};
-use super::manifest::{LogStart, Manifest, ManifestFile};
+use super::manifest::{LogStart, Manifest};
+use super::manifest_file::ManifestFile;
 use super::segment::{self, FreshSegment, SegmentReserve};
 use super::{DataDirectory, Recovered, StorageError};
 use crate::executor;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::databases::DatabaseId;
 use crate::request::{RequestId, SessionId, StopReason, Work};
-use crate::{DatabaseEffect, Effect, Error, Replica};
+use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
 
 /// How a session ends, or the transaction in it.
 #[derive(Debug, Default)]

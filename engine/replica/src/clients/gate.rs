@@ -16,10 +16,10 @@ use ringlite_raft::{LogIndex, ReadId, Role};
 use ringlite_vfs::WalPosition;
 
 use super::INTERNAL_SERIAL;
-use crate::databases::{DatabaseId, SnapshotContent};
+use crate::databases::SnapshotContent;
 use crate::positions::Positions;
-use crate::request::{Reply, RequestId, SessionId, TransactionState};
-use crate::{Effect, Error, Replica};
+use crate::request::{Reply, RequestId, SessionId, TransactionState, Until};
+use crate::{DatabaseId, Effect, Error, Replica};
 
 /// What a request has written.
 #[derive(Debug, Default)]
@@ -29,19 +29,6 @@ struct Written {
     /// Whether something of it is in the log: should leadership be lost, the next leader may commit
     /// it or not. What is only in the batch is lost with leadership.
     is_in_log: bool,
-}
-
-/// What a reply waits for that no run has given.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Until {
-    /// Nothing: it does not tell what the log holds.
-    Now,
-    /// Leadership is confirmed.
-    Confirmed,
-    /// All that the log holds now is committed, and leadership is confirmed.
-    AllOfTheLog,
-    /// This entry is committed, which was made for the request.
-    Committed(LogIndex),
 }
 
 /// A reply that waits.

@@ -15,11 +15,11 @@
 
 use ringlite_vfs::Capture;
 
-use super::session::Session;
-use crate::databases::{DatabaseId, DatabaseState};
+use super::session::{LongRun, Session};
+use crate::databases::DatabaseState;
 use crate::error::BusyReason;
 use crate::request::{RequestId, SessionId, StopReason, Work};
-use crate::{Effect, Error, Replica};
+use crate::{DatabaseId, Effect, Error, Replica};
 
 /// How long a reader may keep even a full WAL from being restarted, in ticks.
 const FULL_GRACE_TICKS: u64 = 100;
@@ -33,15 +33,6 @@ fn stood_still() -> Error {
         "the transaction idled too long while it held the write lock, and was rolled back so that \
          other writers could go on; run it again",
     )
-}
-
-/// A run that left the core.
-#[derive(Debug)]
-pub(super) struct LongRun {
-    pub(super) request: RequestId,
-    pub(super) since_tick: u64,
-    /// Whether it has begun to write.
-    pub(super) writes: bool,
 }
 
 impl Replica {

@@ -7,6 +7,7 @@ mod ending;
 mod gate;
 mod long_runs;
 mod resume;
+mod select_text;
 mod serving;
 mod session;
 mod turns;
@@ -14,12 +15,11 @@ mod write_queue;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::DatabaseId;
 use crate::Replica;
-use crate::databases::DatabaseId;
 use crate::request::{RequestId, SessionId, SessionOptions};
 use ending::Farewells;
 use gate::Gate;
-pub(crate) use gate::Until;
 pub(crate) use serving::INTERNAL_SERIAL;
 use session::Session;
 use turns::Habits;

@@ -4,17 +4,15 @@ use std::collections::BTreeSet;
 
 use ringlite_vfs::PageSize;
 
-use super::Until;
+use super::select_text::SelectText;
 use super::session::Session;
-use super::turns::SelectText;
 use super::write_queue::Parked;
-use crate::databases::DatabaseId;
 use crate::databases::no_database;
 use crate::payload::DatabaseAct;
 use crate::request::{
-    MayWrite, Outcome, Ran, Reply, Request, RequestId, SessionId, SessionOptions, Work,
+    MayWrite, Outcome, Ran, Reply, Request, RequestId, SessionId, SessionOptions, Until, Work,
 };
-use crate::{Effect, Error, Replica};
+use crate::{DatabaseId, Effect, Error, Replica};
 
 /// The serial of requests that the replica makes itself; nobody waits for their reply.
 pub(crate) const INTERNAL_SERIAL: u64 = u64::MAX;

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::ending::Ending;
-use super::long_runs::LongRun;
-use super::turns::SelectText;
-use crate::databases::DatabaseId;
+use super::select_text::SelectText;
+use crate::DatabaseId;
 use crate::request::{
     RequestId, SessionOptions, Source, Standing, StatementId, TransactionState, Work,
 };
@@ -70,6 +69,15 @@ pub(super) struct Ended {
     pub(super) habit: Option<(SelectText, bool)>,
     /// Whether the run's snapshot needs a confirmation of leadership.
     pub(super) needs_confirmation: bool,
+}
+
+/// A run that left the core.
+#[derive(Debug)]
+pub(super) struct LongRun {
+    pub(super) request: RequestId,
+    pub(super) since_tick: u64,
+    /// Whether it has begun to write.
+    pub(super) writes: bool,
 }
 
 /// A session with an open database.

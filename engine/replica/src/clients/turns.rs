@@ -12,39 +12,20 @@
 
 use std::collections::BTreeMap;
 
+use super::select_text::SelectText;
 use super::session::Session;
 use super::write_queue::Parked;
-use crate::databases::DatabaseId;
 use crate::request::{MayWrite, RequestId, SessionId, Source, Work};
-use crate::{Effect, Replica};
+use crate::{DatabaseId, Effect, Replica};
 
 /// How long a transaction waits for its turn, or keeps it and idles, if it is not known to write.
 const PATIENCE_TICKS: u64 = 5;
 /// How long one keeps it that is known to write: a client may be slow.
 const WRITER_IDLE_TICKS: u64 = 100;
-/// Longer texts that agree so far count as one.
-const TEXT_BYTES_MAX: usize = 1 << 10;
 /// How many texts are remembered.
 const TEXTS_MAX: usize = 1_024;
 /// The habit of a text changes once its transactions have done the other thing about so often.
 const WEIGHT_MAX: i8 = 4;
-
-/// The text of a SELECT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SelectText(u32);
-
-impl SelectText {
-    /// None for other statements. One that hides behind a comment counts as another one too.
-    pub(super) fn of(sql: &str) -> Option<Self> {
-        let sql = sql.trim_ascii_start().as_bytes();
-        let begins = |word: &[u8]| {
-            let start = sql.get(..word.len());
-            start.is_some_and(|start| start.eq_ignore_ascii_case(word))
-        };
-        let is_select = begins(b"SELECT") || begins(b"WITH");
-        is_select.then(|| Self(crc32fast::hash(&sql[..sql.len().min(TEXT_BYTES_MAX)])))
-    }
-}
 
 /// What has become of transactions, by the text that they began with.
 #[derive(Debug, Default)]

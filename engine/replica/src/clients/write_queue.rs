@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::turns::SelectText;
-use crate::databases::DatabaseId;
+use super::select_text::SelectText;
+use crate::DatabaseId;
 use crate::request::{RequestId, SessionId, Work};
 
 /// The order in which requests have begun to wait.

@@ -8,13 +8,11 @@ use ringlite_raft::{EntryKind, LogIndex, Role};
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
-use super::DatabaseId;
 use super::file::FileState;
-use crate::clients::Until;
 pub(super) use crate::error::{DROPPED, REPLACED};
 use crate::payload::{DatabaseAct, RestoreId, encode_act};
-use crate::request::{Admin, Reply, RequestId};
-use crate::{DatabaseEffect, Effect, Error, Replica};
+use crate::request::{Admin, Reply, RequestId, Until};
+use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
 
 /// How a database ended, in words.
 

@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 
 use ringlite_raft::LogIndex;
 
-use super::DatabaseId;
 use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, Replica};
+use crate::{DatabaseEffect, DatabaseId, Replica};
 
 /// The first entry that has brought any, by the database that they are of. The same on every node
 /// at the same applied index.

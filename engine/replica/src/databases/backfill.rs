@@ -16,10 +16,9 @@ use std::collections::BTreeMap;
 
 use ringlite_raft::{LogIndex, Role};
 
-use super::DatabaseFile;
-use super::{DatabaseId, DatabaseState};
+use super::DatabaseState;
 use crate::log_window::LogWindow;
-use crate::{DatabaseEffect, Effect, Replica};
+use crate::{DatabaseEffect, DatabaseFile, DatabaseId, Effect, Replica};
 
 /// For how long writers wait for a restart of the WAL, in ticks, before it is given up.
 const DRAIN_TICKS_MAX: u64 = 2;

@@ -1,26 +1,15 @@
 //! The databases of a shard: which exist, and how far each one's commits have got.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use ringlite_raft::LogIndex;
 use ringlite_vfs::{CommitPoint, PageSize, WalPosition};
 
 use super::acts::DROPPED;
 use super::file::FileState;
+use crate::DatabaseId;
 use crate::Error;
 use crate::payload::DatabaseAct;
-
-/// A database's identity: the index of the entry that created it in its shard's log. Dropping and
-/// creating a database of one name therefore cannot meet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DatabaseId(pub LogIndex);
-
-impl fmt::Display for DatabaseId {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}", self.0)
-    }
-}
 
 /// One database as the replica sees it.
 #[derive(Debug)]

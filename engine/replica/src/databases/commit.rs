@@ -3,10 +3,10 @@
 
 use ringlite_raft::{EntryKind, LogIndex};
 
-use super::{DatabaseId, DatabaseState};
+use super::DatabaseState;
 use crate::payload::{self, DatabaseChange, Section};
 use crate::speculation::LargeStep;
-use crate::{DatabaseEffect, Effect, Replica};
+use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
 
 /// A follower with this many bytes of unapplied entries, which stay in memory, waits for its
 /// background writers on the core instead. That also slows down what it receives.

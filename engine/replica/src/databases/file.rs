@@ -3,28 +3,10 @@
 use std::collections::VecDeque;
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{CommitPoint, PageSize, Pruned};
-
-use super::DatabaseId;
+use ringlite_vfs::{CommitPoint, Pruned};
 
 /// While commits continue, pages may be pending this many times longer than in an idle database.
 const BUSY_DELAY_FACTOR: u64 = 6;
-
-/// What a restart has to know of a database and its file; the manifest tells it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DatabaseFile {
-    /// Which database.
-    pub id: DatabaseId,
-    /// Its name, which is also the name of its file. At most 65,535 bytes.
-    pub name: String,
-    /// The size of its pages.
-    pub page_size: PageSize,
-    /// The file is the state at this index, unless something above it was written already.
-    pub applied: LogIndex,
-    /// Nothing above this index was written to the file. At least `applied`; if it is above, the
-    /// file is whole only once it holds everything up to here.
-    pub target: LogIndex,
-}
 
 /// A database's file, seen from the log.
 #[derive(Debug, Default)]

@@ -12,12 +12,10 @@ use std::ops::Range;
 use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
 use ringlite_vfs::{Page, PageNumber, Refusal, Verdict};
 
-use super::DatabaseId;
 use crate::batch::PIECES_IN_PART;
 use crate::payload::{DatabaseChange, encode_ahead, encode_discard};
-use crate::request::SessionId;
 use crate::speculation::LargeStep;
-use crate::{DatabaseEffect, Effect, Replica};
+use crate::{DatabaseEffect, DatabaseId, Effect, Offer, Replica};
 
 /// The format level from which on all members keep pieces on their disks, and can discard them.
 const LARGE_LEVEL: FormatLevel = FormatLevel(3);
@@ -25,21 +23,6 @@ const LARGE_LEVEL: FormatLevel = FormatLevel(3);
 /// For so long after a commit of another transaction pieces are half as large, and go one at a
 /// time: the next commit waits for what is before it in the log.
 const GIVES_WAY_TICKS: u64 = 100;
-
-/// A large transaction that waits before its commit.
-#[derive(Clone, Copy, Debug)]
-pub struct Offer {
-    /// Whose it is.
-    pub session: SessionId,
-    /// The database that it changes.
-    pub database: DatabaseId,
-    /// Tells it from all other offers on this node.
-    pub serial: u64,
-    /// How many frames it has.
-    pub frames: usize,
-    /// The size of the database after it, in pages.
-    pub page_count: u32,
-}
 
 #[derive(Debug)]
 struct Sending {

@@ -21,21 +21,17 @@ use ringlite_vfs::{CommitPoint, PageSize};
 
 use crate::error::BusyReason;
 use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, Effect, Error, Replica, Result};
+use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica, Result};
 pub(crate) use acts::no_database;
 use ahead::Ahead;
 use backfill::Backfills;
-pub use catalogue::DatabaseId;
 pub(crate) use catalogue::{Catalogue, DatabaseState, SnapshotContent};
 pub use digests::DIGESTS_WAITING_MAX;
 use digests::WaitingDigest;
-pub use file::DatabaseFile;
 use large::Large;
-pub use large::Offer;
 pub use restores::RESTORE_CHUNK_BYTES_MAX;
 use restores::Restores;
 use snapshot::Snapshots;
-pub use snapshot::{SnapshotHead, SnapshotId, SnapshotOutcome};
 
 /// What a replica knows of its databases.
 #[derive(Debug)]

@@ -6,8 +6,8 @@
 
 use ringlite_vfs::Pruned;
 
-use super::{DatabaseId, DatabaseState};
-use crate::{Config, DatabaseEffect, Replica};
+use super::DatabaseState;
+use crate::{Config, DatabaseEffect, DatabaseId, Replica};
 
 /// A WAL is pruned until its frames, dropped or not, are this many times `wal_bytes_max`. This
 /// bounds the wal-index and the log that is replayed after a crash.

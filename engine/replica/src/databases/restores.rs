@@ -11,14 +11,12 @@ use ringlite_raft::LogIndex;
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
-use super::DatabaseId;
 use super::acts::{REPLACED, gone};
 use super::file::FileState;
-use crate::clients::Until;
 use crate::error::BusyReason;
 use crate::payload::{DatabaseAct, RestoreId};
-use crate::request::{Reply, RequestId, SessionId};
-use crate::{DatabaseEffect, Effect, Error, Replica, file_header};
+use crate::request::{Reply, RequestId, SessionId, Until};
+use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica, file_header};
 
 /// How many files may be restored at once.
 const UPLOADS_MAX: usize = 4;

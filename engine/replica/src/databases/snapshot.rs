@@ -13,59 +13,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ringlite_raft::{Configuration, EntryId, InstallError, LogIndex, NodeId, SnapshotResult, Term};
-
-use ringlite_vfs::DATABASE_FILE_SUFFIXES;
+use ringlite_raft::{InstallError, LogIndex, NodeId, SnapshotResult};
 
 use super::ahead::Ahead;
-use super::file::{DatabaseFile, FileState};
-use super::{Catalogue, DatabaseId, DatabaseState};
-use crate::{DatabaseEffect, Effect, Replica};
-
-/// Which snapshot: the term of the leader that sends it, and a number of that leader's own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SnapshotId {
-    /// The leader's term.
-    pub term: Term,
-    /// Grows with each snapshot that the leader sends.
-    pub serial: u64,
-}
-
-/// What a snapshot consists of, besides the bytes of the files.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotHead {
-    /// Which one it is.
-    pub id: SnapshotId,
-    /// What comes behind this entry is in the log.
-    pub base: EntryId,
-    /// The members as of the base.
-    pub configuration: Configuration,
-    /// The databases, by their ids. As long as their files are being copied, the targets are those
-    /// of the beginning.
-    pub databases: Vec<DatabaseFile>,
-}
-
-impl SnapshotHead {
-    /// The file at a place in the list of all files: its database, and what its name has behind
-    /// that of the database. `None` behind the last one.
-    pub fn file(&self, place: u32) -> Option<(&DatabaseFile, &'static str)> {
-        let place = place as usize;
-        let suffix = DATABASE_FILE_SUFFIXES[place % DATABASE_FILE_SUFFIXES.len()];
-        let database = self.databases.get(place / DATABASE_FILE_SUFFIXES.len())?;
-        Some((database, suffix))
-    }
-}
-
-/// What became of a snapshot that has arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SnapshotOutcome {
-    /// It is what this node consists of now.
-    Installed,
-    /// The node has all of it already.
-    NotNeeded,
-    /// The node does not follow a leader now. It may be tried again.
-    Refused,
-}
+use super::file::FileState;
+use super::{Catalogue, DatabaseState};
+use crate::files::{SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
 
 /// For how long an arrived snapshot waits until it can be installed, in ticks.
 const INSTALL_WAIT_TICKS: u64 = 1_000;

@@ -5,7 +5,6 @@
 //! needed for safety except that checksum: after any failure the leader sends whole pages.
 //! `docs/internals/deltas.md` has the design.
 
-mod bases;
 mod entry;
 mod fields;
 mod matching;
@@ -21,7 +20,7 @@ mod unapplied;
 use ringlite_raft::{Input as ToRaft, Message, NodeId};
 
 use crate::Replica;
-pub use bases::{BasePage, Bases, Reader};
+pub use crate::bases::{BasePage, Bases, Reader};
 pub use entry::{Delta, encode};
 pub use fields::DeltaError;
 pub(crate) use message::commit_of;

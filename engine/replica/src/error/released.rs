@@ -5,7 +5,7 @@ use ringlite_raft::NodeId;
 use rusqlite::ffi;
 
 use super::{BusyReason, DROPPED, Error, REPLACED, SNAPSHOT_TOO_OLD};
-use crate::config::NodeAddress;
+use crate::member::NodeAddress;
 
 const RESULT_TOO_LARGE: &str = "busy: the result is larger than may be given at once: read it in a \
                                 transaction, or less of it; retry later";

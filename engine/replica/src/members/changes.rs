@@ -11,12 +11,11 @@ use ringlite_raft::{
 };
 
 use super::following::voter_lost_by;
-use super::member::{Member, check_address};
 use super::roles::{Candidate, Presence, next_change};
-use crate::clients::Until;
 use crate::error::BusyReason;
-use crate::request::{MemberRequest, Reply, RequestId};
-use crate::{ClusterSettings, Effect, Error, Replica};
+use crate::member::{Member, check_address};
+use crate::request::{MemberRequest, Reply, RequestId, Until};
+use crate::{ClusterSettings, Effect, Error, MemberStatus, Replica};
 
 /// How many requests may be under way.
 const GOALS_MAX: usize = 64;
@@ -43,17 +42,6 @@ enum Step {
     Store(Bytes),
     /// Something has to happen first; what is the matter if it does not.
     Wait(BusyReason),
-}
-
-/// A member and its replication progress.
-#[derive(Clone, Debug)]
-pub struct MemberStatus {
-    /// The member.
-    pub member: Member,
-    /// The last log index known to be durable on the member; `None` unless this node is the leader.
-    pub matched: Option<LogIndex>,
-    /// Ticks of 10 ms since the member last responded; `None` unless this node is the leader.
-    pub silent_ticks: Option<u64>,
 }
 
 impl Replica {

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
-use super::member::Member;
-use crate::{Replica, Status};
+use crate::member::Member;
+use crate::{Guidance, Replica, Status};
 
 /// So many election timeouts lie between the first two attempts of a leader to move its leadership
 /// to the same node; then twice as many, and so on.
@@ -25,19 +25,6 @@ const ATTEMPT_AGAIN_TIMEOUTS_MAX: u64 = 160;
 /// So many pass before a new leader moves its leadership at all: what its node knows of the first
 /// shard's leader may be older than the reason for which it was elected.
 const SETTLE_TIMEOUTS: u64 = 3;
-
-/// What the first shard's group has decided, as this node knows it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guidance {
-    /// The members, as committed; without this node if it was removed.
-    pub members: Vec<Member>,
-    /// Who leads it. While nobody is known to, the members may be those of long ago.
-    pub leader: Option<NodeId>,
-    /// Whether this node is a member no more, and is to lead nothing.
-    pub is_removed: bool,
-    /// What its log may hold. Those of the other shards may hold no more.
-    pub format_level: FormatLevel,
-}
 
 /// Tells whether the guidance is another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

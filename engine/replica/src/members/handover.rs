@@ -8,9 +8,8 @@ use std::collections::VecDeque;
 
 use ringlite_raft::{NodeId, Role, TransferOutcome};
 
-use crate::clients::Until;
 use crate::error::BusyReason;
-use crate::request::{Reply, Request, RequestId, SessionId, SessionOptions};
+use crate::request::{Reply, Request, RequestId, SessionId, SessionOptions, Until};
 use crate::{Error, Replica};
 
 /// Leadership on its way to another node.

@@ -6,7 +6,6 @@ mod following;
 mod giving_way;
 mod handover;
 mod level;
-pub mod member;
 mod roles;
 mod room;
 mod settings;
@@ -17,14 +16,11 @@ use ringlite_raft::{FormatLevel, NodeId};
 
 use crate::{ClusterNews, Replica};
 use changes::Goal;
-pub use changes::MemberStatus;
 use following::Following;
-pub use following::{Guidance, GuidanceStamp, follows};
+pub use following::{GuidanceStamp, follows};
 pub use giving_way::{Caller, OwnCluster, gives_way, is_young};
 use handover::{Handover, HeldBack};
 pub use level::FormatLevels;
-pub use roles::RoleTargets;
-pub use settings::ClusterSettings;
 use settings::Settings;
 
 /// What a replica does about the members of the cluster.

@@ -15,23 +15,7 @@
 
 use ringlite_raft::{MemberRole, NodeId};
 
-/// How many members should be what.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RoleTargets {
-    /// Voters, at least 1.
-    pub voters: usize,
-    /// Standbys.
-    pub standbys: usize,
-}
-
-impl Default for RoleTargets {
-    fn default() -> Self {
-        Self {
-            voters: 3,
-            standbys: 3,
-        }
-    }
-}
+use crate::RoleTargets;
 
 /// What the leader knows of a member, itself included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

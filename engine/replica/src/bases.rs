@@ -8,7 +8,7 @@ use crate::DatabaseId;
 /// The bases for the delta of one entry.
 #[derive(Clone, Debug)]
 pub struct Bases {
-    pub(super) entry: EntryId,
+    pub(crate) entry: EntryId,
     /// Who needs them.
     pub reader: Reader,
     /// By database and page number.
@@ -58,7 +58,7 @@ impl Reader {
 }
 
 impl Bases {
-    pub(super) fn new(entry: EntryId, reader: Reader, mut pages: Vec<BasePage>) -> Self {
+    pub(crate) fn new(entry: EntryId, reader: Reader, mut pages: Vec<BasePage>) -> Self {
         pages.sort_unstable_by_key(|page| (page.database, page.number));
         Self {
             entry,
@@ -68,13 +68,13 @@ impl Bases {
         }
     }
 
-    pub(super) fn image(&self, database: DatabaseId, number: PageNumber) -> Option<&Page> {
+    pub(crate) fn image(&self, database: DatabaseId, number: PageNumber) -> Option<&Page> {
         let key = |page: &BasePage| (page.database, page.number);
         let place = self.pages.binary_search_by_key(&(database, number), key);
         self.pages[place.ok()?].image.as_ref()
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.pages.iter().all(|page| page.image.is_some())
     }
 }

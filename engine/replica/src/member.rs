@@ -4,12 +4,11 @@
 //! ours: `version u16, assigned role u16, address length u16, databases u16, incarnation u64,
 //! failure domain u64, weight u64, address`. All integers are little-endian.
 
+use core::fmt;
 use core::net::SocketAddr;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use ringlite_raft::{MemberRole, NodeId};
-
-use crate::config::NodeAddress;
 
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 32;
@@ -42,6 +41,21 @@ pub fn check_address(address: &str) -> Result<(), String> {
     Err(format!(
         "{address:?} is no address: it is HOST:PORT, of at most {ADDRESS_BYTES_MAX} bytes"
     ))
+}
+
+/// A node and where it listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeAddress {
+    /// The node.
+    pub id: NodeId,
+    /// `HOST:PORT`, exactly as the members were configured.
+    pub address: String,
+}
+
+impl fmt::Display for NodeAddress {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "node {} at {}", self.id.0, self.address)
+    }
 }
 
 /// A member of the cluster.

@@ -1,0 +1,16 @@
+//! The identity of a database within its shard.
+
+use std::fmt;
+
+use ringlite_raft::LogIndex;
+
+/// A database's identity: the index of the entry that created it in its shard's log. Dropping and
+/// creating a database of one name therefore cannot meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DatabaseId(pub LogIndex);
+
+impl fmt::Display for DatabaseId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}", self.0)
+    }
+}

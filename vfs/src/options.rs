@@ -1,0 +1,61 @@
+//! The directories and limits of a VFS.
+
+use std::path::PathBuf;
+
+use crate::extensions::Extension;
+
+/// Where a [`Vfs`](crate::Vfs) has its files.
+#[derive(Clone, Debug)]
+pub struct VfsOptions {
+    /// The directory of the database files.
+    pub directory: PathBuf,
+    /// The directory for temporary files that do not fit in memory. They have no name there.
+    pub temporary_directory: PathBuf,
+    /// How large one temporary file may grow in memory before it moves to the directory, in bytes.
+    pub temporary_memory_bytes: usize,
+    /// How many bytes of page images one write transaction may put into the WAL of one database.
+    /// Beyond it the statement fails with `SQLITE_FULL`, and [`crate::take_refusal`] says why.
+    pub transaction_bytes_max: u64,
+    /// How many of these bytes stay in memory. A transaction that writes more is *large*: all its
+    /// frames go into a file in the directory for temporary files.
+    pub transaction_memory_bytes: usize,
+    /// How large one may be that is not sent ahead, and so comes back into memory as a whole.
+    pub whole_bytes_max: u64,
+    /// How many bytes of pages that were read from database files are kept for all connections.
+    pub page_pool_bytes: usize,
+    /// Libraries that are loaded into every connection, in this order.
+    pub extensions: Vec<Extension>,
+}
+
+impl VfsOptions {
+    /// 1 MiB.
+    pub const TEMPORARY_MEMORY_BYTES_DEFAULT: usize = 1 << 20;
+    /// 1 TiB.
+    pub const TRANSACTION_BYTES_MAX_DEFAULT: u64 = 1 << 40;
+
+    /// 16 MiB.
+    pub const TRANSACTION_MEMORY_BYTES_DEFAULT: usize = 16 << 20;
+
+    /// 64 MiB.
+    pub const WHOLE_BYTES_MAX_DEFAULT: u64 = 64 << 20;
+
+    /// 16 MiB.
+    pub const PAGE_POOL_BYTES_DEFAULT: usize = 16 << 20;
+
+    /// Options with defaults for everything but the directories.
+    pub fn new(
+        directory: impl Into<PathBuf>,
+        temporary_directory: impl Into<PathBuf>,
+    ) -> VfsOptions {
+        VfsOptions {
+            directory: directory.into(),
+            temporary_directory: temporary_directory.into(),
+            temporary_memory_bytes: Self::TEMPORARY_MEMORY_BYTES_DEFAULT,
+            transaction_bytes_max: Self::TRANSACTION_BYTES_MAX_DEFAULT,
+            transaction_memory_bytes: Self::TRANSACTION_MEMORY_BYTES_DEFAULT,
+            whole_bytes_max: Self::WHOLE_BYTES_MAX_DEFAULT,
+            page_pool_bytes: Self::PAGE_POOL_BYTES_DEFAULT,
+            extensions: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Reading the pages of a database as of an earlier commit, for backups and digests.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::database::Database;
+use crate::epoch::Epoch;
+use crate::error::VfsError;
+use crate::frames::{FrameFault, NewestFrame};
+use crate::header::CommitPoint;
+use crate::page::PageNumber;
+use crate::pin::Pin;
+
+/// Pages whose images are looked up at once when a whole database is read, so that writers wait
+/// for the frame lock only briefly.
+const READ_PAGES_BATCH: usize = 256;
+
+/// Where each page of a database was as of one commit: see [`Database::past_state`].
+pub struct PastState {
+    /// Keeps backfills below, so that pages without a frame are in the file as they were.
+    pin: Pin,
+    epoch: Arc<Epoch>,
+    /// The pages that are in the WAL, by number.
+    newest: Vec<NewestFrame>,
+}
+
+impl Database {
+    /// Hands every page `1..=at.page_count()` as of the commit `at` to `each`, in order. A page
+    /// that was never written is zeros. Commits may go on meanwhile, and backfills up to `at`.
+    ///
+    /// Fails with [`VfsError::RolledBack`] if a roll-back comes in between, with
+    /// [`VfsError::UnknownCommitPoint`] if `at` was rolled back or lies before the last restart of
+    /// the WAL, and with [`VfsError::SnapshotTooOld`] if the file holds newer pages already, which
+    /// a [`Pin`] prevents.
+    pub fn read_pages_at(
+        &self,
+        at: &CommitPoint,
+        each: &mut dyn FnMut(PageNumber, &[u8]),
+    ) -> Result<(), VfsError> {
+        let past = self.past_state(at)?;
+        self.read_page_range_at(&past, 1..at.page_count() + 1, each)
+    }
+
+    /// Finds where each page was as of the commit `at`, for [`Database::read_page_range_at`]. While
+    /// it lives, backfills stay at or below `at` and the WAL is not restarted.
+    pub fn past_state(&self, at: &CommitPoint) -> Result<PastState, VfsError> {
+        let inner = &*self.inner;
+        // Pages without a frame up to `at` are then not written while they are read.
+        let pin = self.pin(at)?;
+        let at = pin.at();
+        let epoch = inner.epoch();
+        let newest = epoch.frames.newest(1, at.position.frame);
+        let mut newest = newest.map_err(|fault| inner.ended(fault))?;
+        newest.retain(|entry| entry.number.0 <= at.page_count());
+        Ok(PastState { pin, epoch, newest })
+    }
+
+    /// Hands the pages `numbers` of a past state of this database to `each`, in order; numbers
+    /// above its size are left out. For the rest it is as [`Database::read_pages_at`].
+    pub fn read_page_range_at(
+        &self,
+        past: &PastState,
+        numbers: Range<u32>,
+        each: &mut dyn FnMut(PageNumber, &[u8]),
+    ) -> Result<(), VfsError> {
+        let inner = &*self.inner;
+        let mut next_number = numbers.start.max(1);
+        let end = numbers.end.min(past.pin.at().page_count() + 1);
+        let place = |number| past.newest.partition_point(|entry| entry.number.0 < number);
+        let in_wal = &past.newest[place(next_number)..place(end.max(next_number))];
+        let mut from_file = vec![0; inner.page_size.as_usize()];
+        for batch in in_wal.chunks(READ_PAGES_BATCH) {
+            let images = past.epoch.frames.images(batch);
+            for (number, page) in inner.load(images.map_err(|fault| inner.ended(fault))?)? {
+                self.read_file_pages(next_number..number.0, &mut from_file, each)?;
+                each(number, &page);
+                next_number = number.0 + 1;
+            }
+        }
+        self.read_file_pages(next_number..end, &mut from_file, each)?;
+        match past.epoch.is_dead() {
+            true => Err(inner.ended(FrameFault::Poisoned)),
+            false => Ok(()),
+        }
+    }
+
+    fn read_file_pages(
+        &self,
+        numbers: Range<u32>,
+        buffer: &mut [u8],
+        each: &mut dyn FnMut(PageNumber, &[u8]),
+    ) -> Result<(), VfsError> {
+        for number in numbers {
+            self.inner.read_file_page(PageNumber(number), buffer)?;
+            each(PageNumber(number), buffer);
+        }
+        Ok(())
+    }
+}

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use ringlite_node::storage::StorageError;
-use ringlite_node::storage::force::Forced;
+use ringlite_node::storage::forced_recovery::ForcedRecovery;
 
 use super::tell;
 
@@ -50,7 +50,7 @@ pub(crate) enum RecoverError {
 /// # Errors
 /// If it is not possible, not needed, or not confirmed. The caller prints it.
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
-    let mut forced = Forced::plan(&args.directory)?;
+    let mut forced = ForcedRecovery::plan(&args.directory)?;
     // An earlier attempt may have been interrupted between two shards.
     forced.retain(|shard| !shard.is_needless());
     if forced.is_empty() {
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     if !args.yes && !confirms()? {
         return Err(RecoverError::NotConfirmed);
     }
-    Forced::carry_out_all(forced, |place, done| {
+    ForcedRecovery::carry_out_all(forced, |place, done| {
         tell(format_args!(
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
              files are in {}",
@@ -89,7 +89,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     Ok(())
 }
 
-fn explain(forced: &Forced) -> Vec<String> {
+fn explain(forced: &ForcedRecovery) -> Vec<String> {
     let mut lines = Vec::new();
     let (node, others) = forced.members();
     if forced.identity_lost() {

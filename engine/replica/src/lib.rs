@@ -1,24 +1,25 @@
 //! The replica: a node's decisions, without IO.
 //!
-//! It is a state machine: it takes an [`Input`], changes state, and leaves [`Effect`]s, which are
-//! to be performed in order, and before the next input. SQL is an effect too ([`Effect::Run`],
-//! answered by [`Input::Ran`]), so that the same replica runs in a node and in a simulator. Both do
-//! so through a [`Driver`], whose page has the whole contract.
+//! It is a state machine: it takes an [`Input`], changes state, and returns [`Effect`]s, which must
+//! be performed in order before the next input. SQL is an effect too ([`Effect::Run`], answered by
+//! [`Input::Ran`]), so the same replica runs in a node and in the simulator. Both use a [`Driver`],
+//! which documents the contract.
 //!
-//! | place | owns |
+//! | module | responsibility |
 //! |---|---|
-//! | [`driver`] | what a turn takes, in which order and for how long; what waits for the disk |
-//! | `clients/` | sessions, who writes when, the gate, and how sessions end |
-//! | `databases/` | which databases there are, acts on them, restores, backfill, snapshots |
+//! | [`driver`] | the order and time budget of inputs; effects that wait for the disk |
+//! | `clients/` | sessions, write locks, and the gate that releases responses |
+//! | `databases/` | the catalogue, creating and dropping, restores, checkpoints, snapshots |
 //! | [`deltas`] | entries on the wire as differences to earlier page images |
-//! | `members/` | who is a member and in which role, who leads, whose disk has room |
-//! | `speculation.rs` | what this leader has committed by itself and Raft has not |
-//! | [`request`], [`payload`] | what clients ask; what is in an entry |
+//! | `members/` | membership, roles, leadership transfer, free disk space |
+//! | `speculation.rs` | transactions that SQLite has committed on the leader, and Raft has not |
+//! | [`request`], [`payload`] | client requests; the contents of log entries |
 //!
-//! The fields of a room are private to its folder. The other rooms call what is `pub(crate)`.
+//! The fields of each folder's state are private to it. Types that several folders share are in
+//! the top-level files, which import none of the folders.
 //!
-//! Architecture invariants: nothing here does IO, reads a clock or knows of an executor, and the
-//! only file that lets a client's reply go is `gate.rs`.
+//! Invariants: nothing here does IO, reads a clock or uses an executor, and only `gate.rs` releases
+//! responses to clients.
 
 /// Whether a bug is switched on: never, except in builds that test the tests.
 #[cfg(not(feature = "mutations"))]

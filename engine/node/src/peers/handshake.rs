@@ -50,7 +50,7 @@ pub enum Purpose {
     Snapshot = 3,
     /// To ask for pages of a database.
     Pages = 4,
-    /// To report that another cluster has [recognised](super::giving_way) the sender. It is welcome
+    /// To report that another cluster has recognised the sender. It is welcome
     /// if the same holds for the receiver.
     Recognised = 5,
 }

@@ -7,10 +7,10 @@
 
 pub(crate) mod compression;
 pub(crate) mod discovery;
+pub(crate) mod duplicate_cluster;
 pub(crate) mod formation;
 mod fragment;
 pub mod frame;
-pub(crate) mod giving_way;
 pub(crate) mod handshake;
 pub mod inbox;
 pub(crate) mod joining;
@@ -29,7 +29,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use giving_way::Recognition;
+use duplicate_cluster::Recognition;
 use handshake::{Hello, Purpose, Verdict, version_at};
 use inbox::Measurements;
 use link::PeerLink;

@@ -1,6 +1,6 @@
 //! A shard and the other members: who they are, the links with them, and what they are told.
 
-mod giving_way;
+mod duplicate_cluster;
 mod settings;
 
 use std::rc::Rc;

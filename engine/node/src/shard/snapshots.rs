@@ -7,7 +7,7 @@
 
 mod arrival;
 mod departure;
-mod own_blocks;
+mod local_blocks;
 mod receiver;
 mod sender;
 #[cfg(test)]
@@ -22,7 +22,7 @@ use std::rc::Rc;
 
 pub use arrival::{Arrival, Progress};
 pub use departure::{Departure, Slice};
-pub use own_blocks::BLOCKS_AHEAD_MAX;
+pub use local_blocks::BLOCKS_AHEAD_MAX;
 use receiver::Arrivals;
 pub(super) use receiver::discard_earlier;
 use ringlite_raft::{LogIndex, NodeId};

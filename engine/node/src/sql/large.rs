@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use ringlite_replica::{DatabaseId, Input, Offer, payload::DatabaseChange};
 use ringlite_vfs::{Staged, Verdict, VfsError};
 
-use super::gathering::Gathering;
+use super::page_buffer::PageBuffer;
 use super::watch::Waiting;
 use super::{Paused, Sql};
 
@@ -20,7 +20,7 @@ pub(super) struct Large {
     offers_made: u64,
     /// The runs that wait for a verdict, and need no thread meanwhile.
     pub(super) parked: Vec<Paused>,
-    staged: BTreeMap<DatabaseId, Gathering>,
+    staged: BTreeMap<DatabaseId, PageBuffer>,
 }
 
 impl Sql {
@@ -81,7 +81,7 @@ impl Sql {
             return;
         };
         if verdict == Verdict::Sent && !mutation!(SentPagesNotKept) {
-            let staged = Gathering::of(waiting.large.staged());
+            let staged = PageBuffer::of(waiting.large.staged());
             self.large.staged.insert(database, staged);
         }
         drop(waiting.verdict.set(verdict));
@@ -92,7 +92,7 @@ impl Sql {
             return;
         };
         let staged = self.large.staged.remove(&change.database);
-        let staged = staged.unwrap_or_else(|| Gathering::of(database.stage()));
+        let staged = staged.unwrap_or_else(|| PageBuffer::of(database.stage()));
         self.large
             .staged
             .insert(change.database, staged.add(change.pages));
@@ -100,13 +100,13 @@ impl Sql {
 
     /// Whether other threads are writing pieces of a large transaction or a restore.
     pub(crate) fn are_writers_busy(&self) -> bool {
-        self.large.staged.values().any(Gathering::has_queued) || self.has_queued_pieces()
+        self.large.staged.values().any(PageBuffer::has_queued) || self.has_queued_pieces()
     }
 
     /// All that is staged for a database, which is to be applied.
     pub(super) fn take_staged(&mut self, database: DatabaseId) -> Result<Option<Staged>, VfsError> {
         let staged = self.large.staged.remove(&database);
-        staged.map(Gathering::finish).transpose()
+        staged.map(PageBuffer::finish).transpose()
     }
 
     pub(super) fn discard_staged(&mut self, database: DatabaseId) {

@@ -5,17 +5,17 @@ mod attached;
 mod auto_vacuum;
 mod batch;
 mod configuration;
-mod connecting;
+mod connection_setup;
+mod cursor;
 mod deletion;
-mod here;
-mod kept;
-mod own;
+mod internal_statements;
+mod permissions;
 mod prepared;
+mod read_validation;
 mod rebuild;
-mod repeat;
-mod rights;
-mod shared;
-mod slow;
+mod shared_writer;
+mod slow_query_log;
+mod statement_cache;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_int};
@@ -25,15 +25,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use configuration::Configuration;
-use connecting::{cannot_open, configure, connection_to, damaged};
+use connection_setup::{cannot_open, configure, connection_to, damaged};
+pub use cursor::Wanted;
+pub use cursor::ends_with_its_call;
+pub(super) use cursor::{Running, rolled_back, too_many_parameters};
 use deletion::Deletion;
-pub use here::Wanted;
-pub use here::ends_with_its_call;
-pub(super) use here::{Running, rolled_back, too_many_parameters};
-use kept::{Home, Ready, TEXT_CACHE_STATEMENTS, Texts};
 use prepared::PreparedStatements;
+use read_validation::{ReadSet, RecordedRead};
 use rebuild::Rebuilds;
-use repeat::{Read, Reads};
 use ringlite_replica::{
     DatabaseId, Error, Positions, ShardPlace,
     request::{Executed, Outcome, Reply, RowLimit, SessionOptions, Source, Standing, Work},
@@ -41,8 +40,9 @@ use ringlite_replica::{
 };
 use ringlite_vfs::Database;
 use rusqlite::{Connection, ffi};
-pub use shared::looks_like_lone_write;
-use slow::Asked;
+pub use shared_writer::looks_like_lone_write;
+use slow_query_log::Asked;
+use statement_cache::{Home, Ready, StatementCache, TEXT_CACHE_STATEMENTS};
 
 use super::access::{Access, Allowed, Needs};
 use super::authorizer::Permissions;
@@ -63,7 +63,7 @@ struct Cursor {
     columns: Arc<[Column]>,
     limit: RowLimit,
     /// What it has given, if it may have to be repeated.
-    read: Option<Read>,
+    read: Option<RecordedRead>,
 }
 
 /// Why a run stops early.
@@ -87,7 +87,7 @@ pub(super) struct SqlSession {
     /// What the run has read in databases that it has detached since.
     detached: RefCell<Positions>,
     /// What the open transaction has read.
-    reads: RefCell<Reads>,
+    reads: RefCell<ReadSet>,
     /// Whether the transaction has moved on to the newest state in this run.
     is_renewed: Cell<bool>,
     deletion: Cell<Deletion>,
@@ -96,7 +96,7 @@ pub(super) struct SqlSession {
     /// Numbers the temporary tables of rebuilds.
     keys_saved: Cell<u64>,
     prepared: PreparedStatements,
-    texts: Texts,
+    texts: StatementCache,
     /// What begins and ends a transaction that only reads.
     holds: [Option<Statement>; 2],
     counts: Arc<Counts>,
@@ -192,7 +192,7 @@ impl SqlSession {
             rebuilds: RefCell::default(),
             keys_saved: Cell::default(),
             prepared: PreparedStatements::default(),
-            texts: Texts::new(TEXT_CACHE_STATEMENTS),
+            texts: StatementCache::new(TEXT_CACHE_STATEMENTS),
             holds: [None, None],
             counts,
             is_writer: false,

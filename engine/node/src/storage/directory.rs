@@ -19,7 +19,7 @@ use super::identity::{self, Claim, Identity, KeptPledge, KnownMember};
 use super::manifest::{self, Stamp};
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory, count_shards};
-use super::{StorageError, newer};
+use super::{StorageError, version_check};
 
 /// For how long a lock is waited for. It belongs to an open file, which a program's child has, too,
 /// from its fork to its exec: also when the node that the program has run is gone.
@@ -63,7 +63,7 @@ impl DataDirectory {
             .canonicalize()
             .map_err(|source| StorageError::io("find", root, source))?;
         let lock = lock(root)?;
-        newer::refuse(root, count_shards(root))?;
+        version_check::refuse(root, count_shards(root))?;
         probe_direct_io(root)?;
         let mut identity = match Identity::load(root)? {
             Some(identity) if identity.is_half_forced => {

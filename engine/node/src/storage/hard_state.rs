@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use ringlite_raft::{EntryId, LogIndex, NodeId, RecordVersion, Term};
 
-use super::{StorageError, twin};
+use super::{StorageError, redundant_copies};
 
 /// Each copy has a block of its own, so that no write touches both.
 pub const COPY_BYTES: usize = 4096;
@@ -126,7 +126,7 @@ pub(super) fn path_in(shard: &Path) -> PathBuf {
 fn choose(file: &[u8], path: &Path) -> Result<(HardStateRecord, Option<usize>), StorageError> {
     let a = HardStateRecord::decode(file.get(..COPY_BYTES).unwrap_or_default());
     let b = HardStateRecord::decode(file.get(COPY_BYTES..).unwrap_or_default());
-    twin::choose([a, b], |record| record.sequence, path).ok_or_else(|| {
+    redundant_copies::choose([a, b], |record| record.sequence, path).ok_or_else(|| {
         StorageError::HardStateLost {
             path: path.to_owned(),
         }

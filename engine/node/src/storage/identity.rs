@@ -131,7 +131,7 @@ pub struct Identity {
     #[serde(with = "hexadecimal")]
     pub cluster: Option<u128>,
     /// The cluster that the files name, if an operator's decree (see
-    /// [`Forced`](super::force::Forced)) has made this node a cluster of its own since.
+    /// `forced_recovery.rs`) has made this node a cluster of its own since.
     #[serde(default, with = "hexadecimal", skip_serializing_if = "Option::is_none")]
     former_cluster: Option<u128>,
     /// The members of a fixed start, or those that there were when this node joined; the log tells
@@ -160,7 +160,7 @@ pub struct Identity {
     /// What the node stands by while it discovers its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pledge: Option<KeptPledge>,
-    /// An operator's decree (see [`Forced`](super::force::Forced)) is carried out in part: no node
+    /// An operator's decree (see `forced_recovery.rs`) is carried out in part: no node
     /// may start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_half_forced: bool,
@@ -168,7 +168,7 @@ pub struct Identity {
     /// join, and was not told.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub shards: u32,
-    /// The file is lost, and this is what the others tell (see [`Forced`](super::force::Forced)).
+    /// The file is lost, and this is what the others tell (see `forced_recovery.rs`).
     #[serde(skip)]
     pub(super) is_concluded: bool,
     /// Where this life of the node takes place; see [`home`].

@@ -13,7 +13,7 @@ use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
 use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_vfs::PageSize;
 
-use super::{StorageError, twin};
+use super::{StorageError, redundant_copies};
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
 pub(super) const VERSION: u32 = 2;
@@ -241,7 +241,7 @@ pub(super) fn load(shard: &Path) -> Result<(Stamp, Manifest), StorageError> {
         }
     }
     let path = shard.join("manifest");
-    let chosen = twin::choose(copies, |(stamp, _)| stamp.sequence, &path);
+    let chosen = redundant_copies::choose(copies, |(stamp, _)| stamp.sequence, &path);
     let ((stamp, manifest), stale) = chosen.ok_or(StorageError::ManifestLost { path })?;
     if let Some(copy) = stale {
         rewrite(shard, copy, &encode(&stamp, &manifest))?;

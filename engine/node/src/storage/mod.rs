@@ -18,9 +18,7 @@
 pub(crate) mod database_mark;
 mod direct_file;
 mod directory;
-// Only the command line uses `force` and `inspect`. They are compiled without it, too: what they
-// call in the other modules would otherwise need the same condition.
-pub mod force;
+pub mod forced_recovery;
 mod hard_state;
 mod identity;
 pub mod inspect;
@@ -28,14 +26,14 @@ mod level_tracker;
 mod log;
 mod manifest;
 mod manifest_file;
-mod newer;
 mod recovery;
+mod redundant_copies;
 mod segment;
 pub mod shard_directory;
 mod staging;
 #[cfg(test)]
 mod tests;
-mod twin;
+mod version_check;
 mod writer;
 
 use std::path::{Path, PathBuf};

@@ -12,8 +12,8 @@
 //! | `blocking.rs` | the same for a thread that waits |
 //! | `error.rs` | what goes wrong, in words that name the remedy |
 
+mod async_io;
 mod blocking;
-mod carried;
 mod diagnosis;
 mod error;
 mod files;
@@ -22,8 +22,8 @@ mod stream;
 mod subject;
 mod verifier;
 
+pub use async_io::Carried;
 pub(crate) use blocking::BlockingStream;
-pub use carried::Carried;
 pub use error::TlsError;
 pub use files::TlsFiles;
 pub use files::{Tls, TlsPolicy};

@@ -10,19 +10,19 @@
 //! The shard that has the database of the users tells what is committed there ([`Users::set`]),
 //! before anybody hears that it is. Whatever runs for somebody from outside asks here, each time.
 
-mod making;
 mod passwords;
-mod rights;
+mod permissions;
+mod setup;
 mod table;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
-pub use making::hash_password;
-pub use making::{CREATE_TABLES, HashError};
 pub(crate) use passwords::{PasswordError, Passwords};
-pub use rights::Rights;
+pub use permissions::Rights;
 use ringlite_replica::request::Account;
+pub use setup::hash_password;
+pub use setup::{CREATE_TABLES, HashError};
 pub use table::{ANYBODY, HAS_TABLES, USERS_DATABASE};
 pub(crate) use table::{READ_ALL, Table};
 

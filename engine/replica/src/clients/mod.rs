@@ -1,16 +1,16 @@
-//! The room of the clients: their sessions, their turn to write, and what they hear.
+//! Client sessions, write locks and responses.
 //!
-//! The other rooms ask who writes, end sessions, and answer or refuse requests. None of them looks
-//! into a session, a queue or the gate.
+//! Other modules use the methods defined here to end sessions and to answer requests. They do not
+//! access sessions, queues or the gate.
 
-mod ending;
+mod deferred_begin;
 mod gate;
 mod long_runs;
 mod resume;
 mod select_text;
 mod serving;
 mod session;
-mod turns;
+mod termination;
 mod write_queue;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,22 +18,22 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::DatabaseId;
 use crate::Replica;
 use crate::request::{RequestId, SessionId, SessionOptions};
-use ending::Farewells;
+use deferred_begin::WritePredictor;
 use gate::Gate;
 pub(crate) use serving::INTERNAL_SERIAL;
 use session::Session;
-use turns::Habits;
+use termination::CloseReasons;
 use write_queue::WriteQueues;
 
 /// What a replica knows of its clients.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     sessions: BTreeMap<SessionId, Session>,
-    farewells: Farewells,
+    close_reasons: CloseReasons,
     /// Sessions that wait for the creation of a database, by its name.
     opening: BTreeMap<String, Vec<(RequestId, SessionOptions)>>,
     queues: WriteQueues,
-    habits: Habits,
+    predictor: WritePredictor,
     gate: Gate,
     /// Sessions whose run has ended while other requests waited for it.
     freed: VecDeque<SessionId>,
@@ -47,7 +47,7 @@ impl Clients {
 
     /// Whether a session has a database open, or has still to be told why it has none any more.
     pub(crate) fn has_session(&self, session: SessionId) -> bool {
-        self.sessions.contains_key(&session) || self.farewells.has(session)
+        self.sessions.contains_key(&session) || self.close_reasons.has(session)
     }
 
     /// Whether somebody holds the write lock of a database.

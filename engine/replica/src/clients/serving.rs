@@ -23,7 +23,7 @@ const DATABASE_SHARES: usize = 4;
 impl Replica {
     pub(crate) fn asked(&mut self, id: RequestId, options: SessionOptions, request: Request) {
         let is_heard = !matches!(&request, Request::Sql(work) if !work.is_heard());
-        if is_heard && let Some(error) = self.clients.farewells.tell(id.session) {
+        if is_heard && let Some(error) = self.clients.close_reasons.tell(id.session) {
             self.refuse(id, error);
             return;
         }

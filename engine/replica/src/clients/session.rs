@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::ending::Ending;
 use super::select_text::SelectText;
+use super::termination::Termination;
 use crate::DatabaseId;
 use crate::request::{
     RequestId, SessionOptions, Source, Standing, StatementId, TransactionState, Work,
@@ -99,7 +99,7 @@ pub(super) struct Session {
     pub(super) selects: BTreeMap<StatementId, SelectText>,
     /// The requests that wait for what it runs.
     pub(super) waiting: VecDeque<(RequestId, Work)>,
-    pub(super) ending: Ending,
+    pub(super) ending: Termination,
     /// An operator wants an end of what it writes now.
     pub(super) is_to_stop: bool,
 }
@@ -118,7 +118,7 @@ impl Session {
             run: Some(Run::of(&Work::Connect { database, options })),
             selects: BTreeMap::new(),
             waiting: VecDeque::new(),
-            ending: Ending::default(),
+            ending: Termination::default(),
             is_to_stop: false,
         }
     }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use ringlite_raft::LogIndex;
 use ringlite_vfs::{CommitPoint, PageSize, WalPosition};
 
-use super::acts::DROPPED;
 use super::file::FileState;
 use crate::DatabaseId;
 use crate::Error;
+use crate::error::DROPPED;
 use crate::payload::DatabaseAct;
 
 /// One database as the replica sees it.

@@ -1,18 +1,18 @@
-//! The room of the databases: which there are, what changes them, and how their files follow.
+//! The databases of a shard: their catalogue, commits, checkpoints, restores and snapshots.
 //!
-//! The other rooms read the catalogue. Nobody else changes it.
+//! Other modules only read the catalogue.
 
-mod acts;
-mod ahead;
-mod backfill;
 mod catalogue;
+mod checkpoint;
 mod commit;
 mod digests;
 mod file;
 mod large;
+mod lifecycle;
 mod prune;
 mod restores;
 mod snapshot;
+mod staged_pages;
 
 use std::collections::BTreeSet;
 
@@ -22,16 +22,16 @@ use ringlite_vfs::{CommitPoint, PageSize};
 use crate::error::BusyReason;
 use crate::payload::DatabaseChange;
 use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica, Result};
-pub(crate) use acts::no_database;
-use ahead::Ahead;
-use backfill::Backfills;
 pub(crate) use catalogue::{Catalogue, DatabaseState, SnapshotContent};
+use checkpoint::Checkpoints;
 pub use digests::DIGESTS_WAITING_MAX;
 use digests::WaitingDigest;
 use large::Large;
+pub(crate) use lifecycle::no_database;
 pub use restores::RESTORE_CHUNK_BYTES_MAX;
 use restores::Restores;
 use snapshot::Snapshots;
+use staged_pages::StagedPages;
 
 /// What a replica knows of its databases.
 #[derive(Debug)]
@@ -41,11 +41,11 @@ pub(crate) struct Databases {
     parts: Vec<DatabaseChange>,
     /// The first entry of that transaction.
     parts_first: Option<LogIndex>,
-    ahead: Ahead,
+    ahead: StagedPages,
     pub(crate) large: Large,
     /// Applying waits while the runtime writes earlier pieces of a transaction or a restore.
     are_writers_busy: bool,
-    backfills: Backfills,
+    checkpoints: Checkpoints,
     restores: Restores,
     snapshots: Snapshots,
     digests: Vec<WaitingDigest>,
@@ -60,10 +60,10 @@ impl Databases {
             catalogue: Catalogue::default(),
             parts: Vec::new(),
             parts_first: None,
-            ahead: Ahead::default(),
+            ahead: StagedPages::default(),
             large: Large::default(),
             are_writers_busy: false,
-            backfills: Backfills::new(base),
+            checkpoints: Checkpoints::new(base),
             restores: Restores::default(),
             snapshots: Snapshots::default(),
             digests: Vec::new(),

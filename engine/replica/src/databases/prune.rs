@@ -69,7 +69,7 @@ impl Replica {
         let new_bytes = state.bytes_of(state.file.frames_since_prune(self.fileable()));
         new_bytes > self.config.backfill_bytes / PRUNES_PER_CHECKPOINT
             && state.is_prunable(&self.config)
-            && !self.databases.backfills.is_serving(id)
+            && !self.databases.checkpoints.is_serving(id)
             && !self.databases.snapshots.is_installing()
     }
 

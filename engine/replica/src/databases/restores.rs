@@ -11,9 +11,10 @@ use ringlite_raft::LogIndex;
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
-use super::acts::{REPLACED, gone};
 use super::file::FileState;
+use super::lifecycle::gone;
 use crate::error::BusyReason;
+use crate::error::REPLACED;
 use crate::payload::{DatabaseAct, RestoreId};
 use crate::request::{Reply, RequestId, SessionId, Until};
 use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica, file_header};

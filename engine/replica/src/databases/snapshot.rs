@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringlite_raft::{InstallError, LogIndex, NodeId, SnapshotResult};
 
-use super::ahead::Ahead;
 use super::file::FileState;
+use super::staged_pages::StagedPages;
 use super::{Catalogue, DatabaseState};
-use crate::files::{SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
 
 /// For how long an arrived snapshot waits until it can be installed, in ticks.
@@ -247,7 +247,7 @@ impl Replica {
             return;
         };
         let is_late = self.now >= *deadline;
-        if !self.databases.backfills.is_idle() {
+        if !self.databases.checkpoints.is_idle() {
             return;
         }
         let outcome = match self.raft.begin_install(head.base) {
@@ -279,10 +279,10 @@ impl Replica {
         self.applied = base;
         self.databases.parts.clear();
         self.databases.parts_first = None;
-        self.databases.ahead = Ahead::default();
+        self.databases.ahead = StagedPages::default();
         self.databases.catalogue = Catalogue::default();
         self.clients.databases_replaced();
-        self.databases.backfills.installed(base);
+        self.databases.checkpoints.installed(base);
         self.log_window.replaced(base);
         self.open_databases(&head.databases);
         self.effects.push_back(Effect::SnapshotEnded {

@@ -10,8 +10,8 @@ use ringlite_raft::{
     ChangeError, FormatLevel, LogIndex, MemberRole, Membership, MembershipChange, NodeId,
 };
 
-use super::following::voter_lost_by;
 use super::roles::{Candidate, Presence, next_change};
+use super::secondary_shards::voter_lost_by;
 use crate::error::BusyReason;
 use crate::member::{Member, check_address};
 use crate::request::{MemberRequest, Reply, RequestId, Until};

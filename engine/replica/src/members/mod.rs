@@ -1,13 +1,13 @@
-//! The room of the members: who they are, who leads, and what their disks take.
+//! Cluster membership, roles and leadership.
 
 mod changes;
 pub mod discovery;
-mod following;
-mod giving_way;
-mod handover;
+mod disk_space;
+mod duplicate_cluster;
+mod leadership_transfer;
 mod level;
 mod roles;
-mod room;
+mod secondary_shards;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,11 +16,11 @@ use ringlite_raft::{FormatLevel, NodeId};
 
 use crate::{ClusterNews, Replica};
 use changes::Goal;
-use following::Following;
-pub use following::{GuidanceStamp, follows};
-pub use giving_way::{Caller, OwnCluster, gives_way, is_young};
-use handover::{Handover, HeldBack};
+pub use duplicate_cluster::{Caller, OwnCluster, gives_way, is_young};
+use leadership_transfer::{Handover, HeldBack};
 pub use level::FormatLevels;
+use secondary_shards::Following;
+pub use secondary_shards::{GuidanceStamp, follows};
 use settings::Settings;
 
 /// What a replica does about the members of the cluster.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ringlite_raft::LogIndex;
 use ringlite_replica::SnapshotHead;
 
-use super::own_blocks::OwnBlocks;
+use super::local_blocks::LocalBlocks;
 use crate::peers::frame::{self, Frame, delta};
 use crate::storage::{Position, StagedFile, Staging, StagingArea, StorageError};
 
@@ -18,7 +18,7 @@ pub struct Arrival {
     staging: Staging,
     received_bytes: u64,
     /// `None` if the leader sends plain chunks only.
-    own: Option<OwnBlocks>,
+    own: Option<LocalBlocks>,
 }
 
 /// What a frame has led to.
@@ -56,7 +56,7 @@ impl Arrival {
             head,
             staging,
             received_bytes: 0,
-            own: blocks_ahead.map(|blocks| OwnBlocks::new(area.databases(), blocks)),
+            own: blocks_ahead.map(|blocks| LocalBlocks::new(area.databases(), blocks)),
         };
         let frames = arrival.with_hashes(Some(response));
         Ok((arrival, frames))

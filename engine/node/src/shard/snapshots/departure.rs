@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ringlite_replica::SnapshotHead;
 
 use super::arrival::nonsense;
-use super::own_blocks::BLOCKS_AHEAD_MAX;
+use super::local_blocks::BLOCKS_AHEAD_MAX;
 use super::window::Window;
 use crate::peers::compression::Compressor;
 use crate::peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};

@@ -9,7 +9,7 @@ use ringlite_raft::FormatLevel;
 use ringlite_replica::{SnapshotHead, SnapshotOutcome};
 
 use super::arrival::{Arrival, Progress, nonsense};
-use super::own_blocks::BLOCKS_AHEAD_MAX;
+use super::local_blocks::BLOCKS_AHEAD_MAX;
 use crate::executor;
 use crate::peers::frame::Frame;
 use crate::shard::Shard;

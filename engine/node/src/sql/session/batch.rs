@@ -13,8 +13,8 @@ use rusqlite::ffi;
 
 use super::super::authorizer;
 use super::super::statement::{Statement, Step};
-use super::kept::Ready;
-use super::slow::Asked;
+use super::slow_query_log::Asked;
+use super::statement_cache::Ready;
 use super::{PAUSE_BYTES, SqlSession, Stop};
 use crate::printable::shorten;
 

@@ -27,7 +27,7 @@ use super::super::statement::{Control, Statement, Step};
 use super::super::subject::{Subject, TableName};
 use super::super::verb::Verb;
 use super::SqlSession;
-use super::own::run_to_end;
+use super::internal_statements::run_to_end;
 use crate::users::Rights;
 
 const FOREIGN_KEYS: DbConfig = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;

@@ -11,7 +11,7 @@ use ringlite_vfs::PageSize;
 
 use super::*;
 use crate::local_cluster::free_addresses;
-use crate::storage::force::Forced;
+use crate::storage::forced_recovery::ForcedRecovery;
 use crate::storage::{Identity, StorageError};
 
 /// A log of one entry for each act, in segments of 16 records, and a manifest that names one
@@ -82,19 +82,19 @@ fn create(name: &str) -> DatabaseAct {
 fn a_decree_that_was_interrupted_is_carried_out_before_a_node_starts() {
     let data = directory_of(vec![create("kept")], (1, 1));
     let open = || DataDirectory::open(data.path(), &ALONE, SEGMENT_BYTES);
-    let shards = Forced::plan(data.path()).unwrap();
-    assert!(shards.iter().all(Forced::is_needless));
+    let shards = ForcedRecovery::plan(data.path()).unwrap();
+    assert!(shards.iter().all(ForcedRecovery::is_needless));
     // The log cannot be continued.
     let log = data.path().join("shard-0/log");
     std::fs::rename(&log, data.path().join("away")).unwrap();
-    Forced::carry_out_all(shards, |_, _| ()).unwrap_err();
+    ForcedRecovery::carry_out_all(shards, |_, _| ()).unwrap_err();
     std::fs::remove_dir_all(&log).ok();
     std::fs::rename(data.path().join("away"), &log).unwrap();
     assert!(matches!(open(), Err(StorageError::HalfForced { .. })));
 
-    let shards = Forced::plan(data.path()).unwrap();
-    assert!(!shards.iter().any(Forced::is_needless));
-    Forced::carry_out_all(shards, |_, _| ()).unwrap();
+    let shards = ForcedRecovery::plan(data.path()).unwrap();
+    assert!(!shards.iter().any(ForcedRecovery::is_needless));
+    ForcedRecovery::carry_out_all(shards, |_, _| ()).unwrap();
     open().unwrap().recover(true).unwrap();
     assert_eq!(databases_of(data.path()), BTreeSet::from([1]));
 }
@@ -113,7 +113,7 @@ fn a_decree_keeps_the_format_level() {
         std::thread::sleep(Duration::from_millis(1));
     }
     node.stop().unwrap();
-    Forced::carry_out_all(Forced::plan(data.path()).unwrap(), |_, _| ()).unwrap();
+    ForcedRecovery::carry_out_all(ForcedRecovery::plan(data.path()).unwrap(), |_, _| ()).unwrap();
     let directory = DataDirectory::open(data.path(), &ALONE, SEGMENT_BYTES).unwrap();
     let members = directory.recover(true).unwrap().configuration().unwrap();
     assert_eq!(members.format_level(), FormatLevel::NEWEST);
@@ -124,7 +124,8 @@ fn a_decree_keeps_the_format_level() {
 fn a_decree_changes_nothing_before_all_is_copied() {
     let data = directory_of(vec![create("kept")], (1, 1));
     let open = || DataDirectory::open(data.path(), &ALONE, SEGMENT_BYTES);
-    let carry_out = || Forced::carry_out_all(Forced::plan(data.path()).unwrap(), |_, _| ());
+    let carry_out =
+        || ForcedRecovery::carry_out_all(ForcedRecovery::plan(data.path()).unwrap(), |_, _| ());
     let kept = data.path().join("before-recover-1");
     std::os::unix::fs::symlink("nowhere", &kept).unwrap();
     carry_out().unwrap_err();
@@ -155,9 +156,9 @@ fn an_identity_that_is_lost_is_made_anew_by_decree_only() {
         };
         let open = || DataDirectory::open(data.path(), &owner, SEGMENT_BYTES);
         assert!(matches!(open(), Err(StorageError::IdentityLost { .. })));
-        let shards = Forced::plan(data.path()).unwrap();
-        assert!(!shards.iter().any(Forced::is_needless));
-        Forced::carry_out_all(shards, |_, _| ()).unwrap();
+        let shards = ForcedRecovery::plan(data.path()).unwrap();
+        assert!(!shards.iter().any(ForcedRecovery::is_needless));
+        ForcedRecovery::carry_out_all(shards, |_, _| ()).unwrap();
         let kept = std::fs::read(data.path().join("before-recover-1/identity"));
         assert_eq!(kept.ok(), (!is_missing).then(|| vec![0xff; 100]));
         let directory = open().unwrap();
@@ -178,7 +179,7 @@ fn the_manifest_of_another_node_is_refused() {
     for copy in ["shard-0/manifest.a", "shard-0/manifest.b"] {
         std::fs::copy(other.path().join(copy), data.path().join(copy)).unwrap();
     }
-    let planned = Forced::plan(data.path());
+    let planned = ForcedRecovery::plan(data.path());
     assert!(matches!(planned, Err(StorageError::OtherNode { .. })));
 }
 
@@ -191,10 +192,10 @@ fn what_was_done_is_told_though_another_shard_fails() {
         .start()
         .unwrap();
     node.stop().unwrap();
-    let shards = Forced::plan(data.path()).unwrap();
+    let shards = ForcedRecovery::plan(data.path()).unwrap();
     std::fs::remove_dir_all(data.path().join("shard-1")).unwrap();
     let mut kept = Vec::new();
-    let done = Forced::carry_out_all(shards, |place, done| {
+    let done = ForcedRecovery::carry_out_all(shards, |place, done| {
         kept.push((place.number, done.kept.clone()));
     });
     done.unwrap_err();
@@ -224,7 +225,8 @@ fn a_database_whose_drop_is_lost_with_the_log_does_not_come_back() {
             .unwrap()
             .recover(true);
         assert!(matches!(refused, Err(StorageError::LogCorrupt { .. })));
-        Forced::carry_out_all(Forced::plan(data.path()).unwrap(), |_, _| ()).unwrap();
+        ForcedRecovery::carry_out_all(ForcedRecovery::plan(data.path()).unwrap(), |_, _| ())
+            .unwrap();
         let wanted: BTreeSet<u64> = wanted.into_iter().collect();
         assert_eq!(databases_of(data.path()), wanted, "applied up to {applied}");
         // A data entry would end a transaction of several ones whose end is lost.
@@ -252,6 +254,6 @@ fn the_last_database_does_not_come_back_when_its_drop_is_lost() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[4096 + 150] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    Forced::carry_out_all(Forced::plan(data.path()).unwrap(), |_, _| ()).unwrap();
+    ForcedRecovery::carry_out_all(ForcedRecovery::plan(data.path()).unwrap(), |_, _| ()).unwrap();
     assert_eq!(databases_of(data.path()), BTreeSet::new());
 }

@@ -1,9 +1,9 @@
-//! The operator's last resort: a node goes on alone, with what its directory holds.
+//! Forced recovery (`ringlite recover`): makes a node the only member of its cluster, with the data
+//! that it has.
 //!
-//! What a vote or a leader would have to confirm is decided by decree. The log ends where it can be
-//! read. A fresh segment of a new epoch follows, so that whatever lies behind a fault is void; it
-//! begins with a configuration whose only member is the node. Everything that is changed, or void
-//! afterwards, is copied first.
+//! The log is truncated after its last readable record. A segment of a new epoch follows, which
+//! invalidates anything after a corrupt record. It begins with a configuration whose only member is
+//! this node. Every file that is changed or invalidated is copied first.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -28,8 +28,8 @@ use super::shard_directory::{self, ShardDirectory};
 use super::{StorageError, database_mark, directory, segment};
 
 /// A shard of a directory that is going to be a cluster of its own. Nothing is changed before
-/// [`Forced::carry_out_all`]; no node can use the directory meanwhile.
-pub struct Forced {
+/// [`ForcedRecovery::carry_out_all`]; no node can use the directory meanwhile.
+pub struct ForcedRecovery {
     directory: ShardDirectory,
     identity: Identity,
     recovered: Recovered,
@@ -56,7 +56,7 @@ pub struct Outcome {
     pub last: LogIndex,
 }
 
-impl Forced {
+impl ForcedRecovery {
     /// Looks at the shards of the directory.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ impl Forced {
     /// nothing can be concluded from it.
     pub fn plan(root: &Path) -> Result<Vec<Self>, StorageError> {
         let lock = Arc::new(directory::lock_existing(root)?);
-        super::newer::refuse(root, shard_directory::count_shards(root))?;
+        super::version_check::refuse(root, shard_directory::count_shards(root))?;
         let identity = match Identity::load(root) {
             Err(StorageError::IdentityLost { .. }) if shard_directory::has_hard_state(root) => {
                 Some(Self::conclude_identity(root, &lock)?)

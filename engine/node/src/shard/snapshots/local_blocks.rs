@@ -24,7 +24,7 @@ const FILES_AHEAD_MAX: u32 = 128;
 
 /// The blocks whose hashes were sent, and that the transfer has not passed yet.
 #[derive(Debug)]
-pub(super) struct OwnBlocks {
+pub(super) struct LocalBlocks {
     directory: PathBuf,
     blocks: BTreeMap<Position, Bytes>,
     blocks_max: usize,
@@ -32,7 +32,7 @@ pub(super) struct OwnBlocks {
     next: Position,
 }
 
-impl OwnBlocks {
+impl LocalBlocks {
     /// `directory` is that of the member's databases.
     pub(super) fn new(directory: PathBuf, blocks_max: usize) -> Self {
         assert!((1..=BLOCKS_AHEAD_MAX).contains(&blocks_max));

@@ -1,13 +1,12 @@
-//! How the groups of a node's other shards follow the first one's: the same members with the same
-//! roles, and a leader where its leader wants it.
+//! Keeps the membership and the leaders of the other shards in line with the first shard.
 //!
-//! The first shard's group alone decides who the members are. What it has committed reaches the
-//! other shards of each node within the process. Of each group the leader takes the next step, one
-//! change at a time, by the rules of its own log: a voter is made of who has caught up with *this*
-//! log. A leader whose node is behind with the first shard's log may undo a step of another one;
-//! that is put right as soon as it knows more, and no step can lose anything that is committed.
+//! Only the first shard's group decides on membership. Its committed configuration reaches the
+//! other shards within each process. The leader of each group then makes one change at a time, by
+//! the rules of its own log: a member becomes a voter when it has caught up with *that* log. A
+//! leader with an outdated view of the first shard may undo another leader's step. That is
+//! corrected when it catches up, and no step can lose committed data.
 //!
-//! The first shard waits for the others before it removes a member or makes it a spare, see
+//! The first shard waits for the others before it removes a member or makes it a spare; see
 //! `after_other_shards`.
 
 use std::collections::BTreeSet;

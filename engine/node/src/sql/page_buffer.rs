@@ -1,5 +1,5 @@
-//! The pages of one transaction while they arrive. What is too much for memory a thread of its own
-//! writes into a file, so that the shard's core does not wait for the disk.
+//! Buffers the pages of an incoming transaction. Those that exceed the memory limit are written to
+//! a file by a dedicated thread, so that the event loop does not wait for the disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +15,7 @@ const PIECES_QUEUED_MAX: usize = 64;
 type Pages = Vec<(PageNumber, Page)>;
 
 /// Pages that have come ahead of their commit.
-pub(super) enum Gathering {
+pub(super) enum PageBuffer {
     /// An error is told only at the end: until then the transaction may yet be given up.
     Here(Result<Staged, VfsError>),
     Away {
@@ -25,7 +25,7 @@ pub(super) enum Gathering {
     },
 }
 
-impl Gathering {
+impl PageBuffer {
     pub(super) fn of(staged: Staged) -> Self {
         Self::Here(Ok(staged))
     }

@@ -11,7 +11,7 @@
 //!
 //! If other nodes have lost their directories too, they may join the new cluster before the first
 //! call. Such a cluster gives way on stronger evidence, which the nodes collect among each other
-//! (`peers/giving_way.rs` in the engine).
+//! (`peers/duplicate_cluster.rs` in the engine).
 
 /// How long after the beginning of its cluster a node gives way, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;

@@ -27,7 +27,7 @@ const RETRY_TICKS: u64 = 10;
 
 /// Where backfill stands.
 #[derive(Debug, Default)]
-pub(super) struct Backfills {
+pub(super) struct Checkpoints {
     stage: Stage,
     /// The log begins after this index, by the last manifest.
     base: LogIndex,
@@ -63,7 +63,7 @@ enum Stage {
     Recording,
 }
 
-impl Backfills {
+impl Checkpoints {
     pub(super) fn new(base: LogIndex) -> Self {
         Self {
             base,
@@ -107,13 +107,13 @@ impl Replica {
     /// Whether no session may begin to write in `database` for a moment.
     pub(crate) fn is_parked(&self, database: DatabaseId) -> bool {
         let state = self.databases.catalogue.get(database);
-        self.databases.backfills.parked() == Some(database)
+        self.databases.checkpoints.parked() == Some(database)
             || state.is_some_and(|it| self.outgrows_disk(database, it))
     }
 
     /// Whether the WAL of some database is parked: nothing may be added to it.
     pub fn is_any_parked(&self) -> bool {
-        self.databases.backfills.parked().is_some()
+        self.databases.checkpoints.parked().is_some()
     }
 
     /// Whether a WAL is as long as it may get, and the disk is still busy with a file: until that
@@ -125,54 +125,54 @@ impl Replica {
     /// for the disk would not help.
     fn outgrows_disk(&self, database: DatabaseId, state: &DatabaseState) -> bool {
         let is_full = state.excess_bytes() >= self.config.wal_bytes_hard && !state.file.is_held;
-        let is_idle = matches!(self.databases.backfills.stage, Stage::Idle);
+        let is_idle = matches!(self.databases.checkpoints.stage, Stage::Idle);
         is_full && (!is_idle || self.is_filing_large(database))
     }
 
     /// Whether a large transaction is being written into the file of a database.
     pub fn is_filing_large(&self, database: DatabaseId) -> bool {
-        self.databases.backfills.aside.contains_key(&database)
+        self.databases.checkpoints.aside.contains_key(&database)
     }
 
     /// Takes nothing new any more, so that the files can catch up.
     pub(crate) fn flush(&mut self) {
-        self.databases.backfills.flushes = true;
+        self.databases.checkpoints.flushes = true;
         self.raft.step(ringlite_raft::Input::Retire);
         self.drive_backfill();
     }
 
     /// Whether the node is about to stop.
     pub(crate) fn is_flushing(&self) -> bool {
-        self.databases.backfills.flushes
+        self.databases.checkpoints.flushes
     }
 
     /// Whether the database files hold everything that has been applied here, after
     /// [`crate::Input::Flush`].
     pub fn is_flushed(&self) -> bool {
         let mut states = self.databases.catalogue.iter().map(|(_, state)| state);
-        self.databases.backfills.flushes
-            && self.databases.backfills.is_idle()
+        self.databases.checkpoints.flushes
+            && self.databases.checkpoints.is_idle()
             && self.speculation.batch().is_empty()
             && states.all(|state| state.file.is_clean() && !state.has_in_flight())
     }
 
     /// Begins the next step, if it is time for one.
     pub(crate) fn drive_backfill(&mut self) {
-        match self.databases.backfills.stage {
+        match self.databases.checkpoints.stage {
             // The files are about to be others.
             Stage::Idle if self.databases.snapshots.is_installing() => {}
             Stage::Draining { .. } if self.databases.snapshots.is_installing() => self.end_stage(),
-            Stage::Idle if self.databases.backfills.is_unrecorded => self.record(),
+            Stage::Idle if self.databases.checkpoints.is_unrecorded => self.record(),
             Stage::Idle => {
                 let next = self.next_wish();
-                self.databases.backfills.last = next
+                self.databases.checkpoints.last = next
                     .as_ref()
                     .map(|(id, _)| *id)
-                    .or(self.databases.backfills.last);
+                    .or(self.databases.checkpoints.last);
                 match next {
                     Some((database, Wish::Backfill)) => self.announce(database, false),
                     Some((database, Wish::Restart)) => {
-                        self.databases.backfills.stage = Stage::Draining {
+                        self.databases.checkpoints.stage = Stage::Draining {
                             database,
                             deadline: self.now + self.drain_ticks(database),
                         };
@@ -212,7 +212,7 @@ impl Replica {
     fn next_wish(&self) -> Option<(DatabaseId, Wish)> {
         let bound = self.fileable();
         let wish = |(id, state)| Some((id, self.wants(state, bound)?));
-        let last = self.databases.backfills.last;
+        let last = self.databases.checkpoints.last;
         let all = self.databases.catalogue.iter();
         let free = all.filter(|(id, _)| !self.is_filing_large(*id));
         let mut wishes: Vec<_> = free.filter_map(wish).collect();
@@ -255,7 +255,7 @@ impl Replica {
         }
         let is_old = file.is_overdue(self.now, self.config.backfill_ticks_max);
         let has_any = waiting > 0 || file.unsynced.is_some();
-        (has_any && (is_old || self.databases.backfills.flushes)).then_some(Wish::Backfill)
+        (has_any && (is_old || self.databases.checkpoints.flushes)).then_some(Wish::Backfill)
     }
 
     /// Whether everything that was written into the WAL can go into the file.
@@ -285,7 +285,7 @@ impl Replica {
             return;
         };
         let target = state.file.ends_up_to(bound).last().map(|(index, _)| *index);
-        self.databases.backfills.stage = Stage::Announcing { database, restarts };
+        self.databases.checkpoints.stage = Stage::Announcing { database, restarts };
         match target {
             Some(target) if target > state.file.target && !mutation!(NoTarget) => {
                 state.file.target = target;
@@ -298,10 +298,10 @@ impl Replica {
 
     /// The manifest is on stable storage.
     pub(crate) fn manifest_saved(&mut self) {
-        match self.databases.backfills.stage {
+        match self.databases.checkpoints.stage {
             Stage::Announcing { database, restarts } => self.write(database, restarts),
             Stage::Recording => {
-                let base = self.databases.backfills.base;
+                let base = self.databases.checkpoints.base;
                 if base > self.raft.status().base {
                     self.raft.step(ringlite_raft::Input::Cut { up_to: base });
                     self.effects.push_back(Effect::CutLog { up_to: base });
@@ -330,10 +330,10 @@ impl Replica {
         let is_large = state.file.lacks_large().is_some();
         let restarts = restarts && is_all && !is_large && self.is_drained(database);
         let ends: Vec<_> = state.file.ends_up_to(bound).copied().collect();
-        let is_parked = self.databases.backfills.parked().is_some();
+        let is_parked = self.databases.checkpoints.parked().is_some();
         let newest = ends.last().map(|(index, _)| *index);
         let waiting_bytes = state.bytes_of(state.file.waiting_frames(bound));
-        self.databases.backfills.stage = Stage::Writing {
+        self.databases.checkpoints.stage = Stage::Writing {
             newest,
             restarts: restarts.then_some(database),
         };
@@ -350,8 +350,8 @@ impl Replica {
             },
         );
         if is_large {
-            self.databases.backfills.aside.insert(database, newest);
-            self.databases.backfills.stage = Stage::Idle;
+            self.databases.checkpoints.aside.insert(database, newest);
+            self.databases.checkpoints.stage = Stage::Idle;
         }
         if is_parked && !restarts {
             self.unpark();
@@ -366,8 +366,8 @@ impl Replica {
         end: Option<LogIndex>,
         is_hindered: bool,
     ) {
-        let aside = self.databases.backfills.aside.remove(&database);
-        let (newest, restarts) = match (aside, &self.databases.backfills.stage) {
+        let aside = self.databases.checkpoints.aside.remove(&database);
+        let (newest, restarts) = match (aside, &self.databases.checkpoints.stage) {
             (Some(newest), _) => (newest, None),
             (None, Stage::Writing { newest, restarts }) => (*newest, *restarts),
             (None, stage) => unreachable!("no backfill was asked for in {stage:?}"),
@@ -391,7 +391,7 @@ impl Replica {
         match restarts {
             Some(_) => self.write(database, end == newest),
             None if aside.is_some() => {
-                self.databases.backfills.is_unrecorded = true;
+                self.databases.checkpoints.is_unrecorded = true;
                 self.drive_backfill();
             }
             None => self.record(),
@@ -421,7 +421,7 @@ impl Replica {
                 state.file.wal_restarted();
             }
         }
-        self.databases.backfills.stage = Stage::Writing {
+        self.databases.checkpoints.stage = Stage::Writing {
             newest: None,
             restarts: None,
         };
@@ -434,8 +434,8 @@ impl Replica {
     }
 
     fn record(&mut self) {
-        self.databases.backfills.is_unrecorded = false;
-        self.databases.backfills.stage = Stage::Recording;
+        self.databases.checkpoints.is_unrecorded = false;
+        self.databases.checkpoints.stage = Stage::Recording;
         self.save_manifest();
     }
 
@@ -450,8 +450,8 @@ impl Replica {
     }
 
     fn end_stage(&mut self) {
-        let was_parked = self.databases.backfills.parked().is_some();
-        self.databases.backfills.stage = Stage::Idle;
+        let was_parked = self.databases.checkpoints.parked().is_some();
+        self.databases.checkpoints.stage = Stage::Idle;
         if was_parked {
             self.unpark();
         }
@@ -460,7 +460,9 @@ impl Replica {
     /// Whether much of the log is needed by nobody. A backfill cuts it too, but when a large file
     /// has been restored, say, there may be none for long, and a restart would read all of it.
     fn is_log_too_long(&mut self) -> bool {
-        let behind = self.log_window.bytes_behind(self.databases.backfills.base);
+        let behind = self
+            .log_window
+            .bytes_behind(self.databases.checkpoints.base);
         let backfill_bytes = self.config.backfill_bytes;
         let is_worth_it = |base, window: &LogWindow| {
             behind.saturating_sub(window.bytes_behind(base)) >= backfill_bytes
@@ -484,8 +486,8 @@ impl Replica {
     fn save_manifest(&mut self) {
         let (base, databases) = self.files();
         let base = base.min(self.needed_by_others());
-        self.databases.backfills.base = self.databases.backfills.base.max(base);
-        let base = self.databases.backfills.base;
+        self.databases.checkpoints.base = self.databases.checkpoints.base.max(base);
+        let base = self.databases.checkpoints.base;
         if mutation!(CutBeforeTheManifest) && base > self.raft.status().base {
             self.raft.step(ringlite_raft::Input::Cut { up_to: base });
             self.effects.push_back(Effect::CutLog { up_to: base });

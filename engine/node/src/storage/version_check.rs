@@ -1,5 +1,5 @@
-//! Data directories that a newer version has written. They are refused before anything is changed
-//! in them: neither a start nor `ringlite recover` may take them for damaged, and mend them.
+//! Rejects data directories that a newer version has written. The check runs before any change, so
+//! that neither a start nor `ringlite recover` treats them as corrupt and repairs them.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Statements that the node itself runs on the connection of a session.
+//! Statements that the node itself runs on a session's connection.
 
 use ringlite_replica::{Error, rows::Value};
 

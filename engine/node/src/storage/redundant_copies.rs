@@ -1,9 +1,9 @@
-//! One record in two copies, written one after the other: at any moment one of them is whole.
+//! Records that are stored in two copies, so that one is always intact.
 //!
-//! One copy is durable before the other is touched, and nothing that depends on the record happens
-//! before both are. At start the valid copy with the higher sequence holds, and the other one is
-//! rewritten. (Alternating copies would forget the newer record when it rots. Only the
-//! hard state's durable mark, on which no message depends, is saved that way.)
+//! The first copy is durable before the second is written, and nothing depends on the record until
+//! both are. At startup the valid copy with the higher sequence number wins, and the other is
+//! rewritten. Alternating between the copies would lose the newer record if it became corrupt. Only
+//! the hard state's durable mark, on which no message depends, is saved that way.
 
 use std::path::Path;
 

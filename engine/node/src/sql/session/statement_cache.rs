@@ -1,5 +1,5 @@
-//! The compiled statements that a session keeps: those that its client has prepared, and those of
-//! texts that come again.
+//! A session's compiled statements: those that its client has prepared, and a cache of recently
+//! used SQL texts.
 
 use std::collections::VecDeque;
 
@@ -33,14 +33,14 @@ struct Compiled {
 }
 
 /// Compiled statements by their texts, the most recently used first.
-pub(super) struct Texts {
+pub(super) struct StatementCache {
     kept: VecDeque<(Box<str>, Compiled)>,
     statements_max: usize,
     /// What they take together.
     bytes: usize,
 }
 
-impl Texts {
+impl StatementCache {
     /// None yet, and later up to `statements_max`.
     pub(super) fn new(statements_max: usize) -> Self {
         Self {
@@ -186,7 +186,7 @@ impl SqlSession {
         if statement.may_change_schema() && self.joint.has_attached() {
             // A name may mean a table of another database now, and what was compiled does not look
             // for that.
-            self.texts = Texts::new(TEXT_CACHE_STATEMENTS);
+            self.texts = StatementCache::new(TEXT_CACHE_STATEMENTS);
         }
         match home {
             Home::Text(text) => self.texts.keep(text, statement),

@@ -1,9 +1,9 @@
-//! Pages of large transactions that have come ahead of the end: committed, but without effect until
-//! the rest is. The runtime keeps them, and here it is known since when.
+//! Tracks the chunks of large transactions that are committed in the log, but have no effect until
+//! the final entry is. The runtime stores the pages; this module records the first entry of each
+//! transaction.
 //!
-//! A leader discards them if the transaction fails, and so does the no-op of a new one, because
-//! nobody will send the rest. A restart needs the log from the first of them on, and so does a
-//! member that gets a snapshot: the file of their database counts as being before them.
+//! They are discarded by the leader if the transaction fails, and by the no-op entry of a new
+//! leader. A restart, and a member that receives a snapshot, need the log from the first chunk on.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use crate::{DatabaseEffect, DatabaseId, Replica};
 /// The first entry that has brought any, by the database that they are of. The same on every node
 /// at the same applied index.
 #[derive(Debug, Default)]
-pub(super) struct Ahead(BTreeMap<DatabaseId, LogIndex>);
+pub(super) struct StagedPages(BTreeMap<DatabaseId, LogIndex>);
 
-impl Ahead {
+impl StagedPages {
     /// The entry `index` has brought some.
     pub(super) fn note(&mut self, index: LogIndex, database: DatabaseId) {
         self.0.entry(database).or_insert(index);

@@ -1,4 +1,4 @@
-//! Stops a new cluster that has taken the place of an older one; see [`giving_way`].
+//! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`].
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringlite_replica::is_young;
 
 use crate::executor;
-use crate::peers::giving_way;
+use crate::peers::duplicate_cluster;
 use crate::peers::handshake::{Hello, Purpose, Verdict};
 use crate::shard::Shard;
 use crate::storage::{self, Claim};
@@ -19,10 +19,10 @@ impl Shard {
         let (identity, now) = (self.peers.identity(), storage::now());
         // Those of the first shard: the others learn later that a node has joined.
         let members = self.shards.members().len();
-        if let Some(claim) = giving_way::claim(identity, members, asks, now) {
+        if let Some(claim) = duplicate_cluster::claim(identity, members, asks, now) {
             self.give_way(claim);
         } else if self.place().is_first()
-            && let Some(claim) = giving_way::recognition(identity, asks, now)
+            && let Some(claim) = duplicate_cluster::recognition(identity, asks, now)
             && self.peers.recognition().own.replace(claim).is_none()
         {
             executor::spawn(Rc::clone(self).report_recognition()).detach();

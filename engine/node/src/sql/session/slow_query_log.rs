@@ -1,4 +1,4 @@
-//! Statements that take long, which the log tells.
+//! Logs slow statements.
 
 use std::sync::Arc;
 use std::time::Duration;

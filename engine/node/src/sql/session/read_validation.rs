@@ -1,9 +1,9 @@
-//! What a transaction reads before it writes, to read it again on a newer state.
+//! Records what a transaction reads before its first write, and validates it on a newer snapshot.
 //!
-//! SQLite lets nobody write whose snapshot is old. Most clients that send BEGIN alone do not expect
-//! that. So where others have written since, what the transaction has read is read once more, on
-//! the newest state. If it is the same, the transaction goes on from there, as if it had begun
-//! later. Nobody writes meanwhile, because its session has its turn.
+//! SQLite rejects a write from an outdated snapshot, which most clients that send a plain `BEGIN`
+//! do not expect. If others have written in the meantime, the reads are repeated on the newest
+//! snapshot. If the results are equal, the transaction continues from there, as if it had begun
+//! later. The session holds the write lock during the validation.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ impl Rows {
 }
 
 /// A query, and what it has given so far.
-pub(super) struct Read {
+pub(super) struct RecordedRead {
     text: Arc<str>,
     parameters: Vec<Value>,
     rows: Rows,
@@ -62,7 +62,7 @@ pub(super) struct Read {
     is_whole: bool,
 }
 
-impl Read {
+impl RecordedRead {
     pub(super) fn add(&mut self, row: &[Value]) {
         // Beyond that it is not repeated.
         if self.rows.bytes <= BYTES_MAX {
@@ -94,15 +94,15 @@ impl Read {
 
 /// All that the open transaction has read.
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct ReadSet {
     /// Statements that have run in it, whatever they were.
     begun: usize,
-    done: Vec<Read>,
+    done: Vec<RecordedRead>,
     bytes: usize,
     steps: u64,
 }
 
-impl Reads {
+impl ReadSet {
     /// A statement has run that does this to the transaction, if anything.
     pub(super) fn note(&mut self, control: Option<Control>) {
         match control {
@@ -112,7 +112,7 @@ impl Reads {
         }
     }
 
-    fn add(&mut self, read: Read, steps: u64) {
+    fn add(&mut self, read: RecordedRead, steps: u64) {
         let parameters = read.parameters.iter().map(|value| match value {
             Value::Text(text) => text.len(),
             Value::Blob(bytes) => bytes.len(),
@@ -138,14 +138,18 @@ impl Reads {
 
 impl SqlSession {
     /// A query has begun. It is taken note of where it may have to be repeated.
-    pub(super) fn note_read(&self, statement: &Statement, parameters: &[Value]) -> Option<Read> {
+    pub(super) fn note_read(
+        &self,
+        statement: &Statement,
+        parameters: &[Value],
+    ) -> Option<RecordedRead> {
         let may_repeat = self.options.repeats_reads
             && self.in_transaction()
             && statement.is_readonly()
             && statement.control().is_none()
             && self.transaction_state(c"main") != ffi::SQLITE_TXN_WRITE;
         let text = may_repeat.then(|| statement.text()).flatten()?;
-        Some(Read {
+        Some(RecordedRead {
             text,
             parameters: parameters.to_vec(),
             rows: Rows::default(),
@@ -154,7 +158,7 @@ impl SqlSession {
     }
 
     /// A query has ended, or nobody wants more of it.
-    pub(super) fn keep_read(&self, read: Option<Read>, statement: &Statement) {
+    pub(super) fn keep_read(&self, read: Option<RecordedRead>, statement: &Statement) {
         if let Some(read) = read {
             self.reads.borrow_mut().add(read, statement.take_steps());
         }

@@ -1,4 +1,4 @@
-//! What users may do.
+//! The permissions that a user can have.
 
 use std::ops::{BitOr, BitOrAssign};
 

@@ -1,4 +1,4 @@
-//! What a session may do, for whom it runs.
+//! Checks a session's statements against the permissions of its user.
 
 use std::sync::Arc;
 

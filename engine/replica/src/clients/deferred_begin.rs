@@ -1,14 +1,13 @@
-//! When a transaction that began with BEGIN alone takes its turn to write.
+//! Decides when a transaction that began with a plain `BEGIN` acquires the write lock.
 //!
-//! That BEGIN does not say whether the transaction will write, and many clients never send another
-//! one. Whoever writes is best served if it has its turn before it reads, as nothing that it has
-//! read can change then. Whoever only reads is to wait for nobody. So the first SELECT waits for
-//! the turn if transactions that began with the same text tend to write. What comes of a text that
-//! is new is not known: it waits too, but only for a moment. And a transaction that has its turn,
-//! has only read, and idles, gives the turn up as soon as others wait.
+//! A plain `BEGIN` does not say whether the transaction will write. A writer should hold the lock
+//! before it reads, so that its reads stay valid, and a reader should not wait at all. The first
+//! `SELECT` therefore waits for the lock if earlier transactions that began with the same text
+//! usually wrote. An unknown text waits only briefly. An idle transaction that has only read
+//! releases the lock when others wait.
 //!
-//! Without its turn a transaction reads like every other one. If it writes after all it waits then,
-//! and has what it has read looked up again if others have written meanwhile.
+//! A transaction that writes without holding the lock waits for it then, and its reads are
+//! validated if others have written in the meantime.
 
 use std::collections::BTreeMap;
 
@@ -29,9 +28,9 @@ const WEIGHT_MAX: i8 = 4;
 
 /// What has become of transactions, by the text that they began with.
 #[derive(Debug, Default)]
-pub(super) struct Habits(BTreeMap<SelectText, i8>);
+pub(super) struct WritePredictor(BTreeMap<SelectText, i8>);
 
-impl Habits {
+impl WritePredictor {
     /// Whether such a transaction is likely to write; `None` if there was none yet.
     fn writes(&self, text: SelectText) -> Option<bool> {
         self.0.get(&text).map(|weight| *weight > 0)
@@ -56,7 +55,7 @@ impl Replica {
         let Some(text) = session.and_then(|session| session.opens_with(&work)) else {
             return Some(work);
         };
-        if self.clients.habits.writes(text) == Some(false) {
+        if self.clients.predictor.writes(text) == Some(false) {
             return Some(work);
         }
         if self.may_write(id.session) {
@@ -88,7 +87,7 @@ impl Replica {
     /// The turn of a transaction has come that has waited to read. Meanwhile it may have turned out
     /// that such ones do not write.
     pub(super) fn turn_to_read(&mut self, parked: Parked, text: SelectText) {
-        if self.clients.habits.writes(text) != Some(false) {
+        if self.clients.predictor.writes(text) != Some(false) {
             self.take_turn(parked.request.session);
         }
         self.read(parked);
@@ -107,16 +106,16 @@ impl Replica {
 
     /// A transaction that began with this text has written, or is over without.
     pub(super) fn learn(&mut self, text: SelectText, has_written: bool) {
-        self.clients.habits.note(text, has_written);
+        self.clients.predictor.note(text, has_written);
     }
 
     /// Ends the patience of those who wait to read, and of others with those who only read.
     pub(super) fn pass_turns(&mut self) {
         let now = self.now;
-        let habits = &self.clients.habits;
+        let predictor = &self.clients.predictor;
         let write_wait_ticks = self.config.write_wait_ticks;
         let impatient = self.clients.queues.take_if(|parked| {
-            let patience = match habits.writes(parked.opens_with?) {
+            let patience = match predictor.writes(parked.opens_with?) {
                 Some(true) => write_wait_ticks,
                 _ => PATIENCE_TICKS,
             };
@@ -132,7 +131,7 @@ impl Replica {
             else {
                 continue;
             };
-            let patience = match self.clients.habits.writes(text) {
+            let patience = match self.clients.predictor.writes(text) {
                 Some(true) => WRITER_IDLE_TICKS,
                 _ => PATIENCE_TICKS,
             };
@@ -195,27 +194,27 @@ mod tests {
 
     #[test]
     fn a_text_is_known_by_what_its_transactions_have_done() {
-        let mut habits = Habits::default();
+        let mut predictor = WritePredictor::default();
         let text = SelectText::of("SELECT 1").unwrap();
-        assert_eq!(habits.writes(text), None);
-        habits.note(text, false);
-        assert_eq!(habits.writes(text), Some(false));
-        habits.note(text, true);
-        assert_eq!(habits.writes(text), Some(true));
-        (0..20).for_each(|_| habits.note(text, true));
-        (0..4).for_each(|_| habits.note(text, false));
-        assert_eq!(habits.writes(text), Some(false));
+        assert_eq!(predictor.writes(text), None);
+        predictor.note(text, false);
+        assert_eq!(predictor.writes(text), Some(false));
+        predictor.note(text, true);
+        assert_eq!(predictor.writes(text), Some(true));
+        (0..20).for_each(|_| predictor.note(text, true));
+        (0..4).for_each(|_| predictor.note(text, false));
+        assert_eq!(predictor.writes(text), Some(false));
     }
 
     #[test]
     fn so_many_texts_are_remembered() {
-        let mut habits = Habits::default();
+        let mut predictor = WritePredictor::default();
         for number in 0..3 * TEXTS_MAX {
             let text = SelectText::of(&format!("select {number}")).unwrap();
-            habits.note(text, true);
-            assert_eq!(habits.writes(text), Some(true));
+            predictor.note(text, true);
+            assert_eq!(predictor.writes(text), Some(true));
         }
-        assert!(habits.0.len() <= TEXTS_MAX);
+        assert!(predictor.0.len() <= TEXTS_MAX);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! How a session's connection is opened and set up, and what is told if it cannot be.
+//! Opens and configures a session's connection.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What makes the first user, and any other.
+//! The schema of the users database, and password hashing for new users.
 
 use argon2::Argon2;
 use argon2::password_hash::PasswordHasher as _;

@@ -1,4 +1,4 @@
-//! How sessions end, and what their clients hear of it.
+//! Ending sessions and transactions, and reporting the reason to their clients.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
 
 /// How a session ends, or the transaction in it.
 #[derive(Debug, Default)]
-pub(super) struct Ending {
+pub(super) struct Termination {
     /// Why the open transaction was ended without being asked. In a session for one transaction,
     /// why there is none any more.
     of_transaction: Option<Error>,
@@ -19,7 +19,7 @@ pub(super) struct Ending {
     is_deserted: bool,
 }
 
-impl Ending {
+impl Termination {
     /// The open transaction was ended without being asked.
     pub(super) fn end_transaction(&mut self, why: Error) {
         self.of_transaction = Some(why);
@@ -78,9 +78,9 @@ impl Ending {
 
 /// What clients have still to hear whose sessions have ended.
 #[derive(Debug, Default)]
-pub(super) struct Farewells(BTreeMap<SessionId, Error>);
+pub(super) struct CloseReasons(BTreeMap<SessionId, Error>);
 
-impl Farewells {
+impl CloseReasons {
     pub(super) fn has(&self, session: SessionId) -> bool {
         self.0.contains_key(&session)
     }
@@ -95,12 +95,12 @@ impl Farewells {
 impl Replica {
     /// Whatever a session asks next, this is what it hears.
     pub(crate) fn leave_word(&mut self, session: SessionId, word: Error) {
-        self.clients.farewells.0.insert(session, word);
+        self.clients.close_reasons.0.insert(session, word);
     }
 
     /// Whether a session has still to be told why it has ended.
     pub(crate) fn is_word_left(&self, session: SessionId) -> bool {
-        self.clients.farewells.has(session)
+        self.clients.close_reasons.has(session)
     }
 
     /// Ends every session on a database whose end is in the log. That is the next thing that each
@@ -147,7 +147,7 @@ impl Replica {
         for request in unanswered {
             self.refuse(request, Error::NoDatabaseOpened);
         }
-        drop(self.clients.farewells.tell(id));
+        drop(self.clients.close_reasons.tell(id));
         self.abort_upload(id);
         if let Some(session) = self.clients.sessions.get_mut(&id) {
             session.ending.is_deserted = true;
@@ -188,7 +188,7 @@ impl Replica {
         let parked = self.clients.queues.withdraw(id).into_iter();
         let parked = parked.map(|parked| parked.request);
         let waiting = closed.waiting.into_iter().map(|(request, _)| request);
-        let Ending {
+        let Termination {
             of_session: word,
             is_deserted,
             ..
@@ -222,14 +222,17 @@ impl Replica {
     pub(crate) fn end_all_sessions(&mut self) {
         // The ends of databases that are not committed may never be.
         let is_of_end = |error: &Error| matches!(error, Error::DatabaseGone { .. });
-        let farewells = &mut self.clients.farewells.0;
-        farewells.retain(|_, error| !is_of_end(error));
+        let close_reasons = &mut self.clients.close_reasons.0;
+        close_reasons.retain(|_, error| !is_of_end(error));
         for (id, session) in std::mem::take(&mut self.clients.sessions) {
             self.effects
                 .push_back(DatabaseEffect::CloseSession { session: id }.into());
             if session.ending.is_in_doubt() && !session.ending.is_deserted {
                 // Its next request must not be told that nothing was committed.
-                self.clients.farewells.0.insert(id, Error::OutcomeUnknown);
+                self.clients
+                    .close_reasons
+                    .0
+                    .insert(id, Error::OutcomeUnknown);
             }
         }
     }

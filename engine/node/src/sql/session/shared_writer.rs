@@ -1,4 +1,4 @@
-//! What a session may leave to the connection that writes for all, and what that one does with it.
+//! Runs a session's autocommit writes on the connection that all sessions of a database share.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use rusqlite::ffi;
 
 use super::super::authorizer;
 use super::SqlSession;
-use super::kept::{SHARED_CACHE_STATEMENTS, Texts};
+use super::statement_cache::{SHARED_CACHE_STATEMENTS, StatementCache};
 
 /// A longer text stays on its session's connection: it has its values in it, most likely, and would
 /// take the place of others here.
@@ -55,7 +55,7 @@ impl SqlSession {
     /// From now on it writes for all sessions of its database.
     pub(in super::super) fn becomes_writer(&mut self) {
         self.is_writer = true;
-        self.texts = Texts::new(SHARED_CACHE_STATEMENTS);
+        self.texts = StatementCache::new(SHARED_CACHE_STATEMENTS);
     }
 
     /// Reads the schema, if it is not known yet. A large one takes longer than a statement may

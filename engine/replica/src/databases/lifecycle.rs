@@ -1,15 +1,15 @@
-//! The life of databases as a whole: created, dropped, restored from a file.
+//! Creating, dropping and restoring databases.
 //!
-//! Each of these is an act in the log ([`DatabaseAct`]) and takes effect when it is committed. The
-//! leader ends the sessions of a database already when it proposes its end: what they would still
-//! do would come after it in the log.
+//! Each operation is a [`DatabaseAct`] in the log, and takes effect when it is committed. The
+//! leader closes the sessions of a database as soon as it proposes to drop or replace it, since
+//! their later writes would follow that entry in the log.
 
 use ringlite_raft::{EntryKind, LogIndex, Role};
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
 use super::file::FileState;
-pub(super) use crate::error::{DROPPED, REPLACED};
+use crate::error::{DROPPED, REPLACED};
 use crate::payload::{DatabaseAct, RestoreId, encode_act};
 use crate::request::{Admin, Reply, RequestId, Until};
 use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};

@@ -1,4 +1,4 @@
-//! Handing leadership over without a failed write: on request, and before the node stops.
+//! Leadership transfer without failed writes, on request or before the node stops.
 //!
 //! New requests are held back until what is under way has been committed and answered. Only then is
 //! the other node told to take over; so nobody is left with an outcome that is unknown, and who has

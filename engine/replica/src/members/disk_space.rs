@@ -1,9 +1,8 @@
-//! Room on the disks of the members: whether anybody may write, and who is to lead.
+//! Reacts to members whose disks are nearly full.
 //!
-//! What is written takes room on each member's disk, and a node whose log finds none stops, and
-//! cannot start again. So a node that is nearly full says so with each answer to its leader, which
-//! refuses writes before it would lose the majority by them, and leads no longer itself if others
-//! have room.
+//! A node that cannot append to its log stops, and cannot restart. A nearly full node therefore
+//! reports its state in each response to the leader. The leader rejects writes that would cost it
+//! the quorum, and transfers leadership if its own disk is the full one.
 
 use ringlite_raft::{MemberRole, NodeId};
 

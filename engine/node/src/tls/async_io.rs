@@ -1,4 +1,4 @@
-//! A connection that is written piece by piece, as libraries do it.
+//! Adapts a plain or encrypted connection to `AsyncRead` and `AsyncWrite`.
 
 use std::io::{ErrorKind, Result};
 use std::ops::Deref;

@@ -1,4 +1,4 @@
-//! Statements that run row by row, for a thread that has the session to itself.
+//! Runs statements row by row, for a thread that has exclusive use of the session.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use rusqlite::ffi;
 use super::super::authorizer::Call;
 use super::super::statement::{Control, Statement, Step};
 use super::super::watch::RunLimits;
-use super::kept::{Home, Ready};
-use super::slow::Asked;
+use super::slow_query_log::Asked;
+use super::statement_cache::{Home, Ready};
 use super::{SqlSession, Stop, empty_statement};
 
 /// A statement between two of its rows.

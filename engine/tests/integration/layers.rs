@@ -1,15 +1,16 @@
-//! The engine is built in layers: what a source file imports is below it, not above.
+//! Import rules: the node's modules form layers, and no crate has long import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// The modules at the top of `engine/src`, from the lowest to the highest. Each may import those
+/// The modules at the top of `engine/node/src`, from the lowest to the highest. Each may import those
 /// before it.
 const LAYERS: &[&str] = &[
     "printable",
     "log",
     "deadline",
     "stages",
+    "status",
     "whole_file",
     "machine",
     "executor",
@@ -26,14 +27,18 @@ const LAYERS: &[&str] = &[
     "local_cluster",
 ];
 
-/// A module by the names on the way to it: `["shard", "turn"]`.
+/// The path of a module or item, such as `["sql", "session"]`.
 type Module = Vec<String>;
+/// The code of each module of a crate, without comments and tests.
+type Sources = BTreeMap<Module, String>;
 
 #[test]
 fn each_module_imports_only_those_below_it() {
     let layer_of = |name: &String| LAYERS.iter().position(|layer| layer == name);
-    for (module, code) in sources() {
-        let name = &module[0];
+    for (module, code) in sources("engine/node") {
+        let Some(name) = module.first() else {
+            continue;
+        };
         let Some(layer) = layer_of(name) else {
             panic!("{name} is new: give it a place among the LAYERS of this test");
         };
@@ -52,41 +57,97 @@ fn each_module_imports_only_those_below_it() {
     }
 }
 
-/// Two files may need each other. Who reads one of three has to read them all.
+/// Two files may import each other. A longer cycle means that none of its files can be understood
+/// without all the others.
 #[test]
-fn no_more_than_two_files_of_a_module_import_each_other_in_a_circle() {
-    // For each folder its files, each together with the folder of its name, and what these import
-    // of it.
-    let mut folders: BTreeMap<Module, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
-    for (module, code) in sources() {
-        for imported in imports(&module, &code) {
-            let pairs = module.iter().zip(&imported);
+fn no_import_cycle_has_more_than_two_files() {
+    let manifest = std::fs::read_to_string(workspace().join("Cargo.toml")).expect("a manifest");
+    let (_, members) = manifest.split_once("members = [").expect("a workspace");
+    let members = members.split(']').next().unwrap_or_default().split('"');
+    let is_product = |name: &&str| ["raft", "vfs"].contains(name) || name.starts_with("engine");
+    let crates: Vec<&str> = members.filter(is_product).collect();
+    assert!(crates.len() >= 12, "found only the crates {crates:?}");
+    let mut found = Vec::new();
+    for name in crates {
+        let cycles = long_cycles(&sources(name)).into_iter();
+        found.extend(cycles.map(|cycle| format!("{name}/src/{cycle}")));
+    }
+    assert!(
+        found.is_empty(),
+        "these files import each other; move what they share into a module below them: {found:#?}"
+    );
+}
+
+#[test]
+fn a_cycle_is_found_through_reexports_and_folders() {
+    let cycles = |last: &str| {
+        let files = [
+            ("", "pub use b::{Other, Shared};"),
+            ("a", "use crate::Shared;"),
+            ("b/inner", "use super::super::c::Item;"),
+            ("b", ""),
+            ("c", last),
+        ];
+        let module = |path: &str| path.split_terminator('/').map(str::to_owned).collect();
+        long_cycles(
+            &files
+                .map(|(path, code)| (module(path), code.to_owned()))
+                .into(),
+        )
+    };
+    assert_eq!(cycles("use crate::a::Item;"), [r#"{"a", "b", "c"}"#]);
+    assert_eq!(cycles("use crate::b::Item;"), [""; 0]);
+}
+
+/// The cycles of more than two files within each folder of a crate. A file counts together with the
+/// folder of the same name.
+fn long_cycles(sources: &Sources) -> Vec<String> {
+    let reexports = reexports(sources);
+    let mut folders: BTreeMap<&[String], BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
+    for (module, code) in sources {
+        for path in imports(module, code) {
+            let origin = (1..=path.len()).find_map(|length| reexports.get(&path[..length]));
+            let imported = origin.unwrap_or(&path);
+            let pairs = module.iter().zip(imported);
             let shared = pairs.take_while(|(own, other)| own == other).count();
-            if let (Some(own), Some(other)) = (module.get(shared), imported.get(shared))
-                && shared > 0
-            {
-                let folder = folders.entry(module[..shared].to_vec()).or_default();
+            if let (Some(own), Some(other)) = (module.get(shared), imported.get(shared)) {
+                let folder = folders.entry(&module[..shared]).or_default();
                 folder.entry(own.clone()).or_default().insert(other.clone());
             }
         }
     }
-    assert!(
-        folders.len() > 5,
-        "only {} folders were found",
-        folders.len()
-    );
+    let mut cycles = BTreeSet::new();
     for (folder, files) in &folders {
         for file in files.keys() {
-            let back = |other: &&String| reached_from(files, other).contains(file);
-            let circle: Vec<_> = reached_from(files, file).into_iter().collect();
-            let circle: Vec<_> = circle.iter().filter(back).collect();
-            let folder = folder.join("/");
-            assert!(
-                circle.len() <= 2,
-                "in {folder} these import each other: {circle:?}"
-            );
+            let mut cycle = reached_from(files, file);
+            cycle.retain(|other| reached_from(files, other).contains(file));
+            if cycle.len() > 2 {
+                cycles.insert([folder, &[format!("{cycle:?}")][..]].concat().join("/"));
+            }
         }
     }
+    cycles.into_iter().collect()
+}
+
+/// For each item that a module imports from one of its children, the path in that child. Other
+/// modules can name the item by either path.
+fn reexports(sources: &Sources) -> BTreeMap<Module, Module> {
+    let mut found = BTreeMap::new();
+    for (module, code) in sources {
+        let mut paths = Vec::new();
+        for (at, keyword) in code.match_indices("use ") {
+            let tree = &code[at + keyword.len()..];
+            expand(module, tree.trim_start_matches("self::"), &mut paths);
+        }
+        paths.retain(|path| sources.contains_key(&path[..=module.len()]));
+        for path in paths {
+            let alias = [module, &path[path.len() - 1..]].concat();
+            if !sources.contains_key(&alias) {
+                found.insert(alias, path);
+            }
+        }
+    }
+    found
 }
 
 fn reached_from(files: &BTreeMap<String, BTreeSet<String>>, start: &str) -> BTreeSet<String> {
@@ -102,42 +163,44 @@ fn reached_from(files: &BTreeMap<String, BTreeSet<String>>, start: &str) -> BTre
     reached
 }
 
-/// The modules of the engine with their code, without comments. Tests in files of their own are
-/// left out, as they may use a whole node.
-fn sources() -> Vec<(Module, String)> {
-    let mut found = Vec::new();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("node/src");
-    collect(&root, &Module::new(), &mut found);
-    assert!(found.len() > 100, "only {} files were found", found.len());
+fn workspace() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// The modules of the crate in a directory of the workspace.
+fn sources(directory: &str) -> Sources {
+    let mut found = Sources::new();
+    collect(&workspace().join(directory).join("src"), &[], &mut found);
+    assert!(!found.is_empty(), "{directory} has no source files");
     found
 }
 
-fn collect(folder: &Path, module: &Module, found: &mut Vec<(Module, String)>) {
+fn collect(folder: &Path, module: &[String], found: &mut Sources) {
     for item in std::fs::read_dir(folder).expect("a folder") {
         let path = item.expect("an item").path();
         let name = path.file_stem().expect("a name").to_string_lossy();
-        let inner = [module.as_slice(), &[name.to_string()]].concat();
-        if name == "tests" {
+        let inner = [module, &[name.to_string()]].concat();
+        if name == "tests" || name == "main" {
             continue;
         }
         if path.is_dir() {
             collect(&path, &inner, found);
-        } else if !(module.is_empty() && ["lib", "main"].contains(&&*name)) {
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = std::fs::read_to_string(&path).expect("a source file");
-            let lines = text
-                .lines()
-                .map(|line| line.split("//").next().unwrap_or_default());
+            let lines = text.lines().take_while(|line| *line != "mod tests {");
+            let lines = lines.map(|line| line.split("//").next().unwrap_or_default());
             let code = lines.collect::<Vec<_>>().join("\n");
-            found.push((if name == "mod" { module.clone() } else { inner }, code));
+            let is_parent = name == "mod" || name == "lib";
+            found.insert(if is_parent { module.to_vec() } else { inner }, code);
         }
     }
 }
 
-/// What `code` names by a path from the top of the crate, or from a module around its own.
+/// The paths in `code` that begin with `crate::` or `super::`.
 fn imports(module: &Module, code: &str) -> Vec<Module> {
     let mut found = Vec::new();
     for (at, prefix) in code.match_indices("crate::") {
-        // Not what a macro names for another crate.
+        // `$crate` in a macro is not an import.
         if !code[..at].ends_with('$') {
             expand(&[], &code[at + prefix.len()..], &mut found);
         }
@@ -150,12 +213,11 @@ fn imports(module: &Module, code: &str) -> Vec<Module> {
             expand(around, rest, &mut found);
         }
     }
-    // An item of a module around this one is no module; nothing is above the top.
     found.retain(|path| !path.is_empty());
     found
 }
 
-/// Adds each path of a `use`: behind `start`, `a::{b, c::d}` names two.
+/// Adds each path of a `use` tree, prefixed with `start`. `a::{b, c::d}` has two.
 fn expand(start: &[String], tree: &str, found: &mut Vec<Module>) {
     let tree = tree.trim_start();
     if let Some(list) = tree.strip_prefix('{') {

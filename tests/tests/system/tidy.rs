@@ -50,7 +50,7 @@ fn violations_in(text: &str) -> Vec<(usize, String)> {
             found.push((at + 1, what));
         }
         let count = function_lines(&lines[at..]);
-        if count > FUNCTION_LINES_MAX {
+        if count > FUNCTION_LINES_MAX && !is_match_table(&lines[at..at + count]) {
             let what = format!("a function of {count} lines, over {FUNCTION_LINES_MAX}: split it");
             found.push((at + 1, what));
         }
@@ -86,6 +86,43 @@ fn function_lines(lines: &[&str]) -> usize {
             lines.iter().position(is_end).map_or(0, |end| end + 1)
         }
     }
+}
+
+/// Whether the body of a function is a single `match` whose arms have no statements and no control
+/// flow. Such a table is easier to read in one piece.
+fn is_match_table(function: &[&str]) -> bool {
+    let body = function.iter().skip_while(|line| !line.ends_with('{'));
+    let body: Vec<&str> = body.skip(1).map(|line| line.trim()).collect();
+    let [first, arms @ .., "}", "}"] = &body[..] else {
+        return false;
+    };
+    let is_flat = |line: &&str| {
+        let value = line.rsplit("=> ").next().unwrap_or_default();
+        let keywords = ["match ", "if ", "for ", "while ", "loop "];
+        let opens_block = value.ends_with('{') && !line.ends_with("=> {");
+        let branches = opens_block && keywords.iter().any(|word| value.starts_with(word));
+        line.starts_with("//") || !(branches || line.ends_with(';'))
+    };
+    first.starts_with("match ") && arms.iter().all(is_flat)
+}
+
+#[test]
+fn only_flat_match_tables_may_be_longer() {
+    let violations = |before: &str, arm: &str| {
+        let arms = "        A => 1,\n".repeat(80);
+        let text = format!("fn f() {{\n{before}    match a {{\n{arms}{arm}    }}\n}}\n");
+        violations_in(&text).len()
+    };
+    assert_eq!(
+        violations("", "        B if b => {\n            2\n        }\n"),
+        0
+    );
+    assert_eq!(violations("    step();\n", ""), 1);
+    assert_eq!(
+        violations("", "        B => {\n            step();\n        }\n"),
+        1
+    );
+    assert_eq!(violations("", "        B => match b {\n        },\n"), 1);
 }
 
 #[test]

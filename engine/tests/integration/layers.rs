@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The modules at the top of `engine/node/src`, from the lowest to the highest. Each may import those
-/// before it.
+/// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
 const LAYERS: &[&str] = &[
     "printable",
     "log",

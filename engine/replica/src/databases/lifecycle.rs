@@ -9,7 +9,7 @@ use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
 use super::file::FileState;
-use crate::error::{DROPPED, REPLACED};
+use crate::error::DROPPED;
 use crate::payload::{DatabaseAct, RestoreId, encode_act};
 use crate::request::{Admin, Reply, RequestId, Until};
 use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};

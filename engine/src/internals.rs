@@ -1,6 +1,7 @@
 //! What the tests, the benchmarks and the fuzz targets of this repository reach beside the public
 //! API. It changes with every version, and nobody else should use it.
 
+pub use ringlite_node::startup::settings;
 pub use ringlite_node::storage::shard_directory;
 
 pub mod sql {
@@ -44,6 +45,15 @@ pub fn link_bytes(bytes: &[u8]) {
 #[cfg(fuzzing)]
 pub fn discovery_source(text: &str) {
     ringlite_node::peers::seeds::assert_read_again(text);
+}
+
+/// Reads a configuration file.
+#[cfg(fuzzing)]
+pub fn configuration(bytes: &[u8]) {
+    let root = std::path::Path::new("/");
+    if let Err((offset, _)) = settings::NodeSettings::new(root).load_toml(bytes, root) {
+        assert!(offset <= bytes.len());
+    }
 }
 
 /// Finds the parameters of a statement, and asserts that they are those that SQLite finds.

@@ -15,6 +15,7 @@ pub(crate) mod import;
 mod inspect;
 mod logging;
 mod members;
+mod options;
 mod output;
 mod progress;
 mod recover;
@@ -28,12 +29,14 @@ mod tls;
 mod user;
 
 use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use ringlite_node::client::{Client, ClientError, ClientOptions};
 use ringlite_node::printable::escape_except;
+use ringlite_node::startup::NodeSettings;
 
 const FIRST_STEPS: &str = "Getting started:
   ringlite serve
@@ -54,7 +57,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Serve(Box<serve::ServeArgs>),
+    Serve(serve::ServeArgs),
     Shell(shell::ShellArgs),
     Import(import::ImportArgs),
     Cluster(cluster::ClusterArgs),
@@ -73,22 +76,29 @@ enum Command {
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    logging::init();
-    finish(run(arguments))
+    match run(Arguments::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            logging::report_failure(&error.to_string());
+            ExitCode::FAILURE
+        }
+    }
 }
 
 fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
+    if let Command::Serve(args) = &arguments.command {
+        // Its logging and TLS may come from a configuration file.
+        return serve::run(args);
+    }
+    logging::init(&NodeSettings::new(Path::new("")));
     if let Command::Certificates(args) = &arguments.command {
-        // It makes the files that the options of TLS name.
+        // It creates the files that the TLS options name.
         return certificates::run(args).map_err(Into::into);
     }
-    let tls = arguments.tls.files()?;
-    if let Some(files) = &tls {
-        tls::protect_clients(files)?;
+    if let Some(files) = arguments.tls.files()? {
+        tls::protect_clients(&files)?;
     }
     match arguments.command {
-        Command::Serve(args) => serve::run(*args, tls).map_err(Into::into),
         Command::Shell(args) => shell::run(&args).map_err(Into::into),
         Command::Import(args) => import::run(&args),
         Command::Cluster(args) => cluster::run(args).map_err(Into::into),
@@ -97,7 +107,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
         Command::Inspect(args) => inspect::run(&args).map_err(Into::into),
         Command::Recover(args) => recover::run(&args).map_err(Into::into),
         Command::User(args) => user::run(args).map_err(Into::into),
-        Command::Certificates(_) => Ok(()),
+        Command::Serve(_) | Command::Certificates(_) => Ok(()),
         Command::Check(args) => check::run(&args).map_err(Into::into),
         Command::Demo(args) => demo::run(args).map_err(Into::into),
         Command::Completions(args) => generated::print_completions(&args).map_err(Into::into),
@@ -167,19 +177,6 @@ fn tell(line: std::fmt::Arguments<'_>) {
 /// `1 row`, `2 rows`.
 fn rows(count: u64) -> String {
     format!("{count} row{}", if count == 1 { "" } else { "s" })
-}
-
-/// The exit code for `result`, with its error told on standard error.
-fn finish(result: Result<(), Box<dyn std::error::Error>>) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // The message may quote a database, a file or a node.
-            let message = error.to_string();
-            eprintln!("ringlite: {}", escape_except(&message, &['\n', '\t']));
-            ExitCode::FAILURE
-        }
-    }
 }
 
 /// Reads a script of the shell, and a line of it as a command.

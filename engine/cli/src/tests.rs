@@ -46,7 +46,7 @@ fn help_shows_only_the_documented_names() {
         let mut program = Arguments::command();
         let command = program.find_subcommand_mut(word(former, 0)).unwrap();
         let help = command.render_long_help().to_string();
-        let shows = |line| help.split_whitespace().any(|shown| shown == word(line, 1));
+        let shows = |line| help.split([' ', '\n', '[']).any(|it| it == word(line, 1));
         assert!(shows(documented) && !shows(former), "{former} in\n{help}");
     }
 }
@@ -69,4 +69,65 @@ fn a_lone_address_defaults_to_the_local_node() {
     for incomplete in ["cluster digest app", "cluster drop app", "cluster transfer"] {
         assert_eq!(parse(incomplete), Err(ErrorKind::MissingRequiredArgument));
     }
+}
+
+/// The settings of `serve` with these arguments and variables.
+fn settings_of(line: &str, variables: &[(&str, &str)]) -> NodeSettings {
+    let words = ["ringlite"].into_iter().chain(line.split(' '));
+    let Command::Serve(args) = Arguments::parse_from(words).command else {
+        panic!("{line} is another command");
+    };
+    let mut settings = NodeSettings::new(Path::new(""));
+    let lookup = |name: &str| {
+        variables
+            .iter()
+            .find(|it| it.0 == name)
+            .map(|it| it.1.into())
+    };
+    args.load(&mut settings, lookup).unwrap();
+    settings
+}
+
+#[test]
+fn an_option_overrides_a_variable_which_overrides_the_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let toml = "id = 1\nweight = 1\nshards = 1\nlease = true\njoin = ['a:1']\ncores = [1]\n\
+                tls-ca = '/file'\ntls-key = '/file'\ndata = '/file'";
+    std::fs::write(&file, toml).unwrap();
+    let path = file.path().to_str().unwrap();
+    let variables = [
+        ("RINGLITE_CONFIG", path),
+        ("RINGLITE_ID", "2"),
+        ("RINGLITE_WEIGHT", "2"),
+        ("RINGLITE_SHARDS", ""),
+        ("RINGLITE_JOIN", "b:1"),
+        ("RINGLITE_CORES", "2,3"),
+        ("RINGLITE_TLS_CA", "variable"),
+    ];
+    let line =
+        "--tls-ca option serve --id 3 --lease=false --join c:1,d:1 --join e:1 --save-power d";
+    let it = settings_of(line, &variables);
+    assert_eq!((it.id, it.weight, it.shards), (Some(3), Some(2), Some(1)));
+    assert_eq!((it.shard.lease, it.save_power), (false, true));
+    assert_eq!(it.seeds, ["c:1", "d:1", "e:1"]);
+    assert_eq!(it.cores, [2, 3]);
+    assert_eq!(it.tls_ca.unwrap(), Path::new("option"));
+    assert_eq!(it.tls_key.unwrap(), Path::new("/file"));
+    assert_eq!(it.data, Path::new("d"));
+
+    let missing = [("RINGLITE_CONFIG", "/missing")];
+    let it = settings_of(&format!("serve --config {path}"), &missing);
+    assert_eq!(it.data, Path::new("/file"));
+}
+
+#[test]
+fn only_listen_and_lists_may_be_repeated_and_no_value_may_be_empty() {
+    let it = settings_of("serve --listen a:1 --listen b:1 --foreign-keys off", &[]);
+    assert_eq!(it.listen.unwrap(), "b:1");
+    assert_eq!(it.shard.cluster.foreign_keys, Some(false));
+    assert_eq!(
+        parse("serve --id 1 --id 2"),
+        Err(ErrorKind::ArgumentConflict)
+    );
+    assert_eq!(parse("serve --join="), Err(ErrorKind::ValueValidation));
 }

@@ -12,6 +12,8 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::net;
 
+use crate::startup::settings::{CONFIG_VARIABLE, SETTINGS};
+
 /// The command line for the nodes of a [`LocalCluster`].
 #[derive(Clone, Debug)]
 pub struct Launch {
@@ -122,16 +124,18 @@ impl LocalCluster {
         let [program, first @ ..] = words.as_slice() else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        // The caller's variables are meant for another node, or for its clients.
+        command.env_remove(CONFIG_VARIABLE);
+        for setting in SETTINGS {
+            command.env_remove(setting.variable());
+        }
+        let child = command
             .args(first)
             .args(["--stop-with-parent", "--id", &id.to_string()])
             .args(["--cluster", &self.members])
             .arg(self.data_of(id))
             .args(&self.launch.arguments)
-            // They are for clients of other nodes.
-            .env_remove("RINGLITE_TLS_CA")
-            .env_remove("RINGLITE_TLS_CERT")
-            .env_remove("RINGLITE_TLS_KEY")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -18,9 +18,9 @@ class Node:
     """Starts a node with a data directory, which is created if missing.
 
     Settings are the options of `ringlite serve`, with _ in place of -. Former names, such as
-    write_wait for busy_timeout, are also accepted. By default the node is standalone and does not
-    listen on any port. It stops at the end of a with block, when no variable or connection refers
-    to it, or when the interpreter exits.
+    write_wait for busy_timeout, are also accepted. config loads a TOML file. By default the node
+    is standalone and does not listen on any port. It stops at the end of a with block, when no
+    variable or connection refers to it, or when the interpreter exits.
 
     Example:
         with ringlite.Node("data", listen="127.0.0.1:9001", busy_timeout="1s") as node:

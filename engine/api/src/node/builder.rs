@@ -29,13 +29,26 @@ use super::Node;
 /// # Ok::<(), ringlite::NodeError>(())
 /// ```
 ///
-/// The settings correspond to the options of `ringlite serve`.
+/// The settings correspond to the options of `ringlite serve` (`docs/reference/configuration.md`).
+/// They can also be [set by name](Self::set) or [loaded from a file](Self::config_file). A later
+/// call overrides an earlier one. Environment variables are not read.
 #[derive(Clone, Debug)]
 pub struct NodeBuilder(NodeSettings);
 
 impl NodeBuilder {
     pub(super) fn new(data: &Path) -> Self {
         Self(NodeSettings::new(data))
+    }
+
+    #[doc(hidden)]
+    pub fn from_settings(settings: NodeSettings) -> Self {
+        Self(settings)
+    }
+
+    /// Whether the node will listen on any port.
+    #[doc(hidden)]
+    pub fn has_port(&self) -> bool {
+        self.0.listen_address().is_some() || self.0.http.is_some()
     }
 
     /// Starts the node on its own threads. A single-node cluster is ready when this returns. A
@@ -48,8 +61,41 @@ impl NodeBuilder {
         self.0.start().map(Node)
     }
 
-    /// Sets the address to listen on for clients and other nodes, as `HOST:PORT`. Without it, only
-    /// this process can use the node.
+    /// Sets a setting by the name and in the notation of `ringlite serve`, such as `"wal-size"` and
+    /// `"64MiB"`. A list is comma-separated. The value replaces the previous one, except that
+    /// `extension`, `http-allow-host` and `http-allow-origin` add to theirs.
+    ///
+    /// # Errors
+    /// Fails if there is no such setting, or the value is invalid.
+    pub fn set(mut self, name: &str, value: &str) -> Result<Self, NodeError> {
+        self.0.set(name, value)?;
+        Ok(self)
+    }
+
+    /// Loads settings from a TOML file, like `ringlite serve --config`. Relative paths in the file
+    /// are resolved against its directory. Its `data`, `log-level` and `log-format` have no effect:
+    /// the node keeps the directory that the builder was created with.
+    ///
+    /// ```no_run
+    /// let node = ringlite::Node::builder("data")
+    ///     .config_file("ringlite.toml")?
+    ///     .set("busy-timeout", "2s")?
+    ///     .start()?;
+    /// # Ok::<(), ringlite::NodeError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, or has an unknown key or an invalid value.
+    pub fn config_file(mut self, path: impl AsRef<Path>) -> Result<Self, NodeError> {
+        let data = self.0.data.clone();
+        self.0.load_file(path.as_ref())?;
+        self.0.data = data;
+        Ok(self)
+    }
+
+    /// Sets the address to listen on for clients and other nodes, as `HOST:PORT`. The default is
+    /// the node's address in [`cluster`](Self::cluster). Without either, only this process can use
+    /// the node.
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.0.listen = Some(address.into());
@@ -87,7 +133,7 @@ impl NodeBuilder {
     /// needed if that differs from the listen address, as with `0.0.0.0:PORT`.
     #[must_use]
     pub fn advertise_address(mut self, address: impl Into<String>) -> Self {
-        self.0.address = Some(address.into());
+        self.0.advertise_address = Some(address.into());
         self
     }
 
@@ -129,7 +175,8 @@ impl NodeBuilder {
     /// all nodes, and start them in any order.
     #[must_use]
     pub fn discover(mut self, expect: usize, source: impl Into<String>) -> Self {
-        self.0.discovery = Some((expect, source.into()));
+        self.0.expect = Some(expect);
+        self.0.discover = Some(source.into());
         self
     }
 
@@ -167,7 +214,7 @@ impl NodeBuilder {
     /// value. Starting a node without it changes nothing.
     #[must_use]
     pub fn voters(mut self, voters: usize) -> Self {
-        self.0.settings.cluster.voters = Some(voters);
+        self.0.shard.cluster.voters = Some(voters);
         self
     }
 
@@ -175,7 +222,7 @@ impl NodeBuilder {
     /// is 3. A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn standbys(mut self, standbys: usize) -> Self {
-        self.0.settings.cluster.standbys = Some(standbys);
+        self.0.shard.cluster.standbys = Some(standbys);
         self
     }
 
@@ -183,7 +230,7 @@ impl NodeBuilder {
     /// A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn voter_gone_after(mut self, limit: Duration) -> Self {
-        self.0.settings.cluster.voter_gone_ticks = Some(shard::ticks(limit));
+        self.0.shard.cluster.voter_gone_ticks = Some(shard::ticks(limit));
         self
     }
 
@@ -193,7 +240,7 @@ impl NodeBuilder {
     /// values must be multiples of 10 ms, and the same on all nodes.
     #[must_use]
     pub fn timeouts(mut self, heartbeat: Duration, election: Duration) -> Self {
-        self.0.settings.timeouts = Timeouts {
+        self.0.shard.timeouts = Timeouts {
             heartbeat,
             election,
         };
@@ -213,7 +260,7 @@ impl NodeBuilder {
     /// migrated.
     #[must_use]
     pub fn lease(mut self, lease: bool) -> Self {
-        self.0.settings.lease = lease;
+        self.0.shard.lease = lease;
         self
     }
 
@@ -274,7 +321,7 @@ impl NodeBuilder {
     /// dqlite clients. A cluster-wide setting, like [`voters`](Self::voters).
     #[must_use]
     pub fn spread(mut self, spread: bool) -> Self {
-        self.0.settings.cluster.spread = Some(spread);
+        self.0.shard.cluster.spread = Some(spread);
         self
     }
 
@@ -285,7 +332,7 @@ impl NodeBuilder {
     /// reached that level.
     #[must_use]
     pub fn foreign_keys(mut self, enforce: bool) -> Self {
-        self.0.settings.cluster.foreign_keys = Some(enforce);
+        self.0.shard.cluster.foreign_keys = Some(enforce);
         self
     }
 
@@ -294,7 +341,7 @@ impl NodeBuilder {
     /// and is rolled back.
     #[must_use]
     pub fn transaction_bytes(mut self, bytes: u64) -> Self {
-        self.0.settings.transaction_bytes = bytes;
+        self.0.shard.transaction_bytes = bytes;
         self
     }
 
@@ -307,7 +354,7 @@ impl NodeBuilder {
     /// the WAL takes four times this much memory.
     #[must_use]
     pub fn wal_bytes(mut self, bytes: u64) -> Self {
-        self.0.settings.wal_bytes = bytes;
+        self.0.shard.wal_bytes = bytes;
         self
     }
 
@@ -315,7 +362,7 @@ impl NodeBuilder {
     /// MiB; 0 disables it.
     #[must_use]
     pub fn page_cache_bytes(mut self, bytes: u64) -> Self {
-        self.0.settings.page_cache_bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        self.0.shard.page_cache_bytes = bytes;
         self
     }
 
@@ -323,7 +370,7 @@ impl NodeBuilder {
     /// MiB. A member that is further behind receives a snapshot.
     #[must_use]
     pub fn log_window_bytes(mut self, bytes: u64) -> Self {
-        self.0.settings.log_window_bytes = bytes;
+        self.0.shard.log_window_bytes = bytes;
         self
     }
 
@@ -331,7 +378,7 @@ impl NodeBuilder {
     /// lower rate leaves more disk and network bandwidth for commits.
     #[must_use]
     pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Self {
-        self.0.settings.snapshot_bytes_per_second = bytes_per_second;
+        self.0.shard.snapshot_bytes_per_second = bytes_per_second;
         self
     }
 
@@ -363,7 +410,7 @@ impl NodeBuilder {
     /// advertised address.
     #[must_use]
     pub fn tls(mut self, files: TlsFiles) -> Self {
-        self.0.tls = Some(files);
+        self.0.set_tls(files);
         self
     }
 
@@ -380,7 +427,7 @@ impl NodeBuilder {
     /// (mutual TLS).
     #[must_use]
     pub fn tls_require_client_cert(mut self, ask: bool) -> Self {
-        self.0.tls_ask_clients = ask;
+        self.0.tls_require_client_cert = ask;
         self
     }
 
@@ -388,7 +435,7 @@ impl NodeBuilder {
     /// The default is 30 s; zero means no limit.
     #[must_use]
     pub fn statement_timeout(mut self, limit: Duration) -> Self {
-        self.0.settings.limits.statement_time = limit;
+        self.0.shard.limits.statement_time = limit;
         self
     }
 
@@ -396,7 +443,7 @@ impl NodeBuilder {
     /// log.
     #[must_use]
     pub fn slow_statement_time(mut self, time: Duration) -> Self {
-        self.0.settings.limits.slow_time = time;
+        self.0.shard.limits.slow_time = time;
         self
     }
 
@@ -404,7 +451,7 @@ impl NodeBuilder {
     /// s.
     #[must_use]
     pub fn busy_timeout(mut self, limit: Duration) -> Self {
-        self.0.settings.write_wait = limit;
+        self.0.shard.write_wait = limit;
         self
     }
 
@@ -412,7 +459,7 @@ impl NodeBuilder {
     /// back, and its next call fails. The default is 10 s.
     #[must_use]
     pub fn idle_transaction_timeout(mut self, limit: Duration) -> Self {
-        self.0.settings.idle_time = limit;
+        self.0.shard.idle_time = limit;
         self
     }
 
@@ -422,7 +469,7 @@ impl NodeBuilder {
     /// A client that takes this long to receive one MiB of a response or backup is disconnected.
     #[must_use]
     pub fn read_timeout(mut self, limit: Duration) -> Self {
-        self.0.settings.read_time = limit;
+        self.0.shard.read_time = limit;
         self
     }
 }

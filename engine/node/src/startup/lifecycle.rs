@@ -345,7 +345,7 @@ fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
         // far as a node can bear them in memory.
         options.whole_bytes_max = options.transaction_bytes_max.min(1 << 30);
     }
-    options.page_pool_bytes = setup.settings.page_cache_bytes;
+    options.page_pool_bytes = setup.settings.page_cache_bytes as usize;
     options.extensions.clone_from(&setup.extensions);
     options
 }

@@ -8,7 +8,7 @@ mod handle;
 mod lifecycle;
 mod listeners;
 mod running;
-mod settings;
+pub mod settings;
 mod shutdown;
 mod timeouts;
 
@@ -41,7 +41,7 @@ use crate::server::http::HttpAccess;
 use crate::server::{self, Doors, Listeners};
 use crate::shard::handles::Shards;
 use crate::storage::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
-use crate::tls::{Tls, TlsPolicy};
+use crate::tls::{Tls, TlsFiles, TlsPolicy};
 
 /// Set in the ids of sessions in this process; those of connections count from 1.
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
@@ -54,6 +54,7 @@ impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
     pub fn start(mut self) -> std::result::Result<RunningNode, NodeError> {
         self.check()?;
+        self.listen = self.listen_address();
         let discovered = self.discovered()?;
         let vacuum_directory = self.vacuum_directory()?;
         let extensions =
@@ -95,7 +96,7 @@ impl NodeSettings {
         let setup = ShardSetup {
             introduction: self.introduction(own_address),
             seeds,
-            settings: self.settings,
+            settings: self.shard,
             vacuum_directory,
             extensions: extensions.list,
             cores,
@@ -133,8 +134,10 @@ impl NodeSettings {
 
     /// Where the others are discovered, if they are. Those that are expected are kept as voters.
     fn discovered(&mut self) -> std::result::Result<Option<Seeds>, NodeError> {
-        let Some((expected, source)) = &self.discovery else {
-            return Ok(None);
+        let (expected, source) = match (&self.expect, &self.discover) {
+            (None, None) => return Ok(None),
+            (Some(expected), Some(source)) => (expected, source),
+            _ => return Err(settings("--expect and --discover go together: set both")),
         };
         if !self.seeds.is_empty() || !self.members.is_empty() || self.id.is_some() {
             return Err(settings(
@@ -148,7 +151,7 @@ impl NodeSettings {
             )));
         }
         if *expected > RoleTargets::default().voters {
-            self.settings.cluster.voters.get_or_insert(*expected);
+            self.shard.cluster.voters.get_or_insert(*expected);
         }
         let source = source.parse().map_err(|why: String| settings(why))?;
         let (Source::Addresses { name, .. } | Source::Services { name }) = &source;
@@ -169,7 +172,7 @@ impl NodeSettings {
 
     /// Whether an empty directory gets its cluster from others.
     fn looks_for_cluster(&self) -> bool {
-        !self.seeds.is_empty() || self.discovery.is_some()
+        !self.seeds.is_empty() || self.discover.is_some()
     }
 
     /// What the others hear of this node.
@@ -202,22 +205,22 @@ impl NodeSettings {
             )));
         }
         if self.format_level_max < FormatLevel::SETTINGS
-            && !self.settings.cluster.enforces_foreign_keys()
+            && !self.shard.cluster.enforces_foreign_keys()
         {
             return Err(settings(format!(
                 "--foreign-keys off needs format level {}: leave out --format-level-max",
                 FormatLevel::SETTINGS
             )));
         }
-        if self.settings.cluster.voters == Some(0) {
+        if self.shard.cluster.voters == Some(0) {
             return Err(settings("a cluster has at least one voter"));
         }
-        if self.settings.read_time.is_zero() {
+        if self.shard.read_time.is_zero() {
             return Err(settings(
                 "a read needs some time: --read-timeout is more than 0",
             ));
         }
-        self.settings.timeouts.check(self.settings.lease)?;
+        self.shard.timeouts.check(self.shard.lease)?;
         if self
             .shards
             .is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards))
@@ -244,8 +247,8 @@ impl NodeSettings {
         let mut directory = DataDirectory::open(&self.data, &owner, SEGMENT_BYTES)?;
         directory.set_extensions(extensions);
         directory.set_format_level_max(self.format_level_max);
-        let election = self.settings.timeouts.election.as_millis();
-        directory.promise(match self.settings.lease {
+        let election = self.shard.timeouts.election.as_millis();
+        directory.promise(match self.shard.lease {
             true => u32::try_from(election).unwrap_or(u32::MAX),
             false => 0,
         })?;
@@ -262,7 +265,7 @@ impl NodeSettings {
                 "{} is of a member of a cluster already, so {} only says where the others may be \
                  found (a node that is to join another cluster starts with an empty directory)",
                 self.data.display(),
-                self.discovery.as_ref().map_or("--join", |_| "--discover")
+                self.discover.as_ref().map_or("--join", |_| "--discover")
             );
         }
         let takes_its_place = identity.gave_way.is_some();
@@ -293,27 +296,26 @@ impl NodeSettings {
     }
 
     fn read_tls(&self) -> std::result::Result<Option<Arc<Tls>>, NodeError> {
-        let Some(files) = &self.tls else {
-            return match self.tls_allow_plain || self.tls_ask_clients {
-                true => Err(settings(
-                    "there is no TLS to allow or ask anything: name the node's certificate with \
-                     --tls-cert, --tls-key and --tls-ca",
-                )),
-                false => Ok(None),
-            };
+        let files = match (&self.tls_ca, &self.tls_cert, &self.tls_key) {
+            (Some(authority), Some(certificate), Some(key)) => {
+                TlsFiles::trusting(authority).with_certificate(certificate, key)
+            }
+            (None, None, None) if !self.tls_allow_plain && !self.tls_require_client_cert => {
+                return Ok(None);
+            }
+            _ => {
+                return Err(settings(
+                    "a node needs a certificate for TLS: set all of --tls-cert, --tls-key and \
+                     --tls-ca (`ringlite certificates` creates the files)",
+                ));
+            }
         };
-        if !files.has_certificate() {
-            return Err(settings(
-                "a node needs a certificate for TLS: name it with --tls-cert and --tls-key \
-                 (`ringlite certificates` makes one)",
-            ));
-        }
         let policy = TlsPolicy {
-            asks_clients: self.tls_ask_clients,
+            asks_clients: self.tls_require_client_cert,
             allows_plain: self.tls_allow_plain,
             is_node: true,
         };
-        let tls = Tls::read(files, policy);
+        let tls = Tls::read(&files, policy);
         tls.map(Some).map_err(|error| settings(error.to_string()))
     }
 
@@ -386,7 +388,11 @@ impl NodeSettings {
             )));
         }
         let listed = listed.map(|member| &member.address);
-        let address = self.address.as_ref().or(listed).or(self.listen.as_ref());
+        let address = self
+            .advertise_address
+            .as_ref()
+            .or(listed)
+            .or(self.listen.as_ref());
         let Some(address) = address else {
             return Ok(String::new());
         };

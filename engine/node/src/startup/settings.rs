@@ -1,4 +1,10 @@
-//! The settings with which a node starts.
+//! The settings of a node, with their defaults. `definitions` gives each one its name, type and
+//! help, and `sources` reads them from strings, the environment and files.
+
+mod definitions;
+mod parse;
+mod setting;
+mod sources;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,6 +13,9 @@ use ringlite_raft::FormatLevel;
 use ringlite_replica::{ClusterSettings, NodeAddress};
 use ringlite_vfs::{Extension, VfsOptions};
 
+pub use self::definitions::{DATA_DEFAULT, SETTINGS};
+pub use self::setting::Setting;
+pub use self::sources::{CONFIG_VARIABLE, find};
 use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::shard;
@@ -19,12 +28,12 @@ pub struct NodeSettings {
     pub listen: Option<String>,
     pub http: Option<String>,
     pub http_access: HttpAccess,
-    pub address: Option<String>,
+    pub advertise_address: Option<String>,
     pub id: Option<u64>,
     pub members: Vec<NodeAddress>,
     pub seeds: Vec<String>,
-    /// How many nodes are expected, and where.
-    pub discovery: Option<(usize, String)>,
+    pub discover: Option<String>,
+    pub expect: Option<usize>,
     pub failure_domain: Option<u64>,
     pub weight: Option<u64>,
     pub cores: Vec<usize>,
@@ -33,12 +42,15 @@ pub struct NodeSettings {
     pub spin: Option<Duration>,
     pub vacuum_directory: Option<PathBuf>,
     pub extensions: Vec<Extension>,
-    pub tls: Option<TlsFiles>,
+    pub tls_ca: Option<PathBuf>,
+    pub tls_cert: Option<PathBuf>,
+    pub tls_key: Option<PathBuf>,
     pub tls_allow_plain: bool,
-    pub tls_ask_clients: bool,
+    pub tls_require_client_cert: bool,
     pub format_level_max: FormatLevel,
-    /// Passed on to its shards unchanged.
-    pub settings: ShardSettings,
+    pub log_level: &'static str,
+    pub log_format: &'static str,
+    pub shard: ShardSettings,
 }
 
 impl NodeSettings {
@@ -48,11 +60,12 @@ impl NodeSettings {
             listen: None,
             http: None,
             http_access: HttpAccess::default(),
-            address: None,
+            advertise_address: None,
             id: None,
             members: Vec::new(),
             seeds: Vec::new(),
-            discovery: None,
+            discover: None,
+            expect: None,
             failure_domain: None,
             weight: None,
             cores: Vec::new(),
@@ -61,12 +74,30 @@ impl NodeSettings {
             spin: None,
             vacuum_directory: None,
             extensions: Vec::new(),
-            tls: None,
+            tls_ca: None,
+            tls_cert: None,
+            tls_key: None,
             tls_allow_plain: false,
-            tls_ask_clients: false,
+            tls_require_client_cert: false,
             format_level_max: FormatLevel::NEWEST,
-            settings: ShardSettings::default(),
+            log_level: "info",
+            log_format: "text",
+            shard: ShardSettings::default(),
         }
+    }
+
+    pub fn set_tls(&mut self, files: TlsFiles) {
+        let (authority, own) = files.into_paths();
+        self.tls_ca = Some(authority);
+        (self.tls_cert, self.tls_key) = own.unzip();
+    }
+
+    /// The address to listen on: `listen`, or else this node's address in the list of members.
+    pub fn listen_address(&self) -> Option<String> {
+        let id = self.id.unwrap_or(1);
+        let listed = self.members.iter().find(|member| member.id.0 == id);
+        let listed = listed.map(|member| &member.address);
+        self.listen.as_ref().or(listed).cloned()
     }
 }
 
@@ -78,7 +109,7 @@ pub struct ShardSettings {
     pub lease: bool,
     pub transaction_bytes: u64,
     pub wal_bytes: u64,
-    pub page_cache_bytes: usize,
+    pub page_cache_bytes: u64,
     pub log_window_bytes: u64,
     pub snapshot_bytes_per_second: u64,
     pub limits: RunLimits,
@@ -95,7 +126,7 @@ impl Default for ShardSettings {
             lease: false,
             transaction_bytes: sql::TRANSACTION_BYTES_DEFAULT,
             wal_bytes: ringlite_replica::WAL_BYTES_DEFAULT,
-            page_cache_bytes: VfsOptions::PAGE_POOL_BYTES_DEFAULT,
+            page_cache_bytes: VfsOptions::PAGE_POOL_BYTES_DEFAULT as u64,
             log_window_bytes: ringlite_replica::LOG_WINDOW_BYTES_DEFAULT,
             snapshot_bytes_per_second: shard::SNAPSHOT_RATE_DEFAULT,
             limits: RunLimits::default(),
@@ -105,3 +136,6 @@ impl Default for ShardSettings {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -93,8 +93,10 @@ impl TlsFiles {
         self
     }
 
-    pub(crate) fn has_certificate(&self) -> bool {
-        self.own.is_some()
+    /// The CA file, then the certificate and key files.
+    pub(crate) fn into_paths(self) -> (PathBuf, Option<(PathBuf, PathBuf)>) {
+        let own = self.own.map(|own| (own.certificate, own.key));
+        (self.authority, own)
     }
 
     fn paths(&self) -> impl Iterator<Item = &Path> {

@@ -1,0 +1,184 @@
+//! The sources of settings: a name and a value, environment variables, and a TOML file.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use toml_span::value::{Value, ValueInner};
+
+use super::NodeSettings;
+use super::definitions::SETTINGS;
+use super::parse::Parsed;
+use super::setting::Setting;
+use crate::startup::error::{NodeError, settings as invalid};
+
+/// The environment variable that names the configuration file.
+pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// An embedding application passes its data directory directly, and installs its own logger.
+const ONLY_FOR_SERVE: [&str; 3] = ["data", "log-level", "log-format"];
+
+/// A byte offset in the configuration file, and the problem there.
+type FileError = (usize, String);
+
+/// Looks a setting up by its name or a former one, with `-` or `_` between the words.
+///
+/// # Errors
+/// A message that names the most similar setting.
+pub fn find(name: &str) -> Result<&'static Setting, String> {
+    let wanted = name.replace('_', "-");
+    let mut all = SETTINGS.iter();
+    let found = all.find(|it| it.name == wanted || it.former_names.contains(&wanted.as_str()));
+    found.ok_or_else(|| {
+        let wanted = wanted.to_lowercase();
+        let wanted = wanted.trim_start_matches("ringlite-").trim_matches('-');
+        let similarity = |name: &str| strsim::jaro_winkler(name, wanted);
+        let names = SETTINGS.iter().map(|setting| setting.name);
+        let closest = names.max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+        format!(
+            "there is no setting {name:?}: the closest is {:?}, and `ringlite serve --help` lists \
+             all",
+            closest.unwrap_or_default()
+        )
+    })
+}
+
+impl NodeSettings {
+    /// Sets one setting of an embedded node by name.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), NodeError> {
+        let setting = find(name).map_err(invalid)?;
+        if ONLY_FOR_SERVE.contains(&setting.name) {
+            let message = format!("{name} applies only to `ringlite serve`, not to a library");
+            return Err(invalid(message));
+        }
+        if !setting.is_cumulative() {
+            setting.clear(self);
+        }
+        self.store(setting, name, value.as_ref()).map_err(invalid)
+    }
+
+    /// Applies the variables of `wanted` that `lookup` finds. An empty variable counts as unset.
+    /// Other variables are never read: Kubernetes defines some for each service.
+    pub fn load_variables(
+        &mut self,
+        wanted: impl IntoIterator<Item = &'static Setting>,
+        lookup: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<(), NodeError> {
+        let mut result = Ok(());
+        for setting in wanted {
+            let variable = setting.variable();
+            if let Some(value) = lookup(&variable).filter(|value| !value.is_empty()) {
+                setting.clear(self);
+                // Continues after an error, so that the log format applies to its report.
+                result = result.and(self.store(setting, &variable, &value));
+            }
+        }
+        result.map_err(invalid)
+    }
+
+    /// Applies a configuration file.
+    pub fn load_file(&mut self, path: &Path) -> Result<(), NodeError> {
+        let name = path.display();
+        let unreadable = |error| invalid(format!("cannot read configuration file {name}: {error}"));
+        let bytes = read_bounded(path).map_err(unreadable)?;
+        let absolute = std::path::absolute(path).map_err(unreadable)?;
+        let loaded = self.load_toml(&bytes, absolute.parent().unwrap_or(&absolute));
+        loaded.map_err(|(offset, problem)| {
+            invalid(format!(
+                "{name}, line {}: {problem}",
+                line_at(&bytes, offset)
+            ))
+        })
+    }
+
+    /// Relative paths are resolved against `directory`.
+    pub fn load_toml(&mut self, bytes: &[u8], directory: &Path) -> Result<(), FileError> {
+        let text = str::from_utf8(bytes).map_err(|error| {
+            let problem = "the file is not valid UTF-8: save it with that encoding";
+            (error.valid_up_to(), problem.to_owned())
+        })?;
+        let document = toml_span::parse(text).map_err(|error| syntax_error(&error))?;
+        let mut entries: Vec<_> = document.as_table().into_iter().flatten().collect();
+        entries.sort_by_key(|(key, _)| key.span.start);
+        let mut seen = BTreeMap::new();
+        for (key, value) in entries {
+            let (name, offset) = (&*key.name, key.span.start);
+            if value.as_table().is_some() {
+                let problem = format!(
+                    "{name:?} is a section or table: write all settings as top-level keys, such as \
+                     tls-ca = \"ca.pem\""
+                );
+                return Err((offset, problem));
+            }
+            let setting = find(name).map_err(|problem| (offset, problem))?;
+            if let Some(first) = seen.insert(setting.name, offset) {
+                let line = line_at(bytes, first);
+                return Err((offset, format!("{name} is already set in line {line}")));
+            }
+            setting.clear(self);
+            let array = value.as_array().filter(|_| setting.is_list());
+            for item in array.map_or(std::slice::from_ref(value), Vec::as_slice) {
+                let text = text_of(item, setting, directory);
+                text.map_err(|problem| format!("{name} {problem}"))
+                    .and_then(|text| self.store(setting, name, &text))
+                    .map_err(|problem| (item.span.start.max(offset), problem))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `name` is the spelling that the user chose.
+    fn store(&mut self, setting: &Setting, name: &str, value: &OsStr) -> Parsed<()> {
+        let stored = setting.store(self, value);
+        stored.map_err(|reason| format!("{name} cannot be {value:?}: {reason}"))
+    }
+}
+
+fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut file = File::open(path)?.take(FILE_BYTES_MAX + 1);
+    match file.read_to_end(&mut bytes)? as u64 {
+        ..=FILE_BYTES_MAX => Ok(bytes),
+        _ => Err(io::Error::other("it is larger than 1 MiB")),
+    }
+}
+
+fn line_at(bytes: &[u8], offset: usize) -> usize {
+    let before = bytes.iter().take(offset);
+    before.filter(|byte| **byte == b'\n').count() + 1
+}
+
+fn syntax_error(error: &toml_span::Error) -> FileError {
+    let remedy = match error.kind {
+        toml_span::ErrorKind::DuplicateKey { .. } => "set it only once",
+        _ => "write name = \"value\", with quotes around addresses, paths, sizes and durations",
+    };
+    (
+        error.span.start,
+        format!("invalid TOML ({error}): {remedy}"),
+    )
+}
+
+/// Converts a TOML value to the notation of the command line.
+fn text_of(value: &Value<'_>, setting: &Setting, directory: &Path) -> Parsed<OsString> {
+    Ok(match value.as_ref() {
+        ValueInner::String(path) if setting.is_path() && !path.is_empty() => {
+            if path.starts_with('~') {
+                return Err("starts with ~, which is not expanded: write the full path".into());
+            }
+            directory.join(&**path).into()
+        }
+        ValueInner::String(text) => (**text).into(),
+        ValueInner::Array(_) | ValueInner::Table(_) if setting.is_list() => {
+            return Err("takes a flat array of strings or numbers".into());
+        }
+        ValueInner::Array(_) | ValueInner::Table(_) => return Err("takes a single value".into()),
+        _ if setting.is_path() => return Err("takes a path in quotes".into()),
+        ValueInner::Integer(number) => number.to_string().into(),
+        ValueInner::Float(number) => number.to_string().into(),
+        ValueInner::Boolean(boolean) => boolean.to_string().into(),
+    })
+}

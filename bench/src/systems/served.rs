@@ -59,9 +59,7 @@ impl<C: Client> System for Served<C> {
     fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {
         let addresses: Vec<String> = self.0.addresses().map(|at| at.to_string()).collect();
         let mut leader = ringlite::Client::connect(&addresses, ClientOptions::default())?;
-        let mut status = leader.status()?;
-        let stages = serde_json::from_value(status["stages"].take());
-        stages.map_err(|error| MeasureError::Processes(error.into()))
+        Ok(leader.node_status()?.first.stages.unwrap_or_default())
     }
 }
 

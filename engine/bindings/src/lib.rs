@@ -10,7 +10,6 @@ pub mod log;
 mod node;
 mod process;
 mod settings;
-mod status;
 mod waiting;
 
 pub use connection::{Connection, Interrupter};

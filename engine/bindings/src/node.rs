@@ -5,9 +5,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use ringlite::Database;
+use ringlite_node::status::NodeStatus;
+use ringlite_replica::BusyReason;
+use serde_json::json;
 
 use crate::process::{OfProcess, claim_process};
-use crate::{Result, Settings, log, status};
+use crate::{Result, Settings, log};
 
 /// A node of this process. It stops with its last clone, of which each connection has one.
 #[derive(Clone, Debug)]
@@ -56,12 +59,9 @@ impl Node {
     /// If it has stopped, or its cluster has not formed yet.
     pub fn status(&self) -> Result<String> {
         self.with(|node| match node.shard_statuses() {
-            Ok(shards) => Ok(status::of_node(&shards).to_string()),
+            Ok(shards) => Ok(json!(NodeStatus::of_replicas(&shards)).to_string()),
             Err(stopped) if node.has_stopped() => Err(stopped.into()),
-            Err(_) => Err(ringlite::Error::Busy {
-                what: "the node is starting, or waiting for the other members to form its cluster",
-            }
-            .into()),
+            Err(_) => Err(ringlite::Error::busy(BusyReason::Starting).into()),
         })
     }
 

@@ -12,6 +12,7 @@ use rustix::pipe::{SpliceFlags, tee};
 
 use super::members::{self, Change, RoleArgument};
 use super::output::{Format, print_json, print_object_table, print_table};
+use super::status;
 use super::{ADDRESS_ARGUMENT, Nodes, default_to_local_node, tls};
 
 /// How long an answer may take that somebody pipes into the command.
@@ -164,7 +165,7 @@ pub(crate) enum ClusterError {
     #[error("{0:?} was not dropped")]
     NotConfirmed(String),
     /// The answer cannot be printed.
-    #[error("cannot write the answer: {0}")]
+    #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
 }
 
@@ -176,8 +177,8 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), ClusterError> {
     let out = &mut io::stdout().lock();
     match args.command {
         ClusterCommand::Status { asked } => {
-            let status = members::status(&asked.address)?;
-            printed(members::print_status(out, &status, asked.format()))
+            let status = status::collect(&asked.address)?;
+            printed(status::print_status(out, &status, asked.format()))
         }
         ClusterCommand::Databases { asked } => {
             let databases = asked.connect()?.databases()?;
@@ -250,7 +251,7 @@ fn printed(result: io::Result<()>) -> Result<(), ClusterError> {
 }
 
 fn confirms_drop(database: &str) -> io::Result<bool> {
-    eprint!("Drop {database:?} with all that is in it, on all nodes? Type its name: ");
+    eprint!("Drop {database:?} and all its data, on all nodes? Type its name: ");
     io::stderr().flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;

@@ -1,80 +1,43 @@
 //! The one-line verdict of `ringlite cluster status`.
 
-use std::fmt;
+use ringlite_node::status::{MemberStatus, NodeStatus};
 
-use serde_json::Value;
-
-/// How many voters a cluster has, and how many of them responded.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Voters {
-    total: usize,
-    reachable: usize,
-}
-
-impl Voters {
-    pub(super) fn of(status: &Value) -> Self {
-        let voters = || elements(&status["members"]).filter(|member| member["role"] == "voter");
-        Self {
-            total: voters().count(),
-            reachable: voters().filter(|voter| is_reachable(voter)).count(),
-        }
-    }
-
-    fn quorum(self) -> usize {
-        self.total / 2 + 1
-    }
-
-    /// How many more voters may fail before the cluster loses its quorum.
-    pub(super) fn failures_tolerated(self) -> usize {
-        self.reachable.saturating_sub(self.quorum())
-    }
-}
-
-impl fmt::Display for Voters {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{} of {} voters reachable", self.reachable, self.total)
-    }
-}
-
-fn elements(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
-
-fn is_reachable(member: &Value) -> bool {
-    member["reachable"] == true
+pub(super) fn is_reachable(member: &MemberStatus) -> bool {
+    member.probe.is_some_and(|probe| probe.reachable)
 }
 
 /// Summarises the cluster's health. Returns `None` for the status of a single node, whose members
 /// were not probed.
-pub(super) fn verdict(status: &Value) -> Option<String> {
-    status.get("losses_survived")?;
-    if status["removed"] == true {
+pub(super) fn verdict(status: &NodeStatus) -> Option<String> {
+    status.losses_survived?;
+    if status.first.removed {
         return Some("removed: this node is no longer a member of the cluster".into());
     }
-    let voters = Voters::of(status);
+    let voters = status.first.voters(is_reachable);
     let quorum = voters.quorum();
-    let Some(leader) = status["leader"]["id"].as_u64() else {
+    let count = format!("{} of {} voters reachable", voters.reachable, voters.total);
+    let Some(leader) = status.first.leader.as_ref().map(|leader| leader.id) else {
         return Some(match voters.total {
             0 => "unavailable: this node has not joined a cluster yet".into(),
-            _ => format!("unavailable: this node knows no leader, {voters}, quorum is {quorum}"),
+            _ => format!("unavailable: this node knows no leader, {count}, quorum is {quorum}"),
         });
     };
-    let unreachable = || elements(&status["members"]).filter(|member| !is_reachable(member));
+    let unreachable = || status.first.members.iter().filter(|it| !is_reachable(it));
     // The cluster may be fine, and its advertised addresses unreachable only from this machine.
-    if voters.reachable < quorum || unreachable().any(|member| member["id"] == leader) {
+    if voters.reachable < quorum || unreachable().any(|member| member.id == leader) {
         return Some(format!(
-            "unknown: the last known leader is node {leader}, {voters} from here, quorum is \
+            "unknown: the last known leader is node {leader}, {count} from here, quorum is \
              {quorum}"
         ));
     }
     let mut problems = String::new();
-    let others = unreachable().filter(|member| member["role"] != "voter");
+    let others = unreachable().filter(|member| !member.is_voter());
     match others.count() {
         0 => {}
         1 => problems.push_str(", 1 non-voter unreachable"),
         count => problems.push_str(&format!(", {count} non-voters unreachable")),
     }
-    let leaderless = elements(&status["shards"]).filter(|shard| shard["leader"].is_null());
+    let leaderless = status.shards.iter().filter(|shard| shard.leader.is_none());
     match leaderless.count() {
         0 => {}
         1 => problems.push_str(", 1 shard without a leader"),
@@ -89,15 +52,19 @@ pub(super) fn verdict(status: &Value) -> Option<String> {
         count => count.to_string(),
     };
     Some(format!(
-        "{health}: node {leader} is the leader, {voters}, {tolerated} may fail{problems}"
+        "{health}: node {leader} is the leader, {count}, {tolerated} may fail{problems}"
     ))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn typed(json: Value) -> NodeStatus {
+        serde_json::from_value(json).unwrap()
+    }
 
     /// Node 1 is the leader. Each letter is a voter or a standby, in upper case if it is reachable.
     fn status(members: &str) -> Value {
@@ -106,7 +73,8 @@ mod tests {
             let role = if is_voter { "voter" } else { "standby" };
             json!({"id": id, "role": role, "reachable": letter.is_uppercase()})
         });
-        json!({"leader": {"id": 1}, "members": Value::from_iter(members), "losses_survived": 0})
+        let leader = json!({"id": 1, "address": "a:1"});
+        json!({"leader": leader, "members": Value::from_iter(members), "losses_survived": 0})
     }
 
     #[test]
@@ -118,7 +86,7 @@ mod tests {
             ("Vvv", 0),
             ("VVVVV", 2),
         ] {
-            let voters = Voters::of(&status(members));
+            let voters = typed(status(members)).first.voters(is_reachable);
             assert_eq!(voters.failures_tolerated(), tolerated, "{members}");
         }
     }
@@ -133,14 +101,14 @@ mod tests {
             ("Vvv", "unknown", "reachable from here, quorum is 2"),
             ("vVV", "unknown", "reachable from here, quorum is 2"),
         ] {
-            let line = verdict(&status(members)).unwrap();
+            let line = verdict(&typed(status(members))).unwrap();
             assert!(line.starts_with(start) && line.ends_with(end), "{line}");
         }
     }
 
     #[test]
     fn a_missing_leader_or_a_removed_node_is_never_healthy() {
-        let shards = json!([{"leader": {"id": 1}}, {"leader": null}]);
+        let shards = json!([{"leader": {"id": 1, "address": "a:1"}}, {"leader": null}]);
         for (field, value, start) in [
             ("leader", Value::Null, "unavailable"),
             ("removed", true.into(), "removed"),
@@ -148,13 +116,13 @@ mod tests {
         ] {
             let mut status = status("VVV");
             status[field] = value;
-            let line = verdict(&status).unwrap();
+            let line = verdict(&typed(status)).unwrap();
             assert!(line.starts_with(start), "{line}");
         }
     }
 
     #[test]
     fn there_is_no_verdict_without_probing() {
-        assert_eq!(verdict(&json!({"leader": {"id": 1}})), None);
+        assert_eq!(verdict(&NodeStatus::default()), None);
     }
 }

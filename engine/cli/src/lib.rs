@@ -24,6 +24,7 @@ pub(crate) mod script_file;
 mod secrets;
 mod serve;
 pub(crate) mod shell;
+mod status;
 mod text_file;
 mod tls;
 mod user;

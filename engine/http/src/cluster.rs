@@ -4,62 +4,72 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_node::executor;
-use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::shard::handles::ShardHandle;
-use ringlite_raft::MemberRole;
-use ringlite_replica::{MemberStatus, Status};
-use serde_json::{Map, Value, json};
+use ringlite_node::status::{MemberStatus, ShardStatus};
+use ringlite_replica::Status;
+use serde_json::{Value, json};
 
 use super::parameters::Parameters;
 use super::probes::{self, PROBE_TIME_MAX};
 use super::{Http, readiness};
 
-/// Where the first shard stands.
 pub(super) async fn first_status(http: &Http) -> Option<Status> {
-    status_at(http.node.shards.all()?.first()?).await
+    http.node.shards.all()?.first()?.status().await
 }
 
-/// Where the shard of a database stands.
+/// The status of the shard that holds a database.
 pub(super) async fn status_of(http: &Http, database: &str) -> Option<Status> {
-    status_at(http.node.shards.of(database)?).await
+    http.node.shards.of(database)?.status().await
 }
 
 pub(super) async fn status_at(shard: &ShardHandle) -> Option<Status> {
-    let (reply, status) = flume::bounded(1);
-    shard.commands.send(ShardCommand::Status(reply)).ok()?;
-    status.recv_async().await.ok()
+    shard.status().await
 }
 
-fn node(http: &Http, member: &MemberStatus, status: &Status) -> Value {
-    let member = &member.member;
-    let scheme = if http.node.tls.is_some() {
-        "https"
-    } else {
-        "http"
-    };
-    json!({
-        "id": member.id.0.to_string(),
-        "api_addr": format!("{scheme}://{}", member.address),
-        "addr": member.address,
-        "version": env!("CARGO_PKG_VERSION"),
-        "voter": member.role == MemberRole::Voter,
-        "reachable": true,
-        "leader": status.leader.as_ref().is_some_and(|leader| leader.id == member.id),
-    })
+/// A member in `/nodes` and `/leader`.
+#[derive(Debug, serde::Serialize)]
+struct NodeView {
+    id: String,
+    api_addr: String,
+    addr: String,
+    version: &'static str,
+    voter: bool,
+    reachable: bool,
+    leader: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    /// The round-trip time in seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_s: Option<String>,
+}
+
+fn node(http: &Http, member: &MemberStatus) -> NodeView {
+    let scheme = http.node.tls.as_ref().map_or("http", |_| "https");
+    NodeView {
+        id: member.id.to_string(),
+        api_addr: format!("{scheme}://{}", member.address),
+        addr: member.address.clone(),
+        version: env!("CARGO_PKG_VERSION"),
+        voter: member.is_voter(),
+        reachable: true,
+        leader: member.leader,
+        error: None,
+        time: None,
+        time_s: None,
+    }
 }
 
 /// The members, each probed from this node: an object by their ids, or with `ver=2` a list.
 pub(super) async fn nodes(http: &Rc<Http>, parameters: &Parameters) -> Value {
     let timeout = parameters.timeout().min(PROBE_TIME_MAX);
-    let status = first_status(http).await;
+    let status = http.node.shard_status(0).await.unwrap_or_default();
     let mut probes = Vec::new();
-    for (status, member) in status
-        .iter()
-        .flat_map(|it| it.members.iter().map(move |at| (it, at)))
-    {
-        if parameters.has("nonvoters") || member.member.role == MemberRole::Voter {
-            let (node, is_own) = (node(http, member, status), member.member.id == status.id);
-            let probe = probe(Rc::clone(http), member.clone(), node, is_own, timeout);
+    for member in status.members {
+        if parameters.has("nonvoters") || member.is_voter() {
+            let is_own = member.id == status.id;
+            let probe = probe(Rc::clone(http), member, is_own, timeout);
             probes.push(executor::spawn(probe));
         }
     }
@@ -70,52 +80,41 @@ pub(super) async fn nodes(http: &Rc<Http>, parameters: &Parameters) -> Value {
     if parameters.get("ver") == Some("2") {
         return json!({"nodes": nodes});
     }
-    let by_id = nodes.into_iter().map(|node| {
-        let id = node["id"].as_str().unwrap_or_default().to_owned();
-        (id, node)
-    });
-    Value::Object(by_id.collect::<Map<_, _>>())
+    let by_id = nodes.iter().map(|node| (node.id.clone(), json!(node)));
+    Value::Object(by_id.collect())
 }
 
-/// Adds the round-trip time to a member's `node` object, or the reason why it is not reachable.
-async fn probe(
-    http: Rc<Http>,
-    member: MemberStatus,
-    mut node: Value,
-    is_own: bool,
-    timeout: Duration,
-) -> Value {
-    let member = member.member;
+/// A member with its round-trip time, or with the reason why it is not reachable.
+async fn probe(http: Rc<Http>, member: MemberStatus, is_own: bool, timeout: Duration) -> NodeView {
     let started = Instant::now();
     let error = match is_own {
         true => None,
         false => match probes::status_at(&http, &member.address, timeout).await {
-            Ok(status) if status.is_null() || status["id"] == member.id.0 => None,
-            Ok(_) => Some("another node responds at this address".to_owned()),
-            Err(error) => Some(error),
+            Ok(Some(status)) if status.first.id != member.id => {
+                Some("another node responds at this address".to_owned())
+            }
+            result => result.err(),
         },
     };
-    if let Some(error) = error {
-        node["reachable"] = false.into();
-        node["error"] = error.into();
-    } else {
-        let time = started.elapsed();
-        node["time"] = time.as_secs_f64().into();
-        node["time_s"] = format!("{time:?}").into();
+    let time = error.is_none().then(|| started.elapsed());
+    NodeView {
+        reachable: error.is_none(),
+        error,
+        time: time.map(|time| time.as_secs_f64()),
+        time_s: time.map(|time| format!("{time:?}")),
+        ..node(&http, &member)
     }
-    node
 }
 
 /// The leader, if there is one.
 pub(super) async fn leader(http: &Http) -> Option<Value> {
-    let status = first_status(http).await?;
-    let leader = status.leader.as_ref()?.id;
-    let member = status.members.iter().find(|at| at.member.id == leader)?;
-    Some(node(http, member, &status))
+    let status = http.node.shard_status(0).await?;
+    let member = status.members.iter().find(|member| member.leader)?;
+    Some(json!(node(http, member)))
 }
 
 pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
-    let status = first_status(http).await;
+    let status = http.node.shard_status(0).await;
     let extensions = http
         .node
         .extensions
@@ -126,7 +125,7 @@ pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
         "build": {"version": env!("CARGO_PKG_VERSION")},
         "extensions": {"names": extensions},
         "http": {"tls": http.node.tls.is_some()},
-        "node": {"id": status.as_ref().map(|status| status.id.0.to_string())},
+        "node": {"id": status.as_ref().map(|status| status.id.to_string())},
         "store": store(http, status.as_ref()),
     });
     let Some(key) = parameters.get("key") else {
@@ -137,25 +136,20 @@ pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
 }
 
 /// The `store` object of the status. There is no `status` before the node has joined a cluster.
-fn store(http: &Http, status: Option<&Status>) -> Value {
+fn store(http: &Http, status: Option<&ShardStatus>) -> Value {
     let leader = status.and_then(|status| status.leader.as_ref()).map_or(
         json!({"addr": "", "node_id": ""}),
-        |leader| json!({"addr": leader.address, "node_id": leader.id.0.to_string()}),
+        |leader| json!({"addr": leader.address, "node_id": leader.id.to_string()}),
     );
-    let members = status
-        .iter()
-        .flat_map(|status| &status.members)
-        .map(|at| &at.member);
-    let own = members
-        .clone()
-        .find(|member| status.is_some_and(|status| status.id == member.id));
+    let members = status.iter().flat_map(|status| &status.members);
+    let own = status.and_then(|status| status.member(status.id));
     let nodes = members.map(|member| {
-        let suffrage = if member.role == MemberRole::Voter {
+        let suffrage = if member.is_voter() {
             "voter"
         } else {
             "nonvoter"
         };
-        json!({"id": member.id.0.to_string(), "addr": member.address, "suffrage": suffrage})
+        json!({"id": member.id.to_string(), "addr": member.address, "suffrage": suffrage})
     });
     let settings = http.node.shards.settings();
     let foreign_keys = match settings.is_none_or(|settings| settings.enforces_foreign_keys()) {
@@ -164,17 +158,17 @@ fn store(http: &Http, status: Option<&Status>) -> Value {
     };
     json!({
         "addr": own.map_or("", |own| &own.address),
-        "fsm_index": status.map_or(0, |status| status.applied.0),
+        "fsm_index": status.map_or(0, |status| status.applied_index),
         "leader": leader,
-        "node_id": status.map(|status| status.id.0.to_string()),
+        "node_id": status.map(|status| status.id.to_string()),
         "nodes": nodes.collect::<Vec<_>>(),
         "raft": {
             "state": status.map(|status| format!("{:?}", status.role)),
             "term": status.map(|status| status.term),
-            "commit_index": status.map(|status| status.commit.0),
-            "applied_index": status.map(|status| status.applied.0),
-            "last_log_index": status.map(|status| status.last.0),
-            "voter": own.is_some_and(|own| own.role == MemberRole::Voter),
+            "commit_index": status.map(|status| status.commit_index),
+            "applied_index": status.map(|status| status.applied_index),
+            "last_log_index": status.map(|status| status.last_index),
+            "voter": own.is_some_and(MemberStatus::is_voter),
         },
         "ready": status.is_some_and(|status| readiness::is_ready(http, status)),
         "sqlite3": {"version": rusqlite::version(), "fk_constraints": foreign_keys},

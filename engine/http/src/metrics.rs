@@ -1,54 +1,36 @@
-//! What the node tells of itself in numbers.
+//! `GET /metrics`: the metrics of the node, for Prometheus.
 
 use std::time::UNIX_EPOCH;
 
 use ringlite_node::executor;
-use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::ticks_to_ms;
-use ringlite_node::stages::{Stage, StageTimes};
+use ringlite_node::stages::Stage;
+use ringlite_node::status::ShardStatus;
 use ringlite_node::storage;
 use ringlite_node::users::Rights;
-use ringlite_replica::Status;
+use ringlite_node::wire::DatabaseEntry;
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::Account;
 
 use super::Http;
 use super::exposition::{Kind, Metrics};
 
-/// A member that the leader has not heard of for longer takes no part.
-const SILENT_MS_MAX: u64 = 2_000;
-
 /// A metric of each shard: its name, its kind, its help text, and where it comes from.
-type OfShard = (&'static str, Kind, &'static str, fn(&Status) -> f64);
-
-/// Asks each shard, in order.
-async fn of_all<T>(http: &Http, ask: impl Fn(flume::Sender<T>) -> ShardCommand) -> Vec<T> {
-    let mut all = Vec::new();
-    for shard in http.node.shards.all().unwrap_or_default() {
-        let (reply, answer) = flume::bounded(1);
-        if shard.commands.send(ask(reply)).is_ok()
-            && let Ok(answer) = answer.recv_async().await
-        {
-            all.push(answer);
-        }
-    }
-    all
-}
+type OfShard = (&'static str, Kind, &'static str, fn(&ShardStatus) -> f64);
 
 pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     let mut metrics = Metrics::default();
-    let shards = of_all(http, ShardCommand::Status).await;
-    put_shards(&mut metrics, &shards);
-    put_members(&mut metrics, shards.first());
-    put_stages(&mut metrics, &of_all(http, ShardCommand::Stages).await);
-    let help =
-        "The longest time that something has kept the core of a shard, within the last minutes.";
-    let held = metrics.begin("ringlite_core_held_seconds", Kind::Gauge, help);
-    for (shard, hold) in (0..).zip(of_all(http, ShardCommand::LongestHold).await) {
-        held.put(&[("shard", &of(shard))], hold.time().as_secs_f64());
+    let measured = http.node.measurements().await;
+    put_shards(&mut metrics, &measured.shards);
+    put_members(&mut metrics, measured.shards.first());
+    put_stages(&mut metrics, &measured.shards);
+    let help = "Longest event-loop stall of a shard in the last few minutes.";
+    let stalls = metrics.begin("ringlite_core_held_seconds", Kind::Gauge, help);
+    for (shard, status) in measured.shards.iter().enumerate() {
+        let ms = status.core_held.as_ref().map_or(0, |stall| stall.ms);
+        stalls.put(&[("shard", &of(shard))], ms as f64 / 1e3);
     }
-    put_deltas(&mut metrics, &of_all(http, ShardCommand::DeltaCounts).await);
-    put_databases(&mut metrics, http, account).await;
+    put_deltas(&mut metrics, &measured.deltas);
+    put_databases(&mut metrics, http, account, &measured.databases);
     put_process(&mut metrics, http).await;
     put_protection(&mut metrics, http).await;
     metrics
@@ -70,11 +52,11 @@ fn put_deltas(metrics: &mut Metrics, shards: &[DeltaCounts]) {
 }
 
 /// Databases in which the account has no permission are added up, without their names.
-async fn put_databases(metrics: &mut Metrics, http: &Http, account: Account) {
+fn put_databases(metrics: &mut Metrics, http: &Http, account: Account, all: &[DatabaseEntry]) {
     let help = "The size of a database; (hidden) is the sum of those that the user may not see.";
     let sizes = metrics.begin("ringlite_database_bytes", Kind::Gauge, help);
     let mut hidden_bytes = None;
-    for database in of_all(http, ShardCommand::Databases).await.concat() {
+    for database in all {
         let bytes = (database.page_size * database.page_count) as f64;
         match http
             .node
@@ -100,42 +82,42 @@ fn number(is: bool) -> f64 {
     f64::from(u8::from(is))
 }
 
-fn put_shards(metrics: &mut Metrics, shards: &[Status]) {
+fn put_shards(metrics: &mut Metrics, shards: &[ShardStatus]) {
     let all: [OfShard; 7] = [
         (
             "ringlite_has_leader",
             Kind::Gauge,
-            "Whether a leader is known that serves.",
+            "Whether this node knows a serving leader.",
             |at| number(at.leader.is_some()),
         ),
         (
             "ringlite_leads",
             Kind::Gauge,
-            "Whether this node leads.",
-            |at| number(leads(at)),
+            "Whether this node is the leader.",
+            |at| number(at.is_serving_leader()),
         ),
         (
             "ringlite_elections_total",
             Kind::Counter,
-            "Elections in the life of the cluster, as its term counts them.",
+            "Elections since bootstrap: the Raft term.",
             |at| at.term as f64,
         ),
         (
             "ringlite_commit_index",
             Kind::Counter,
             "The index of the newest committed entry.",
-            |at| at.commit.0 as f64,
+            |at| at.commit_index as f64,
         ),
         (
             "ringlite_applied_index",
             Kind::Counter,
             "The index of the newest applied entry.",
-            |at| at.applied.0 as f64,
+            |at| at.applied_index as f64,
         ),
         (
             "ringlite_damaged",
             Kind::Gauge,
-            "Whether the log was damaged and is being repaired.",
+            "Whether the log is corrupt and is being repaired.",
             |at| number(at.debt.is_some()),
         ),
         (
@@ -151,54 +133,40 @@ fn put_shards(metrics: &mut Metrics, shards: &[Status]) {
             metric.put(&[("shard", &of(shard))], value(status));
         }
     }
-    let led = shards.iter().enumerate().filter(|(_, at)| leads(at));
-    let led = led.map(|(shard, at)| (of(shard), voters_of(at)));
-    let led: Vec<_> = led.collect();
-    let help = "Voters, as the leader knows.";
-    let voters = metrics.begin("ringlite_voters", Kind::Gauge, help);
-    for (shard, (_, all)) in &led {
-        voters.put(&[("shard", shard)], *all as f64);
-    }
-    let help = "How many more voters may be lost, as the leader knows.";
-    let survived = metrics.begin("ringlite_losses_survived", Kind::Gauge, help);
-    for (shard, (here, all)) in &led {
-        let losses = here.saturating_sub(all / 2 + 1);
-        survived.put(&[("shard", shard)], losses as f64);
-    }
-}
-
-fn leads(status: &Status) -> bool {
-    let leader = status.leader.as_ref();
-    leader.is_some_and(|leader| leader.id == status.id)
-}
-
-/// How many voters take part, and how many there are, as their leader knows.
-fn voters_of(status: &Status) -> (usize, usize) {
-    let voters = status
-        .members
+    let led = shards
         .iter()
-        .filter(|at| at.member.role.to_string() == "voter");
-    let is_here = |ticks: Option<u64>| ticks.is_none_or(|ticks| ticks_to_ms(ticks) < SILENT_MS_MAX);
-    let here = voters.clone().filter(|at| is_here(at.silent_ticks)).count();
-    (here, voters.count())
+        .enumerate()
+        .filter(|(_, at)| at.is_serving_leader());
+    let led = led.map(|(shard, at)| (of(shard), at.voters(|voter| !voter.is_silent())));
+    let led: Vec<_> = led.collect();
+    let help = "Number of voters, reported by the leader.";
+    let voters = metrics.begin("ringlite_voters", Kind::Gauge, help);
+    for (shard, count) in &led {
+        voters.put(&[("shard", shard)], count.total as f64);
+    }
+    let help = "How many more voters may fail, reported by the leader.";
+    let survived = metrics.begin("ringlite_losses_survived", Kind::Gauge, help);
+    for (shard, count) in &led {
+        survived.put(&[("shard", shard)], count.failures_tolerated() as f64);
+    }
 }
 
-/// What the leader knows of the others.
-fn put_members(metrics: &mut Metrics, status: Option<&Status>) {
+/// The leader's view of the other members.
+fn put_members(metrics: &mut Metrics, status: Option<&ShardStatus>) {
     let members = status.map(|status| &status.members[..]).unwrap_or_default();
-    let last = status.map_or(0, |status| status.last.0);
+    let last = status.map_or(0, |status| status.last_index);
     let known = members.iter().filter_map(|at| {
-        let silent = ticks_to_ms(at.silent_ticks?) as f64 / 1_000.0;
-        let lag = last.saturating_sub(at.matched.map_or(0, |index| index.0));
-        Some((at.member.id.0.to_string(), silent, lag as f64))
+        let silent = at.silent_ms? as f64 / 1_000.0;
+        let lag = last.saturating_sub(at.matched_index.unwrap_or(0));
+        Some((at.id.to_string(), silent, lag as f64))
     });
     let known: Vec<_> = known.collect();
-    let help = "How long the leader has not heard of a member.";
+    let help = "Time since the leader's last message from a member.";
     let metric = metrics.begin("ringlite_member_silent_seconds", Kind::Gauge, help);
     for (id, silent, _) in &known {
         metric.put(&[("member", id)], *silent);
     }
-    let help = "How many entries a member lacks that the leader has.";
+    let help = "Log entries by which a member lags behind the leader.";
     let metric = metrics.begin("ringlite_member_lag_entries", Kind::Gauge, help);
     for (id, _, lag) in &known {
         metric.put(&[("member", id)], *lag);
@@ -206,19 +174,20 @@ fn put_members(metrics: &mut Metrics, status: Option<&Status>) {
 }
 
 /// How many commits there were, and how long their stages have taken.
-fn put_stages(metrics: &mut Metrics, shards: &[Vec<StageTimes>]) {
-    let help = "Commits that this node has acknowledged, but for those of long statements.";
+fn put_stages(metrics: &mut Metrics, shards: &[ShardStatus]) {
+    let help = "Commits that this node has acknowledged, except for long-running statements.";
     let commits = metrics.begin("ringlite_commits_total", Kind::Counter, help);
-    for (shard, stages) in shards.iter().enumerate() {
-        let total = stages.iter().find(|times| times.stage == Stage::Total);
+    for (shard, status) in shards.iter().enumerate() {
+        let mut stages = status.stages.iter().flatten();
+        let total = stages.find(|times| times.stage == Stage::Total);
         let count = total.map_or(0, |times| times.count);
         commits.put(&[("shard", &of(shard))], count as f64);
     }
-    let help = "How long the stages of a commit have taken, since the start.";
+    let help = "Latency of each commit stage since the node started.";
     let metric = metrics.begin("ringlite_commit_stage_seconds", Kind::Summary, help);
-    for (shard, stages) in shards.iter().enumerate() {
+    for (shard, status) in shards.iter().enumerate() {
         let shard = of(shard);
-        for times in stages {
+        for times in status.stages.iter().flatten() {
             let stage = times.stage.to_string().replace(' ', "_");
             let labels = [("shard", shard.as_str()), ("stage", stage.as_str())];
             for (quantile, time) in [("0.5", times.p50_us), ("0.99", times.p99_us)] {
@@ -235,29 +204,29 @@ fn put_stages(metrics: &mut Metrics, shards: &[Vec<StageTimes>]) {
 async fn put_process(metrics: &mut Metrics, http: &Http) {
     let data = http.node.data.clone();
     let (disk, memory) = executor::unblock(move || (storage::disk_use(&data), memory())).await;
-    let help = "What the log takes of the disk.";
+    let help = "Disk space used by the Raft log.";
     metrics.one(
         "ringlite_log_bytes",
         Kind::Gauge,
         help,
         disk.log_bytes as f64,
     );
-    let help = "What the disk has free.";
+    let help = "Free disk space.";
     let free = disk.free_bytes as f64;
     metrics.one("ringlite_disk_free_bytes", Kind::Gauge, help, free);
-    let help = "The memory that the process has.";
+    let help = "Resident memory of the process.";
     metrics.one("ringlite_memory_bytes", Kind::Gauge, help, memory as f64);
-    let help = "Connections of clients, with dqlite's protocol and HTTP.";
+    let help = "Client connections, over the dqlite protocol and HTTP.";
     let clients = http.node.admission.clients() as f64;
     metrics.one("ringlite_clients", Kind::Gauge, help, clients);
-    let help = "Answers over HTTP, by their status.";
+    let help = "HTTP responses by status code.";
     let answers = metrics.begin("ringlite_http_answers_total", Kind::Counter, help);
     for (status, count) in &*http.answered.borrow() {
         answers.put(&[("status", &status.to_string())], *count as f64);
     }
 }
 
-/// The memory that the process has, in bytes.
+/// Resident memory in bytes.
 fn memory() -> u64 {
     let memory = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let mut pages = memory.split(' ').skip(1);
@@ -265,13 +234,13 @@ fn memory() -> u64 {
     pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
-/// Who is let in, and for how long.
+/// Authentication and certificate expiry.
 async fn put_protection(metrics: &mut Metrics, http: &Http) {
     let users = http.node.shards.users();
-    let help = "Whether the cluster serves only its users.";
+    let help = "Whether the cluster requires authentication.";
     let has_users = number(users.has_any());
     metrics.one("ringlite_has_users", Kind::Gauge, help, has_users);
-    let help = "How many connections and requests were refused, since the start.";
+    let help = "Connections and requests denied since the node started.";
     let refusals = users.refusals() as f64;
     metrics.one("ringlite_refusals_total", Kind::Counter, help, refusals);
     let help = "When the certificate of the node expires, in seconds since 1970.";

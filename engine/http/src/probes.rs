@@ -1,18 +1,18 @@
-//! Asks other nodes for their status, for `/nodes` and `/readyz?sync`.
+//! Requests the status of other nodes, for `/nodes` and `/readyz?sync`.
 
 use std::time::{Duration, Instant};
 
 use ringlite_node::client::{Client, ClientError, ClientOptions};
 use ringlite_node::executor;
-use serde_json::Value;
+use ringlite_node::status::NodeStatus;
 
 use super::Http;
 
 /// How long another node may take, unless the request names a shorter time.
 pub(super) const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The status of the node at `address`, as `ringlite cluster status --json` prints it. It is null
-/// if the node responds but withholds it, for example because it is starting.
+/// The status of the node at `address`, or `None` if the node responds but withholds it, for
+/// example because it is starting.
 ///
 /// # Errors
 /// Why the node did not answer within `timeout`.
@@ -20,7 +20,7 @@ pub(super) async fn status_at(
     http: &Http,
     address: &str,
     timeout: Duration,
-) -> Result<Value, String> {
+) -> Result<Option<NodeStatus>, String> {
     let deadline = Instant::now() + timeout;
     let slot = http
         .probes
@@ -35,10 +35,11 @@ pub(super) async fn status_at(
             request_timeout: PROBE_TIME_MAX,
             ..ClientOptions::default()
         };
-        let status = Client::dial_to(&address, options, tls).and_then(|mut node| node.status());
+        let status =
+            Client::dial_to(&address, options, tls).and_then(|mut node| node.node_status());
         match status {
-            Err(ClientError::Failure { .. } | ClientError::Refused { .. }) => Ok(Value::Null),
-            status => status.map_err(|error| error.to_string()),
+            Err(ClientError::Failure { .. } | ClientError::Refused { .. }) => Ok(None),
+            status => status.map(Some).map_err(|error| error.to_string()),
         }
     });
     let left = deadline.saturating_duration_since(Instant::now());

@@ -4,15 +4,13 @@ use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
 use ringlite_node::executor;
-use ringlite_node::shard::handles::ShardHandle;
-use ringlite_replica::Status;
-use serde_json::Value;
+use ringlite_node::status::{MemberRole, ShardStatus};
 
+use super::Http;
 use super::parameters::Parameters;
 use super::probes::{self, PROBE_TIME_MAX};
 use super::replies::{Answer, plain};
 use super::requests::LOOK_AGAIN_AFTER;
-use super::{Http, cluster};
 
 /// How long `sync` waits for the node to catch up, unless the request has a `timeout`.
 const SYNC_TIME: Duration = Duration::from_millis(500);
@@ -37,7 +35,7 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Answer {
         (true, false) => return plain(StatusCode::OK, "[+]node ok"),
         (false, _) => {}
     }
-    let Some(status) = cluster::first_status(http).await else {
+    let Some(status) = http.node.shard_status(0).await else {
         return not_ready("[+]store not ready");
     };
     if !is_ready(http, &status) {
@@ -54,7 +52,7 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Answer {
 }
 
 /// Whether the node serves requests, by itself or by forwarding them.
-pub(super) fn is_ready(http: &Http, first_shard: &Status) -> bool {
+pub(super) fn is_ready(http: &Http, first_shard: &ShardStatus) -> bool {
     first_shard.leader.is_some() && !http.node.shards.users().is_starting()
 }
 
@@ -68,16 +66,9 @@ async fn sync(http: &Http, parameters: &Parameters) -> Result<(), &'static str> 
     };
     let deadline = Instant::now() + time;
     let allows_spare = parameters.has("allow_spare");
-    for (number, shard) in http
-        .node
-        .shards
-        .all()
-        .unwrap_or_default()
-        .iter()
-        .enumerate()
-    {
+    for number in 0..http.node.shard_count() {
         let target = loop {
-            match commit_to_reach(http, number, shard, allows_spare).await {
+            match commit_to_reach(http, number, allows_spare).await {
                 // For example, a node that has just joined is about to be promoted.
                 Err(_) if Instant::now() + SYNC_TIME / 2 < deadline => {
                     executor::sleep(SYNC_TIME / 2).await;
@@ -85,8 +76,9 @@ async fn sync(http: &Http, parameters: &Parameters) -> Result<(), &'static str> 
                 target => break target?,
             }
         };
-        let has_data = |status: Status| status.applied.0 >= target && status.debt.is_none();
-        while !cluster::status_at(shard).await.is_some_and(has_data) {
+        let has_data =
+            |status: ShardStatus| status.applied_index >= target && status.debt.is_none();
+        while !http.node.shard_status(number).await.is_some_and(has_data) {
             if Instant::now() >= deadline {
                 return Err("timeout: this node has not applied the leader's commit index yet");
             }
@@ -101,33 +93,27 @@ async fn sync(http: &Http, parameters: &Parameters) -> Result<(), &'static str> 
 async fn commit_to_reach(
     http: &Http,
     number: usize,
-    shard: &ShardHandle,
     allows_spare: bool,
 ) -> Result<u64, &'static str> {
     const NO_LEADER: &str = "failed: the leader does not respond";
-    let own = cluster::status_at(shard).await.ok_or(NO_LEADER)?;
+    let own = http.node.shard_status(number).await.ok_or(NO_LEADER)?;
     let leader = own.leader.ok_or(NO_LEADER)?;
     if leader.id == own.id {
-        return Ok(own.commit.0);
+        return Ok(own.commit_index);
     }
     let status = probes::status_at(http, &leader.address, PROBE_TIME_MAX).await;
-    let status = status.map_err(|_| NO_LEADER)?;
-    let status = status["shards"].get(number).unwrap_or(&status);
+    let status = status.ok().flatten().ok_or(NO_LEADER)?;
     // A new leader names itself once its commit index is current.
-    if status["id"] != leader.id.0 || status["leader"]["id"] != leader.id.0 {
-        return Err(NO_LEADER);
-    }
-    let is_reached = |member: &&Value| {
-        let silent_ms = member["silent_ms"].as_u64();
-        member["id"] == own.id.0 && silent_ms.is_some_and(|silent_ms| silent_ms <= SILENT_MS_MAX)
-    };
-    let member = status["members"]
-        .as_array()
-        .and_then(|members| members.iter().find(is_reached));
+    let is_current = |shard: &&ShardStatus| shard.id == leader.id && shard.is_serving_leader();
+    let status = status.shard(number).filter(is_current).ok_or(NO_LEADER)?;
+    let member = status.member(own.id);
+    let member = member.filter(|it| it.silent_ms.is_some_and(|ms| ms <= SILENT_MS_MAX));
     let member = member.ok_or("failed: the leader does not reach this node")?;
-    match (member["role"] == "spare", allows_spare) {
-        (true, true) => Ok(0),
-        (true, false) => Err("failed: this node is a spare and has no data; see allow_spare"),
-        (false, _) => status["commit_index"].as_u64().ok_or(NO_LEADER),
+    match (member.role, allows_spare) {
+        (MemberRole::Spare, true) => Ok(0),
+        (MemberRole::Spare, false) => {
+            Err("failed: this node is a spare and has no data; see allow_spare")
+        }
+        _ => Ok(status.commit_index),
     }
 }

@@ -38,6 +38,7 @@ pub mod shard;
 pub mod sql;
 pub mod stages;
 pub mod startup;
+pub mod status;
 pub mod storage;
 pub mod tls;
 pub mod users;

@@ -8,6 +8,7 @@ mod bit_flips;
 mod certificates;
 mod cluster_settings;
 mod concurrency;
+mod configuration;
 mod connections;
 mod damage;
 mod deltas;

@@ -277,7 +277,7 @@ fn users_do_what_they_may_and_nothing_else() {
     // Who is no user hears one sentence.
     let addresses = guarded.nodes.addresses().join(",");
     let refused = guarded.run_as("unknown", &["shell", &addresses], "SELECT 1");
-    let reason = "\"unknown\", as the certificate says, is no user here";
+    let reason = "name \"unknown\" is not a user";
     assert!(refused.refusal().contains(reason), "{refused:?}");
     let mut command = Command::new(PROGRAM);
     let command = command.args(["cluster", "status", &address]);
@@ -290,7 +290,7 @@ fn users_do_what_they_may_and_nothing_else() {
     let refused = refused.unwrap_err();
     assert!(is_refused(&refused), "{refused}");
     assert!(
-        refused.to_string().contains("only users are served"),
+        refused.to_string().contains("authentication required"),
         "{refused}"
     );
 }
@@ -304,7 +304,7 @@ fn users_of_rqlite_are_taken_over_and_log_in_over_http() {
     std::fs::write(&file, users).unwrap();
     let imported = guarded.user(&["import", file.to_str().unwrap()]);
     let told = imported.succeeded();
-    assert!(told.contains("\"root\" is there already"), "{told}");
+    assert!(told.contains("\"root\" already exists"), "{told}");
     guarded.client_of("root", "app").unwrap();
     let address = &guarded.nodes.addresses()[0];
     let ask = |user: &str, path: &str, body: &str| {
@@ -366,7 +366,7 @@ fn a_revoked_right_ends_at_once() {
 
     guarded.user(&["remove", "app"]).succeeded();
     let refused = app.query("SELECT a FROM t", &[]).unwrap_err();
-    assert!(refused.to_string().contains("is no user here"), "{refused}");
+    assert!(refused.to_string().contains("is not a user"), "{refused}");
     let last = guarded.user(&["remove", "root"]);
     assert!(
         last.refusal().contains("nobody could manage users"),
@@ -420,7 +420,7 @@ fn passwords_open_the_door_and_wrong_ones_are_slowed_down() {
     for _ in 0..3 {
         let refused = log_in(&guarded, "wrong").unwrap_err();
         assert!(
-            refused.to_string().contains("password is wrong"),
+            refused.to_string().contains("wrong user name or password"),
             "{refused}"
         );
     }
@@ -561,4 +561,18 @@ fn served_clients_hardly_notice_a_flood_of_wrong_passwords() {
         );
     }
     println!("{attempts:?} wrong passwords");
+}
+
+#[test]
+fn the_status_of_each_shard_omits_databases_without_a_permission() {
+    let guarded = Guarded::start(1, &["eve"], &["--shards", "2"]);
+    for database in ["app", "secret"] {
+        let mut root = guarded.client_of("root", database).unwrap();
+        root.execute("CREATE TABLE t (a)", &[]).unwrap();
+    }
+    let add = ["add", "eve", "--grant", "read", "--on", "app"];
+    guarded.user(&add).succeeded();
+    let status = guarded.client("eve").unwrap().node_status().unwrap();
+    let shards = status.shards.into_iter();
+    assert_eq!(Vec::from_iter(shards.flat_map(|it| it.databases)), ["app"]);
 }

@@ -16,8 +16,8 @@ use super::{Level, Shell, ShellError, dump, script, words};
 use crate::backup::{self, BackupArgs, RestoreArgs};
 use crate::cluster::print_databases;
 use crate::import::{self, ImportError};
-use crate::members::print_status;
 use crate::output::{Format, print_json, print_table};
+use crate::status::print_status;
 
 /// How deep files may read other files.
 const FILES_OPEN_MAX: usize = 16;
@@ -173,7 +173,7 @@ impl Shell {
             ("read", [path]) => self.read(file_name(path)?)?,
             ("import" | "restore", _) if self.session.only_reads() => {
                 return Err(refused(format!(
-                    ".{name} writes, which a shell with --level does not"
+                    ".{name} writes, which is not possible with --level"
                 )));
             }
             ("import", _) => {
@@ -214,7 +214,7 @@ impl Shell {
     /// Runs what is in a file, up to the first error.
     fn read(&mut self, path: &str) -> Result<(), CommandError> {
         if self.files_open >= FILES_OPEN_MAX {
-            let too_deep = io::Error::other("files read each other, too many deep");
+            let too_deep = io::Error::other("files are nested too deeply");
             return Err(cannot("read", path)(too_deep));
         }
         let file = File::open(path).map_err(cannot("read", path))?;
@@ -263,8 +263,7 @@ impl Shell {
             }
             ("dump", _) if session.only_reads() => {
                 return Err(refused(
-                    ".dump reads all tables in one transaction, which there is without --level \
-                     only",
+                    ".dump reads all tables in one transaction, which is not possible with --level",
                 ));
             }
             ("dump", _) if !arguments.iter().any(|at| at.starts_with("--")) => {
@@ -272,7 +271,7 @@ impl Shell {
             }
             ("databases", []) => print_databases(out, &session.ask(Client::databases)?, format)?,
             ("cluster", []) => print_cluster(session, out)?,
-            ("status", []) => print_status(out, &session.ask(Client::status)?, format)?,
+            ("status", []) => print_status(out, &session.ask(Client::node_status)?, format)?,
             ("leader", []) => match session.ask(Client::leader)? {
                 Some(leader) => writeln!(out, "{}", leader.address)?,
                 None => writeln!(out, "{} knows no leader", session.address())?,
@@ -332,7 +331,7 @@ fn cannot(action: &'static str, path: &str) -> impl FnOnce(io::Error) -> Command
 fn file_name(path: &str) -> Result<&str, CommandError> {
     match path.starts_with('|') {
         true => Err(refused(
-            "the shell runs no programs: pipe into it, or out of it",
+            "the shell does not run programs: pipe into it, or out of it",
         )),
         false => Ok(path),
     }
@@ -357,7 +356,7 @@ fn format_named(name: &str) -> Result<Format, CommandError> {
     Format::from_str(name, true).map_err(|_| {
         let all: Vec<_> = Format::value_variants().iter().map(name_of).collect();
         refused(format!(
-            "there is no format {name}; there are {}",
+            "unknown format {name}; the formats are {}",
             all.join(", ")
         ))
     })

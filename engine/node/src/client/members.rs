@@ -1,6 +1,7 @@
-//! Client requests that change the cluster's membership.
+//! Client requests that read or change the cluster's membership.
 
 use super::{Client, ClientError};
+use crate::status::NodeStatus;
 use crate::wire::{MemberEntry, Request, Response, Role};
 
 /// What a node is told that has become a member.
@@ -13,6 +14,15 @@ pub struct Joined {
 }
 
 impl Client {
+    /// [`Client::status`] as a typed value.
+    #[doc(hidden)]
+    pub fn node_status(&mut self) -> Result<NodeStatus, ClientError> {
+        serde_json::from_value(self.status()?).map_err(|source| ClientError::StatusJson {
+            address: self.address().to_owned(),
+            source,
+        })
+    }
+
     /// Adds a member as a spare, before its node is started with `--join` and this id or address.
     /// With an id of 0, the leader assigns one.
     ///

@@ -1,4 +1,4 @@
-//! Large transactions on their way into the log, and what operators are told of long work.
+//! Moves large transactions into the log, and reports the progress of long-running ones.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -9,24 +9,10 @@ use ringlite_replica::{Offer, Replica};
 use super::Shard;
 use crate::executor;
 use crate::sql::Verb;
+pub(super) use crate::status::LongWork;
 
 /// How often the shard checks whether its background writers have caught up.
 const WRITERS_POLL: Duration = Duration::from_millis(1);
-
-/// What keeps a database busy for long.
-#[derive(Clone, Debug, serde::Serialize)]
-pub struct LongWork {
-    pub database: String,
-    /// The kind of its statement.
-    what: &'static str,
-    /// `runs`, then `is sent` to the other nodes, then `is filed` by each of them.
-    stage: &'static str,
-    /// These are known until it has committed.
-    seconds: Option<u64>,
-    read_bytes: Option<u64>,
-    written_bytes: Option<u64>,
-    sent_bytes: Option<u64>,
-}
 
 impl Shard {
     /// Reads frames of a large transaction on another thread.
@@ -70,24 +56,25 @@ impl Shard {
             if self.with_replica(|replica| replica.is_filing_large(database.id)) {
                 all.push(LongWork {
                     database: database.name.clone(),
-                    what: Verb::Other.name(),
-                    stage: "is filed",
-                    seconds: None,
-                    read_bytes: None,
-                    written_bytes: None,
-                    sent_bytes: None,
+                    what: Verb::Other.name().to_owned(),
+                    stage: LongWork::CHECKPOINTING.to_owned(),
+                    ..LongWork::default()
                 });
             }
             let sent_bytes = self.with_replica(|replica| replica.bytes_sent(database.id));
             let write = writes.iter().find(|write| write.database == database.id);
-            all.extend(write.map(|write| LongWork {
-                database: database.name,
-                what: write.verb.name(),
-                stage: sent_bytes.map_or("runs", |_| "is sent"),
-                seconds: Some(write.time.as_secs()),
-                read_bytes: Some(write.read_bytes),
-                written_bytes: Some(write.written_bytes),
-                sent_bytes,
+            all.extend(write.map(|write| {
+                LongWork {
+                    database: database.name,
+                    what: write.verb.name().to_owned(),
+                    stage: sent_bytes
+                        .map_or(LongWork::RUNNING, |_| LongWork::REPLICATING)
+                        .to_owned(),
+                    seconds: Some(write.time.as_secs()),
+                    read_bytes: Some(write.read_bytes),
+                    written_bytes: Some(write.written_bytes),
+                    sent_bytes,
+                }
             }));
         }
         all

@@ -20,6 +20,7 @@ pub mod readers;
 mod reads;
 mod repair;
 pub mod snapshots;
+mod status;
 mod times;
 mod turn;
 mod users;
@@ -264,8 +265,7 @@ impl Shard {
                 (_, None) => {}
                 (WriteDone::Persisted(io), Some(shard)) => shard.persisted(io),
                 (WriteDone::Failed(error), Some(shard)) => shard.halt(format!(
-                    "the log cannot be written any more, and what was in flight may or may not be \
-                 on disk: {error}"
+                    "cannot write the log, and in-flight writes may or may not be on disk: {error}"
                 )),
             });
     }
@@ -293,9 +293,9 @@ impl Shard {
                 is_removed = true;
                 let prefix = self.place().prefix();
                 warn!(
-                    "{prefix}this node was removed from the cluster: it serves nobody any more and \
-                     can be stopped; to bring it back, start it with an empty data directory and \
-                     --join"
+                    "{prefix}this node was removed from the cluster: it no longer serves requests \
+                     and can be stopped; to bring it back, start it with an empty data directory \
+                     and --join"
                 );
             }
             if disk_hangs != self.with_replica(Replica::disk_hangs) {
@@ -339,12 +339,11 @@ impl Shard {
         let prefix = self.place().prefix();
         if hangs {
             warn!(
-                "{prefix}the disk hangs: a write of the log does not come to its end. Until it \
-                 does, this node confirms nothing, and other voters go on without it; look at the \
-                 disk"
+                "{prefix}the disk hangs: a log write has not completed. Until it does, this node \
+                 acknowledges nothing, and the other voters continue without it; check the disk"
             );
         } else {
-            info!("{prefix}the disk hangs no longer, and this node takes part again");
+            info!("{prefix}the disk hangs no longer, and this node has resumed");
         }
     }
 
@@ -368,7 +367,7 @@ impl Shard {
         self.push(Input::Flush);
         while !self.with_replica(Replica::is_flushed) {
             if Instant::now() >= deadline {
-                warn!("the database files lack what is still in the log");
+                warn!("the database files lack commits that are still in the log");
                 return;
             }
             executor::sleep(TICK / 10).await;
@@ -426,7 +425,7 @@ impl Shard {
     pub async fn stop(&self) {
         self.halted
             .borrow_mut()
-            .get_or_insert_with(|| "it was asked to".into());
+            .get_or_insert_with(|| "on request".into());
         self.sql.borrow().stop_all();
         self.resume_judged();
         self.readers.stop();
@@ -637,7 +636,7 @@ impl Shard {
                 // The replica is told that none were read, and asks again after a tick. The log
                 // itself may be fine.
                 Err(error) => {
-                    error!("entries from {from} for {peer} cannot be read: {error}");
+                    error!("cannot read entries from {from} for {peer}: {error}");
                     shard.push_quietly(Input::EntriesRead {
                         peer,
                         entries: Vec::new(),

@@ -13,6 +13,7 @@ use crate::client::{Client, ClientOptions};
 use crate::executor;
 use crate::sql::RunLimits;
 use crate::sql::reader::{ReadFailure, Reader};
+use crate::status::RaftState;
 use crate::users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
 
 /// How often a node that may have missed the first user looks whether it has caught up.
@@ -109,13 +110,11 @@ impl Shard {
                 request_timeout: LEADER_TIMEOUT,
                 ..ClientOptions::default()
             };
-            Client::dial_to(&address, options, tls)?.status()
+            Client::dial_to(&address, options, tls)?.node_status()
         });
         let status = asked.await.ok()?;
-        let number = self.place().number as usize;
-        let shard = status["shards"].get(number).unwrap_or(&status);
-        let leads = shard["role"] == "leader";
-        shard["commit_index"].as_u64().filter(|_| leads)
+        let shard = status.shard(self.place().number as usize)?;
+        (shard.role == RaftState::Leader).then_some(shard.commit_index)
     }
 
     /// Takes note of who the users are.
@@ -127,7 +126,7 @@ impl Shard {
             Ok(table) => {
                 if table.is_some() && self.peers.tls().is_none() {
                     error!(
-                        "the cluster has users, and this node has no TLS, so that nobody can \
+                        "the cluster has users, but this node has no TLS, so no client can \
                          connect: start it with --tls-ca, --tls-cert and --tls-key"
                     );
                 }
@@ -138,8 +137,8 @@ impl Shard {
                 }
             }
             Err(error) => error!(
-                "the users cannot be read, so that everybody keeps the rights that he has on this \
-                 node: {error}"
+                "cannot read the users, so the previous permissions stay in effect on this node: \
+                 {error}"
             ),
         }
     }

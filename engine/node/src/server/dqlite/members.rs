@@ -1,21 +1,20 @@
-//! Requests about the cluster: who leads, who the members are, and changes of them.
+//! Requests about the cluster: the leader, the node's status, the members and membership changes.
 
 use std::time::{Duration, Instant, SystemTime};
 
-use ringlite_raft::{EntryId, FormatLevel, MemberRole, NodeId, Role as RaftRole};
+use ringlite_raft::{FormatLevel, MemberRole, NodeId, Role as RaftRole};
 use ringlite_replica::{
-    ClusterSettings, Error, FormatLevels, MemberStatus, NodeAddress, Replica, Status, follows,
+    BusyReason, ClusterSettings, Error, Replica, follows,
     request::{MemberRequest, Reply},
 };
 
 use super::{Ask, ClientConnection, response_to};
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::executor::{self, Hold};
+use crate::executor;
 use crate::machine::requirements;
 use crate::peers::joining::Introduction;
 use crate::shard::commands::ShardCommand;
-use crate::shard::ticks_to_ms;
-use crate::stages::StageTimes;
+use crate::status::{NodeStatus, ShardStatus, SnapshotProgress};
 use crate::users::Rights;
 use crate::wire::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry};
 
@@ -80,13 +79,13 @@ impl ClientConnection {
         let count = self.shard.place().count;
         if ![0, u64::from(count)].contains(&shards) {
             let refusal = format!(
-                "the cluster has {count} shard(s), and the node was started with --shards \
-                 {shards}: leave the option out, with an empty data directory"
+                "the cluster has {count} shard(s), but the node was started with --shards \
+                 {shards}: omit the option, and use an empty data directory"
             );
             return Ok(Response::failure(FailureCode::Error, refusal));
         }
         let Some(options) = ClusterSettings::decode(&settings) else {
-            let refusal = "the leader does not know these cluster settings: upgrade it first";
+            let refusal = "the leader does not support these cluster settings: upgrade it first";
             return Ok(Response::failure(FailureCode::Error, refusal));
         };
         let databases_max = u16::try_from(databases_max).ok().filter(|max| *max > 0);
@@ -239,84 +238,57 @@ impl ClientConnection {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                return Err(Error::Busy {
-                    what: "the first shard has done it, and others have not followed yet: leave \
-                           the node running until `ringlite cluster status ADDR` says that all \
-                           shards follow",
-                });
+                return Err(Error::busy(BusyReason::ShardsLagging));
             }
             executor::sleep(FOLLOWED_POLL).await;
         }
     }
 
-    /// The status of the node as one JSON object: that of its first shard, and beside it the
-    /// others'.
+    /// The response to STATUS. It omits the databases in which the caller has no permission.
     pub(super) async fn status_json(&self) -> String {
+        let (shards, users) = (&self.gateway.shards, self.gateway.shards.users());
         let levels = self.shard.with_replica(Replica::format_levels);
-        let held = executor::longest_hold();
-        let mut first = status_json(&self.shard.status(), &levels, &self.shard.stages(), held);
-        let users = self.gateway.shards.users();
-        self.hide_databases(&mut first);
-        for shard in first["shards"].as_array_mut().into_iter().flatten() {
-            self.hide_databases(shard);
-        }
-        first["settings"] = settings_json(self.shard.with_replica(Replica::settings));
-        first["long_work"] = self.long_work().await;
-        first["users"] = users.has_any().into();
-        first["refusals"] = users.refusals().into();
-        if let Some(why) = requirements::no_ring() {
-            first["slow_io"] = why.into();
-        }
-        if let Some(tls) = self.gateway.tls.clone() {
-            let ends = executor::unblock(move || tls.ends()).await;
-            let left = ends.and_then(|ends| ends.duration_since(SystemTime::now()).ok());
-            let days = left.map_or(0, |left| left.as_secs() / DAY_SECONDS);
-            first["certificate_days_left"] = days.into();
+        let first = ShardStatus::from(&self.shard.status());
+        let first = first.with_details(&levels, self.shard.stages(), executor::longest_hold());
+        let (all, mut long_work) = match self.shard.place().count {
+            1 => (Vec::new(), self.shard.long_work()),
+            _ => (
+                shards.statuses().await,
+                shards.query(ShardCommand::LongWork).await.concat(),
+            ),
+        };
+        let is_visible = |name: &str| users.rights(self.caller.account, Some(name)) != Rights::NONE;
+        long_work.retain(|work| is_visible(&work.database));
+        let mut status = NodeStatus {
+            first,
+            shards: all,
+            settings: Some(self.shard.with_replica(Replica::settings).into()),
+            long_work: Some(long_work),
+            users: Some(users.has_any()),
+            refusals: Some(users.refusals()),
+            slow_io: requirements::no_ring().map(str::to_owned),
+            certificate_days_left: self.certificate_days_left().await,
+            losses_survived: None,
+        };
+        for shard in status.shards.iter_mut().chain([&mut status.first]) {
+            shard.databases.retain(|name| is_visible(name));
         }
         let snapshots = self.shard.snapshots_sent();
-        for member in first["members"].as_array_mut().into_iter().flatten() {
-            let id = NodeId(member["id"].as_u64().unwrap_or_default());
-            if let Some(sent) = snapshots.get(&id) {
-                member["snapshot"] =
-                    serde_json::json!({"sent_bytes": sent.bytes, "bytes": sent.of});
-            }
-        }
-        if self.shard.place().count > 1 {
-            let statuses = self.of_all_shards(ShardCommand::Status).await;
-            let stages = self.of_all_shards(ShardCommand::Stages).await;
-            let levels = self.of_all_shards(ShardCommand::FormatLevels).await;
-            let holds = self.of_all_shards(ShardCommand::LongestHold).await;
-            let times = stages.iter().zip(holds);
-            let shards = statuses.iter().zip(&levels).zip(times).enumerate();
-            let shards = shards.map(|(number, ((status, levels), (stages, held)))| {
-                let mut object = status_json(status, levels, stages, held);
-                object["shard"] = number.into();
-                object["follows"] = follows(status, &statuses[0]).into();
-                object
+        for member in &mut status.first.members {
+            let sent = snapshots.get(&NodeId(member.id));
+            member.snapshot = sent.map(|sent| SnapshotProgress {
+                sent_bytes: sent.bytes,
+                bytes: sent.of,
             });
-            first["shards"] = shards.collect();
         }
-        first.to_string()
+        serde_json::json!(status).to_string()
     }
 
-    /// That of all shards, in the databases in which the caller has any right.
-    async fn long_work(&self) -> serde_json::Value {
-        let mut all = match self.shard.place().count {
-            1 => self.shard.long_work(),
-            _ => self.of_all_shards(ShardCommand::LongWork).await.concat(),
-        };
-        let users = self.gateway.shards.users();
-        all.retain(|work| users.rights(self.caller.account, Some(&work.database)) != Rights::NONE);
-        serde_json::json!(all)
-    }
-
-    /// Leaves out those in which the caller has no right.
-    fn hide_databases(&self, status: &mut serde_json::Value) {
-        let users = self.gateway.shards.users();
-        if let Some(names) = status["databases"].as_array_mut() {
-            let rights = |name: Option<&str>| users.rights(self.caller.account, name);
-            names.retain(|name| rights(name.as_str()) != Rights::NONE);
-        }
+    async fn certificate_days_left(&self) -> Option<u64> {
+        let tls = self.gateway.tls.clone()?;
+        let expiry = executor::unblock(move || tls.ends()).await;
+        let left = expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok());
+        Some(left.map_or(0, |left| left.as_secs() / DAY_SECONDS))
     }
 
     fn joined(&self, id: NodeId) -> Response {
@@ -358,67 +330,4 @@ impl From<Role> for MemberRole {
             Role::Spare => Self::Spare,
         }
     }
-}
-
-/// The cluster-wide settings as a JSON object.
-fn settings_json(settings: ClusterSettings) -> serde_json::Value {
-    serde_json::json!({
-        "voters": settings.roles().voters,
-        "standbys": settings.roles().standbys,
-        "voter_gone_after_ms": ticks_to_ms(settings.voter_gone_ticks()),
-        "spread": settings.spreads(),
-        "foreign_keys": settings.enforces_foreign_keys(),
-    })
-}
-
-/// The status of a shard as a JSON object.
-fn status_json(
-    status: &Status,
-    levels: &FormatLevels,
-    stages: &[StageTimes],
-    held: Hold,
-) -> serde_json::Value {
-    let address = |at: &NodeAddress| serde_json::json!({"id": at.id.0, "address": at.address});
-    let leader = status.leader.as_ref().map(|leader| leader.id);
-    let member = |at: &MemberStatus| {
-        let MemberStatus {
-            member,
-            matched,
-            silent_ticks,
-        } = at;
-        serde_json::json!({
-            "id": member.id.0,
-            "address": member.address,
-            "role": member.role.to_string(),
-            "assigned": member.assigned.map(|role| role.to_string()),
-            "leader": leader == Some(member.id),
-            "failure_domain": member.failure_domain,
-            "weight": member.weight,
-            "joined": member.incarnation != 0,
-            "matched_index": matched.map(|index| index.0),
-            "lag": matched.map(|index| status.last.0.saturating_sub(index.0)),
-            "silent_ms": silent_ticks.map(ticks_to_ms),
-            "format_level_max": levels.understood.get(&member.id).map(|level| level.0),
-        })
-    };
-    let entry = |at: EntryId| serde_json::json!({"term": at.term.0, "index": at.index.0});
-    serde_json::json!({
-        "id": status.id.0,
-        "role": format!("{:?}", status.role).to_lowercase(),
-        "removed": status.removed,
-        "term": status.term,
-        "leader": status.leader.as_ref().map(address),
-        "commit_index": status.commit.0,
-        "applied_index": status.applied.0,
-        "last_index": status.last.0,
-        "durable_index": status.durable.0,
-        "debt": status.debt.map(entry),
-        "lease": status.lease,
-        "format_level": levels.reached.0,
-        "members": status.members.iter().map(member).collect::<Vec<_>>(),
-        "databases": status.databases,
-        "sessions": status.sessions,
-        "stages": stages,
-        "core_held": {"ms": held.time().as_millis() as u64, "by": held.by()},
-    })
 }

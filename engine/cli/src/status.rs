@@ -1,0 +1,301 @@
+//! `ringlite cluster status`: probes the members, and prints the status as tables or JSON.
+
+use std::io::{self, Write};
+use std::thread;
+use std::time::Duration;
+
+use ringlite_node::client::{ClientError, ClientOptions};
+use ringlite_node::stages::StageTimes;
+use ringlite_node::status::{
+    LongWork, MemberStatus, NodeStatus, Probe, ShardStatus, StoredSettings,
+};
+use serde_json::{Value, json};
+
+use super::health::{is_reachable, verdict};
+use super::output::{Format, print_json, print_object_table, print_table};
+use super::tls;
+
+/// For the node whose status is requested.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// For each probe of a member.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The status of the node at `address`, with the leader's view of the members and a probe of each.
+pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
+    let mut status = request(address, STATUS_TIMEOUT)?;
+    let leader = status.first.leader.as_ref().map(|leader| &leader.address);
+    if let Some(leader) = leader.filter(|leader| *leader != address)
+        && let Ok(of_leader) = request(leader, MEMBER_TIMEOUT)
+    {
+        status.first.members = of_leader.first.members;
+        // Transactions run on the leader, but each node checkpoints them independently.
+        let work = of_leader.long_work.into_iter().flatten();
+        if let Some(own) = &mut status.long_work {
+            own.extend(work.filter(|work| work.stage != LongWork::CHECKPOINTING));
+        }
+    }
+    thread::scope(|scope| {
+        for member in &mut status.first.members {
+            scope.spawn(|| {
+                let own = request(&member.address, MEMBER_TIMEOUT).ok();
+                member.probe = Some(Probe {
+                    reachable: own.is_some() && !member.is_silent(),
+                    applied_index: own.map(|own| own.first.applied_index),
+                });
+            });
+        }
+    });
+    status.losses_survived = Some(status.first.voters(is_reachable).failures_tolerated());
+    Ok(status)
+}
+
+fn request(address: &str, timeout: Duration) -> Result<NodeStatus, ClientError> {
+    let options = ClientOptions {
+        connect_timeout: timeout,
+        request_timeout: timeout,
+        ..ClientOptions::default()
+    };
+    tls::connect_to(address, options)?.node_status()
+}
+
+pub(crate) fn print_status(
+    out: &mut impl Write,
+    status: &NodeStatus,
+    format: Format,
+) -> io::Result<()> {
+    let mut json = json!(status);
+    if format == Format::Json {
+        print_json(out, &json)?;
+        return out.flush();
+    }
+    if let Some(fields) = json.as_object_mut() {
+        // Each of these has its own table.
+        let tables = ["members", "long_work", "settings", "stages", "shards"];
+        fields.retain(|name, _| !tables.contains(&name.as_str()));
+    }
+    if let Some(verdict) = verdict(status) {
+        writeln!(out, "{verdict}")?;
+    }
+    let long_work = status.long_work.as_deref().unwrap_or_default();
+    let stages = status.first.stages.as_deref().unwrap_or_default();
+    print_columns(out, &MEMBER_COLUMNS, &status.first.members)?;
+    print_columns(out, &WORK_COLUMNS, long_work)?;
+    print_object_table(out, &json)?;
+    print_columns(out, &SETTING_COLUMNS, status.settings.as_slice())?;
+    print_columns(out, &STAGE_COLUMNS, stages)?;
+    print_columns(out, &SHARD_COLUMNS, &status.shards)?;
+    out.flush()
+}
+
+/// The header of a column, and its cell in a row; `None` for an empty cell.
+type Column<T> = (&'static str, fn(&T) -> Option<String>);
+
+const STAGE_COLUMNS: [Column<StageTimes>; 6] = [
+    ("stage", |times| text(times.stage)),
+    ("count", |times| text(times.count)),
+    ("mean µs", |times| rounded(times.mean_us)),
+    ("p50 µs", |times| rounded(times.p50_us)),
+    ("p99 µs", |times| rounded(times.p99_us)),
+    ("max µs", |times| rounded(times.max_us)),
+];
+
+const SHARD_COLUMNS: [Column<ShardStatus>; 11] = [
+    ("shard", |shard| text(shard.shard)),
+    ("role", |shard| text(shard.role)),
+    ("leader", |shard| text(shard.leader.as_ref()?.id)),
+    ("term", |shard| text(shard.term)),
+    ("commit", |shard| text(shard.commit_index)),
+    ("applied", |shard| text(shard.applied_index)),
+    ("last", |shard| text(shard.last_index)),
+    ("databases", |shard| text(shard.databases.len())),
+    ("sessions", |shard| text(shard.sessions)),
+    ("follows", |shard| {
+        text(if shard.follows? { "yes" } else { "not yet" })
+    }),
+    ("format", |shard| text(shard.format_level)),
+];
+
+const SETTING_COLUMNS: [Column<StoredSettings>; 5] = [
+    ("voters", |settings| text(settings.voters)),
+    ("standbys", |settings| text(settings.standbys)),
+    ("voter gone after", |settings| {
+        let time = Duration::from_millis(settings.voter_gone_after_ms);
+        Some(humantime::format_duration(time).to_string())
+    }),
+    ("spread", |settings| text(settings.spread)),
+    ("foreign keys", |settings| text(settings.foreign_keys)),
+];
+
+const MEMBER_COLUMNS: [Column<MemberStatus>; 10] = [
+    ("id", |member| text(member.id)),
+    ("address", |member| text(&member.address)),
+    ("role", |member| text(member.role)),
+    ("assigned", |member| text(member.assigned)),
+    ("state", |member| Some(state(member))),
+    ("lag", |member| text(member.lag)),
+    ("applied", |member| text(member.probe?.applied_index)),
+    ("domain", |member| unless_zero(member.failure_domain)),
+    ("weight", |member| unless_zero(member.weight)),
+    ("format max", |member| text(member.format_level_max)),
+];
+
+const WORK_COLUMNS: [Column<LongWork>; 7] = [
+    ("long-running", |work| text(&work.what)),
+    ("in", |work| text(&work.database)),
+    ("stage", |work| text(&work.stage)),
+    ("seconds", |work| text(work.seconds)),
+    ("read", |work| size(work.read_bytes)),
+    ("written", |work| size(work.written_bytes)),
+    ("sent", |work| size(work.sent_bytes)),
+];
+
+/// Prints a table without its empty columns.
+fn print_columns<T>(out: &mut impl Write, columns: &[Column<T>], rows: &[T]) -> io::Result<()> {
+    let mut columns = columns.to_vec();
+    columns.retain(|(_, cell)| rows.iter().any(|row| cell(row).is_some()));
+    if columns.is_empty() {
+        return Ok(());
+    }
+    let header: Vec<_> = columns.iter().map(|(name, _)| *name).collect();
+    let rows = rows.iter().map(|row| {
+        let cells = columns.iter().map(|(_, cell)| cell(row));
+        cells
+            .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+            .collect()
+    });
+    print_table(out, &header, rows)
+}
+
+/// A value as it appears in the JSON, without quotes.
+fn text(value: impl serde::Serialize) -> Option<String> {
+    match serde_json::to_value(value).ok()? {
+        Value::Null => None,
+        Value::String(text) => Some(text),
+        other => Some(other.to_string()),
+    }
+}
+
+fn size(bytes: Option<u64>) -> Option<String> {
+    Some(bytesize::ByteSize(bytes?).to_string())
+}
+
+fn rounded(number: f64) -> Option<String> {
+    Some(format!("{number:.0}"))
+}
+
+fn unless_zero(number: u64) -> Option<String> {
+    (number != 0).then(|| number.to_string())
+}
+
+/// The `state` column of a member.
+fn state(member: &MemberStatus) -> String {
+    const SILENT_MS: u64 = 1_000;
+    let is_unreachable = member.probe.is_some_and(|probe| !probe.reachable);
+    if !member.joined {
+        return "not joined".into();
+    }
+    if member.leader && !is_unreachable {
+        return "leader".into();
+    }
+    if let Some(snapshot) = member.snapshot {
+        let percent = (100 * snapshot.sent_bytes / snapshot.bytes.max(1)).min(99);
+        return format!("receiving snapshot: {percent} %");
+    }
+    match member.silent_ms {
+        Some(ms) if ms >= SILENT_MS => format!("offline for {} s", ms / 1_000),
+        _ if is_unreachable => "unreachable".into(),
+        _ => "online".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn print(status: Value, format: Format) -> String {
+        let mut out = Vec::new();
+        print_status(&mut out, &serde_json::from_value(status).unwrap(), format).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    fn status_of_two() -> Value {
+        serde_json::json!({
+            "id": 1,
+            "role": "leader",
+            "term": 4,
+            "members": [
+                {"id": 1, "address": "a:1", "role": "voter", "leader": true, "joined": true,
+                 "matched_index": 90, "lag": 0, "applied_index": 90, "failure_domain": 0,
+                 "weight": 0, "silent_ms": 0, "reachable": true},
+                {"id": 2, "address": "b:1", "role": "standby", "assigned": "spare", "leader": false,
+                 "joined": true,
+                 "matched_index": 80, "lag": 10, "applied_index": null, "failure_domain": 7,
+                 "weight": 3, "silent_ms": 12_345, "reachable": false},
+            ],
+        })
+    }
+
+    #[test]
+    fn the_table_shows_the_leader_and_how_long_a_member_is_offline() {
+        let text = print(status_of_two(), Format::Table);
+        for words in [
+            "leader",
+            "offline for 12 s",
+            "standby",
+            "spare",
+            "b:1",
+            "term",
+        ] {
+            assert!(text.contains(words), "{words:?} in\n{text}");
+        }
+        assert!(!text.contains("members"), "{text}");
+        assert!(text.find("b:1") < text.find("term"), "{text}");
+    }
+
+    #[test]
+    fn the_table_has_a_line_for_each_stage_and_no_column_that_is_empty() {
+        let mut status = status_of_two();
+        let stage = |name: &str| {
+            serde_json::json!({"stage": name, "count": 2, "mean_us": 301.312, "p50_us": 208.895,
+                               "p99_us": 395.263, "max_us": 395.263})
+        };
+        status["stages"] = ["submit", "local_durable"].map(stage).into();
+        let members = status["members"].as_array_mut().unwrap();
+        members.remove(1);
+        let text = print(status, Format::Table);
+        assert!(
+            text.lines().all(|line| line.chars().count() <= 80),
+            "{text}"
+        );
+        let line = text.lines().find(|line| line.contains("local_durable"));
+        assert!(line.unwrap().contains(" 209 "), "{text}");
+        for empty in ["assigned", "domain", "weight"] {
+            assert!(!text.contains(empty), "{empty} in\n{text}");
+        }
+    }
+
+    #[test]
+    fn the_table_shows_which_shard_has_not_followed_yet() {
+        let mut status = status_of_two();
+        status["shards"] = serde_json::json!([
+            {"shard": 0, "role": "leader", "follows": true},
+            {"shard": 1, "role": "follower", "follows": false},
+        ]);
+        let text = print(status, Format::Table);
+        let line = |role: &str| text.lines().find(|line| line.contains(role)).unwrap();
+        assert!(line("follower").contains("not yet"), "{text}");
+        assert!(
+            !line("shard").contains("not yet") && line("shard").contains("follows"),
+            "{text}"
+        );
+        assert_eq!(text.matches("not yet").count(), 1, "{text}");
+    }
+
+    #[test]
+    fn the_json_includes_the_probes() {
+        let json: Value = serde_json::from_str(&print(status_of_two(), Format::Json)).unwrap();
+        assert_eq!(json["members"][0]["applied_index"], 90);
+        assert_eq!(json["members"][1]["reachable"], false);
+        assert_eq!(json["members"][1].get("applied_index"), Some(&Value::Null));
+    }
+}

@@ -148,14 +148,14 @@ fn an_identity_of_another_format_or_with_damage_is_refused() {
     for (text, words) in [
         (
             with_crc(r#"{"format":9,"node":"what is to come"}"#),
-            "has format 9, and this version of Ringlite reads formats up to 1",
+            "has format 9, but this version of Ringlite reads formats up to 1",
         ),
         (
             json.replace("\"node\":1", "\"node\":2") + "\n00000000\n",
             "checksum",
         ),
-        ("garbage".to_owned(), "cut short"),
-        (String::new(), "cut short"),
+        ("garbage".to_owned(), "truncated"),
+        (String::new(), "truncated"),
         (with_crc("{}"), "cannot be read"),
     ] {
         std::fs::write(&path, &text).unwrap();
@@ -189,7 +189,7 @@ fn settings_that_make_no_sense_are_refused() {
         (
             ALONE,
             &["--cluster", "1=127.0.0.1:1,2=127.0.0.1:2"],
-            "name it in place of 0",
+            "needs a fixed port",
         ),
         (ALONE, &["--address", "h:0"], "h:0"),
         (ALONE, &["--join", "h:1,h"], "--join: \"h\" is no address"),
@@ -251,7 +251,7 @@ fn a_directory_that_cannot_be_written_is_named() {
     assert_says(&finished, &[&path, "Read-only file system"]);
     let full = "mount -t tmpfs -o size=2m full \"$data\"";
     let finished = serve_on(full, &data);
-    assert_says(&finished, &[&path, "space left"]);
+    assert_says(&finished, &[&path, " space"]);
     let finished = serve_on("mount -t ramfs memory \"$data\"", &data);
     assert_says(&finished, &[&path, "does not support direct IO", "ext4"]);
     let finished = serve_in(Path::new("/proc/nowhere"), &free_address());
@@ -308,7 +308,7 @@ fn a_node_whose_disk_fills_up_says_so_and_the_others_go_on() {
     }
     let words = death_of(&mut cluster, 3);
     assert!(
-        words.contains("space left") && words.contains("/shard-0/"),
+        words.contains(" space") && words.contains("/shard-0/"),
         "{words}"
     );
     let mut client = scene::open(&mut cluster, DATABASE);
@@ -331,7 +331,7 @@ fn a_member_that_has_lost_its_directory_may_not_come_back_as_if_nothing_were() {
         "data directory is empty",
         "started before",
         "restore the old directory",
-        "new one join",
+        "join a new one",
     ] {
         assert!(words.contains(word), "{word:?} is not in: {words}");
     }
@@ -428,7 +428,7 @@ fn a_node_that_may_not_be_alone_names_the_damage_too() {
     damaged.flip_a_bit();
     let finished = serve_in(&data, &free_address());
     let command = format!("ringlite recover {}", data.display());
-    assert_says(&finished, &["is damaged", &command]);
+    assert_says(&finished, &["is corrupt", &command]);
 }
 
 #[test]
@@ -468,7 +468,7 @@ fn a_torn_tail_is_cut_and_the_node_starts() {
     let count = "SELECT count(*) FROM t";
     assert_eq!(scene::integer(&mut client, count), rows - 1);
     let told = std::fs::read_to_string(cluster.log_of(1)).unwrap();
-    assert!(told.contains("unfinished end was cut"), "{told}");
+    assert!(told.contains("truncated the incomplete end"), "{told}");
     // What comes after the cut lasts.
     insert(&mut client, 100..110);
     cluster.kill(1);
@@ -523,9 +523,9 @@ fn the_log_tells_which_node_is_gone_and_that_it_is_back() {
     };
     let node = format!("node 3 at {}", cluster.addresses()[2]);
     cluster.kill(3);
-    wait_for(&cluster, &format!("{node} cannot be reached"));
+    wait_for(&cluster, &format!("{node} is unreachable"));
     cluster.start_node(3).unwrap();
-    wait_for(&cluster, &format!("{node} is reached again"));
+    wait_for(&cluster, &format!("{node} is reachable again"));
 }
 
 #[test]

@@ -79,10 +79,10 @@ fn a_cluster_with_tls_serves_whom_it_trusts_and_tells_the_others_why_not() {
     let address = nodes.leader().address().to_owned();
     let refused = |tls: &[String], reason: &str| refused(&address, tls, reason);
     refused(&[], "this port speaks TLS only");
-    refused(&files(&other, HOST)[..2], "was not signed by the authority");
+    refused(&files(&other, HOST)[..2], "was not signed by a trusted CA");
     let mut stranger = files(&other, HOST);
     stranger[1].clone_from(&node[1]);
-    refused(&stranger, "does not trust the authority");
+    refused(&stranger, "does not trust the CA");
 }
 
 /// Asks the node at `address` with these certificates, and is told the reason.
@@ -132,7 +132,10 @@ fn a_node_whose_certificate_is_not_its_own_is_no_member() {
     let follower = follower.unwrap();
     for (name, reason) in [
         ("client-app", "its certificate is for another purpose"),
-        ("elsewhere.example", "its certificate is for other names"),
+        (
+            "elsewhere.example",
+            "its certificate is not valid for the name",
+        ),
         ("expired", "its certificate has expired"),
         ("early", "its certificate is not valid yet"),
     ] {
@@ -162,8 +165,8 @@ fn a_client_and_a_node_look_at_the_time_of_the_others_certificate() {
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &words(&files(&own, HOST)));
     let address = nodes.nodes[0].address.clone();
     for (name, reason) in [
-        ("expired", "the certificate of this side, which has expired"),
-        ("early", "it refuses the certificate of this side"),
+        ("expired", "the local certificate, which has expired"),
+        ("early", "it rejected the local certificate"),
     ] {
         refused(&address, &files(&own, name), reason);
     }
@@ -249,7 +252,7 @@ fn the_end_of_a_certificate_is_told_in_time() {
     assert_eq!(days_left(), 8);
     let told = nodes.words(0);
     assert!(
-        told.contains("expires in 8 days: write a new one over it"),
+        told.contains("expires in 8 days: replace the file"),
         "{told}"
     );
     for ending in ["key", "pem"] {

@@ -10,7 +10,7 @@ use crate::tls::Tls;
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// How long before its expiry a certificate is reported.
-const TOLD_BEFORE: Duration = Duration::from_secs(30 * 24 * 3_600);
+const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// An idle node notices a renewal within this time.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -35,7 +35,7 @@ pub(super) async fn watch(tls: Arc<Tls>) {
                 if let Some(defect) = tls.defect() {
                     warn!("{defect}. Other nodes reject this certificate");
                 }
-                ends.into_iter().for_each(tell);
+                ends.into_iter().for_each(report_expiry);
             }
         };
         executor::unblock(check).await;
@@ -43,13 +43,14 @@ pub(super) async fn watch(tls: Arc<Tls>) {
     }
 }
 
-fn tell(ends: SystemTime) {
-    const REMEDY: &str = "write a new one over it; no restart is needed";
+fn report_expiry(ends: SystemTime) {
+    const REMEDY: &str = "replace the file; no restart is needed";
     match ends.duration_since(SystemTime::now()) {
         Err(_) => error!(
-            "the certificate of this node has expired, and nobody trusts it any more: {REMEDY}"
+            "the certificate of this node has expired, so clients and other nodes reject it: \
+             {REMEDY}"
         ),
-        Ok(left) if left < TOLD_BEFORE => warn!(
+        Ok(left) if left < WARNING_PERIOD => warn!(
             "the certificate of this node expires in {} days: {REMEDY}",
             left.as_secs() / DAY.as_secs()
         ),

@@ -1,4 +1,4 @@
-//! Which cores a node takes that was not told.
+//! The default assignment of CPU cores to shards.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -8,7 +8,7 @@ use crate::storage::{Identity, KnownMember};
 /// The number of the namespace that the machine's own host name is in (`linux/nsfs.h`).
 const FIRST_UTS_NAMESPACE: u64 = 0xEFFF_FFFE;
 
-/// The cores for a node that was not told.
+/// The cores for a node without the `cores` setting.
 pub(super) fn default_cores(data: &Path, identity: &Identity) -> Vec<usize> {
     let mut cores = crate::machine::cores::cores(data);
     let first = first_core(turn(identity, in_container()), cores.len());

@@ -54,9 +54,9 @@ pub enum NodeError {
     },
     /// The log is corrupt, and there is no leader to repair it from.
     #[error(
-        "the log in {} is damaged, and there is no leader to repair it from: start the other \
-         members; if there are none, restore a backup, or go on with what is left for sure by \
-         `ringlite recover {}`",
+        "the log in {} is corrupt, and there is no leader to repair it from: start the other \
+         members; if there are none, restore a backup, or keep the intact part with `ringlite \
+         recover {}`",
         data.display(), data.display()
     )]
     NotRepaired {
@@ -77,6 +77,6 @@ pub(super) fn settings(what: impl Into<String>) -> NodeError {
 
 pub(super) fn stopped() -> NodeError {
     NodeError::Halted {
-        reason: "it was asked to".into(),
+        reason: "on request".into(),
     }
 }

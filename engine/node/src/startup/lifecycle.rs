@@ -352,7 +352,7 @@ fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
 
 fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Result<Sql, NodeError> {
     let mut sql = Sql::with_options(vfs_options(directory, setup))
-        .map_err(|error| settings(format!("SQLite cannot be set up: {error}")))?;
+        .map_err(|error| settings(format!("cannot initialise SQLite: {error}")))?;
     if let Some(directory) = &setup.vacuum_directory {
         sql.allow_vacuum_into(directory.clone());
     }
@@ -381,7 +381,7 @@ async fn start_shard(
         recovered.restored_log()?,
         &recovered.manifest.databases,
     )
-    .map_err(|error| settings(format!("the data directory does not fit: {error}")))?;
+    .map_err(|error| settings(format!("the data directory is inconsistent: {error}")))?;
     let sql = start_sql(directory, setup)?;
     let (writer, log) = storage::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
@@ -409,7 +409,7 @@ async fn start_shard(
         ),
     )
     .map_err(|error| NodeError::Settings {
-        what: format!("the threads for long statements cannot be started: {error}"),
+        what: format!("cannot start the worker threads: {error}"),
     })?;
     if place.is_first() {
         shard.publish_settings();
@@ -474,7 +474,7 @@ fn replica_config(
     if !identity.joins {
         let founders = identity.members.iter().map(founder).collect();
         raft.bootstrap = ringlite_raft::Configuration::new(founders)
-            .map_err(|error| settings(format!("the members do not make a cluster: {error}")))?;
+            .map_err(|error| settings(format!("invalid list of members: {error}")))?;
     }
     raft.format_level_max = identity.format_level_max;
     setup
@@ -526,10 +526,10 @@ async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
         match shard.introduce(&introduction).await {
             Ok(()) => return,
             Err(error) if joining::may_pass(&error) => {
-                debug!("the leader was not told of this node's settings: {error}");
+                debug!("cannot send this node's settings to the leader: {error}");
             }
             Err(error) => {
-                return warn!("the cluster does not take this node's settings: {error}");
+                return warn!("the cluster rejected this node's settings: {error}");
             }
         }
         executor::sleep(INTRODUCE_AGAIN_AFTER).await;

@@ -1,5 +1,5 @@
-//! Where a node listens: at all addresses of the name that it was told, since a client may use any
-//! of them. `localhost`, for one, is `::1` and `127.0.0.1` on most machines.
+//! Listening sockets. A node listens on all addresses of its host name, since a client may use any
+//! of them. For example, `localhost` is `::1` and `127.0.0.1` on most machines.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
@@ -73,14 +73,14 @@ pub(super) fn listen_all(
     })
 }
 
-/// Whoever reaches a node without TLS may do everything.
-pub(super) fn warn_of_open_doors(listeners: &Listeners) {
+/// Without TLS, anyone who can reach the node has full access.
+pub(super) fn warn_if_unprotected(listeners: &Listeners) {
     let all = listeners.all.iter().chain(&listeners.http);
     let addresses = all.filter_map(|at| at.local_addr().ok());
     for address in addresses.filter(|at| !at.ip().is_loopback()) {
         warn!(
-            "everybody who reaches {address} can read and change all databases: protect it by a \
-             firewall, or with TLS (--tls-cert, --tls-key, --tls-ca, --tls-require-client-cert)"
+            "anyone who can reach {address} can read and change all databases: protect it with a \
+             firewall or TLS (--tls-cert, --tls-key, --tls-ca, --tls-require-client-cert)"
         );
     }
 }
@@ -89,7 +89,7 @@ pub(super) fn warn_of_open_doors(listeners: &Listeners) {
 fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
     let mut listeners: Vec<TcpListener> = Vec::new();
     let mut places = Vec::new();
-    let mut missing = Error::new(ErrorKind::NotFound, "the name has no address");
+    let mut missing = Error::new(ErrorKind::NotFound, "the name resolves to no address");
     for address in addresses {
         let port = places.first().map_or(address.port(), SocketAddr::port);
         let place = SocketAddr::new(address.ip(), port);

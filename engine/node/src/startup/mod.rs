@@ -28,7 +28,7 @@ use self::error::{settings, stopped};
 use self::extensions::Extensions;
 pub use self::handle::NodeHandle;
 use self::lifecycle::{OtherShards, ShardSetup};
-use self::listeners::{listen_all, listen_at_any_port, warn_of_open_doors};
+use self::listeners::{listen_all, listen_at_any_port, warn_if_unprotected};
 pub use self::monitoring::Measurements;
 pub use self::running::RunningNode;
 pub use self::settings::{NodeSettings, ShardSettings};
@@ -47,7 +47,7 @@ use crate::tls::{Tls, TlsFiles, TlsPolicy};
 
 /// Set in the ids of sessions in this process; those of connections count from 1.
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
-/// How long a shard's thread looks around before it sleeps where waking takes about as long.
+/// How long a shard's thread polls before it sleeps, if waking a core takes about as long.
 const SPIN_ASLEEP: Duration = Duration::from_micros(50);
 /// How long a node alone waits for a leader, unless it is certain to become the leader itself.
 const SERVES_WITHIN: Duration = Duration::from_secs(10);
@@ -70,7 +70,7 @@ impl NodeSettings {
         }
         let listeners = listen_all(at_any_port, self.listen.as_deref(), self.http.as_deref())?;
         if tls.is_none() {
-            warn_of_open_doors(&listeners);
+            warn_if_unprotected(&listeners);
         }
         let directory = self.open_directory(&own_address, extensions.digest)?;
         let identity = directory.identity();
@@ -80,8 +80,8 @@ impl NodeSettings {
         let is_alone = !identity.joins && identity.members.len() == 1;
         if is_port_chosen && !is_alone {
             return Err(settings(
-                "the other members look for this node at one port, also after a restart: name it \
-                 in place of 0 (--listen HOST:PORT)",
+                "a cluster member needs a fixed port: set --listen HOST:PORT with a port other \
+                 than 0",
             ));
         }
         let cores = self.shard_cores(identity);
@@ -134,7 +134,7 @@ impl NodeSettings {
         cores
     }
 
-    /// Where the others are discovered, if they are. Those that are expected are kept as voters.
+    /// The discovery source, if any. The expected nodes all become voters.
     fn discovered(&mut self) -> std::result::Result<Option<Seeds>, NodeError> {
         let (expected, source) = match (&self.expect, &self.discover) {
             (None, None) => return Ok(None),
@@ -143,13 +143,13 @@ impl NodeSettings {
         };
         if !self.seeds.is_empty() || !self.members.is_empty() || self.id.is_some() {
             return Err(settings(
-                "nodes that discover each other find their ids and members by themselves: leave \
-                 out --discover, or --join, --cluster and --id",
+                "--discover assigns ids and members automatically, so it cannot be combined with \
+                 --join, --cluster or --id",
             ));
         }
         if !(1..=MEMBERS_MAX).contains(expected) {
             return Err(settings(format!(
-                "a cluster begins with 1 to {MEMBERS_MAX} nodes (--expect)"
+                "--expect must be from 1 to {MEMBERS_MAX}"
             )));
         }
         if *expected > RoleTargets::default().voters {
@@ -177,7 +177,7 @@ impl NodeSettings {
         !self.seeds.is_empty() || self.discover.is_some()
     }
 
-    /// What the others hear of this node.
+    /// The properties that this node announces to the cluster.
     fn introduction(&self, address: String) -> Introduction {
         Introduction {
             address,
@@ -197,12 +197,13 @@ impl NodeSettings {
         }
         if !self.seeds.is_empty() && !self.members.is_empty() {
             return Err(settings(
-                "a node either joins a cluster or starts one: leave out --join or --cluster",
+                "--join cannot be combined with --cluster: a node joins a cluster or bootstraps \
+                 one",
             ));
         }
         if self.format_level_max > FormatLevel::NEWEST {
             return Err(settings(format!(
-                "this version understands format levels up to {}",
+                "this version supports format levels up to {}",
                 FormatLevel::NEWEST
             )));
         }
@@ -210,7 +211,7 @@ impl NodeSettings {
             && !self.shard.cluster.enforces_foreign_keys()
         {
             return Err(settings(format!(
-                "--foreign-keys off needs format level {}: leave out --format-level-max",
+                "--foreign-keys off needs format level {}: omit --format-level-max",
                 FormatLevel::SETTINGS
             )));
         }
@@ -218,9 +219,7 @@ impl NodeSettings {
             return Err(settings("a cluster has at least one voter"));
         }
         if self.shard.read_time.is_zero() {
-            return Err(settings(
-                "a read needs some time: --read-timeout is more than 0",
-            ));
+            return Err(settings("--read-timeout must be more than 0"));
         }
         self.shard.timeouts.check(self.shard.lease)?;
         if self
@@ -256,16 +255,16 @@ impl NodeSettings {
         })?;
         if requirements::is_in_memory(&self.data) {
             warn!(
-                "{} is in memory: what is there is lost with the machine's power, so that \
-                 acknowledged commits last only as long as other members have them",
+                "{} is in memory: a power loss erases it, so acknowledged commits are durable \
+                 only on other members",
                 self.data.display()
             );
         }
         let identity = directory.identity();
         if joins && identity.cluster.is_some() {
             info!(
-                "{} is of a member of a cluster already, so {} only says where the others may be \
-                 found (a node that is to join another cluster starts with an empty directory)",
+                "{} already belongs to a cluster, so {} is only used to find its members (to join \
+                 another cluster, start with an empty directory)",
                 self.data.display(),
                 self.discover.as_ref().map_or("--join", |_| "--discover")
             );
@@ -273,14 +272,14 @@ impl NodeSettings {
         let takes_its_place = identity.gave_way.is_some();
         if identity.joins && identity.cluster.is_none() && !joins && !takes_its_place {
             return Err(settings(
-                "the data directory is of a node that has still to join a cluster: name one of its \
-                 nodes with --join HOST:PORT, or where they are with --discover",
+                "the node in this data directory has not joined its cluster yet: set --join \
+                 HOST:PORT or --discover",
             ));
         }
         Ok(directory)
     }
 
-    /// How long its threads look around before they sleep.
+    /// How long the node's threads poll before they sleep.
     fn spin_or_default(&self, keep_awake: bool, allowed_cores: Option<CpuSet>) -> Spin {
         if let Some(time) = self.spin {
             return Spin {
@@ -328,12 +327,13 @@ impl NodeSettings {
         };
         match directory.canonicalize() {
             Ok(path) if path.is_dir() => Ok(Some(path)),
-            Ok(_) => Err("it is no directory".to_owned()),
+            Ok(_) => Err("not a directory".to_owned()),
             Err(error) => Err(error.to_string()),
         }
         .map_err(|reason| NodeError::Settings {
             what: format!(
-                "VACUUM INTO cannot write into {}: {reason}; name a directory that is there",
+                "VACUUM INTO cannot write into {}: {reason}; set --vacuum-into to an existing \
+                 directory",
                 directory.display()
             ),
         })
@@ -353,8 +353,8 @@ impl NodeSettings {
             }
             check_address(&member.address).map_err(|reason| {
                 settings(format!(
-                    "node {} in the list of members: {reason} (--listen says where it listens, if \
-                     that is elsewhere)",
+                    "node {} in the list of members: {reason} (use --listen to listen on another \
+                     address)",
                     member.id.0
                 ))
             })?;
@@ -362,7 +362,7 @@ impl NodeSettings {
         Ok(())
     }
 
-    /// The id that the node was told to have.
+    /// The configured id.
     fn node_id(&self) -> Option<NodeId> {
         // In a list of members one is 1, unless told otherwise.
         let default = (!self.members.is_empty()).then_some(1);

@@ -1,4 +1,4 @@
-//! How soon consensus misses a leader.
+//! The heartbeat interval and the election timeout.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Timeouts {
                 return Ok(());
             }
             return Err(settings(format!(
-                "a lease of {} ms is over before the next heartbeat, after {} ms, can renew it: \
+                "a lease of {} ms expires before the next heartbeat, after {} ms, can renew it: \
                  choose a longer election timeout than {} ms, or a shorter heartbeat",
                 shard::ticks_to_ms(self.lease_ticks()),
                 self.heartbeat.as_millis(),
@@ -42,8 +42,8 @@ impl Timeouts {
             )));
         }
         Err(settings(format!(
-            "a heartbeat every {} ms and an election after {} ms do not go together: both are \
-             multiples of 10 ms, and the election timeout is longer",
+            "invalid heartbeat of {} ms and election timeout of {} ms: both must be multiples of \
+             10 ms, and the election timeout must be longer",
             self.heartbeat.as_millis(),
             self.election.as_millis()
         )))

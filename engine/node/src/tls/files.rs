@@ -151,7 +151,7 @@ impl Certificates {
         let chain = certificates(&own.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&own.key);
         let key = key.map_err(|error| {
-            let reason = format!("no unencrypted private key in PEM can be read from it: {error}");
+            let reason = format!("cannot read an unencrypted PEM private key from it: {error}");
             wrong(&own.key, reason)
         })?;
         let client = client
@@ -205,13 +205,13 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let unreadable = |error| {
         wrong(
             path,
-            format!("no certificate in PEM can be read from it: {error}"),
+            format!("cannot read a PEM certificate from it: {error}"),
         )
     };
     let found = CertificateDer::pem_file_iter(path).map_err(unreadable)?;
     let found: Vec<_> = found.collect::<Result<_, _>>().map_err(unreadable)?;
     match found.is_empty() {
-        true => Err(wrong(path, "it has no certificate in PEM")),
+        true => Err(wrong(path, "it contains no PEM certificate")),
         false => Ok(found),
     }
 }
@@ -246,7 +246,7 @@ fn unusable_pair(own: &OwnFiles, error: &rustls::Error) -> TlsError {
 
 pub(super) fn server_name(host: &str) -> std::io::Result<ServerName<'static>> {
     ServerName::try_from(host.to_owned())
-        .map_err(|_| std::io::Error::other(format!("TLS fails: {host:?} is no name of a host")))
+        .map_err(|_| std::io::Error::other(format!("TLS fails: {host:?} is not a valid host name")))
 }
 
 /// What a node does beside showing its certificate.
@@ -376,13 +376,13 @@ impl Tls {
         let new = match Certificates::read(&self.files, self.policy.asks_clients) {
             Ok(new) => Arc::new(new),
             // Most likely one of two files has been replaced, and the other one will be.
-            Err(error) => return warn!("the certificates from before are used on: {error}"),
+            Err(error) => return warn!("keeping the previous certificates: {error}"),
         };
         // A change of the trusted CAs always takes effect, since it may revoke one.
         let previous = &current.certificates;
         let has_same_cas = previous.verifier.trusted() == new.verifier.trusted();
         match self.check(&new) {
-            Ok(()) => info!("the certificates have changed, and were read again"),
+            Ok(()) => info!("the certificates have changed, and were reloaded"),
             Err(defect) if has_same_cas && self.check(previous).is_ok() => {
                 warn!("{defect}. The previous certificate stays in use until this node restarts");
                 current.rejected = Some(new);

@@ -23,10 +23,11 @@ pub mod snapshot_stream {
     pub use ringlite_node::storage::Position;
 }
 
-/// Reads a manifest.
+/// Reads a manifest, and the write records in it.
 #[cfg(fuzzing)]
 pub fn manifest(bytes: &[u8]) {
     ringlite_node::storage::fuzz_manifest(bytes);
+    ringlite_node::sql::progress::fuzz(bytes);
 }
 
 /// Reads what a caller of HTTP asks: the parameters of its URL, or its statements.

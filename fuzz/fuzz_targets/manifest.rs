@@ -1,4 +1,5 @@
-//! The decoder of a manifest: any bytes, as they are and with a right checksum.
+//! The decoders of a manifest and of write records: any bytes, as they are and with a right
+//! checksum.
 
 #![no_main]
 

@@ -34,11 +34,13 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version understands. Each has a line in `docs/FORMAT.md`.
-    pub const NEWEST: FormatLevel = FormatLevel(5);
+    pub const NEWEST: FormatLevel = FormatLevel(6);
     /// The level from which on a configuration may have [settings](Configuration::settings).
     pub const SETTINGS: FormatLevel = FormatLevel(4);
     /// The level that adds page deltas, compression and incremental snapshots.
     pub const COMPRESSION: FormatLevel = FormatLevel(5);
+    /// The level that records the ids of writes.
+    pub const WRITE_IDS: FormatLevel = FormatLevel(6);
 }
 
 impl std::fmt::Display for FormatLevel {

@@ -20,6 +20,28 @@ struct Mistake {
 
 const MISTAKES: &[Mistake] = &[
     Mistake {
+        what: "a retried write is applied twice",
+        made_by: "",
+        bugs: &[
+            (
+                "RetryDoesNotFence",
+                "a late attempt runs after its retry in the same term",
+            ),
+            (
+                "TagOfAnyTermRuns",
+                "a late attempt runs in a later term than it was sent for",
+            ),
+            (
+                "RetryOvertakes",
+                "a retry does not wait for an attempt that has not committed yet",
+            ),
+            (
+                "ScriptRestartsOnRetry",
+                "a half-committed script is run from its start",
+            ),
+        ],
+    },
+    Mistake {
         what: "",
         made_by: "",
         bugs: &[

@@ -83,6 +83,7 @@ impl Database {
         history.committed = header;
         history.captured = header;
         history.sent_up_to = None;
+        history.notes.clear();
         inner.changed.store(false, Ordering::Release);
         let commit_point = history.commit_point();
         drop(history);

@@ -1,5 +1,6 @@
 //! Capture: what committed, taken out as page images.
 
+use crate::commit_note::CommitNote;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
 use crate::header::CommitPoint;
@@ -19,13 +20,20 @@ pub struct Capture {
     pub commit_point: CommitPoint,
     /// Whether the first of them was [sent ahead](crate::Verdict::Sent). Its pages are left out.
     pub follows_sent: bool,
+    /// The notes of these commits, oldest first.
+    pub notes: Vec<CommitNote>,
 }
 
 impl DatabaseInner {
     /// SQLite gives WRITE back: notes what has committed. The caller still holds the slot, so the
     /// live header is whole and the next writer has not begun. `sent_up_to` is where its commit
     /// ends if that was sent ahead.
-    pub(crate) fn note_write_released(&self, epoch: &Epoch, sent_up_to: Option<u32>) {
+    pub(crate) fn note_write_released(
+        &self,
+        epoch: &Epoch,
+        sent_up_to: Option<u32>,
+        note: impl FnOnce() -> Option<CommitNote>,
+    ) {
         let header = epoch.live.index.live_header();
         // Frames above the last committed one were spilled by a transaction that rolled back. They
         // would stay until the next commit of that size.
@@ -37,6 +45,9 @@ impl DatabaseInner {
         }
         if history.committed != header {
             history.committed = header;
+            history
+                .notes
+                .extend(note().map(|note| (header.max_frame(), note)));
             history.sent_up_to = sent_up_to.or(history.sent_up_to);
             self.changed.store(true, Ordering::Release);
         }
@@ -47,7 +58,7 @@ impl Database {
     /// Takes what committed since the last capture, apply or roll-back, as one set of pages; None
     /// if nothing has. To be called after each statement: it costs one atomic load when nothing has
     /// changed. A commit is complete for this when SQLite has released its write lock, which it
-    /// does before the statement that commits returns.
+    /// does before the statement that commits returns, and its [`CommitNote`] has its content.
     pub fn take_capture(&self) -> Option<Capture> {
         let inner = &*self.inner;
         if !inner.changed.load(Ordering::Acquire) {
@@ -55,6 +66,13 @@ impl Database {
         }
         // Held to the end, so that no roll-back takes the frames away meanwhile.
         let mut history = lock(&inner.history);
+        if history
+            .notes
+            .iter()
+            .any(|(_, note)| note.content().is_none())
+        {
+            return None;
+        }
         inner.changed.store(false, Ordering::Release);
         if history.captured == history.committed {
             return None;
@@ -80,6 +98,7 @@ impl Database {
             page_count: commit_point.page_count(),
             commit_point,
             follows_sent: sent_up_to.is_some(),
+            notes: history.notes.drain(..).map(|(_, note)| note).collect(),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::commit_note::CommitNote;
 use crate::header::{CommitPoint, IndexHeader};
 use crate::wal_position::WalPosition;
 
@@ -13,6 +14,8 @@ pub(crate) struct History {
     pub(crate) captured: IndexHeader,
     /// Where a commit ends that was sent ahead and is not captured. All before it were captured.
     pub(crate) sent_up_to: Option<u32>,
+    /// The notes of the commits that are not captured, each with its last frame.
+    pub(crate) notes: Vec<(u32, CommitNote)>,
     /// The header of the empty WAL that this history began with.
     start: IndexHeader,
     /// For each generation since the last restart that still has commits the frame it began at,
@@ -33,6 +36,7 @@ impl History {
             committed: header,
             captured: header,
             sent_up_to: None,
+            notes: Vec::new(),
             start: header,
             generations: vec![WalPosition {
                 generation: 1,
@@ -112,6 +116,7 @@ impl History {
         self.committed = to.header;
         self.captured = to.header;
         self.sent_up_to = None;
+        self.notes.clear();
         self.pins.retain(|_, frame| *frame <= to.position.frame);
     }
 

@@ -100,6 +100,7 @@ impl DatabaseInner {
         epoch.live.index.forget_above(frames);
         epoch.frames.cut(frames);
         history.committed = before.header;
+        history.notes.retain(|(frame, _)| *frame <= frames);
         let is_changed = history.captured != history.committed;
         self.changed.store(is_changed, Ordering::Release);
         drop(history);

@@ -9,6 +9,7 @@ use std::fmt;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use crate::commit_note::CommitNote;
 use crate::database::Database;
 use crate::error::VfsError;
 use crate::page::{Page, PageNumber, PageSize};
@@ -29,6 +30,12 @@ pub trait Companion: Send + Sync {
 
     /// A transaction is about to commit that has more frames than memory is to hold.
     fn before_commit(&self, large: LargeCommit) -> Verdict;
+
+    /// The connection has just committed. Returns a note to capture with that commit. Unlike the
+    /// other methods, this is called under a lock and must not wait.
+    fn note_commit(&self) -> Option<CommitNote> {
+        None
+    }
 }
 
 /// What a connection has done in one database since its companion heard of it last.

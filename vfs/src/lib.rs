@@ -69,6 +69,7 @@ mod aside;
 mod backfill;
 mod base_page;
 mod capture;
+mod commit_note;
 mod connection;
 mod creation;
 mod database;
@@ -115,6 +116,7 @@ mod wal_position;
 pub use aside::spawn_aside;
 pub use backfill::Backfill;
 pub use capture::Capture;
+pub use commit_note::CommitNote;
 pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, read_position, schema_database,
     take_refusal, transaction_is_too_large,

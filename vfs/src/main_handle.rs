@@ -269,7 +269,9 @@ impl MainHandle {
         self.exclusive.set(self.exclusive.get() & !held);
         if held & 1 << WRITE != 0 {
             let sent_up_to = self.activity.sent_up_to.take();
-            self.database.note_write_released(&self.epoch, sent_up_to);
+            let note = || self.activity.companion.get()?.note_commit();
+            self.database
+                .note_write_released(&self.epoch, sent_up_to, note);
         }
         for slot in (0..SLOTS).filter(|slot| held & 1 << slot != 0) {
             self.view().locks.release_exclusive(slot);

@@ -8,14 +8,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use ringlite_raft::EntryKind;
-use ringlite_vfs::{Capture, CommitPoint, Page, PageNumber};
+use ringlite_vfs::{Capture, CommitNote, CommitPoint, Page, PageNumber};
 
 use crate::DatabaseId;
 use crate::payload::{DatabaseChange, encode_ahead, encode_changes};
+use crate::writes::{Owner, Records};
 
 /// Pieces of large transactions are shorter than parts by this: the next commit of another database
 /// waits for up to two of them at each node.
 pub(crate) const PIECES_IN_PART: usize = 4;
+
+/// Writers wait while a batch has this many bytes of write records, which go into a single entry.
+const RECORDS_BYTES_MAX: usize = 1 << 20;
 
 /// The last image of each page that the batch's transactions changed in one database.
 #[derive(Debug)]
@@ -24,6 +28,8 @@ struct PendingChange {
     page_bytes: usize,
     page_count: u32,
     end: CommitPoint,
+    /// The records of the tagged writes among those transactions.
+    records: Records,
 }
 
 impl PendingChange {
@@ -94,6 +100,8 @@ pub(crate) struct SealedBatch {
     pub(crate) ends: Vec<(DatabaseId, CommitPoint)>,
     /// Bytes of pages in it.
     pub(crate) page_bytes: usize,
+    /// The write records that belong in its last entry.
+    pub(crate) records: Records,
 }
 
 impl Batch {
@@ -127,14 +135,41 @@ impl Batch {
 
     /// Adds a transaction that committed locally.
     pub(crate) fn add(&mut self, database: DatabaseId, capture: Capture) {
+        let mut records = Records::default();
+        for note in capture.notes.iter().filter_map(CommitNote::content) {
+            let owner = records.add_note(note);
+            // A record covers the write's earlier commits, so it must not overtake them.
+            let large = self.large.iter_mut().map(|(at, change)| (&*at, change));
+            let all = self.changes.iter_mut().chain(large);
+            for (_, other) in all.filter(|(at, _)| **at != database) {
+                self.is_joint |= other.records.supersede(owner, &mut records);
+            }
+        }
         let change = self.changes.entry(database);
         let change = change.or_insert_with(|| PendingChange {
             pages: BTreeMap::new(),
             page_bytes: 0,
             page_count: capture.page_count,
             end: capture.commit_point,
+            records: Records::default(),
         });
+        change.records.append(records);
         change.add(capture);
+    }
+
+    fn records(&self) -> impl Iterator<Item = &Records> {
+        let large = self.large.iter().map(|(_, change)| change);
+        large.chain(self.changes.values()).map(|at| &at.records)
+    }
+
+    /// Whether it has a write record of this owner.
+    pub(crate) fn has_record(&self, owner: Owner) -> bool {
+        self.records().any(|records| records.has(owner))
+    }
+
+    /// Whether its write records have reached their share of an entry.
+    pub(crate) fn is_full_of_records(&self) -> bool {
+        self.records().map(Records::bytes).sum::<usize>() >= RECORDS_BYTES_MAX
     }
 
     /// What was added last may be of one transaction in several databases.
@@ -150,12 +185,16 @@ impl Batch {
         for (database, newer) in changes {
             match all.get_mut(&database) {
                 None => drop(all.insert(database, newer)),
-                Some(change) => change.add(Capture {
-                    pages: newer.pages.into_iter().collect(),
-                    page_count: newer.page_count,
-                    commit_point: newer.end,
-                    follows_sent: false,
-                }),
+                Some(change) => {
+                    change.records.append(newer.records);
+                    change.add(Capture {
+                        pages: newer.pages.into_iter().collect(),
+                        page_count: newer.page_count,
+                        commit_point: newer.end,
+                        follows_sent: false,
+                        notes: Vec::new(),
+                    });
+                }
             }
         }
         seal(all, Vec::new(), part_bytes)
@@ -203,11 +242,13 @@ fn seal(
 ) -> SealedBatch {
     let mut ends = Vec::with_capacity(whole.len());
     let mut page_bytes = 0;
+    let mut records = Records::default();
     let whole: Vec<_> = whole
         .into_iter()
         .map(|(database, change)| {
             ends.push((database, change.end));
             page_bytes += change.page_bytes;
+            records.append(change.records);
             DatabaseChange {
                 database,
                 page_count: change.page_count,
@@ -229,5 +270,6 @@ fn seal(
         ahead,
         ends,
         page_bytes,
+        records,
     }
 }

@@ -288,8 +288,11 @@ impl Driver {
         let mut requests = self.requests.iter();
         requests.any(|input| match input {
             Input::Asked { id, request, .. } => match request {
-                Request::Sql(Work::Query { .. }) => !self.replica.is_confirmed(id.session),
-                Request::Sql(Work::Batch(batch)) => batch.usage == BatchUse::Query,
+                Request::Sql(work) | Request::Write { work, .. } => match work {
+                    Work::Query { .. } => !self.replica.is_confirmed(id.session),
+                    Work::Batch(batch) => batch.usage == BatchUse::Query,
+                    _ => false,
+                },
                 Request::Admin(Admin::Confirm) => true,
                 _ => false,
             },

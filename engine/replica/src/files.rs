@@ -4,6 +4,7 @@ use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
 use ringlite_vfs::{DATABASE_FILE_SUFFIXES, PageSize};
 
 use crate::DatabaseId;
+use crate::writes::SavedWrites;
 
 /// What a restart has to know of a database and its file; the manifest tells it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct SnapshotHead {
     /// The databases, by their ids. As long as their files are being copied, the targets are those
     /// of the beginning.
     pub databases: Vec<DatabaseFile>,
+    /// The table of writes, as of the base or a later entry.
+    pub writes: SavedWrites,
 }
 
 impl SnapshotHead {

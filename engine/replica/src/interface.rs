@@ -22,6 +22,8 @@ use crate::request::{
     TransactionState, Work,
 };
 
+use crate::writes::SavedWrites;
+
 /// What happens to a replica.
 #[derive(Debug)]
 pub enum Input {
@@ -284,6 +286,8 @@ pub enum Effect {
         configuration: Configuration,
         /// All databases.
         databases: Vec<DatabaseFile>,
+        /// The table of writes, as of the base or a later entry.
+        writes: SavedWrites,
     },
     /// Write what the file of a database lacks of the entries that end at `ends`, as far as
     /// readers let it; answered by [`Input::Backfilled`].

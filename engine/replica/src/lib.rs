@@ -13,6 +13,7 @@
 //! | [`deltas`] | entries on the wire as differences to earlier page images |
 //! | `members/` | membership, roles, leadership transfer, free disk space |
 //! | `speculation.rs` | transactions that SQLite has committed on the leader, and Raft has not |
+//! | [`writes`] | write ids, and the replicated table that makes retries safe |
 //! | [`request`], [`payload`] | client requests; the contents of log entries |
 //!
 //! The fields of each folder's state are private to it. Types that several folders share are in
@@ -59,6 +60,8 @@ pub mod request;
 pub mod rows;
 mod shard_place;
 mod speculation;
+pub mod varint;
+pub mod writes;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -93,6 +96,7 @@ pub use positions::Positions;
 use request::{MayWrite, SessionId};
 pub use shard_place::{SHARDS_MAX, ShardPlace, shard_of};
 use speculation::Speculation;
+use writes::{LogPosition, Records, SavedWrites, WriteTable};
 
 /// The format level from which on large transactions go into the log in pieces.
 const PIECES_LEVEL: FormatLevel = FormatLevel(2);
@@ -115,6 +119,9 @@ pub struct Replica {
     deltas: Deltas,
     members: Members,
     log_window: LogWindow,
+    writes: WriteTable,
+    /// The highest committed index in a heartbeat. A spare has no other.
+    reported_commit: LogIndex,
     effects: VecDeque<Effect>,
 }
 
@@ -147,6 +154,8 @@ impl Replica {
             databases: Databases::new(base),
             deltas: Deltas::default(),
             members: Members::default(),
+            writes: WriteTable::default(),
+            reported_commit: LogIndex::ZERO,
             effects: VecDeque::new(),
         };
         replica.open_databases(databases);
@@ -154,6 +163,13 @@ impl Replica {
             replica.tell_members();
         }
         Ok(replica)
+    }
+
+    /// Starts from the manifest's table of writes.
+    #[must_use]
+    pub fn with_writes(mut self, writes: &SavedWrites) -> Self {
+        self.writes = WriteTable::restore(writes);
+        self
     }
 
     /// The entries that are about to be replayed end these databases.
@@ -167,6 +183,7 @@ impl Replica {
         self.log_window.appended(entry);
         self.apply_entry(entry.index, entry.kind, &entry.payload);
         self.applied = entry.index;
+        self.start_write_table();
         self.raft.applied(entry.index);
     }
 
@@ -353,6 +370,19 @@ impl Replica {
         self.raft.status()
     }
 
+    /// What the tags of this node's writes have to carry.
+    pub fn log_position(&self) -> LogPosition {
+        let raft = self.raft.status();
+        LogPosition {
+            term: raft.term,
+            committed: raft.commit.max(self.reported_commit),
+            is_recorded: self
+                .writes
+                .start_index()
+                .is_some_and(|at| at <= raft.commit),
+        }
+    }
+
     /// What is applied, and whether this node leads and serves.
     pub fn serves_at(&self) -> (LogIndex, bool) {
         (self.applied, self.serving)
@@ -480,10 +510,13 @@ impl Replica {
         let first = self.raft.last().next();
         let is_in_pieces = self.format_level() >= PIECES_LEVEL;
         let mut sealed = seal(&mut self.speculation, is_in_pieces);
-        let parts = std::mem::take(&mut sealed.parts);
-        if parts.is_empty() {
+        let mut parts = std::mem::take(&mut sealed.parts);
+        let Some((kind, payload)) = parts.pop() else {
             return;
-        }
+        };
+        let records = std::mem::take(&mut sealed.records);
+        let index = LogIndex(first.0 + parts.len() as u64);
+        parts.push((kind, self.with_records(index, payload, records)));
         let Some(last) = self.propose_all(parts) else {
             unreachable!("a leader takes proposals");
         };
@@ -496,6 +529,18 @@ impl Replica {
         }
         self.speculation.proposed(first, last, sealed);
         self.batch_sealed(&ends);
+    }
+
+    /// Adds write records to the payload that is about to be proposed as the entry `index`.
+    fn with_records(&mut self, index: LogIndex, payload: Bytes, records: Records) -> Bytes {
+        if records.is_empty() {
+            return payload;
+        }
+        let is_in_flight = |owner| self.speculation.has_proposed_record(owner);
+        let section = self.writes.encode_section(index, &records, is_in_flight);
+        let payload = payload::append_writes(payload, &section);
+        self.speculation.records_proposed(index, records, section);
+        payload
     }
 
     fn propose_all(&mut self, parts: Vec<(EntryKind, Bytes)>) -> Option<LogIndex> {

@@ -24,6 +24,7 @@ const TAG_FINISH_RESTORE: u8 = 6;
 const TAG_ABORT_RESTORE: u8 = 7;
 const TAG_PAGES_AHEAD: u8 = 8;
 const TAG_DISCARD_AHEAD: u8 = 9;
+const TAG_WRITES: u8 = 10;
 const SECTION_HEADER_BYTES: usize = 8;
 
 const IMAGE_RAW: u8 = 0;
@@ -105,6 +106,8 @@ pub enum Section {
     PagesAhead(DatabaseChange),
     /// The pages that have come ahead for this database are void.
     DiscardAhead(DatabaseId),
+    /// The records of the [tagged writes](crate::writes) that commit with this entry.
+    Writes(Bytes),
 }
 
 impl Section {
@@ -112,7 +115,7 @@ impl Section {
     pub fn change(&self) -> Option<&DatabaseChange> {
         match self {
             Self::Pages(change) | Self::PagesAhead(change) => Some(change),
-            Self::Act(_) | Self::DiscardAhead(_) => None,
+            Self::Act(_) | Self::DiscardAhead(_) | Self::Writes(_) => None,
         }
     }
 }
@@ -121,13 +124,13 @@ impl Section {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
     /// It ends within a field.
-    #[error("the payload ends within {0}")]
+    #[error("the payload is truncated in {0}")]
     Truncated(&'static str),
     /// A tag that this version does not know.
     #[error("the payload has a section of unknown kind {0}; a newer version wrote it")]
     UnknownSection(u8),
     /// A field has an impossible value.
-    #[error("the payload has a bad {0}")]
+    #[error("the payload has an invalid {0}")]
     BadField(&'static str),
 }
 
@@ -219,14 +222,26 @@ pub fn encode_ahead(changes: &[DatabaseChange]) -> Bytes {
     encode_tagged(changes.iter().map(|change| (TAG_PAGES_AHEAD, change)))
 }
 
-/// Encodes the sections of pages that [`decode`] returned as the same bytes. Deltas rely on that,
-/// so a version that encodes a page differently receives only whole pages from this one.
+/// Encodes the pages and write records that [`decode`] returned as the same bytes. Deltas rely on
+/// that, so a version that encodes a page differently receives only whole pages from this one.
 pub fn encode_pages(sections: &[Section]) -> Bytes {
-    encode_tagged(sections.iter().filter_map(|section| match section {
+    let pages = encode_tagged(sections.iter().filter_map(|section| match section {
         Section::Pages(change) => Some((TAG_PAGES, change)),
         Section::PagesAhead(change) => Some((TAG_PAGES_AHEAD, change)),
-        Section::Act(_) | Section::DiscardAhead(_) => None,
-    }))
+        Section::Act(_) | Section::DiscardAhead(_) | Section::Writes(_) => None,
+    }));
+    match sections.last() {
+        Some(Section::Writes(records)) => append_writes(pages, records),
+        _ => pages,
+    }
+}
+
+/// Appends a section of write records to a payload. From format level 6 on.
+pub fn append_writes(payload: Bytes, records: &[u8]) -> Bytes {
+    let mut out = BytesMut::from(payload);
+    put_section_header(&mut out, TAG_WRITES, records.len());
+    out.put_slice(records);
+    out.freeze()
 }
 
 fn encode_tagged<'a>(changes: impl Iterator<Item = (u8, &'a DatabaseChange)> + Clone) -> Bytes {
@@ -259,7 +274,8 @@ fn first_part_capacity<'a>(
 ) -> usize {
     let section_bytes = |change: &DatabaseChange| {
         let pages = change.pages.iter().map(|(_, page)| page.len() + 16);
-        pages.sum::<usize>() + 32
+        // With space for a few write records.
+        pages.sum::<usize>() + 96
     };
     let bytes: usize = changes.into_iter().map(section_bytes).sum();
     bytes.min(part_bytes.saturating_add(128 << 10))
@@ -347,6 +363,7 @@ pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
                 Ok(id) => Section::DiscardAhead(DatabaseId(LogIndex(u64::from_le_bytes(id)))),
                 Err(_) => return Err(PayloadError::BadField("section length")),
             },
+            TAG_WRITES => Section::Writes(Bytes::copy_from_slice(body)),
             tag => Section::Act(decode_act(tag, body)?),
         });
     }

@@ -11,6 +11,8 @@ use crate::DatabaseId;
 use crate::Error;
 use crate::positions::Positions;
 use crate::rows::{PackedRows, RowBatch, Value};
+use crate::writes::WriteId;
+pub use crate::writes::{Attempt, WriteTag};
 
 /// One client's connection state on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -88,6 +90,14 @@ pub enum Request {
     },
     /// Run SQL in the session.
     Sql(Work),
+    /// Run [`Work::Execute`], [`Work::Query`] or [`Work::Batch`] at most once over all attempts. A
+    /// retry gets the recorded reply, or resumes after the last committed statement.
+    Write {
+        /// The same in each attempt.
+        work: Work,
+        /// The write's id, and which attempt this is.
+        tag: WriteTag,
+    },
     /// Something that is not about the session's database.
     Admin(Admin),
     /// Something about the members of the cluster.
@@ -218,6 +228,8 @@ pub enum Work {
     },
     /// Runs statements one after the other, whatever they give, and tells of each.
     Batch(Batch),
+    /// Runs statements whose commits are recorded. The replica makes this of a [`Request::Write`].
+    Recorded(Box<RecordedWork>),
     /// Lends a connection that may write to whoever asks. The run has left the core then, and ends
     /// when the connection comes back.
     Lend,
@@ -233,7 +245,28 @@ pub enum Work {
     Abandon(RequestId),
 }
 
+/// The work of an admitted [`Request::Write`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct RecordedWork {
+    /// The statements.
+    pub work: Work,
+    /// The id that commits with them.
+    pub id: WriteId,
+    /// The progress that an earlier attempt has committed.
+    pub progress: Option<Vec<u8>>,
+    /// Whether a statement has used state that only this session has, which prevents resumption.
+    pub has_changed_session: bool,
+}
+
 impl Work {
+    /// The work without its recording.
+    pub(crate) fn unrecorded(&self) -> &Self {
+        match self {
+            Self::Recorded(recorded) => &recorded.work,
+            work => work,
+        }
+    }
+
     /// Whether its client looks at the answer. Some things are asked in passing.
     pub(crate) fn is_heard(&self) -> bool {
         !matches!(self, Self::Finalize(_) | Self::Interrupt | Self::Abandon(_))
@@ -455,6 +488,10 @@ pub enum Reply {
         /// Its id.
         id: NodeId,
     },
+    /// For [`Attempt::ResumeOnly`]: no attempt of the write has committed anything, or ever will.
+    NotCommitted,
+    /// The outcome of a tagged write is unknown, and a retry would not reveal or complete it.
+    Expired,
     /// Done, and nothing to tell.
     Done,
 }

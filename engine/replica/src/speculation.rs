@@ -9,6 +9,7 @@ use ringlite_vfs::Capture;
 use crate::DatabaseId;
 use crate::batch::{Batch, SealedBatch};
 use crate::payload::DatabaseChange;
+use crate::writes::{Owner, Records};
 
 /// How many pieces of large transactions may be in the log and not committed. What commits in other
 /// databases meanwhile waits behind them, on the disks of a majority.
@@ -32,6 +33,8 @@ pub(crate) struct Speculation {
     runs_bytes: usize,
     /// What has become of large transactions in entries that are not committed yet, by index.
     large: VecDeque<(LogIndex, LargeStep)>,
+    /// The write records in entries that are not committed yet, each with their section.
+    records: VecDeque<(LogIndex, Records, Vec<u8>)>,
 }
 
 /// A step of a large transaction on its way through the log.
@@ -116,6 +119,30 @@ impl Speculation {
         let whole = sealed.ends.into_iter().map(|(database, _)| database);
         self.large
             .extend(whole.map(|database| (last, LargeStep::Over(database))));
+    }
+
+    /// The entry `index` has these write records, encoded as `section`.
+    pub(crate) fn records_proposed(&mut self, index: LogIndex, records: Records, section: Vec<u8>) {
+        self.records.push_back((index, records, section));
+    }
+
+    /// Whether an uncommitted entry has a write record of this owner.
+    pub(crate) fn has_proposed_record(&self, owner: Owner) -> bool {
+        self.records
+            .iter()
+            .any(|(_, records, _)| records.has(owner))
+    }
+
+    /// Whether such an entry or the batch has one.
+    pub(crate) fn has_record(&self, owner: Owner) -> bool {
+        self.batch.has_record(owner) || self.has_proposed_record(owner)
+    }
+
+    /// The next section of write records in an entry up to `applied`.
+    pub(crate) fn next_records(&mut self, applied: LogIndex) -> Option<(LogIndex, Vec<u8>)> {
+        let (index, ..) = self.records.front()?;
+        let (index, _, section) = (*index <= applied).then(|| self.records.pop_front())??;
+        Some((index, section))
     }
 
     /// The next step of a large transaction that is committed, if everything up to `applied` is.

@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::client::{Client, Wish};
 use super::clock::{TICK, UNIT_MICROSECONDS};
+use super::counters::{self, Counters};
 use super::faults::Faults;
 use super::invariants::{
     Invariants, acknowledged_entries, durable_quorum, kept_log, leader_completeness, lone_leader,
@@ -41,6 +42,7 @@ pub(crate) struct Cluster {
     pub(crate) now: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) clients: Vec<Client>,
+    pub(super) counters: Counters,
     pub(super) network: Network,
     /// Who has said hello to whom, over the connection that there is.
     pub(super) connected: BTreeSet<(usize, usize)>,
@@ -105,6 +107,7 @@ impl Cluster {
             now: 0,
             nodes,
             clients,
+            counters: Counters::new(seed, &settings),
             network: Network::new(),
             connected: BTreeSet::new(),
             snapshots: Snapshots::default(),
@@ -132,6 +135,7 @@ impl Cluster {
             cluster.start(at);
         }
         cluster.create_schema();
+        cluster.create_counters();
         cluster
     }
 
@@ -201,6 +205,7 @@ impl Cluster {
         drop(self.nodes[at].forget());
         self.snapshots.process_ended(at);
         self.operators.process_ended(at);
+        self.counters_lose(at);
         if self.is_stormy && self.random.per_mille(400) {
             let soon = self.now + self.random.between(1, 12);
             self.nodes[at].restarts_at = Some(soon);
@@ -301,6 +306,7 @@ impl Cluster {
             let wish = self.clients[at].act(self.now, &mut self.sessions, &mut self.oracle);
             self.fulfil(at, wish);
         }
+        self.step_counters();
         self.stream_snapshots();
         self.carry_on_stops();
         self.carry_on_changes();
@@ -518,6 +524,10 @@ impl Cluster {
             }
             if id.session == OPERATOR_SESSION {
                 self.operator_answered(id, reply);
+                continue;
+            }
+            if counters::SESSIONS.contains(&id.session.0) {
+                self.counter_answered(id, reply);
                 continue;
             }
             let idle_time = self.settings.write_idle_ticks * TICK * 9 / 10;

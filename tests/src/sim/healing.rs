@@ -261,6 +261,7 @@ impl Cluster {
         self.settle("the operations", |cluster| {
             cluster.clients.iter().all(Client::is_idle)
         });
+        self.check_counters();
         self.settle_members();
         self.check_handovers();
         self.finish_upgrade();

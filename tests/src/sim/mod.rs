@@ -16,6 +16,7 @@ mod bases;
 mod client;
 mod clock;
 mod cluster;
+mod counters;
 mod databases;
 mod discovery;
 mod disk;

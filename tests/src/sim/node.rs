@@ -299,12 +299,13 @@ impl Node {
         self.found = hard_state;
         let databases = &recovered.manifest.databases;
         let replica = Replica::new(config, hard_state, found.log, databases);
+        let replica = replica.expect("what was saved fits");
         let directory = self.disk.files.directory.clone();
         self.process = Some(Process {
             away: Vec::new(),
             returns: VecDeque::new(),
             program: Threads::default(),
-            driver: Driver::new(replica.expect("what was saved fits")),
+            driver: Driver::new(replica.with_writes(&recovered.manifest.writes)),
             databases: Databases::new(directory, &self.temporary, self.transaction_memory_bytes),
             inbox: VecDeque::new(),
             readings: Vec::new(),
@@ -577,10 +578,8 @@ impl Node {
                 owed,
                 configuration,
                 databases,
-            } => {
-                self.disk
-                    .save_manifest((base, owed), configuration, databases);
-            }
+                writes,
+            } => (self.disk).save_manifest((base, owed), configuration, databases, writes),
             Effect::SendSnapshot { to, head } => self.snapshots.push((to, head)),
             Effect::SnapshotEnded { outcome } => self.snapshot_outcome = Some(outcome),
             Effect::SetMembers { members } => {

@@ -85,6 +85,8 @@ kinds! {
     DamageTold "requests refused because of a damaged page",
     RollBack "roll-backs of a database",
     LongRun "statements that left the core",
+    Incremented "acknowledged writes with an id",
+    WriteRetried "retries of writes with an unknown outcome",
     Lent "transactions in threads of the program",
     ReadInThread "reads in threads of the program",
     ReadBesideStandstill "of these, while the core stood still",

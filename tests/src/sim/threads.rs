@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use ringlite::internals::sql::{Back, Lent, Reader, Returned, RunLimits};
 use ringlite::{Result, RowBatch};
-use ringlite_replica::request::{Executed, Reply, Request, RequestId, RowLimit, Source, Work};
+use ringlite_replica::request::{
+    Executed, Reply, Request, RequestId, RowLimit, Source, Work, WriteTag,
+};
 use ringlite_replica::{DatabaseId, Replica};
 
 use super::clock::Clock;
@@ -21,6 +23,8 @@ pub(super) struct Threads {
     reading: Vec<Reading>,
     /// What is to be written once the turn has come.
     texts: BTreeMap<RequestId, String>,
+    /// The tags of those that have one.
+    tags: BTreeMap<RequestId, WriteTag>,
     /// What the program hears when the shard has answered.
     values: BTreeMap<RequestId, Result<Reply>>,
     back: (flume::Sender<Back>, flume::Receiver<Back>),
@@ -60,6 +64,7 @@ impl Default for Threads {
             writing: Vec::new(),
             reading: Vec::new(),
             texts: BTreeMap::new(),
+            tags: BTreeMap::new(),
             values: BTreeMap::new(),
             back: flume::unbounded(),
             alone_until: 0,
@@ -136,6 +141,13 @@ impl Threads {
         }
     }
 
+    /// Takes a tagged write. Returns the request for the core.
+    pub(super) fn lend_tagged(&mut self, id: RequestId, text: String, tag: WriteTag) -> Request {
+        self.texts.insert(id, text);
+        self.tags.insert(id, tag);
+        Request::Sql(Work::Lend)
+    }
+
     /// Where the shard finds what comes back.
     pub(super) fn give_back(&self) -> flume::Sender<Back> {
         self.back.0.clone()
@@ -175,6 +187,9 @@ impl Threads {
                 (true, false) => run(&writing.lent, &writing.text).map(Some),
                 (true, true) => {
                     let commits = matches!(self.values.get(&writing.id), Some(Ok(_)));
+                    if let Some(tag) = self.tags.remove(&writing.id) {
+                        writing.lent.set_tag(tag);
+                    }
                     if let Err(error) = writing.lent.end(commits) {
                         self.values.insert(writing.id, Err(error));
                     }

@@ -25,6 +25,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use delta::{BlockHash, Delta};
 use futures_lite::{AsyncRead, AsyncReadExt as _};
 use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
+use ringlite_replica::writes::SavedWrites;
 use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
 use ringlite_vfs::{PageNumber, PageSize, validate_database_name};
 
@@ -421,6 +422,7 @@ pub(crate) fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
         out.put_u16_le(0);
         out.put_slice(database.name.as_bytes());
     }
+    out.put_slice(head.writes.as_bytes());
 }
 
 /// Reads a head; `None` if it is none. What it names can be installed: the names are those of files
@@ -457,6 +459,7 @@ pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
         base,
         configuration,
         databases,
+        writes: SavedWrites::parse(body.split_off(0))?,
     })
 }
 

@@ -537,9 +537,14 @@ fn response_to(reply: Result<Reply, Error>) -> Response {
             page_size: u64::from(digest.page_size),
             digest: digest.digest,
         },
-        Ok(Reply::Prepared { .. } | Reply::Joined { .. } | Reply::Batch { .. } | Reply::Done) => {
-            Response::Empty
-        }
+        Ok(
+            Reply::Prepared { .. }
+            | Reply::Joined { .. }
+            | Reply::Batch { .. }
+            | Reply::Done
+            | Reply::NotCommitted
+            | Reply::Expired,
+        ) => Response::Empty,
         Err(error) => Response::from(error),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::{Configuration, LogIndex};
+use ringlite_replica::writes::SavedWrites;
 use ringlite_replica::{
     BusyReason, DatabaseFile, DatabaseId, Error, Input, Replica, Result,
     request::{Reply, RequestId, TransactionState},
@@ -170,6 +171,7 @@ impl Shard {
         (base, owed): (LogIndex, LogIndex),
         configuration: Configuration,
         databases: Vec<DatabaseFile>,
+        writes: SavedWrites,
     ) {
         if self.halted.borrow().is_some() {
             // The manifest would name a file that may be what has failed.
@@ -182,6 +184,7 @@ impl Shard {
             installs: false,
             configuration,
             databases,
+            writes,
         };
         let Some(mut file) = self.manifest.borrow_mut().take() else {
             unreachable!("the replica has one manifest saved at a time");

@@ -573,7 +573,8 @@ impl Shard {
                 owed,
                 configuration,
                 databases,
-            } => self.save_manifest((base, owed), configuration, databases),
+                writes,
+            } => self.save_manifest((base, owed), configuration, databases, writes),
             Effect::Backfill {
                 database,
                 ends,

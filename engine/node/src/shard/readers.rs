@@ -11,6 +11,7 @@ mod interrupts;
 mod threads;
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -21,6 +22,7 @@ use ringlite_replica::{
     BusyReason, DatabaseId, Error, Result,
     request::{Batch, BatchAnswer, Nanoseconds, RequestId, SessionId},
     rows::{RowBatch, Value},
+    writes::WriteIds,
 };
 use threads::{JOBS_MAX, Threads};
 
@@ -180,6 +182,7 @@ pub struct Readers {
     /// Nobody else keeps one for longer than a read takes: it has the database's file open.
     databases: Mutex<HashMap<String, Arc<ReadDatabase>>>,
     interrupts: Interrupts,
+    write_ids: WriteIds,
     waiting: Mutex<Vec<WaitingRead>>,
     /// Whether any read may wait.
     has_waiting: AtomicBool,
@@ -203,6 +206,8 @@ impl Readers {
             alone_until: AtomicU64::new(0),
             databases: Mutex::default(),
             interrupts: Interrupts::default(),
+            // The keys of the hasher come from the operating system.
+            write_ids: WriteIds::new(RandomState::new().hash_one(())),
             waiting: Mutex::default(),
             has_waiting: AtomicBool::new(false),
             threads: Threads::new(cores),
@@ -247,6 +252,16 @@ impl Readers {
             u64::MAX => true,
             until => clock::now().as_nanos() < u128::from(until),
         }
+    }
+
+    /// Whether this node leads and is the only voter, so that there is no failover.
+    pub fn is_sole_voter(&self) -> bool {
+        self.alone_until.load(Ordering::Acquire) == u64::MAX
+    }
+
+    /// The allocator of ids for writes to this shard.
+    pub fn write_ids(&self) -> &WriteIds {
+        &self.write_ids
     }
 
     /// Who leads, as far as the shard knows.

@@ -19,6 +19,8 @@ const READ_BYTES_MAX: usize = 64 << 20;
 impl Shard {
     /// Tells the readers on other threads where the shard stands.
     pub(super) fn publish(&self) {
+        let position = self.with_replica(Replica::log_position);
+        self.readers.write_ids().publish(position);
         let now = self.with_replica(|at| {
             let (applied, serving) = at.serves_at();
             (applied, serving, at.leader_id())

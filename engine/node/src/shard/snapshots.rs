@@ -152,6 +152,7 @@ impl Shard {
             installs: true,
             configuration: head.configuration,
             databases: head.databases,
+            writes: head.writes,
         };
         let shard = Rc::clone(self);
         executor::spawn(async move {
@@ -159,19 +160,16 @@ impl Shard {
             let (mut file, mut manifest) = shard.writer.replace_log(base, file, manifest).await;
             shard.log_start.set(manifest.log);
             if let Err(error) = shard.replace_databases(&manifest) {
-                return shard.halt(format!("a snapshot cannot be installed: {error}"));
+                return shard.halt(format!("cannot install a snapshot: {error}"));
             }
             manifest.installs = false;
             match file.save(&manifest).await {
                 Ok(()) => {
-                    info!(
-                        "a snapshot of everything up to {} was installed",
-                        base.index
-                    );
+                    info!("a snapshot up to {} was installed", base.index);
                     shard.manifest.replace(Some(file));
                     shard.push(Input::SnapshotInstalled);
                 }
-                Err(error) => shard.halt(format!("the manifest cannot be saved: {error}")),
+                Err(error) => shard.halt(format!("cannot save the manifest: {error}")),
             }
         })
         .detach();

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use ringlite_replica::{
     Error,
-    request::{Executed, Outcome, Work},
+    request::{Executed, Outcome, RecordedWork, Work},
     rows::{Column, RowBatch, Value},
+    writes::WriteId,
 };
 use rusqlite::ffi;
 
@@ -37,6 +38,8 @@ struct AtHand {
     session: Result<Movable, Error>,
     /// Statements between two of their rows.
     running: usize,
+    /// The id that commits with the open transaction.
+    write: Option<WriteId>,
 }
 
 impl Direct {
@@ -47,6 +50,7 @@ impl Direct {
             at_hand: Mutex::new(AtHand {
                 session: Ok(Movable(session)),
                 running: 0,
+                write: None,
             }),
             limits,
         }
@@ -74,8 +78,14 @@ impl Direct {
     /// Ends it.
     pub(super) fn end_transaction(&self, commits: bool) -> Result<(), Error> {
         let mut at_hand = self.lock();
-        let ended = at_hand.session()?.end_here(&self.limits, commits);
-        ended.map(drop)
+        let write = at_hand.write.take();
+        let end = |session: &mut SqlSession| session.end_here(&self.limits, commits);
+        at_hand.session()?.commit_as(write, end).map(drop)
+    }
+
+    /// Sets the id that commits with the transaction.
+    pub(super) fn set_write(&self, id: WriteId) {
+        self.lock().write = Some(id);
     }
 
     /// Begins one that only reads.
@@ -206,8 +216,9 @@ impl Direct {
 
     /// Runs what a session is asked, as the core does it. Returns whether it is in the same
     /// transaction still.
-    pub(super) fn run_work(&self, work: Work) -> Result<(Outcome, bool), Error> {
+    pub(super) fn run_work(&self, mut work: Work) -> Result<(Outcome, bool), Error> {
         let mut at_hand = self.lock();
+        let write = at_hand.write;
         let session = at_hand.session()?;
         let stopped = session.stopper().watch.stop_error();
         // An operator means the transaction, and all others a statement that is over.
@@ -216,6 +227,14 @@ impl Direct {
             return Ok((Outcome::Failed(stopped), false));
         }
         session.begin_direct(&self.limits, true);
+        if let Some(id) = write {
+            work = session.record(RecordedWork {
+                work,
+                id,
+                progress: None,
+                has_changed_session: false,
+            });
+        }
         let outcome = session.run(work);
         Ok((outcome, session.is_within()))
     }

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use ringlite_replica::{
     DatabaseId, Error,
-    request::{Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId, Standing, Work},
+    request::{
+        Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId, Standing, Work, WriteTag,
+    },
 };
 use ringlite_vfs::Capture;
 
@@ -43,6 +45,12 @@ impl Lent {
     /// The connection, for the statements of the transaction.
     pub fn direct(&self) -> &Direct {
         &self.direct
+    }
+
+    /// Records this write with the commit of the open transaction, by [`Lent::end`] or
+    /// [`Lent::run`].
+    pub fn set_tag(&self, tag: WriteTag) {
+        self.direct.set_write(tag.id());
     }
 
     /// Ends the transaction. Another one may begin after it.

@@ -19,6 +19,7 @@ mod long_work;
 mod page_buffer;
 mod pragmas;
 mod program;
+pub mod progress;
 pub mod reader;
 mod restore;
 mod run;
@@ -49,8 +50,8 @@ use ringlite_replica::{
     DatabaseId, Error, ShardPlace,
     payload::RestoreId,
     request::{
-        MayWrite, Outcome, Ran, Reply, RequestId, SessionId, SessionOptions, Source, Standing,
-        StopReason, Work,
+        MayWrite, Outcome, Ran, RecordedWork, Reply, RequestId, SessionId, SessionOptions, Source,
+        Standing, StopReason, Work,
     },
 };
 use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
@@ -251,31 +252,7 @@ impl Sql {
             })
         };
         if let Work::Connect { database, options } = work {
-            let connected = match self.databases.get(&database) {
-                Some(handle) => SqlSession::connect(
-                    database,
-                    handle,
-                    options,
-                    self.limits.look_steps,
-                    self.vacuum_directory.clone(),
-                    self.place,
-                ),
-                None => Err(Error::misuse(
-                    rusqlite::ffi::SQLITE_NOTFOUND,
-                    "the database does not exist any more",
-                )),
-            };
-            return Err(ended(match connected {
-                Ok(mut session) => {
-                    session.user = Some(self.writers.join(session.databases()[0].id));
-                    session.run_for(Access::of(&self.users, options.account));
-                    session.follow(self.foreign_keys.clone());
-                    self.sessions
-                        .insert(request.session, Some(Box::new(session)));
-                    Outcome::Reply(Reply::Opened)
-                }
-                Err(error) => Outcome::Failed(error),
-            }));
+            return Err(ended(self.connect(request.session, database, options)));
         }
         let Some(session) = self.sessions.get_mut(&request.session) else {
             return Err(ended(Outcome::Failed(Error::NoDatabaseOpened)));
@@ -283,10 +260,19 @@ impl Sql {
         let Some(session) = session.take() else {
             unreachable!("a session runs one request at a time")
         };
-        let (session, work) = match may_write != MayWrite::No && !self.has_extensions {
-            true => self.choose_connection(request.session, session, work),
-            false => (session, work),
+        let (work, recorded) = match work {
+            Work::Recorded(mut at) => (std::mem::replace(&mut at.work, Work::Abort), Some(*at)),
+            work => (work, None),
         };
+        let is_retry = recorded.as_ref().is_some_and(|at| at.progress.is_some());
+        let (mut session, mut work) =
+            match may_write != MayWrite::No && !self.has_extensions && !is_retry {
+                true => self.choose_connection(request.session, session, work),
+                false => (session, work),
+            };
+        if let Some(recorded) = recorded {
+            work = session.record(RecordedWork { work, ..recorded });
+        }
         let has_write_lock = session.has_write_lock();
         let writes = has_write_lock || may_write == MayWrite::Anywhere;
         let watch = &session.stopper().watch;
@@ -295,6 +281,23 @@ impl Sql {
             watch.begin_transaction();
         }
         Ok((session, work))
+    }
+
+    fn connect(&mut self, id: SessionId, database: DatabaseId, options: SessionOptions) -> Outcome {
+        let connected = self.database(database).and_then(|handle| {
+            let (look_steps, directory) = (self.limits.look_steps, self.vacuum_directory.clone());
+            SqlSession::connect(database, handle, options, look_steps, directory, self.place)
+        });
+        match connected {
+            Ok(mut session) => {
+                session.user = Some(self.writers.join(session.databases()[0].id));
+                session.run_for(Access::of(&self.users, options.account));
+                session.follow(self.foreign_keys.clone());
+                self.sessions.insert(id, Some(Box::new(session)));
+                Outcome::Reply(Reply::Opened)
+            }
+            Err(error) => Outcome::Failed(error),
+        }
     }
 
     /// The connection that writes for all sessions of a database, unless it is somewhere.

@@ -13,6 +13,8 @@ mod permissions;
 mod prepared;
 mod read_validation;
 mod rebuild;
+mod recording;
+mod script;
 mod shared_writer;
 mod slow_query_log;
 mod statement_cache;
@@ -33,6 +35,7 @@ use deletion::Deletion;
 use prepared::PreparedStatements;
 use read_validation::{ReadSet, RecordedRead};
 use rebuild::Rebuilds;
+use recording::Recording;
 use ringlite_replica::{
     DatabaseId, Error, Positions, ShardPlace,
     request::{Executed, Outcome, Reply, RowLimit, SessionOptions, Source, Standing, Work},
@@ -91,6 +94,10 @@ pub(super) struct SqlSession {
     /// Whether the transaction has moved on to the newest state in this run.
     is_renewed: Cell<bool>,
     deletion: Cell<Deletion>,
+    /// The tagged write that it runs.
+    recording: Option<Recording>,
+    /// Whether that has used state that only this session has.
+    has_changed: Cell<bool>,
     configuration: RefCell<Configuration>,
     rebuilds: RefCell<Rebuilds>,
     /// Numbers the temporary tables of rebuilds.
@@ -188,6 +195,8 @@ impl SqlSession {
             reads: RefCell::default(),
             is_renewed: Cell::default(),
             deletion: Cell::default(),
+            recording: None,
+            has_changed: Cell::default(),
             configuration: RefCell::default(),
             rebuilds: RefCell::default(),
             keys_saved: Cell::default(),
@@ -226,10 +235,11 @@ impl SqlSession {
         let (begun, asked) = (Instant::now(), Asked::of(&work));
         let outcome = self.run_work(work);
         self.note_time(&asked, begun.elapsed());
-        match outcome {
+        let outcome = match outcome {
             Outcome::Failed(error) => Outcome::Failed(self.told(error)),
             outcome => outcome,
-        }
+        };
+        self.end_recording(outcome)
     }
 
     fn begin_run(&mut self) {
@@ -261,15 +271,19 @@ impl SqlSession {
         }
     }
 
-    fn run_work(&mut self, work: Work) -> Outcome {
-        if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work
-            && let Err(error) = self.end_query()
-        {
-            return Outcome::Failed(error);
+    fn run_work(&mut self, mut work: Work) -> Outcome {
+        if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work {
+            if let Err(error) = self.end_query() {
+                return Outcome::Failed(error);
+            }
+            if let Some(outcome) = self.begin_recording(&mut work) {
+                return outcome;
+            }
         }
         let result = match work {
             Work::Connect { .. } => unreachable!("a connected session is not connected again"),
             Work::Lend => unreachable!("a session that is lent runs nothing here"),
+            Work::Recorded(_) => unreachable!("the recording was set up before the run"),
             Work::Prepare { sql, allow_tail } => self.prepare(&sql, allow_tail),
             Work::Finalize(id) => self.finalize(id),
             Work::Continue => self.fetch(),
@@ -371,67 +385,6 @@ impl SqlSession {
         Ok(Reply::Done)
     }
 
-    fn execute(&mut self, source: Source) -> Outcome {
-        match source {
-            Source::Prepared {
-                statement: id,
-                parameters,
-            } => {
-                let ran = self
-                    .take_prepared(id)
-                    .map_err(Stop::Failed)
-                    .and_then(|ready| self.execute_one(ready, &parameters));
-                self.executed(ran, || Source::Prepared {
-                    statement: id,
-                    parameters,
-                })
-            }
-            Source::Text {
-                sql,
-                mut from,
-                parameters,
-                mut parameters_used,
-            } => {
-                let ran = loop {
-                    let ready = match self.take_text(&sql, from) {
-                        Ok(Some(ready)) => ready,
-                        Ok(None) => break Ok(()),
-                        Err(error) => break Err(Stop::Failed(error)),
-                    };
-                    let end = ready.end;
-                    let takes = ready.statement.parameters() as usize;
-                    let given = &parameters[parameters_used.min(parameters.len())..];
-                    let given = &given[..takes.min(given.len())];
-                    if let Err(stop) = self.execute_one(ready, given) {
-                        break Err(stop);
-                    }
-                    self.was_outside |= !self.in_transaction();
-                    parameters_used += given.len();
-                    from = end;
-                    // A script is long although each of its statements is short.
-                    let has_more = !sql[from..].trim_ascii_start().is_empty();
-                    if has_more && self.stopper.watch.must_stop() {
-                        break Err(Stop::Failed(Error::interrupted()));
-                    }
-                };
-                self.executed(ran, || Source::Text {
-                    sql,
-                    from,
-                    parameters,
-                    parameters_used,
-                })
-            }
-        }
-    }
-
-    fn executed(&self, ran: Result<(), Stop>, rest: impl FnOnce() -> Source) -> Outcome {
-        match ran {
-            Ok(()) => Outcome::Reply(Reply::Executed(self.executed_counts())),
-            Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Execute(rest())),
-            Err(Stop::Failed(error)) => Outcome::Failed(error),
-        }
-    }
-
     fn execute_one(&mut self, mut ready: Ready, parameters: &[Value]) -> Result<(), Stop> {
         let yields_rows = || {
             Stop::Failed(Error::Misuse {
@@ -501,6 +454,8 @@ impl SqlSession {
         statement: &mut Statement,
         parameters: &[Value],
     ) -> Result<Option<Step>, Stop> {
+        self.has_changed
+            .update(|before| before || statement.uses_session_state());
         let defers_drops = self.apply_foreign_keys()?;
         self.admit(statement)?;
         if statement.special().is_some() {
@@ -628,9 +583,9 @@ impl SqlSession {
         self.cursor = Some(Cursor {
             read: self.note_read(&ready.statement, parameters),
             columns: ready.statement.columns(),
+            limit: self.limit_of(&ready.statement, limit),
             statement: ready.statement,
             home: ready.home,
-            limit,
         });
         Ok(self.fetch_from(first)?)
     }
@@ -771,7 +726,7 @@ const START_ATTEMPTS_MAX: usize = 50;
 fn too_many_views() -> Error {
     Error::misuse(
         ffi::SQLITE_ERROR,
-        format!("there are {VIEWS_MAX} views, which is as many as may be"),
+        format!("there are already {VIEWS_MAX} views, which is the limit"),
     )
 }
 

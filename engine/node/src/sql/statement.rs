@@ -71,6 +71,7 @@ pub(super) struct Statement {
     is_write_of_rows: bool,
     counts_within: bool,
     asks_session: bool,
+    uses_session_state: bool,
     is_outdated: bool,
     optimizes: bool,
     is_costly: bool,
@@ -147,6 +148,8 @@ impl Statement {
             is_write_of_rows,
             counts_within: observed.counts_within,
             asks_session: observed.asks_session,
+            uses_session_state: observed.touches_connection
+                || matches!(observed.subject, Some(Subject::Setting(at)) if !at.is_hint()),
             is_outdated: false,
             optimizes: observed.optimizes,
             is_costly: observed.is_costly,
@@ -330,6 +333,11 @@ impl Statement {
     /// Whether it asks what its session has written last.
     pub(super) fn asks_session(&self) -> bool {
         self.asks_session
+    }
+
+    /// Whether it sets a PRAGMA, attaches a database or uses a temporary table.
+    pub(super) fn uses_session_state(&self) -> bool {
+        self.uses_session_state
     }
 
     /// Whether the last step has done nothing, as the statement is not what it was taken for. From

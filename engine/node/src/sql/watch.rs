@@ -3,6 +3,7 @@
 pub(super) mod allocations;
 mod companion;
 mod leaving;
+mod notes;
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 pub(super) use companion::Waiting;
 use corosensei::Yielder;
+use notes::Notes;
 use ringlite_replica::{Error, request::StopReason};
 use ringlite_vfs::{DiskWait, Missing};
 use rusqlite::{InterruptHandle, ffi};
@@ -126,6 +128,9 @@ pub(super) struct Watch {
     missing: Mutex<Option<Missing>>,
     /// The large transaction that it is about to commit.
     waiting: Mutex<Option<Arc<Waiting>>>,
+    notes: Mutex<Notes>,
+    /// How many more checks neither pause nor stop a statement that has made a recorded commit.
+    grace_checks: AtomicU8,
 }
 
 const NEVER: u64 = u64::MAX;
@@ -162,6 +167,8 @@ impl Watch {
             is_returning: Mutex::default(),
             missing: Mutex::default(),
             waiting: Mutex::default(),
+            notes: Mutex::default(),
+            grace_checks: AtomicU8::new(0),
         })
     }
 
@@ -294,7 +301,7 @@ impl Watch {
 
     /// Looks at the clock, pauses if it is time to, and says whether the run has to stop.
     pub(super) fn must_stop(&self) -> bool {
-        if self.is_committing.load(Ordering::Relaxed) {
+        if self.is_committing.load(Ordering::Relaxed) || self.use_grace() {
             return false;
         }
         if self.is_stopped() {

@@ -381,7 +381,8 @@ async fn start_shard(
         recovered.restored_log()?,
         &recovered.manifest.databases,
     )
-    .map_err(|error| settings(format!("the data directory is inconsistent: {error}")))?;
+    .map_err(|error| settings(format!("the data directory is inconsistent: {error}")))?
+    .with_writes(&recovered.manifest.writes);
     let sql = start_sql(directory, setup)?;
     let (writer, log) = storage::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();

@@ -245,20 +245,30 @@ impl ForcedRecovery {
 
     fn carry_out(mut self, kept: PathBuf) -> Result<Outcome, StorageError> {
         let term = self.save_hard_state()?;
+        // First, because the new segment reuses the indexes of lost entries.
+        let writes = self.recovered.manifest.writes.truncated(self.last());
+        if writes != self.recovered.manifest.writes {
+            self.recovered.manifest.writes = writes;
+            self.save_manifest()?;
+        }
         let segment = self.write_segment(term)?;
         if self.recovered.lacks_base() {
-            let Recovered {
-                stamp, manifest, ..
-            } = &mut self.recovered;
-            manifest.log.segment = segment;
-            stamp.sequence += 1;
-            manifest::replace(&self.directory.path(), stamp, manifest)?;
+            self.recovered.manifest.log.segment = segment;
+            self.save_manifest()?;
         }
         Ok(Outcome {
             kept,
             node: NodeId(self.identity.node),
             last: self.last(),
         })
+    }
+
+    fn save_manifest(&mut self) -> Result<(), StorageError> {
+        let Recovered {
+            stamp, manifest, ..
+        } = &mut self.recovered;
+        stamp.sequence += 1;
+        manifest::replace(&self.directory.path(), stamp, manifest)
     }
 
     /// A term that nobody has voted in, and no debt.

@@ -10,15 +10,18 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use ringlite_raft::{Configuration, EntryId, LogIndex, Term};
+use ringlite_replica::writes::SavedWrites;
 use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_vfs::PageSize;
 
 use super::{StorageError, redundant_copies};
 
 pub(super) const MAGIC: [u8; 8] = *b"RNGLMANI";
-pub(super) const VERSION: u32 = 2;
+/// The version of a manifest that has a table of writes.
+pub(super) const VERSION: u32 = 3;
+const VERSION_WITHOUT_WRITES: u32 = 2;
 /// Files are written in whole blocks.
-const BLOCK_BYTES: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 
 const HEADER_BYTES: usize = 96;
 const DATABASE_BYTES: usize = 32;
@@ -53,6 +56,8 @@ pub struct Manifest {
     pub configuration: Configuration,
     /// All databases, in the order in which they were given.
     pub databases: Vec<DatabaseFile>,
+    /// The table of writes, as of the base of the log or a later entry.
+    pub writes: SavedWrites,
 }
 
 /// Whose manifest it is, and which one: what a copy tells besides its content.
@@ -74,11 +79,13 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
         installs,
         configuration,
         databases,
+        writes,
     } = manifest;
+    let writes = writes.as_bytes();
     let configuration = configuration.encode();
-    let mut out = Vec::with_capacity(BLOCK_BYTES);
+    let mut out = Vec::with_capacity(BLOCK_BYTES + writes.len());
     out.put_slice(&MAGIC);
-    out.put_u32_le(VERSION);
+    out.put_u32_le(version_for(writes));
     out.put_u32_le(0); // the length, once it is known
     out.put_u64_le(stamp.sequence);
     out.put_u128_le(stamp.cluster);
@@ -106,6 +113,7 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
         out.put_u16_le(0);
         out.put_slice(name);
     }
+    out.put_slice(writes);
     let record_bytes = out.len() + CRC_BYTES;
     out[12..16].copy_from_slice(&(record_bytes as u32).to_le_bytes());
     out.put_u32_le(crc32fast::hash(&out));
@@ -113,9 +121,16 @@ pub fn encode(stamp: &Stamp, manifest: &Manifest) -> Vec<u8> {
     out
 }
 
+fn version_for(writes: &[u8]) -> u32 {
+    match writes {
+        [] => VERSION_WITHOUT_WRITES,
+        _ => VERSION,
+    }
+}
+
 /// Reads a copy; `None` if it is not a valid one.
 fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
-    if file.get(..8)? != MAGIC || u32_at(file, 8)? != VERSION {
+    if file.get(..8)? != MAGIC {
         return None;
     }
     let record = file.get(..u32_at(file, 12)? as usize)?;
@@ -146,13 +161,16 @@ fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
         databases.push(decode_database(&mut rest)?);
     }
     let log = LogStart { base, segment };
-    let is_all = rest.is_empty() && installs <= 1 && header.iter().all(|&byte| byte == 0);
+    let is_all = u32_at(file, 8)? == version_for(rest)
+        && installs <= 1
+        && header.iter().all(|&byte| byte == 0);
     let manifest = Manifest {
         log,
         owed,
         installs: installs == 1,
         configuration,
         databases,
+        writes: SavedWrites::parse(Bytes::copy_from_slice(rest))?,
     };
     is_all.then_some((stamp, manifest))
 }
@@ -164,13 +182,16 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     let _ = decode(bytes);
     // The configuration in a manifest carries these.
     let _ = ringlite_replica::ClusterSettings::decode(bytes);
+    // And the table of writes.
+    ringlite_replica::writes::fuzz(bytes);
     let mut record = bytes.to_vec();
     if record.len() < HEADER_BYTES {
         return;
     }
     let record_bytes = record.len() + CRC_BYTES;
     record[..8].copy_from_slice(&MAGIC);
-    record[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    let version = VERSION_WITHOUT_WRITES + u32::from(record[8] % 2);
+    record[8..12].copy_from_slice(&version.to_le_bytes());
     record[12..16].copy_from_slice(&(record_bytes as u32).to_le_bytes());
     let crc = crc32fast::hash(&record);
     record.put_u32_le(crc);

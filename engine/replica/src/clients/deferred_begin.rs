@@ -164,7 +164,7 @@ impl Session {
     /// Takes note of the text that the open transaction begins with, if `work` is its first SELECT
     /// and nothing else has told yet whether it writes.
     fn opens_with(&mut self, work: &Work) -> Option<SelectText> {
-        let (Work::Execute(source) | Work::Query { source, .. }) = work else {
+        let (Work::Execute(source) | Work::Query { source, .. }) = work.unrecorded() else {
             return None;
         };
         let is_undecided = self.options.repeats_reads

@@ -16,6 +16,7 @@ use ringlite_raft::{LogIndex, ReadId, Role};
 use ringlite_vfs::WalPosition;
 
 use super::INTERNAL_SERIAL;
+use super::retries::Retries;
 use crate::databases::SnapshotContent;
 use crate::positions::Positions;
 use crate::request::{Reply, RequestId, SessionId, TransactionState, Until};
@@ -26,6 +27,8 @@ use crate::{DatabaseId, Effect, Error, Replica};
 struct Written {
     /// The ends of the last of its commits.
     ends: Positions,
+    /// The end of the first, which can reach the log before them.
+    first: Option<(DatabaseId, WalPosition)>,
     /// Whether something of it is in the log: should leadership be lost, the next leader may commit
     /// it or not. What is only in the batch is lost with leadership.
     is_in_log: bool,
@@ -96,6 +99,7 @@ impl Gate {
     pub(crate) fn captured(&mut self, by: RequestId, database: DatabaseId, end: WalPosition) {
         let written = self.written.entry(by).or_default();
         written.ends.raise(database, end);
+        written.first.get_or_insert((database, end));
     }
 
     /// What this request asks for is in the log.
@@ -110,6 +114,23 @@ impl Gate {
 
     fn next_round(&self) -> ReadId {
         ReadId(self.last_round.0 + 1)
+    }
+}
+
+/// The reply for an error which says that nothing was done, unless something was.
+fn denial(
+    retries: &Retries,
+    request: RequestId,
+    has_written: bool,
+    error: Error,
+) -> Result<Reply, Error> {
+    if !has_written && !retries.is_resumed(request) {
+        return Err(error);
+    }
+    match error.is_interrupt() && retries.id_of(request).is_some() {
+        // A retry would resume what was cancelled or has timed out.
+        true => Ok(Reply::Expired),
+        false => Err(Error::OutcomeUnknown),
     }
 }
 
@@ -150,14 +171,13 @@ impl Replica {
         };
         let written = self.clients.gate.written.get(&request);
         let has_written = written.is_some();
-        let reply = reply.map_err(|error| {
+        let reply = match reply {
             // SQLite looks for an interrupt once more when it has carried a COMMIT out.
-            let denies = error.denies_request() || error.is_interrupt();
-            match denies && has_written {
-                true => Error::OutcomeUnknown,
-                false => error,
+            Err(error) if error.denies_request() || error.is_interrupt() => {
+                denial(&self.clients.retries, request, has_written, error)
             }
-        });
+            reply => reply,
+        };
         session.held += 1;
         let mut positions = session.standing.snapshots.clone();
         if let Some(written) = written {
@@ -192,11 +212,9 @@ impl Replica {
             Error::DatabaseGone { .. } if self.serving => Until::AllOfTheLog,
             _ => Until::Now,
         };
-        let error = match self.clients.gate.has_written(request) {
-            true => Error::OutcomeUnknown,
-            false => error,
-        };
-        self.answer(request, Err(error), until);
+        let has_written = self.clients.gate.has_written(request);
+        let reply = denial(&self.clients.retries, request, has_written, error);
+        self.answer(request, reply, until);
     }
 
     /// A database ends: a commit in it that was not captured by now will be in no entry. Refuses
@@ -245,7 +263,7 @@ impl Replica {
     /// Something of the batch is in the log: what these databases had committed by then.
     pub(crate) fn batch_sealed(&mut self, ends: &Positions) {
         for written in self.clients.gate.written.values_mut() {
-            let mut all = written.ends.iter();
+            let mut all = written.ends.iter().chain(written.first);
             written.is_in_log |= all.any(|(database, end)| ends.get(database) >= Some(end));
         }
         for seen in std::mem::take(&mut self.clients.gate.by_batch) {
@@ -375,6 +393,7 @@ impl Replica {
     /// Lets a reply go: what it waited for has happened.
     fn release(&mut self, held: Held) {
         self.clients.gate.written.remove(&held.request);
+        self.clients.retries.released(held.request);
         let mut transaction = TransactionState::None;
         if let Some(session) = self.clients.sessions.get_mut(&held.request.session) {
             session.released(held.confirms, self.now);

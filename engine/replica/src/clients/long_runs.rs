@@ -13,12 +13,13 @@
 //! A session that has attached databases comes back to the core for the moment of each commit,
 //! which is captured there as a whole: no entry can hold a part of it.
 
+use ringlite_raft::FormatLevel;
 use ringlite_vfs::Capture;
 
 use super::session::{LongRun, Session};
 use crate::databases::DatabaseState;
 use crate::error::BusyReason;
-use crate::request::{RequestId, SessionId, StopReason, Work};
+use crate::request::{Reply, RequestId, SessionId, StopReason, Work};
 use crate::{DatabaseId, Effect, Error, Replica};
 
 /// How long a reader may keep even a full WAL from being restarted, in ticks.
@@ -30,8 +31,8 @@ const HANDOVER_IDLE_TICKS: u64 = 2;
 fn stood_still() -> Error {
     Error::misuse(
         rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-        "the transaction idled too long while it held the write lock, and was rolled back so that \
-         other writers could go on; run it again",
+        "the transaction idled too long while it held the write lock, and was rolled back to \
+         unblock other writers; run it again",
     )
 }
 
@@ -71,9 +72,12 @@ impl Replica {
     pub(crate) fn captured(
         &mut self,
         database: DatabaseId,
-        capture: Capture,
+        mut capture: Capture,
         finder: Option<RequestId>,
     ) {
+        if self.format_level() < FormatLevel::WRITE_IDS {
+            capture.notes.clear();
+        }
         let position = capture.commit_point.position;
         // The sessions of a database have ended with it, and what they have sent is void.
         let follows_sent = capture.follows_sent && self.databases.catalogue().is_lasting(database);
@@ -163,6 +167,8 @@ impl Replica {
         for parked in self.clients.queues.withdraw(id) {
             self.refuse_waiting(parked.request, Error::interrupted());
         }
+        // An earlier attempt may have committed, so the error must not deny that.
+        self.answer_retries(id, &Ok(Reply::Expired));
     }
 
     /// An operator wants an end of what writes in a database; false if nothing does.

@@ -7,6 +7,7 @@ mod deferred_begin;
 mod gate;
 mod long_runs;
 mod resume;
+mod retries;
 mod select_text;
 mod serving;
 mod session;
@@ -20,6 +21,7 @@ use crate::Replica;
 use crate::request::{RequestId, SessionId, SessionOptions};
 use deferred_begin::WritePredictor;
 use gate::Gate;
+use retries::Retries;
 pub(crate) use serving::INTERNAL_SERIAL;
 use session::Session;
 use termination::CloseReasons;
@@ -35,6 +37,7 @@ pub(crate) struct Clients {
     queues: WriteQueues,
     predictor: WritePredictor,
     gate: Gate,
+    retries: Retries,
     /// Sessions whose run has ended while other requests waited for it.
     freed: VecDeque<SessionId>,
 }
@@ -124,6 +127,7 @@ impl Replica {
         let nothing = sessions.is_empty()
             && gate.is_empty()
             && gate.writers().next().is_none()
+            && self.clients.retries.is_empty()
             && opening.is_empty();
         assert!(
             self.serving || nothing,

@@ -18,6 +18,8 @@ impl Replica {
             self.next_of_session(session);
         } else if let Some((id, options, request)) = self.next_held_back() {
             self.asked(id, options, request);
+        } else if let Some(position) = self.next_retry() {
+            self.resume_retry(position);
         } else if let Some(ticket) = self.next_writer() {
             self.resume_writer(ticket);
         } else {
@@ -29,7 +31,10 @@ impl Replica {
     /// Whether [`Replica::resume`] has something to do.
     pub(crate) fn can_resume(&self) -> bool {
         let is_held_back = self.members.has_held_back();
-        !self.clients.freed.is_empty() || is_held_back || self.next_writer().is_some()
+        !self.clients.freed.is_empty()
+            || is_held_back
+            || self.next_retry().is_some()
+            || self.next_writer().is_some()
     }
 
     /// A run has ended: the next request that waited for the session goes on.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ringlite_vfs::PageSize;
 
+use super::retries::Retries;
 use super::select_text::SelectText;
 use super::session::Session;
 use super::write_queue::Parked;
@@ -43,6 +44,7 @@ impl Replica {
             Request::Admin(admin) => self.administer(id, admin),
             Request::Members(wanted) => self.change_members(id, wanted),
             Request::Sql(work) => self.run(id, work),
+            Request::Write { work, tag } => self.write_once(id, work, tag),
         }
     }
 
@@ -169,6 +171,7 @@ impl Replica {
         // Large transactions do not keep others waiting, unless there are several of them.
         let has_room = self.speculation.bytes() < bytes_max
             && self.speculation.batch().large_bytes() < 2 * bytes_max
+            && !self.speculation.batch().is_full_of_records()
             && !self.refuses_writes();
         has_room && !self.is_handing_over()
     }
@@ -191,6 +194,7 @@ impl Replica {
         if let Outcome::Reply(Reply::Prepared { statement, .. }) = &outcome {
             session.prepared(*statement);
         }
+        self.clients.retries.ran(request, &standing);
         let ends_database = standing.ends_database;
         let ended = session.ran(request, standing, !captures.is_empty(), self.now);
         let databases = session.databases.clone();
@@ -214,6 +218,7 @@ impl Replica {
         }
         let reply = match outcome {
             Outcome::Reply(reply) if ends_database => {
+                self.record_deletion(request);
                 return self.delete_database(request, databases[0], reply);
             }
             Outcome::NeedsWriteLock(work) => {
@@ -268,17 +273,19 @@ impl Replica {
         let is_rolled_back = is_unasked && !self.clients.gate.has_written(request);
         let session = self.clients.sessions.get_mut(&request.session);
         if let Some(session) = session.filter(|session| session.options.is_transaction) {
-            session.ending.end_only_transaction(|| match is_rolled_back {
-                true => Error::misuse(
-                    rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-                    "the transaction was rolled back when an earlier statement of it failed; run \
-                     it again",
-                ),
-                false => Error::misuse(
-                    rusqlite::ffi::SQLITE_MISUSE,
-                    "the transaction has ended with its COMMIT or ROLLBACK: begin another one",
-                ),
-            });
+            session
+                .ending
+                .end_only_transaction(|| match is_rolled_back {
+                    true => Error::misuse(
+                        rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
+                        "the transaction was rolled back when an earlier statement failed; run it \
+                         again",
+                    ),
+                    false => Error::misuse(
+                        rusqlite::ffi::SQLITE_MISUSE,
+                        "the transaction has ended with its COMMIT or ROLLBACK: begin another one",
+                    ),
+                });
         }
     }
 
@@ -356,12 +363,7 @@ impl Replica {
             return;
         };
         if self.clients.queues.longest(&session.databases) >= self.config.write_queue_max {
-            self.refuse_waiting(
-                request,
-                Error::Busy {
-                    what: "too many writers wait for this database",
-                },
-            );
+            self.refuse_waiting(request, Error::busy(crate::BusyReason::WriterQueueFull));
             return;
         }
         self.clients.queues.park(Parked {
@@ -386,6 +388,7 @@ impl Replica {
     /// Ends transactions and requests that have idled or waited for too long.
     pub(crate) fn expire(&mut self) {
         self.pass_turns();
+        self.expire_retries();
         self.end_idle_lending();
         self.stop_writers();
         let now = self.now;
@@ -419,7 +422,7 @@ impl Replica {
                 session.ending.end_transaction(Error::misuse(
                     rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
                     "the transaction idled too long while it held the write lock, and was rolled \
-                     back so that other writers could go on; run it again",
+                     back to unblock other writers; run it again",
                 ));
             }
             self.run_internally(id, Work::Abort);
@@ -436,7 +439,8 @@ impl Replica {
         if is_idle && session.standing.in_transaction {
             session.ending.end_transaction(Error::misuse(
                 rusqlite::ffi::SQLITE_AUTH,
-                "the transaction has used a right that was revoked since, and was rolled back",
+                "the transaction used a permission that has since been revoked, and was rolled \
+                 back",
             ));
             self.run_internally(id, Work::Abort);
         }
@@ -464,9 +468,11 @@ impl Replica {
         let opening = std::mem::take(&mut self.clients.opening);
         requests.extend(opening.into_values().flatten().map(|(request, _)| request));
         requests.extend(self.withdraw_runs(|_| true));
+        requests.extend(self.clients.retries.withdraw(|_, _| true));
         for request in requests {
             self.refuse(request, refusal.clone());
         }
+        self.clients.retries = Retries::default();
         changed
     }
 }

@@ -30,7 +30,7 @@ impl Run {
     fn of(work: &Work) -> Self {
         Self {
             connects: matches!(work, Work::Connect { .. }),
-            is_script: may_be_script(work),
+            is_script: may_be_script(work.unrecorded()),
             lends: matches!(work, Work::Lend),
             rolls_back: matches!(work, Work::Abort | Work::Abandon(_)),
             prepares: match work {

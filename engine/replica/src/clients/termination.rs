@@ -148,6 +148,7 @@ impl Replica {
             self.refuse(request, Error::NoDatabaseOpened);
         }
         drop(self.clients.close_reasons.tell(id));
+        self.answer_retries(id, &Err(Error::NoDatabaseOpened));
         self.abort_upload(id);
         if let Some(session) = self.clients.sessions.get_mut(&id) {
             session.ending.is_deserted = true;
@@ -182,6 +183,7 @@ impl Replica {
         let Some(closed) = self.clients.sessions.remove(&id) else {
             return;
         };
+        self.clients.retries.session_ended(id);
         let unbegun = self.withdraw_runs(|session| session == id);
         self.effects
             .push_back(DatabaseEffect::CloseSession { session: id }.into());

@@ -507,6 +507,7 @@ impl Replica {
             owed: owed.unwrap_or(LogIndex::ZERO),
             configuration,
             databases,
+            writes: self.writes.save(base),
         });
     }
 

@@ -31,6 +31,7 @@ impl Replica {
                 self.start_serving();
             }
         }
+        self.start_write_table();
         self.raft.applied(self.applied);
         self.drive_members();
     }
@@ -46,6 +47,9 @@ impl Replica {
             }
         }
         self.applied = self.speculation.commit(up_to);
+        while let Some((index, records)) = self.speculation.next_records(self.applied) {
+            self.apply_records(index, &records);
+        }
         while let Some((index, step)) = self.speculation.next_large_step(self.applied) {
             match step {
                 // Should leadership be lost, the next leader may commit the rest.
@@ -92,7 +96,7 @@ impl Replica {
         let index = self.applied.next();
         let Some(entry) = self.raft.entry(index) else {
             self.effects.push_back(Effect::Halt {
-                reason: format!("entry {index} is committed but not at hand: this is a bug"),
+                reason: format!("entry {index} is committed but not available: this is a bug"),
             });
             return None;
         };
@@ -149,6 +153,7 @@ impl Replica {
                 Section::Pages(change) => self.add_part(change),
                 Section::PagesAhead(change) => self.pages_ahead(index, change),
                 Section::DiscardAhead(database) => self.discard_ahead(database),
+                Section::Writes(records) => self.apply_records(index, &records),
             }
         }
         if kind == EntryKind::Data || mutation!(PartsAppliedSingly) {
@@ -166,6 +171,14 @@ impl Replica {
             self.databases.parts_first.get_or_insert(index);
         }
         page_bytes
+    }
+
+    fn apply_records(&mut self, index: LogIndex, records: &[u8]) {
+        if self.writes.apply(index, records).is_none() {
+            self.effects.push_back(Effect::Halt {
+                reason: format!("entry {index} cannot be applied: its write records are malformed"),
+            });
+        }
     }
 
     /// Whether a database needs the pages of an entry. Its file may have them from an earlier life.

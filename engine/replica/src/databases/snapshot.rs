@@ -19,6 +19,7 @@ use super::file::FileState;
 use super::staged_pages::StagedPages;
 use super::{Catalogue, DatabaseState};
 use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
+use crate::writes::WriteTable;
 use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
 
 /// For how long an arrived snapshot waits until it can be installed, in ticks.
@@ -135,6 +136,7 @@ impl Replica {
                 base,
                 configuration,
                 databases,
+                writes: self.writes.save(base.index),
             };
             self.effects.push_back(Effect::SendSnapshot { to, head });
         }
@@ -277,6 +279,7 @@ impl Replica {
             configuration: head.configuration,
         });
         self.applied = base;
+        self.writes = WriteTable::restore(&head.writes);
         self.databases.parts.clear();
         self.databases.parts_first = None;
         self.databases.ahead = StagedPages::default();

@@ -14,12 +14,17 @@ use crate::payload::{self, DatabaseChange, Section};
 pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
 
 /// Encodes a payload against the images that `base` returns. `sections` must be the decoded
-/// payload. `None` unless it holds only pages, and some of them share bytes with a base.
+/// payload. `None` unless it holds only pages and write records, and a page shares bytes with a
+/// base.
 pub fn encode<'a>(
     payload: &[u8],
     sections: &[Section],
     base: impl Fn(DatabaseId, PageNumber) -> Option<&'a Page>,
 ) -> Option<Bytes> {
+    let (records, sections) = match sections {
+        [pages @ .., Section::Writes(records)] => (&records[..], pages),
+        pages => (&[][..], pages),
+    };
     let mut out = Vec::with_capacity(512);
     put_number(&mut out, payload.len() as u64);
     out.extend_from_slice(&xxh3_64(payload).to_le_bytes());
@@ -60,7 +65,7 @@ pub fn encode<'a>(
             previous = number.0;
         }
     }
-    uses_any.then(|| [out, operations].concat().into())
+    uses_any.then(|| [&out, &operations, records].concat().into())
 }
 
 /// The images of the right size. Any other is of no use as a base.
@@ -174,8 +179,10 @@ impl<'a> Delta<'a> {
         let mut operations = self.operations;
         let sections = self.sections.iter();
         let sections = sections.map(|section| section.expand(&mut operations, &base));
-        let sections = sections.collect::<Result<Vec<_>, _>>()?;
-        require(operations.is_empty())?;
+        let mut sections = sections.collect::<Result<Vec<_>, _>>()?;
+        if !operations.is_empty() {
+            sections.push(Section::Writes(Bytes::copy_from_slice(operations)));
+        }
         let payload = payload::encode_pages(&sections);
         let is_right =
             payload.len() == self.payload_bytes && xxh3_64(&payload).to_le_bytes() == self.checksum;

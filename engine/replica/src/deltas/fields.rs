@@ -1,5 +1,7 @@
 //! The fields that deltas and their messages consist of. Numbers are LEB128 varints.
 
+pub(super) use crate::varint::put_number;
+
 /// Why a delta cannot be expanded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeltaError {
@@ -14,29 +16,9 @@ pub enum DeltaError {
     WrongBase,
 }
 
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 /// Reads a number, which must fit into `T`.
 pub(super) fn take_number<T: TryFrom<u64>>(from: &mut &[u8]) -> Result<T, DeltaError> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *from.split_off_first().ok_or(DeltaError::Malformed)?;
-        let bits = u64::from(byte & 0x7f);
-        if (bits << shift) >> shift != bits {
-            break;
-        }
-        number |= bits << shift;
-        if byte < 0x80 {
-            return T::try_from(number).map_err(|_| DeltaError::Malformed);
-        }
-    }
-    Err(DeltaError::Malformed)
+    crate::varint::take_number(from).ok_or(DeltaError::Malformed)
 }
 
 pub(super) fn take_bytes<'a>(from: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], DeltaError> {

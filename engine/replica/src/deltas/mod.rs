@@ -57,6 +57,9 @@ impl Replica {
 
     /// Takes a peer's message. Raft gets appends with their deltas expanded.
     pub(crate) fn receive(&mut self, from: NodeId, message: Message) {
+        if let Message::Heartbeat { matched_by_all, .. } = &message {
+            self.reported_commit = self.reported_commit.max(*matched_by_all);
+        }
         match message {
             Message::Application { term, body } => match DeltaMessage::decode(term, &body) {
                 Ok(DeltaMessage::Append(append)) => self.receive_append(from, append),

@@ -121,6 +121,8 @@ table! {
     44 ReaderQueueFull "too many reads are waiting for a thread",
     45 IndexQueueFull "too many reads are waiting for this node to catch up",
     46 IndexNotApplied "this node has not applied the requested log index",
+    47 EarlierAttempt "an earlier attempt of this write is still running",
+    48 FormatLevelRising "the cluster is raising its format level",
     // Databases.
     60 DatabaseIncomplete "this node's copy of the database is not complete yet",
     61 DigestsPending "too many pending digest requests",

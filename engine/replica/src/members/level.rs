@@ -76,7 +76,7 @@ impl Replica {
     }
 
     /// What all members understand; the lowest level while one of them is away.
-    fn common_format_level(&self) -> FormatLevel {
+    pub(crate) fn common_format_level(&self) -> FormatLevel {
         let members = self.members().into_iter();
         let taken = members.filter(|member| member.incarnation != 0);
         let understood = taken.map(|member| match self.format_level_max_of(member.id) {
@@ -96,8 +96,8 @@ impl Replica {
         Err(Error::misuse(
             rusqlite::ffi::SQLITE_ERROR,
             format!(
-                "the cluster is at format level {reached}, and the node's version understands \
-                 levels up to {format_level_max}: start the node with a newer version of Ringlite"
+                "the cluster is at format level {reached}, but the node's version supports levels \
+                 up to {format_level_max}: start the node with a newer version of Ringlite"
             ),
         ))
     }

@@ -3,6 +3,7 @@
 mod attach;
 mod databases;
 mod deltas;
+mod exactly_once;
 mod following;
 mod large;
 mod level;

@@ -192,6 +192,7 @@ fn arriving(target: u64) -> SnapshotHead {
             applied: LogIndex(10),
             target: LogIndex(target),
         }],
+        writes: ringlite_replica::writes::SavedWrites::default(),
     }
 }
 

@@ -19,6 +19,7 @@ use ringlite::internals::shard_directory::{
 use ringlite_raft::{
     Configuration, Entry, EntryKind, HardState, IoId, LogIndex, RecordIdentity, Term,
 };
+use ringlite_replica::writes::SavedWrites;
 use ringlite_replica::{DatabaseFile, DatabaseId};
 use ringlite_vfs::CommitPoint;
 
@@ -175,6 +176,7 @@ impl Disk {
         (base, owed): (LogIndex, LogIndex),
         configuration: Configuration,
         databases: Vec<DatabaseFile>,
+        writes: SavedWrites,
     ) {
         let start = self.log.start_behind(base);
         self.begin_saving(Manifest {
@@ -183,6 +185,7 @@ impl Disk {
             installs: false,
             configuration,
             databases,
+            writes,
         });
     }
 

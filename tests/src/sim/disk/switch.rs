@@ -78,6 +78,7 @@ impl Disk {
                 installs: true,
                 configuration: head.configuration.clone(),
                 databases: head.databases.clone(),
+                writes: head.writes.clone(),
             },
             stage: Stage::Waits,
         });

@@ -28,7 +28,22 @@ fn head() -> SnapshotHead {
         },
         configuration: Configuration::of_voters([1, 2, 3].map(NodeId)).unwrap(),
         databases: vec![database(5, "main", 4096), database(9, "bank.db", 65536)],
+        writes: SavedWrites::default(),
     }
+}
+
+#[test]
+fn a_head_ends_with_the_table_of_writes() {
+    let table = Bytes::from_static(&[2, 6, 0, 0, 0, 0]);
+    let writes = SavedWrites::parse(table.clone()).unwrap();
+    let (mut plain, mut full) = (Vec::new(), Vec::new());
+    put_head(&mut plain, &head());
+    let head = SnapshotHead { writes, ..head() };
+    put_head(&mut full, &head);
+    assert_eq!(full, [&plain[..], &table].concat());
+    assert_eq!(take_head(&mut full.clone().into()), Some(head));
+    full.pop();
+    assert_eq!(take_head(&mut full.into()), None);
 }
 
 fn frames() -> Vec<Frame> {

@@ -28,6 +28,7 @@ fn head() -> SnapshotHead {
             applied: index,
             target: index,
         }],
+        writes: ringlite_replica::writes::SavedWrites::default(),
     }
 }
 

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use ringlite_replica::{
     Error,
-    request::{Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Outcome, Reply, Work},
+    request::{
+        Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Nanoseconds, Outcome, Reply, Work,
+    },
     rows::{PackedRows, Value},
 };
 use rusqlite::ffi;
@@ -26,13 +28,15 @@ const RESERVE_BYTES: usize = 4 << 10;
 impl SqlSession {
     pub(super) fn batch(&mut self, mut batch: Batch) -> Outcome {
         match self.run_batch(&mut batch) {
-            Ok(()) => Outcome::Reply(Reply::Batch {
-                answers: batch.progress.answers,
-                has_state: authorizer::has_state(&self.connection),
-            }),
+            Ok(()) => Outcome::Reply(self.batch_reply(batch.progress.answers)),
             Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Batch(batch)),
             Err(Stop::Failed(error)) => Outcome::Failed(error),
         }
+    }
+
+    pub(super) fn batch_reply(&self, answers: Vec<(BatchAnswer, Nanoseconds)>) -> Reply {
+        let has_state = authorizer::has_state(&self.connection);
+        Reply::Batch { answers, has_state }
     }
 
     /// Runs a batch on a reader. Unlike [`SqlSession::run`], this keeps an interrupt that came just
@@ -92,6 +96,9 @@ impl SqlSession {
             }
             // Many are long although each is short.
             let has_more = batch.progress.answers.len() < statements.len();
+            if has_more {
+                self.record_batch(batch);
+            }
             if has_more && self.stopper.watch.must_stop() {
                 return Err(Error::interrupted().into());
             }
@@ -125,8 +132,8 @@ impl SqlSession {
                     // That is why the end was not reached.
                     return Err(error.into());
                 }
-                let what = "a transaction has to end in the request that begins it, and was rolled \
-                            back: send all of it at once, or use `transaction`";
+                let what = "a transaction must end in the request that begins it, and was rolled \
+                            back: send all of it in one request, or use `transaction`";
                 Err(Error::misuse(ffi::SQLITE_ERROR, what).into())
             }
             (_, false) => Ok(()),
@@ -159,6 +166,7 @@ impl SqlSession {
         while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
             // Only the last statement of a text has a result.
             drop(answer);
+            self.record_batch(batch);
             let given = &all.parameters[batch.progress.parameters_used..];
             let ran = match batch.usage {
                 BatchUse::Check => self.check_one(&ready.statement).map_err(Stop::Failed),

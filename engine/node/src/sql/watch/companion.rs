@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use ringlite_replica::request::StopReason;
-use ringlite_vfs::{Companion, LargeCommit, Progress, Refusal, Verdict};
+use ringlite_vfs::{CommitNote, Companion, LargeCommit, Progress, Refusal, Verdict};
 
 use super::Watch;
 
@@ -69,6 +69,10 @@ impl Companion for Watch {
             now
         };
         let has_written = progress.pages_written > 0;
+        if has_written {
+            // A statement that writes again after a commit must not delay that commit for long.
+            self.complete_note(Vec::new);
+        }
         let in_vain = count(&self.pages_read_in_vain, has_written, progress.pages_read);
         let rewritten = count(
             &self.pages_rewritten,
@@ -89,16 +93,25 @@ impl Companion for Watch {
         }
     }
 
+    fn note_commit(&self) -> Option<CommitNote> {
+        self.note_for_commit()
+    }
+
     fn before_commit(&self, large: LargeCommit) -> Verdict {
+        // All earlier commits have to be captured before its pages are sent.
+        self.complete_note(Vec::new);
         let may_pause = self.may_pause();
         let whole = |that: &str, remedy: &str| {
             Verdict::Whole(Refusal::Because(format!(
-                "the transaction changes more than a transaction may that {that}, and was rolled \
-                 back: make it smaller, or {remedy}"
+                "the transaction exceeds the size limit for one that {that}, and was rolled back: \
+                 make it smaller, or {remedy}"
             )))
         };
         if self.is_committing.load(Ordering::Relaxed) {
-            return whole("has the write locks of several databases", "write in one");
+            return whole(
+                "holds the write locks of several databases",
+                "write to only one",
+            );
         }
         if !may_pause && !self.may_block.load(Ordering::Relaxed) {
             return whole("ends before its rows are read", "read all of them");

@@ -37,7 +37,23 @@ fn manifest() -> Manifest {
             database(0x0501, "main", PageSize::DEFAULT, 0x0210, 0x0220),
             database(0x0502, "köln", PageSize::MAX, 0x0230, 0x0230),
         ],
+        writes: SavedWrites::default(),
     }
+}
+
+/// With a table of writes that has one writer.
+fn with_writes() -> Manifest {
+    let table = b"\x02\x06\0\0\0\x01\x06\0\x09WRITER-1\x07\x08\x02";
+    Manifest {
+        writes: SavedWrites::parse(Bytes::from_static(table)).expect("a table"),
+        ..manifest()
+    }
+}
+
+#[test]
+fn the_table_of_writes_survives() {
+    let bytes = encode(&stamp(1), &with_writes());
+    assert_eq!(decode(&bytes), Some((stamp(1), with_writes())));
 }
 
 /// The digits of all bytes up to the last one that is not zero, then how many zeros follow.
@@ -64,6 +80,7 @@ fn the_bytes_are_those_of_the_golden_file() {
     let written = [
         golden_line(&encode(&stamp(0x21), &Manifest::default())),
         golden_line(&encode(&stamp(0x22), &manifest())),
+        golden_line(&encode(&stamp(0x23), &with_writes())),
     ];
     assert_eq!(written.as_slice(), golden, "written: {written:#?}");
 }
@@ -212,6 +229,7 @@ fn any_manifest() -> impl Strategy<Value = Manifest> {
             installs,
             configuration: Configuration::of_voters((0..voters).map(NodeId)).expect("voters"),
             databases,
+            writes: SavedWrites::default(),
         }
     })
 }

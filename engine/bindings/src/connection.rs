@@ -160,8 +160,8 @@ impl Connection {
         ran.map_err(|error| match error.kind {
             ErrorKind::Retry if may_have_committed => Error {
                 message: format!(
-                    "a part of the script is committed, so look at the data before you run it \
-                     again; the next statement has failed: {}",
+                    "part of the script was committed, so check the data before you run it again; \
+                     the next statement failed: {}",
                     error.message
                 ),
                 ..ringlite::Error::OutcomeUnknown.into()
@@ -177,7 +177,7 @@ impl Connection {
     pub fn begin(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(
-                "a transaction is open already: commit it or roll it back first",
+                "a transaction is already open: commit it or roll it back first",
             ));
         }
         self.control("BEGIN IMMEDIATE", waiting)
@@ -261,8 +261,9 @@ fn transaction_lost() -> Error {
     Error {
         kind: ErrorKind::Retry,
         code: ffi::SQLITE_ABORT_ROLLBACK,
-        message: "an earlier error has ended this transaction, and nothing of it is committed: \
-                  roll it back, and run it again"
-            .into(),
+        message:
+            "an earlier error aborted this transaction, and none of it was committed: roll it \
+             back, and run it again"
+                .into(),
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn load(path: &Path) -> io::Result<TempPath> {
         }
         true => Ok(database),
         false => Err(io::Error::other(
-            "it ends within a transaction, as if it were cut off",
+            "it ends within a transaction, and may be truncated",
         )),
     }
 }
@@ -95,7 +95,7 @@ fn open(path: &Path) -> rusqlite::Result<Connection> {
 
 /// Runs a statement that need not be UTF-8.
 fn execute(connection: &Connection, sql: Vec<u8>) -> Result<(), String> {
-    let sql = CString::new(sql).map_err(|_| "a statement has a NUL".to_owned())?;
+    let sql = CString::new(sql).map_err(|_| "a statement contains a NUL".to_owned())?;
     let nothing = std::ptr::null_mut();
     // SAFETY: the handle lives as long as the connection, which only this thread uses. The text
     // ends with a NUL, and SQLite's message is copied before any other call.

@@ -117,7 +117,7 @@ pub(crate) enum ShellError {
     /// The input has ended between BEGIN and COMMIT.
     #[error(
         "the input ends within a transaction, which was rolled back: it lacks its COMMIT, or is \
-         cut off"
+         truncated"
     )]
     EndsWithinTransaction,
     /// A command of a script has not worked.

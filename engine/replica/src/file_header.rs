@@ -18,21 +18,21 @@ pub fn check_header(start: &[u8], file_bytes: u64) -> Result<PageSize, &'static 
         return Err("it is shorter than the header of a SQLite database");
     }
     if !start.starts_with(b"SQLite format 3\0") {
-        return Err("it does not begin as a SQLite database does");
+        return Err("it does not begin with a SQLite header");
     }
     if !start[VERSIONS]
         .iter()
         .all(|version| matches!(version, 1 | 2))
     {
-        return Err("it has a file format version that SQLite does not know");
+        return Err("it has a file format version that SQLite does not support");
     }
     let page_size = page_size(start).ok_or("its page size is invalid")?;
     let page_bytes = page_size.bytes();
     if !file_bytes.is_multiple_of(u64::from(page_bytes)) {
-        return Err("its length is no multiple of its page size, as if it were cut off");
+        return Err("its length is not a multiple of its page size, so it may be cut off");
     }
     if file_bytes / u64::from(page_bytes) > u64::from(u32::MAX - 1) {
-        return Err("it has more pages than SQLite can number");
+        return Err("it has more pages than SQLite supports");
     }
     Ok(page_size)
 }
@@ -44,7 +44,7 @@ pub fn check_header(start: &[u8], file_bytes: u64) -> Result<PageSize, &'static 
 /// As [`check_header`].
 pub fn check_whole(start: &[u8], file_bytes: u64) -> Result<(), &'static str> {
     match file_bytes_min(start) > file_bytes {
-        true => Err("it has fewer pages than its header says, as if it were cut off"),
+        true => Err("it has fewer pages than its header specifies, so it may be cut off"),
         false => Ok(()),
     }
 }

@@ -92,7 +92,7 @@ fn a_transaction_over_several_databases_is_of_all_of_them_or_of_none() {
     assert_eq!(counts(), [1, 1]);
     for (name, words) in [
         ("nobody", "no database of this name"),
-        ("app", "open in this session already"),
+        ("app", "already open in this session"),
         ("a\" AS b; --", "give the name of a database"),
     ] {
         let error = app.transaction_over(&[name]).err().unwrap();

@@ -118,7 +118,7 @@ static void wrong_orders(ringlite_node *node, ringlite_connection *db) {
     OK(ringlite_rollback(db));
     OK(ringlite_interrupt(db));
     OK(ringlite_execute_script(db, "BEGIN"));
-    REFUSED(ringlite_begin(db), "open already");
+    REFUSED(ringlite_begin(db), "already open");
     OK(ringlite_commit(db));
 
     ringlite_connection *closed;

@@ -346,7 +346,7 @@ fn a_transaction_that_has_read_and_writes_too_late_is_told_what_it_is() {
         assert_eq!(*code, BUSY_SNAPSHOT, "{message}");
         assert!(!message.contains("database is locked"), "{message}");
         assert!(
-            message.contains("has read") && message.contains("BEGIN IMMEDIATE"),
+            message.contains("its first read") && message.contains("BEGIN IMMEDIATE"),
             "{message}"
         );
         // Its snapshot is still good, and so is the connection.

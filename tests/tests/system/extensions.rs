@@ -77,7 +77,7 @@ fn all_sessions_have_them_and_a_node_with_another_one_is_left_out() {
             &[Value::Text(path.to_str().unwrap().into())],
         )
         .unwrap_err();
-    assert!(error.to_string().contains("foreign code"), "{error}");
+    assert!(error.to_string().contains("only the operator"), "{error}");
     // The next leader has it too.
     let leader = scene::leader_of(&mut cluster);
     cluster.kill(leader);

@@ -254,8 +254,8 @@ fn what_would_leave_the_replicated_database_is_refused() {
     let shell = three.shell();
     shell.json("CREATE TABLE t (a); INSERT INTO t VALUES (1);");
     for (sql, reason) in [
-        ("PRAGMA journal_mode = DELETE", "the mode stays WAL"),
-        ("PRAGMA main.journal_mode = OFF", "the mode stays WAL"),
+        ("PRAGMA journal_mode = DELETE", "requires WAL mode"),
+        ("PRAGMA main.journal_mode = OFF", "requires WAL mode"),
         ("PRAGMA locking_mode = EXCLUSIVE", "many sessions at once"),
         ("PRAGMA wal_checkpoint(TRUNCATE)", "the WAL is in memory"),
         ("PRAGMA wal_checkpoint", "the WAL is in memory"),
@@ -267,12 +267,9 @@ fn what_would_leave_the_replicated_database_is_refused() {
             "ATTACH ':memory:' AS other",
             "give the name of a database of this cluster",
         ),
-        (
-            "ATTACH ('oth' || 'er.db') AS other",
-            "written out in the statement",
-        ),
+        ("ATTACH ('oth' || 'er.db') AS other", "name is a literal"),
         ("VACUUM INTO 'elsewhere.db'", "--vacuum-into DIR"),
-        ("SELECT load_extension('libm')", "foreign code"),
+        ("SELECT load_extension('libm')", "only the operator"),
     ] {
         let failed = shell.argument(Format::Json, sql);
         let refusal = failed.refusal();

@@ -117,7 +117,7 @@ fn each_row_of_the_table_of_pragmas_is_true() {
                 let found = refusal(&database, example);
                 assert_eq!(
                     found,
-                    format!("not authorized: PRAGMA {pragma} is refused here: {remark}")
+                    format!("not authorized: PRAGMA {pragma} is not allowed: {remark}")
                 );
                 assert_eq!(rows(&database, &read), before);
             }
@@ -255,7 +255,7 @@ fn vacuum_into_writes_only_where_the_operator_allows() {
             &database,
             &format!("VACUUM INTO '{}'", name.replace('\'', "''")),
         );
-        assert!(told.contains("the name of a file alone"), "{told}");
+        assert!(told.contains("without a directory"), "{told}");
     }
     assert!(!outside.exists());
 
@@ -329,19 +329,19 @@ fn what_breaks_replication_or_the_node_is_refused_with_the_reason() {
         ("ATTACH '' AS other", "give the name of a database"),
         (
             "ATTACH ('o' || 'ther.db') AS other",
-            "ATTACH is refused here",
+            "ATTACH is not allowed",
         ),
-        ("ATTACH ?1 AS other", "ATTACH is refused here"),
+        ("ATTACH ?1 AS other", "ATTACH is not allowed"),
         ("DETACH main", "cannot detach database main"),
         (
             "SELECT load_extension('libm')",
-            "load_extension() is refused here",
+            "load_extension() is not allowed",
         ),
         (
             "SELECT load_extension('libm', 'f')",
-            "load_extension() is refused here",
+            "load_extension() is not allowed",
         ),
-        ("PRAGMA main.journal_mode = OFF", "the mode stays WAL"),
+        ("PRAGMA main.journal_mode = OFF", "requires WAL mode"),
         ("PRAGMA cache_size = -100000000", "page cache"),
         ("SELECT * FROM pragma_wal_checkpoint", "no such table"),
     ] {

@@ -112,8 +112,8 @@ impl Run<'_> {
         let Some(sql) = statement.sql() else {
             self.send_inserts()?;
             return Err(ShellError::NotLoadable(format!(
-                "a name or the schema is no UTF-8 in the statement of line {line}: convert the \
-                 file, as with `iconv -f WINDOWS-1252 -t UTF-8`"
+                "a name or the schema is not valid UTF-8 in the statement in line {line}: convert \
+                 the file, for example with `iconv -f WINDOWS-1252 -t UTF-8`"
             )));
         };
         match self.loader.next(&sql) {

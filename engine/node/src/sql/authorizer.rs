@@ -540,8 +540,8 @@ impl Permissions {
                 code: ffi::SQLITE_ATTACH,
                 ..
             } => because(
-                "ATTACH is refused here unless the name of the database is written out in the \
-                 statement: no parameter, and no expression"
+                "ATTACH is not allowed unless the database name is a literal: parameters and \
+                 expressions are not supported"
                     .into(),
             ),
             AuthAction::Detach { .. }
@@ -554,8 +554,8 @@ impl Permissions {
                 if function_name.eq_ignore_ascii_case("load_extension") =>
             {
                 because(
-                    "load_extension() is refused here: foreign code would run inside the node, \
-                     which only its operator allows, with --extension"
+                    "load_extension() is not allowed: only the operator can load code into the \
+                     node, with --extension"
                         .into(),
                 )
             }
@@ -564,8 +564,8 @@ impl Permissions {
                 pragma_value,
             } if self.attaches_in.is_none() && pragmas::sets(pragma_name, pragma_value) => {
                 because(format!(
-                    "PRAGMA {pragma_name} is refused here: a read at the level `leader` or `local` \
-                     runs on a connection that others use after it"
+                    "PRAGMA {pragma_name} is not allowed: a read at the level `leader` or `local` \
+                     runs on a shared connection"
                 ))
             }
             AuthAction::Pragma {
@@ -593,19 +593,19 @@ impl Permissions {
     fn check_attachable(&self, name: &str) -> Result<(), String> {
         let Some(place) = self.attaches_in else {
             return Err(
-                "ATTACH is refused here: a read at the level `leader` or `local` is of one database"
+                "ATTACH is not allowed: a read at the level `leader` or `local` covers one database"
                     .into(),
             );
         };
         ringlite_vfs::validate_database_name(name).map_err(|_| {
             format!(
-                "ATTACH {name:?} is refused here: give the name of a database of this cluster; \
-                 neither a path or URI nor a database in memory is replicated"
+                "ATTACH {name:?} is not allowed: give the name of a database of this cluster; \
+                 paths, URIs and in-memory databases are not replicated"
             )
         })?;
         if !place.owns(name) {
             return Err(format!(
-                "ATTACH {name:?} is refused here: it is in another shard than this database, and a \
+                "ATTACH {name:?} is not allowed: it is in another shard than this database, and a \
                  transaction cannot span two; databases whose names agree up to the first dot are \
                  in one shard"
             ));
@@ -617,8 +617,8 @@ impl Permissions {
     fn vacuum_target(&self, name: &str) -> Result<PathBuf, String> {
         let Some(directory) = &self.vacuum_directory else {
             return Err(
-                "VACUUM INTO is refused here: it writes a file on the machine of the node; its \
-                 operator can allow a directory for it with --vacuum-into DIR"
+                "VACUUM INTO is not allowed: it writes a file on the node's machine; the operator \
+                 can allow a directory for it with --vacuum-into DIR"
                     .into(),
             );
         };
@@ -630,15 +630,15 @@ impl Permissions {
                 Ok(directory.join(part))
             }
             _ => Err(format!(
-                "VACUUM INTO {name:?} is refused here: give the name of a file alone; it is \
-                 written on the leader, in the directory that its operator allows"
+                "VACUUM INTO {name:?} is not allowed: give a file name without a directory; it is \
+                 written on the leader, in the directory that the operator allows"
             )),
         }
     }
 }
 
 fn unknown(code: c_int) -> String {
-    format!("an action that this node does not know (SQLite's number {code}) is refused here")
+    format!("an action that this node does not know (SQLite's number {code}) is not allowed")
 }
 
 /// The statement that writes the whole database of a schema to `path` with the system's own VFS.

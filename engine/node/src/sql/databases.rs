@@ -130,7 +130,7 @@ impl Sql {
                 source,
             })?;
         if is_of_another {
-            warn!("the file of database {name:?} is already that of its successor");
+            warn!("the file of database {name:?} has already been replaced");
             return Ok(None);
         }
         match self.vfs.reopen(name, page_size) {
@@ -302,7 +302,7 @@ impl Sql {
         self.databases.get(&id).ok_or_else(|| {
             Error::misuse(
                 rusqlite::ffi::SQLITE_NOTFOUND,
-                "the database does not exist any more",
+                "the database no longer exists",
             )
         })
     }

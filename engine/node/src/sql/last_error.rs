@@ -23,23 +23,22 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
         extended => extended,
     };
     let message = match code {
-        ffi::SQLITE_BUSY_SNAPSHOT => "this transaction has read, and another one has committed \
-             since, so that it cannot write any more: roll back and run it again, or begin it \
-             with BEGIN IMMEDIATE"
+        ffi::SQLITE_BUSY_SNAPSHOT => "this transaction cannot write, because another one has \
+            committed since its first read: roll back and run it again, or begin it with BEGIN \
+            IMMEDIATE"
             .into(),
         ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => {
-            "out of memory: the statement needs more than this node gives to SQLite".into()
+            "out of memory: the statement exceeds this node's memory limit for SQLite".into()
         }
         ffi::SQLITE_FULL => match refusal(connection) {
             None => message,
             Some(Refusal::Stopped) => return Error::interrupted(),
             Some(Refusal::Because(reason)) => reason,
-            Some(Refusal::TooLarge) => "the transaction changes more than a transaction may, and \
-                 was rolled back: make it smaller, or start the nodes with a greater \
-                 --transaction-size"
+            Some(Refusal::TooLarge) => "the transaction exceeds the size limit, and was rolled \
+                back: make it smaller, or start the nodes with a greater --transaction-size"
                 .into(),
-            Some(Refusal::NoRoom) => "the leader's disk is too full for a transaction as large as \
-                 this: free some room, or make it smaller"
+            Some(Refusal::NoRoom) => "the leader's disk is too full for a transaction of this \
+                size: free some space, or make it smaller"
                 .into(),
         },
         _ => message,

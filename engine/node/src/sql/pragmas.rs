@@ -39,8 +39,9 @@ enum Rule {
     PageSize,
 }
 
-const HEAP: &str = "it would bound the memory of the whole node, whose operator decides on it";
-const DIRECTORY: &str = "the directory of temporary files is the node's";
+const HEAP: &str =
+    "it would limit the memory of the whole node, which only the operator configures";
+const DIRECTORY: &str = "the node manages the directory for temporary files";
 
 /// Those whose value says what they are to tell of.
 const TELLING: [&str; 11] = [
@@ -72,10 +73,7 @@ const RULES: [(&str, Rule); 23] = [
     ("hard_heap_limit", Rule::ReadOnly(HEAP)),
     (
         "journal_mode",
-        Rule::Only(
-            &["wal"],
-            "changes travel to the other nodes through the WAL, so that the mode stays WAL",
-        ),
+        Rule::Only(&["wal"], "replication requires WAL mode"),
     ),
     ("journal_size_limit", Rule::Hint),
     (
@@ -87,7 +85,7 @@ const RULES: [(&str, Rule); 23] = [
     ("read_uncommitted", Rule::Hint),
     (
         "schema_version",
-        Rule::ReadOnly("SQLite counts it, and a wrong value corrupts the database"),
+        Rule::ReadOnly("SQLite maintains it, and a wrong value corrupts the database"),
     ),
     ("soft_heap_limit", Rule::ReadOnly(HEAP)),
     ("synchronous", Rule::Hint),
@@ -97,7 +95,7 @@ const RULES: [(&str, Rule); 23] = [
     ("wal_autocheckpoint", Rule::Hint),
     (
         "wal_checkpoint",
-        Rule::Never("the WAL is in memory, and the node moves it into the file by itself"),
+        Rule::Never("the WAL is in memory, and the node checkpoints it automatically"),
     ),
     (
         "writable_schema",
@@ -168,7 +166,7 @@ pub(super) fn needed(name: &str, value: Option<&str>) -> Rights {
 pub(super) fn verdict(name: &str, value: Option<&str>, page_bytes: u32) -> PragmaVerdict {
     let rule = rule_of(name);
     let refused =
-        |reason: &str| PragmaVerdict::Refused(format!("PRAGMA {name} is refused here: {reason}"));
+        |reason: &str| PragmaVerdict::Refused(format!("PRAGMA {name} is not allowed: {reason}"));
     match (rule, value) {
         (Some(Rule::Never(reason)), _) => refused(reason),
         (None, _) | (Some(_), None) => PragmaVerdict::Allowed,
@@ -186,13 +184,13 @@ pub(super) fn verdict(name: &str, value: Option<&str>, page_bytes: u32) -> Pragm
             Some(_) => refused(&format!(
                 "a session's page cache may have at most {CACHE_BYTES_MAX} bytes"
             )),
-            None => refused(&format!("{value:?} is no whole number")),
+            None => refused(&format!("{value:?} is not an integer")),
         },
         (Some(Rule::PageSize), Some(value)) => {
             if value.parse() == Ok(page_bytes) {
                 PragmaVerdict::Allowed
             } else {
-                refused("the size of a page is chosen when the database is created")
+                refused("the page size is chosen when the database is created")
             }
         }
     }

@@ -171,7 +171,7 @@ impl Reader {
             drop(session.end_statement(running));
             return Err(ReadFailure::Connection(Error::misuse(
                 ffi::SQLITE_MISUSE,
-                "a read at this level is one statement that gives rows",
+                "a read at this level must be one statement that returns rows",
             )));
         }
         let mut batch = RowBatch {

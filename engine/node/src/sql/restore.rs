@@ -50,7 +50,7 @@ impl RestoreFile {
                 move || {
                     let written = write_all(&file, &incoming, &queued);
                     written.inspect_err(|error| {
-                        error!("a file that is restored cannot be written here: {error}");
+                        error!("cannot write the restored file on this node: {error}");
                         // The log may need the room before the restore ends. The name is not this
                         // thread's: by now it may be that of another restore.
                         let _ = file.set_len(0);
@@ -102,7 +102,7 @@ impl RestoreFile {
         if let Some(writer) = self.writer.take() {
             let written = writer
                 .join()
-                .unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")));
+                .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
             let sums = written.map_err(io_error("write", &self.path))?;
             let marked = File::open(&self.path).and_then(|file| database_mark::set(&file, id));
             marked.map_err(io_error("mark", &self.path))?;
@@ -143,7 +143,7 @@ fn write_all(
         }
         queued.fetch_sub(1, Ordering::Relaxed);
     }
-    sums.ok_or_else(|| io::Error::other("nothing has arrived"))
+    sums.ok_or_else(|| io::Error::other("no data was received"))
 }
 
 /// Removes what restores of an earlier life have left in `directory`.

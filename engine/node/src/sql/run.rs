@@ -199,7 +199,7 @@ pub(super) fn begin(
         Ok(stack) => stack,
         Err(error) => {
             // Without memory for a stack it runs to its end where it is.
-            warn!("no stack for a statement can be mapped: {error}");
+            warn!("cannot allocate a stack for a statement: {error}");
             return Begun::Finished(run_to_end(session, work));
         }
     };

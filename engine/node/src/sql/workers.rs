@@ -221,6 +221,6 @@ impl Drop for Workers {
 fn stand_back() {
     let thread = rustix::thread::gettid();
     if let Err(error) = rustix::process::setpriority_process(Some(thread), NICENESS) {
-        warn!("long statements have the priority of the shard: {error}");
+        warn!("cannot lower the priority of long statements: {error}");
     }
 }

@@ -499,11 +499,11 @@ fn what_cannot_be_attached_is_refused_with_the_reason() {
     for (sql, words) in [
         (
             "ATTACH 'b' AS again",
-            "open in this session already, as other",
+            "already open in this session, as other",
         ),
         (
             "ATTACH 'app' AS again",
-            "open in this session already, as main",
+            "already open in this session, as main",
         ),
         ("ATTACH 'c' AS c", "there is no database of this name"),
         ("ATTACH ':memory:' AS c", "give the name of a database"),
@@ -514,8 +514,8 @@ fn what_cannot_be_attached_is_refused_with_the_reason() {
             "give the name of a database",
         ),
         ("ATTACH 'b-wal' AS c", "give the name of a database"),
-        ("ATTACH ('b' || '') AS c", "written out in the statement"),
-        ("ATTACH ?1 AS c", "written out in the statement"),
+        ("ATTACH ('b' || '') AS c", "name is a literal"),
+        ("ATTACH ?1 AS c", "name is a literal"),
         ("BEGIN; ATTACH 'c' AS c", "within a transaction"),
         ("DETACH other", "within a transaction"),
         ("ROLLBACK; DETACH main", "cannot detach database main"),

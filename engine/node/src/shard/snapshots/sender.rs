@@ -39,7 +39,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Why a snapshot is not wanted any more.
 const UNWANTED: &str =
-    "this node leads no longer, or what it has to keep of its log meanwhile has become too long";
+    "this node is no longer the leader, or the log retained for the snapshot has grown too long";
 
 /// Sends a snapshot to a member, however often the connection breaks, and tells the replica how
 /// that has ended. `bytes_per_second` is the most that leaves.
@@ -60,10 +60,7 @@ pub(crate) async fn send(
         furthest: Position::default(),
         progressed_at: Instant::now(),
     };
-    info!(
-        "{to} gets a snapshot of everything up to {}",
-        stream.head.base.index
-    );
+    info!("{to} gets a snapshot up to {}", stream.head.base.index);
     let databases = shard.with_sql(|sql| sql.directory().to_owned());
     let of = executor::unblock(move || bytes_in(&databases)).await;
     let sent = Sent { bytes: 0, of };
@@ -77,15 +74,15 @@ pub(crate) async fn send(
             }
             Err(error) if stream.progressed_at.elapsed() > IDLE_TIME_MAX => {
                 warn!(
-                    "the snapshot for {to} is given up, as it has got no further for \
-                     {IDLE_TIME_MAX:?}: {error}"
+                    "the snapshot for {to} was aborted after no progress for {IDLE_TIME_MAX:?}: \
+                     {error}"
                 );
                 break false;
             }
-            Err(error) => debug!("the snapshot for {to} is interrupted: {error}"),
+            Err(error) => debug!("the snapshot for {to} was interrupted: {error}"),
         }
         if !stream.is_wanted() {
-            info!("the snapshot for {to} ends: {UNWANTED}");
+            info!("the snapshot for {to} was cancelled: {UNWANTED}");
             return;
         }
         executor::sleep(REDIAL_AFTER).await;
@@ -280,7 +277,7 @@ fn ended(frame: Frame) -> Result<()> {
     match frame {
         Frame::Done => Ok(()),
         Frame::Refused { reason } => Err(refused(reason)),
-        other => Err(refused(format!("it said {other:?} out of turn"))),
+        other => Err(refused(format!("unexpected message {other:?}"))),
     }
 }
 

@@ -31,7 +31,7 @@ impl SqlSession {
         };
         if !is_valid(&name, &sql) {
             return Err(rejected(format!(
-                "the statement is no CREATE VIRTUAL TABLE of {name}"
+                "the statement is not a CREATE VIRTUAL TABLE for {name}"
             )));
         }
         let connection = &self.connection;

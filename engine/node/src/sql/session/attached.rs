@@ -74,7 +74,7 @@ impl SqlSession {
             let schema = same.schema.to_string_lossy();
             return Err(Error::misuse(
                 ffi::SQLITE_ERROR,
-                format!("cannot ATTACH {name:?}: it is open in this session already, as {schema}"),
+                format!("cannot ATTACH {name:?}: it is already open in this session, as {schema}"),
             ));
         }
         if self.database.sibling(name).is_none() {

@@ -24,8 +24,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
         && socket.ip().is_unspecified()
     {
         return Err(format!(
-            "{address} stands for all addresses of a machine: name the one where others reach the \
-             node"
+            "{address} is a wildcard address: give the one at which other nodes reach this node"
         ));
     }
     let is_good = |(host, port): (&str, &str)| {
@@ -39,7 +38,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{address:?} is no address: it is HOST:PORT, of at most {ADDRESS_BYTES_MAX} bytes"
+        "{address:?} is no address: use HOST:PORT, of at most {ADDRESS_BYTES_MAX} bytes"
     ))
 }
 

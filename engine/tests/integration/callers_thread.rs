@@ -70,7 +70,11 @@ fn what_fails_or_panics_leaves_nothing() {
     }));
     assert!(panicked.is_err());
     let end = database.write(|tx| tx.execute("COMMIT", ()));
-    assert!(end.unwrap_err().to_string().contains("ends with the call"));
+    assert!(
+        end.unwrap_err()
+            .to_string()
+            .contains("when its closure returns")
+    );
     assert_eq!(count(&database), 0);
 }
 

@@ -62,7 +62,7 @@ impl Oracle {
             Error::Sqlite {
                 code: ffi::SQLITE_CORRUPT,
                 message,
-            } if message.contains("is damaged on this node")
+            } if message.contains("is corrupt on this node")
         ) || matches!(
             error,
             Error::Misuse {

@@ -44,7 +44,7 @@ fn code(error: &ClientError) -> u64 {
     match error {
         ClientError::Failure { code, message } => {
             assert!(
-                *code != DAMAGED || message.contains("is damaged"),
+                *code != DAMAGED || message.contains("is corrupt"),
                 "{message}"
             );
             *code

@@ -70,7 +70,7 @@ fn a_new_cluster_on_the_unmounted_disks_of_an_old_one_gives_way() {
     start_after_power_loss(&mut nodes);
     for number in 0..2 {
         wait_for_words(&nodes, number, "the node stopped");
-        assert!(nodes.words(number).contains("gives way"));
+        assert!(nodes.words(number).contains("steps aside"));
         nodes.kill(number);
     }
     // A supervisor restarts them: they keep what they have written, and do not serve it.

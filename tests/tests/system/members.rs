@@ -214,9 +214,9 @@ fn a_first_node_with_a_new_disk_gives_way_and_takes_its_place_again() {
     nodes.kill(0);
     std::fs::remove_dir_all(&nodes.nodes[0].data).unwrap();
     nodes.restart(0);
-    wait_until("a node that gives way", || {
+    wait_until("a node that steps aside", || {
         let words = nodes.words(0);
-        let is_told = words.contains("the node stopped") && words.contains("gives way");
+        let is_told = words.contains("the node stopped") && words.contains("steps aside");
         is_told.then_some(()).ok_or(words)
     });
     nodes.kill(0);
@@ -379,7 +379,7 @@ fn leadership_is_transferred_on_request_under_load() {
     let standby = standby.unwrap()["id"].to_string();
     let refusal = nodes.cluster(&["transfer", &standby]);
     assert!(
-        refusal.refusal().contains("leadership stays here"),
+        refusal.refusal().contains("leadership transfer failed"),
         "{refusal:?}"
     );
 }

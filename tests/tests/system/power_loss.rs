@@ -228,7 +228,7 @@ impl Checker<'_> {
     }
 }
 
-const ARRIVES: &str = "goes on at file";
+const ARRIVES: &str = "resumes at file";
 const INSTALLED: &str = "was installed";
 /// Its leader is the first node.
 const LEADER: usize = 0;

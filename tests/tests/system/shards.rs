@@ -707,7 +707,7 @@ fn a_restore_goes_on_after_requests_of_other_shards() {
         assert_eq!(client.ask(&begin(&name)), done);
         between(&mut client);
         let second = client.ask(&begin("main.other")).failure().1;
-        assert!(second.contains("under way"), "{second}");
+        assert!(second.contains("in progress"), "{second}");
         for piece in file.chunks(PAGE_BYTES) {
             let bytes = piece.to_vec();
             assert_eq!(client.ask(&Request::RestoreChunk { bytes }), done);

@@ -96,8 +96,8 @@ fn said(cluster: &LocalCluster, id: usize, words: &str) -> usize {
 }
 
 const INSTALLED: &str = "was installed";
-const ANEW: &str = "goes on at file 0, offset 0";
-const RESUMED: &str = "goes on at file ";
+const ANEW: &str = "resumes at file 0, offset 0";
+const RESUMED: &str = "resumes at file ";
 
 fn await_installation(cluster: &mut LocalCluster, id: usize, count: usize) {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;

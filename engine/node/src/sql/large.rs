@@ -60,7 +60,7 @@ impl Sql {
                 Some(waiting) => waiting.large.read(frames).map_err(|error| {
                     format!("the transaction was rolled back, as the leader {error}")
                 }),
-                None => Err("the transaction was given up".into()),
+                None => Err("the transaction was aborted".into()),
             };
             Input::FramesRead { offer, pages }
         }

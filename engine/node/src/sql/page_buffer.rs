@@ -63,7 +63,7 @@ impl PageBuffer {
             });
             // The file goes at once: the log may need the room.
             written.map(|()| staged).inspect_err(|error: &VfsError| {
-                error!("{error}: should it be committed, this node stops");
+                error!("{error}: this node stops if the transaction is committed");
             })
         };
         let span = tracing::Span::current();
@@ -89,7 +89,7 @@ impl PageBuffer {
             Self::Here(staged) => staged,
             Self::Away { pieces, writer, .. } => {
                 drop(pieces);
-                let panicked = |_| Err(no_thread(std::io::Error::other("it has panicked")));
+                let panicked = |_| Err(no_thread(std::io::Error::other("it panicked")));
                 writer.join().unwrap_or_else(panicked)
             }
         }
@@ -98,7 +98,7 @@ impl PageBuffer {
 
 fn no_thread(source: std::io::Error) -> VfsError {
     VfsError::Io {
-        operation: "have a thread for",
+        operation: "start a thread for",
         path: "a large transaction".into(),
         source,
     }

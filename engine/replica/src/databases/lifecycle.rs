@@ -94,7 +94,8 @@ impl Replica {
             return Err(Error::misuse(
                 ffi::SQLITE_MISUSE,
                 format!(
-                    "the database {name:?} is not in {place}, which was asked for it: this is a bug"
+                    "the database {name:?} is not in {place}, which received a request for it: \
+                     this is a bug"
                 ),
             ));
         }
@@ -107,7 +108,7 @@ impl Replica {
         {
             return Err(Error::misuse(
                 ffi::SQLITE_CANTOPEN,
-                format!("there is a database named {name:?} already"),
+                format!("a database named {name:?} already exists"),
             ));
         }
         self.check_one_more()
@@ -126,8 +127,9 @@ impl Replica {
         Err(Error::misuse(
             ffi::SQLITE_CANTOPEN,
             format!(
-                "there are {databases_max} databases{}, as many as the limit of file descriptors \
-                 of node {node} allows: drop some, or start it with a higher limit (ulimit -n)",
+                "there are {databases_max} databases{}, the maximum that the limit of file \
+                 descriptors of node {node} allows: drop some, or start it with a higher limit \
+                 (ulimit -n)",
                 self.in_which_shard()
             ),
         ))
@@ -170,7 +172,7 @@ impl Replica {
     fn ask_stop(&mut self, id: RequestId, name: &str) -> Result<(), Error> {
         let database = self.databases.catalogue.find_lasting(name);
         if !self.stop_writer(database.ok_or_else(|| no_database(name))?) {
-            let what = format!("no transaction writes in {name:?} now, so that none was stopped");
+            let what = format!("no transaction is writing to {name:?}, so none was cancelled");
             return Err(Error::misuse(ffi::SQLITE_ERROR, what));
         }
         self.answer(id, Ok(Reply::Done), Until::Confirmed);

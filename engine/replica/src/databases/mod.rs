@@ -197,9 +197,9 @@ impl Replica {
         let lost = databases.find(|(_, state)| self.serving && state.committed.is_none());
         let reason = lost.map(|(_, state)| {
             format!(
-                "the file of database {:?} is gone from this node's directory, and the log does \
-                 not hold all of it any more: put the file back, or run `ringlite recover` to \
-                 drop the database if no other member has it",
+                "the file of database {:?} is gone from this node's directory, and cannot be \
+                 rebuilt from the log: put the file back, or run `ringlite recover` to drop the \
+                 database if no other member has it",
                 state.name
             )
         });

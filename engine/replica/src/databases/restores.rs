@@ -99,7 +99,7 @@ impl Replica {
         if self.databases.restores.uploads.contains_key(&id.session) {
             return Err(Error::misuse(
                 ffi::SQLITE_MISUSE,
-                "a restore is under way on this connection already",
+                "a restore is already in progress on this connection",
             ));
         }
         self.check_name(&name)?;
@@ -256,9 +256,9 @@ impl Replica {
                 .log_window
                 .is_held_too_long(upload.restore.0, upload.logged_bytes_max);
             is_too_long.then_some(
-                "the restore was discarded, as the file came so slowly that the log, which all \
-                 nodes keep until its end, has become too long; begin it again from a place nearer \
-                 to the leader, or when less is written",
+                "the restore was discarded because the upload was so slow that the log, which all \
+                 nodes keep until it ends, grew too long; begin it again from closer to the \
+                 leader, or under less write load",
             )
         };
         let uploads = self.databases.restores.uploads.iter();
@@ -297,8 +297,8 @@ impl Replica {
         };
         if offset != arrival.arrived_bytes {
             let reason = format!(
-                "of the file of restore {} the bytes from {} are due, and those from {offset} \
-                 came: this is a bug",
+                "restore {} expected the bytes from offset {}, but received those from {offset}: \
+                 this is a bug",
                 restore.0, arrival.arrived_bytes
             );
             self.effects.push_back(Effect::Halt { reason });
@@ -381,10 +381,10 @@ impl Replica {
 /// A piece of a file as it goes into the log, or why the file cannot be taken.
 fn checked_chunk(bytes: Bytes, offset: u64, file_bytes: u64) -> Result<Bytes, &'static str> {
     if bytes.is_empty() || bytes.len() > RESTORE_CHUNK_BYTES_MAX {
-        return Err("it does not come in pieces of 1 byte to 1 MiB");
+        return Err("its chunks must have 1 byte to 1 MiB");
     }
     if bytes.len() as u64 > file_bytes - offset {
-        return Err("it is longer than was said when the restore began");
+        return Err("it is longer than was announced when the restore began");
     }
     if offset > 0 {
         return Ok(bytes);
@@ -399,7 +399,7 @@ fn checked_chunk(bytes: Bytes, offset: u64, file_bytes: u64) -> Result<Bytes, &'
 fn no_restore() -> Error {
     Error::misuse(
         ffi::SQLITE_MISUSE,
-        "no restore is under way on this connection; begin it again",
+        "no restore is in progress on this connection; begin it again",
     )
 }
 

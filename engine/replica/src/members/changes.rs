@@ -380,7 +380,7 @@ impl Replica {
         check_address(address).map_err(refused)?;
         if let Some(other) = id.and_then(|id| members.iter().find(|member| member.id == id)) {
             return Err(refused(format!(
-                "{} is a member with another data directory; leave --id out to take its place as a \
+                "{} is a member with a different data directory; omit --id to replace it with a \
                  new member",
                 other.node_address()
             )));
@@ -431,7 +431,7 @@ impl Replica {
             return Ok(Step::Wait(BusyReason::AddressInUse));
         }
         Err(refused(format!(
-            "{} is there; give each node an address of its own",
+            "{} already has this address; give each node its own address",
             before.node_address()
         )))
     }

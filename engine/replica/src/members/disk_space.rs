@@ -83,7 +83,7 @@ impl Replica {
             .iter()
             .map(|id| format!("node {}", id.0));
         Err(no_room(format!(
-            "the disk is nearly full on {}: until it has room again nothing can be written, but \
+            "the disk is nearly full on {}: writes are rejected until it has free space again, but \
              databases can be dropped",
             nodes.collect::<Vec<_>>().join(" and ")
         )))
@@ -99,9 +99,9 @@ impl Replica {
             let (needed, room) = (copies * bytes + growth_bytes, self.room_on(member.id));
             if room <= needed {
                 return Err(format!(
-                    "the disk of node {} has room for {room} bytes, which is too little for this \
-                     transaction, and it was rolled back: for a while it takes twice its size on \
-                     each node, and what its database grows by. Free some room, or make it smaller",
+                    "the disk of node {} has {room} bytes available, which is too little for this \
+                     transaction, and it was rolled back: each node temporarily needs twice its \
+                     size, plus the growth of its database. Free some space, or make it smaller",
                     member.id.0
                 ));
             }
@@ -115,8 +115,8 @@ impl Replica {
         let rooms = rooms.map(|member| (self.room_on(member.id), member.id.0));
         match rooms.min() {
             Some((room_bytes, node)) if room_bytes < needed_bytes => Err(no_room(format!(
-                "the file cannot be restored: that takes twice the file's size on the disk of each \
-                 node, and the disk of node {node} has room for {room_bytes} bytes"
+                "the file cannot be restored: each node needs free space of twice the file's size, \
+                 and the disk of node {node} has {room_bytes} bytes available"
             ))),
             _ => Ok(()),
         }

@@ -46,7 +46,7 @@ impl Replica {
         } else if self.raft.configuration().voter_count() < 2 {
             Some(cannot("there is no other voter"))
         } else if to == Some(self.raft.id()) {
-            Some(cannot("it leads already"))
+            Some(cannot("it is already the leader"))
         } else {
             None
         };
@@ -120,7 +120,7 @@ impl Replica {
                         Err(error) => self.end_handover(Err(cannot(&error.to_string()))),
                     }
                 } else if self.now >= handover.deadline {
-                    let what = "what is under way does not come to its end";
+                    let what = "timed out waiting for in-flight requests";
                     self.end_handover(Err(cannot(what)));
                 }
             }
@@ -142,7 +142,9 @@ impl Replica {
 
     pub(crate) fn transfer_ended(&mut self, outcome: TransferOutcome) {
         if outcome == TransferOutcome::Abandoned {
-            self.end_handover(Err(cannot("the other node has not taken over in time")));
+            self.end_handover(Err(cannot(
+                "timed out waiting for the other node to take over",
+            )));
         }
     }
 
@@ -175,6 +177,6 @@ impl Replica {
 fn cannot(why: &str) -> Error {
     Error::misuse(
         rusqlite::ffi::SQLITE_ERROR,
-        format!("leadership stays here: {why}"),
+        format!("leadership transfer failed: {why}"),
     )
 }

@@ -56,7 +56,7 @@ fn what_was_held_back_goes_on_if_nobody_takes_over() {
     }
     let error = lone.reply(transfer).unwrap_err();
     assert!(
-        error.to_string().contains("leadership stays here"),
+        error.to_string().contains("leadership transfer failed"),
         "{error}"
     );
     lone.commit_all();

@@ -45,7 +45,7 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
     );
     let [mut worker, mut other] = [(); 2].map(|()| open(&nodes, "app"));
     let told = nodes.cluster(&["stop", "app"]);
-    assert!(told.refusal().contains("none was stopped"), "{told:?}");
+    assert!(told.refusal().contains("none was cancelled"), "{told:?}");
     thread::scope(|scope| {
         let working = scope.spawn(|| refusal(worker.execute(ENDLESS, &[])));
         let work = wait_until("long work", || {

@@ -74,10 +74,10 @@ impl Shard {
             return;
         }
         self.halt(format!(
-            "{} takes this node for a member of its cluster, but this node has just started with \
-             an empty data directory in a new cluster: was its disk replaced, or is it not \
-             mounted? It gives way, so that no client writes into an empty database. Mount the \
-             disk, or start the node again to rejoin",
+            "{} lists this node as a member of its cluster, but this node has just started a new \
+             cluster with an empty data directory: was its disk replaced, or is it not mounted? It \
+             steps aside so that no client writes to an empty database. Mount the disk, or start \
+             the node again to rejoin",
             claim.member
         ));
         self.claim.replace(Some(claim));

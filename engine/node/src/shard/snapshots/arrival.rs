@@ -153,6 +153,6 @@ impl Arrival {
 pub(super) fn nonsense() -> Error {
     Error::new(
         ErrorKind::InvalidData,
-        "what came does not follow on what was there",
+        "the received data does not follow the previous data",
     )
 }

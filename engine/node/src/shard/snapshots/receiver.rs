@@ -71,7 +71,10 @@ impl WritingRight<'_> {
         while self.arrivals.newest.get() == self.number {
             executor::sleep(LOOK_AFTER).await;
         }
-        Error::new(ErrorKind::ConnectionAborted, "a newer connection has come")
+        Error::new(
+            ErrorKind::ConnectionAborted,
+            "superseded by a newer connection",
+        )
     }
 }
 
@@ -109,7 +112,7 @@ async fn receive(shard: &Shard, mut stream: Stream, level: FormatLevel) {
         }
     };
     if let Err(error) = ended.await {
-        info!("the snapshot that arrives is interrupted: {error}");
+        info!("the incoming snapshot was interrupted: {error}");
         let number = right.number;
         drop(right);
         executor::spawn(discard_deserted(arrivals, number, KEPT_FOR)).detach();
@@ -129,7 +132,7 @@ async fn discard_deserted(arrivals: Rc<Arrivals>, number: u64, time: Duration) {
         && let Some(_right) = arrivals.enter().await
         && let Err(error) = clear(arrivals.area.clone()).await
     {
-        warn!("what has arrived of a snapshot is in the way: {error}");
+        warn!("cannot remove a partially received snapshot: {error}");
     }
 }
 
@@ -158,7 +161,7 @@ async fn receive_all(
     let (arrival, response) = executor::unblock_write(begin).await?;
     let at = arrival.position();
     let (file, offset) = (at.file, at.offset);
-    info!("a snapshot of everything up to {base} goes on at file {file}, offset {offset}");
+    info!("a snapshot up to {base} resumes at file {file}, offset {offset}");
     let mut arrival = Arriving {
         arrival: Some(arrival),
     };
@@ -174,7 +177,7 @@ async fn receive_all(
         SnapshotOutcome::NotNeeded => clear(area).await,
         SnapshotOutcome::Refused => Err(Error::new(
             ErrorKind::ConnectionAborted,
-            "this node does not follow a leader now",
+            "this node is not following a leader",
         )),
     }
 }

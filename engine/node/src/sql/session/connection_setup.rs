@@ -57,9 +57,9 @@ pub(super) fn damaged(database: &Database) -> Error {
         // Clients of dqlite take the code that the VFS gives for that of a node that does not lead.
         code: ffi::SQLITE_CORRUPT,
         message: format!(
-            "the file of database {:?} is damaged on this node{}: what was asked for is not what \
-             was written there, and is not given out. A node of a cluster gets it from another \
-             one; on a node that is alone, restore the database from a backup",
+            "the file of database {:?} is corrupt on this node{}: checksum mismatch. A node in a \
+             cluster repairs it from another node; on a single node, restore the database from a \
+             backup",
             database.name(),
             place.unwrap_or_default(),
         ),

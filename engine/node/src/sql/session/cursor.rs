@@ -174,7 +174,9 @@ impl SqlSession {
         let ready = self.take_text(sql, 0)?.ok_or_else(empty_statement)?;
         self.execute_one(ready, &[]).map_err(|stop| match stop {
             Stop::Failed(error) => self.told(error),
-            Stop::NeedsWriteLock => Error::misuse(ffi::SQLITE_BUSY, "another transaction writes"),
+            Stop::NeedsWriteLock => {
+                Error::misuse(ffi::SQLITE_BUSY, "another transaction holds the write lock")
+            }
         })
     }
 
@@ -282,7 +284,7 @@ fn refuse_control(statement: &Statement) -> Result<(), Error> {
 pub fn ends_with_its_call() -> Error {
     Error::misuse(
         ffi::SQLITE_MISUSE,
-        "the transaction ends with the call that it is in, and by no statement",
+        "the transaction ends when its closure returns, and cannot be ended by a statement",
     )
 }
 
@@ -290,7 +292,7 @@ pub fn ends_with_its_call() -> Error {
 pub(in super::super) fn rolled_back() -> Error {
     Error::misuse(
         ffi::SQLITE_ABORT_ROLLBACK,
-        "the transaction was rolled back when an earlier statement of it failed; run it again",
+        "the transaction was rolled back when an earlier statement failed; run it again",
     )
 }
 

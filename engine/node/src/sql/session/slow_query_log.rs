@@ -53,6 +53,6 @@ impl SqlSession {
         let text = text.unwrap_or_default();
         let text = shorten(&text, CHARACTERS_MAX);
         let database = self.database.name();
-        warn!("a statement in {database:?} has taken {time:.3?}: {text:?}");
+        warn!("slow statement in {database:?} took {time:.3?}: {text:?}");
     }
 }

@@ -769,5 +769,5 @@ fn a_dump_as_text_makes_the_database_again() {
     let endless = directory.path().join("endless.sql");
     std::fs::write(&endless, format!(".read {}\n", endless.display())).unwrap();
     let read = shell("app").script(Format::Csv, &format!(".read {}\n", endless.display()));
-    assert!(read.refusal().contains("too many deep"), "{read:?}");
+    assert!(read.refusal().contains("nested too deeply"), "{read:?}");
 }

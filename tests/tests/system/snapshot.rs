@@ -293,7 +293,7 @@ fn a_member_gets_a_snapshot_in_place_of_a_log_that_is_damaged() {
     cluster.start_node(behind).unwrap();
     await_installation(&mut cluster, behind, 1);
     assert!(
-        said(&cluster, leader, "cannot be read") > 0,
+        said(&cluster, leader, "cannot read entries") > 0,
         "nobody has met it"
     );
     fill(&mut cluster, DATABASE, 1);
@@ -333,7 +333,7 @@ fn a_member_gets_past_a_damaged_record_of_an_idle_leader() {
     cluster.start_node(behind).unwrap();
     scene::assert_identical(&mut cluster, DATABASE);
     assert!(
-        said(&cluster, leader, "cannot be read") > 0,
+        said(&cluster, leader, "cannot read entries") > 0,
         "nobody has met it"
     );
 }

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use toml_span::ErrorKind;
 use toml_span::value::{Value, ValueInner};
 
 use super::NodeSettings;
@@ -153,7 +154,9 @@ fn line_at(bytes: &[u8], offset: usize) -> usize {
 
 fn syntax_error(error: &toml_span::Error) -> FileError {
     let remedy = match error.kind {
-        toml_span::ErrorKind::DuplicateKey { .. } => "set it only once",
+        ErrorKind::DuplicateKey { .. } => "set it only once",
+        ErrorKind::Unexpected('\r') => "save the file with LF or CRLF line endings",
+        ErrorKind::Unexpected(space) if space.is_whitespace() => "replace it with a plain space",
         _ => "write name = \"value\", with quotes around addresses, paths, sizes and durations",
     };
     (

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use ringlite::rusqlite::ffi;
 use ringlite::wire::{BODY_BYTES_MAX, FrameHeader, PROTOCOL_VERSION, Request, Response};
-use ringlite::{Client, Error, ReadLevel};
+use ringlite::{Client, Error};
 use ringlite_raft::NodeId;
 use ringlite_replica::{BusyReason, ErrorKind, NodeAddress};
 
@@ -155,13 +155,10 @@ fn only_a_client_that_announces_typed_errors_gets_them() {
         vfs,
     });
 
-    // The code and the text alone would make this an error of SQLite.
-    let (level, write) = (ReadLevel::Leader, "CREATE TABLE t (a)");
-    let error = typed.query_at(level, "app", write).unwrap_err();
-    assert_eq!(typed.typed_error(error).kind(), ErrorKind::Misuse);
-
     leader.drop_database("app").unwrap();
     let error = typed.execute("CREATE TABLE t (a)", &[]).unwrap_err();
+    // Only a typed failure has the current wording.
+    assert!(error.to_string().contains("to continue"), "{error}");
     assert_eq!(typed.typed_error(error), Error::database_dropped("app"));
     let failure = untyped.ask(&Request::ExecuteSql {
         database: 0,
@@ -271,6 +268,8 @@ fn other_texts_of_1d1f9ef_give_the_same_errors() {
         (ErrorKind::Sqlite, 516, "abort due to ROLLBACK"),
         (ErrorKind::Sqlite, 14, "unable to open database file"),
         (ErrorKind::Sqlite, 1, "no such table: t"),
+        (ErrorKind::Sqlite, 8, "attempt to write a readonly database"),
+        (ErrorKind::Misuse, 8, "a read at this level cannot write: use execute, or a transaction"),
         (ErrorKind::Misuse, 1, "nonempty statement tail"),
         (ErrorKind::Misuse, 516, "the transaction was rolled back"),
     ];

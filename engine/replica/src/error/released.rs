@@ -78,6 +78,7 @@ impl Error {
             ffi::SQLITE_ABORT_ROLLBACK => {
                 message != "abort due to ROLLBACK" && !message.starts_with(SNAPSHOT_TOO_OLD)
             }
+            ffi::SQLITE_READONLY => !message.starts_with("attempt to write"),
             ffi::SQLITE_CANTOPEN => !message.starts_with("unable to open"),
             _ => false,
         };

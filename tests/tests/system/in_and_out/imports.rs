@@ -41,7 +41,7 @@ fn a_table_takes_columns_by_their_names_or_by_their_places() {
     desk.script(table).succeeded();
     assert_told(
         &desk.script(".import foreign.csv p"),
-        &["\"Nummer\" is no number", "--omit 1"],
+        &["\"Nummer\" is not a valid number", "--omit 1"],
     );
     assert_told(&desk.script(".import more.csv p"), &["--type pet=skip"]);
     let script = ".import --csv named.csv p\n.import placed.csv p\n.import --skip 1 foreign.csv p\n\

@@ -1,4 +1,4 @@
-//! The reader that finds the parameters of a statement without SQLite, beside SQLite.
+//! The SQL lexer and the search for parameters, compared with SQLite.
 
 #![no_main]
 
@@ -9,4 +9,7 @@ thread_local! {
     static SQLITE: Connection = Connection::open_in_memory().expect("a database in memory");
 }
 
-fuzz_target!(|sql: &str| SQLITE.with(|sqlite| ringlite::internals::parameters(sqlite, sql)));
+fuzz_target!(|sql: &str| SQLITE.with(|sqlite| {
+    ringlite_syntax::tokens::assert_as_sqlite(sqlite, sql);
+    ringlite::internals::parameters(sqlite, sql);
+}));

@@ -1,14 +1,14 @@
-//! A database as SQL text, as sqlite3's own `.dump` gives it.
+//! Writes a database as SQL text, like sqlite3's `.dump`.
 //!
-//! All of it is read in one transaction. The one difference from sqlite3: a virtual table is
-//! created by its statement and filled with its rows, where sqlite3 writes the schema table and the
-//! tables inside of it. Only one that its rows would not make again, or one of an extension, is
-//! written in that way.
+//! Everything is read in one transaction. Unlike sqlite3, which writes to the schema table and
+//! dumps the shadow tables, this creates a virtual table with its statement and inserts its rows.
+//! Only virtual tables that cannot be rebuilt from their rows, and those of extensions, are dumped
+//! as in sqlite3.
 
 use std::io::{self, Write};
 
+use crate::rows::{RowBatch, Value};
 use data_encoding::HEXUPPER;
-use ringlite_replica::rows::{RowBatch, Value};
 
 use crate::literal::{like_any, quoted, real_literal, text_literal};
 use crate::tokens::{all_tokens, tokens};
@@ -34,13 +34,15 @@ const TEXT_SUFFIX: &[u8; 8] = b"\x01\x02text\x02\x01";
 /// So many bytes of a BLOB are converted to digits at once.
 const HEX_CHUNK_BYTES: usize = 32 << 10;
 
-/// Where the statements of a dump run, all in one transaction.
+/// The read transaction in which the queries of a dump run.
 pub trait Snapshot {
+    /// The error of a query.
     type Error: From<io::Error>;
 
+    /// Returns all rows of a query.
     fn query(&mut self, sql: &str) -> Result<RowBatch, Self::Error>;
 
-    /// Gives the rows of a statement to `take` as they come.
+    /// Streams the rows of a query to `take`.
     fn query_each(
         &mut self,
         sql: &str,
@@ -48,7 +50,7 @@ pub trait Snapshot {
     ) -> Result<(), Self::Error>;
 }
 
-/// Writes a database to `out`: the tables that are like one of the patterns, or all.
+/// Writes a database to `out`: the tables that match a LIKE pattern, or all if there is none.
 pub fn dump<S: Snapshot>(
     from: &mut S,
     patterns: &[String],
@@ -283,7 +285,7 @@ impl<S: Snapshot, W: Write> Dump<'_, S, W> {
         })
     }
 
-    /// One of the schema, which may end within a comment.
+    /// Writes a statement of the schema, which may end within a comment.
     fn statement(&mut self, sql: &str) -> io::Result<()> {
         let end = match all_tokens(sql).last().unwrap_or_default() {
             last if last.starts_with("--") => "\n",

@@ -9,10 +9,11 @@
 
 use std::borrow::Cow;
 
+use crate::rows::Value;
 use data_encoding::HEXUPPER_PERMISSIVE;
-use ringlite_replica::rows::Value;
 
 use crate::literal::text_literal;
+use crate::statement_text::first_keyword;
 use crate::tokens::{all_tokens, is_blank, tokens, unquoted};
 
 /// The longest statement of a dump: twice the largest row, as a BLOB has two digits for each byte,
@@ -39,6 +40,7 @@ pub enum Step<'a> {
 /// A virtual table whose shadow tables have been loaded.
 #[derive(Debug, PartialEq, Eq)]
 pub struct VirtualTable {
+    /// Its name.
     pub name: String,
     /// Its `CREATE VIRTUAL TABLE` statement.
     pub sql: String,
@@ -76,7 +78,7 @@ struct Transaction {
 impl DumpLoader {
     /// Decides on the next statement.
     pub fn next<'a>(&mut self, sql: &'a str) -> Step<'a> {
-        let first = tokens(sql).next().unwrap_or_default().to_ascii_uppercase();
+        let first = first_keyword(sql).to_ascii_uppercase();
         let is_to = |token: &str| token.eq_ignore_ascii_case("TO");
         let step = match (first.as_str(), &mut self.transaction) {
             ("BEGIN", transaction) => {
@@ -160,30 +162,30 @@ fn inserted_virtual_table(sql: &str) -> Option<VirtualTable> {
 /// An INSERT with its long literals as parameters, unless it has parameters already.
 pub(super) fn with_parameters(sql: &str) -> Step<'_> {
     let (mut shortened, mut parameters) = (String::new(), Vec::new());
-    let (mut is_in_values, mut previous) = (false, "");
+    let mut is_in_values = false;
     for token in all_tokens(sql) {
         if token.starts_with(['?', ':', '@', '$']) {
             return Step::Run(sql.into(), Vec::new());
         }
         is_in_values |= token.eq_ignore_ascii_case("VALUES");
-        let is_blob = previous.eq_ignore_ascii_case("X");
         let is_long = is_in_values && token.len() >= PARAMETER_BYTES_MIN;
-        match is_long.then(|| literal_value(token, is_blob)).flatten() {
+        match is_long.then(|| literal_value(token)).flatten() {
             Some(value) => {
-                shortened.truncate(shortened.len() - usize::from(is_blob));
                 shortened.push_str("? ");
                 parameters.push(value);
             }
             None if is_blank(token) => shortened.push(' '),
             None => shortened.push_str(token),
         }
-        previous = token;
     }
     Step::Run(shortened.into(), parameters)
 }
 
-fn literal_value(token: &str, is_blob: bool) -> Option<Value> {
-    let content = token.strip_prefix('\'')?.strip_suffix('\'')?;
+fn literal_value(token: &str) -> Option<Value> {
+    let is_blob = token.starts_with(['x', 'X']);
+    let content = token[usize::from(is_blob)..]
+        .strip_prefix('\'')?
+        .strip_suffix('\'')?;
     match is_blob {
         true => HEXUPPER_PERMISSIVE
             .decode(content.as_bytes())

@@ -1,8 +1,8 @@
-//! Names and values as SQL writes them.
+//! Formats names and values as SQL.
 
 use data_encoding::HEXUPPER;
 
-/// A name, in quotes.
+/// A quoted identifier.
 pub fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

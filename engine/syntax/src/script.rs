@@ -1,135 +1,144 @@
-//! Takes single statements out of SQL text that arrives line by line.
-//!
-//! SQLite decides where a statement ends: only it knows that the semicolons in the body of a
-//! trigger end nothing. A small scanner saves it the work for the semicolons that stand in strings,
-//! names and comments, so that a long literal is scanned once and not once per semicolon.
+//! Splits SQL that arrives in chunks into statements, in linear time.
 
-use std::ffi::CString;
+use crate::tokens::{Terminator, first_token, is_blank, is_one_of};
 
-/// SQL text on its way in.
-#[derive(Debug, Default)]
-pub struct Script {
-    /// What has come since the last complete statement.
-    pending: String,
-    /// How much of it has been scanned.
-    scanned: usize,
-    context: Context,
-    /// Whether it has more than blanks, comments and semicolons.
-    has_content: bool,
+/// The position within a statement, as far as it decides whether a semicolon ends it. The body of a
+/// trigger has semicolons of its own and ends with `; END;`. The rules are those of
+/// `sqlite3_complete`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum State {
+    /// Between statements.
+    #[default]
+    Start,
+    Explain,
+    Create,
+    Other,
+    Trigger,
+    TriggerSemicolon,
+    TriggerEnd,
 }
 
-/// Where the scanner is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Context {
-    #[default]
-    Sql,
-    /// Up to this character. A doubled one inside leaves it and enters it again, to the same end.
-    Quoted(char),
-    LineComment,
-    BlockComment,
+impl State {
+    /// The state after one more token.
+    pub(crate) fn after(self, token: &str) -> Self {
+        let is = |keyword: &str| token.eq_ignore_ascii_case(keyword);
+        let is_temp = || is_one_of(token, &["TEMP", "TEMPORARY"]);
+        match (self, token) {
+            (Self::Trigger | Self::TriggerSemicolon, ";") => Self::TriggerSemicolon,
+            (_, ";") => Self::Start,
+            (Self::Other | Self::Trigger, _) => self,
+            // Unicode whitespace between statements is dropped, as pasted text often has some.
+            _ if is_blank(token) || token.trim_start().is_empty() => self,
+            (Self::Start, _) if is("EXPLAIN") => Self::Explain,
+            (Self::Start | Self::Explain, _) if is("CREATE") => Self::Create,
+            (Self::Explain, _) if is_one_of(token, &["EXPLAIN", "TRIGGER", "END"]) || is_temp() => {
+                Self::Other
+            }
+            (Self::Explain, _) => self,
+            (Self::Create, _) if is_temp() => self,
+            (Self::Create, _) if is("TRIGGER") => Self::Trigger,
+            (Self::Start | Self::Create, _) => Self::Other,
+            (Self::TriggerSemicolon, _) if is("END") => Self::TriggerEnd,
+            (Self::TriggerSemicolon | Self::TriggerEnd, _) => Self::Trigger,
+        }
+    }
+}
+
+/// An incremental statement splitter.
+#[derive(Debug, Default)]
+pub struct Script {
+    /// The text after the last complete statement.
+    pending: String,
+    /// How many bytes of it have been scanned.
+    scanned: usize,
+    state: State,
+    /// The missing terminator, if the scanned text ends within a string, name or comment.
+    open: Option<Terminator>,
 }
 
 impl Script {
-    /// Adds text, which has to end in whole characters only, and returns the statements that it
-    /// completes, without the blanks around them.
+    /// Appends text and returns the statements that it completes, without surrounding whitespace.
     pub fn push(&mut self, text: &str) -> Vec<String> {
         self.pending.push_str(text);
-        let mut complete = Vec::new();
-        while let Some(end) = self.scan() {
-            let rest = self.pending.split_off(end);
-            let statement = std::mem::replace(&mut self.pending, rest);
-            let had_content = std::mem::take(&mut self.has_content);
-            self.scanned = 0;
-            if had_content {
-                complete.push(statement.trim().to_owned());
+        let (mut complete, mut start) = (Vec::new(), 0);
+        while let Some(is_empty) = self.scan_statement() {
+            if !is_empty {
+                complete.push(self.pending[start..self.scanned].trim().to_owned());
             }
+            start = self.scanned;
         }
+        self.pending.drain(..start);
+        self.scanned -= start;
         complete
     }
 
-    /// Whether a statement has begun.
+    /// Whether a statement or a comment is incomplete.
     pub fn is_pending(&self) -> bool {
-        self.has_content || self.context != Context::Sql
+        self.state != State::Start || self.open.is_some() || self.scanned < self.pending.len()
     }
 
-    /// Takes what is left at the end of the text: a statement needs no semicolon there.
+    /// Ends the script and returns its last statement, if that has no semicolon.
     pub fn finish(&mut self) -> Option<String> {
         let rest = std::mem::take(self);
-        rest.is_pending_statement()
-            .then(|| rest.pending.trim().to_owned())
+        let has_token = rest.open.is_none() && rest.scanned < rest.pending.len();
+        (has_token || rest.state != State::Start).then(|| rest.pending.trim().to_owned())
     }
 
-    /// Forgets what has come since the last complete statement.
+    /// Discards the incomplete statement.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Forgets blanks and whole comments that no statement has followed yet.
+    /// Discards whitespace and complete comments that precede the next statement.
     pub(crate) fn forget_comments(&mut self) {
         if !self.is_pending() {
-            self.pending.drain(..std::mem::take(&mut self.scanned));
+            self.clear();
         }
     }
 
-    fn is_pending_statement(&self) -> bool {
-        self.has_content
-    }
-
-    /// Scans what has not been scanned; the end of the statement, if it is there.
-    fn scan(&mut self) -> Option<usize> {
-        let bytes_before = self.scanned;
-        let mut characters = self.pending[bytes_before..].char_indices().peekable();
-        while let Some((offset, c)) = characters.next() {
-            let at = bytes_before + offset;
-            let next = characters.peek().map(|&(_, next)| next);
-            match (self.context, c) {
-                // A comment's two characters may come in two pieces of text: wait for the second.
-                (Context::Sql, '-' | '/') | (Context::BlockComment, '*') if next.is_none() => {
-                    self.scanned = at;
-                    return None;
-                }
-                (Context::Sql, '-') if next == Some('-') => self.context = Context::LineComment,
-                (Context::Sql, '/') if next == Some('*') => {
-                    characters.next();
-                    self.context = Context::BlockComment;
-                }
-                (Context::Sql, ';') => {
-                    let end = at + 1;
-                    if !self.has_content || is_complete(&self.pending[..end]) {
-                        return Some(end);
-                    }
-                }
-                (Context::Sql, _) => {
-                    self.has_content |= !c.is_whitespace();
-                    self.context = match c {
-                        '\'' | '"' | '`' => Context::Quoted(c),
-                        '[' => Context::Quoted(']'),
-                        _ => Context::Sql,
-                    };
-                }
-                (Context::Quoted(end), _) if c == end => self.context = Context::Sql,
-                (Context::LineComment, '\n') => self.context = Context::Sql,
-                (Context::BlockComment, '*') if next == Some('/') => {
-                    characters.next();
-                    self.context = Context::Sql;
-                }
-                _ => {}
+    /// Scans up to the end of a statement and returns whether it is empty; `None` if the text ends
+    /// first.
+    fn scan_statement(&mut self) -> Option<bool> {
+        let bytes = self.pending.as_bytes();
+        if let Some(terminator) = self.open {
+            // A doubled quote counts as two tokens here, which changes no state.
+            let Some(end) = terminator.find(bytes, self.scanned) else {
+                self.scanned = resume_at(terminator, bytes, self.scanned);
+                return None;
+            };
+            (self.scanned, self.open) = (end, None);
+        }
+        loop {
+            let (token, open) = first_token(&self.pending[self.scanned..])?;
+            let end = self.scanned + token.len();
+            // The next chunk may continue a word, or turn `-` or `/` into a comment.
+            let may_continue = open.is_none() && token != ";" && !token.trim_start().is_empty();
+            if end == bytes.len() && may_continue && !is_blank(token) && !is_quoted(token) {
+                return None;
+            }
+            let before = self.state;
+            (self.state, self.open) = (before.after(token), open);
+            if let Some(terminator) = open {
+                self.scanned = resume_at(terminator, bytes, self.scanned + "/*".len());
+                return None;
+            }
+            self.scanned = end;
+            if token == ";" && self.state == State::Start {
+                return Some(before == State::Start);
             }
         }
-        self.scanned = self.pending.len();
-        None
     }
 }
 
-/// Whether SQLite takes the text for complete statements.
-fn is_complete(sql: &str) -> bool {
-    // With a NUL in it SQLite would not see the end; it will refuse the statement anyway.
-    let Ok(sql) = CString::new(sql) else {
-        return true;
-    };
-    // SAFETY: sqlite3_complete reads a NUL-terminated string, keeps nothing of it, and needs no
-    // initialised library.
-    unsafe { rusqlite::ffi::sqlite3_complete(sql.as_ptr()) == 1 }
+fn is_quoted(token: &str) -> bool {
+    token.starts_with(['\'', '"', '`', '['])
+}
+
+/// Where the search for a terminator continues in the next chunk. A comment whose text begins at
+/// `start` or earlier may end with the first half of `*/`.
+fn resume_at(terminator: Terminator, sql: &[u8], start: usize) -> usize {
+    let is_half = terminator == Terminator::CommentEnd && sql[start..].ends_with(b"*");
+    sql.len() - usize::from(is_half)
 }
 
 #[cfg(test)]
@@ -188,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_statement_is_left_out() {
+    fn empty_statements_are_skipped() {
         for text in [
             "",
             " \n",
@@ -204,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_at_the_end_is_left_to_the_server_to_refuse() {
+    fn an_incomplete_last_statement_is_returned() {
         check("SELECT 'open; SELECT 2;", &["SELECT 'open; SELECT 2;"]);
         check(
             "CREATE TRIGGER t BEGIN SELECT 1;",
@@ -232,6 +241,41 @@ mod tests {
     fn a_long_string_of_semicolons_is_scanned_once() {
         let statement = format!("SELECT '{}';", ";".repeat(1 << 20));
         assert_eq!(split(&statement), [statement]);
+    }
+
+    /// Scanning an open token again for each chunk would take hours here.
+    #[test]
+    fn long_tokens_that_arrive_in_chunks_are_scanned_once() {
+        for (open, chunk, close) in [
+            ("'", "'';", "'"),
+            ("/*", "*;", "*/"),
+            ("--", ";", "\n"),
+            ("$a(", ";", ")"),
+            ("", "\n", ""),
+        ] {
+            let mut script = Script::default();
+            script.push(&format!("SELECT {open}"));
+            assert!((0..200_000).all(|_| script.push(chunk).is_empty()));
+            assert_eq!(script.push(&format!("{close};")).len(), 1, "{open}");
+        }
+    }
+
+    const KEYWORDS: &str = "(EXPLAIN |create |TEMP |trigger |CREATE TRIGGER |; ?END ?|a |;|;\
+                            |';'|\\[;\\]|/\\*;\\*/|--;\n){0,12};";
+
+    #[test]
+    fn statements_end_where_sqlite_ends_them() {
+        let mut config = ProptestConfig::with_cases(2_000);
+        config.rng_seed = proptest::test_runner::RngSeed::Fixed(1);
+        proptest!(config, |(sql in KEYWORDS)| {
+            let mut script = Script::default();
+            let count = script.push(&sql).len() + usize::from(script.is_pending());
+            let text = std::ffi::CString::new(&*sql).unwrap();
+            // SAFETY: the text ends with a NUL, and SQLite keeps no pointer to it.
+            let is_complete = unsafe { rusqlite::ffi::sqlite3_complete(text.as_ptr()) == 1 };
+            prop_assert_eq!(script.is_pending(), !is_complete);
+            prop_assert_eq!(crate::statement_text::statement_starts(&sql).count(), count);
+        });
     }
 
     proptest! {

@@ -1,7 +1,7 @@
-//! A script of any length, cut into its statements and commands as its bytes arrive.
+//! Streams a script of any length as SQL statements and dot commands.
 //!
-//! sqlite3 dumps a text with the bytes that it has, which need not be UTF-8. In a [`Statement`]
-//! each such byte, and each NUL, stands as [`MARK`] and two hexadecimal digits.
+//! sqlite3 dumps TEXT values byte for byte, so a script need not be UTF-8. Within a [`Statement`],
+//! each invalid byte and each NUL is escaped as a marker followed by two hexadecimal digits.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -11,17 +11,18 @@ use crate::literal::text_literal;
 use crate::script::Script;
 use crate::tokens::{all_tokens, is_blank, unquoted};
 
-/// A code point that is no character. Where a script has it, it is marked too.
+/// The escape marker, a Unicode noncharacter. It is itself escaped where a script contains it.
 const MARK: char = '\u{10ffff}';
 
-/// What sqlite3 writes behind the ROLLBACK of a dump that it could not finish.
-const GIVEN_UP: &[u8] = b"-- due to errors";
+/// The comment that sqlite3 writes after the ROLLBACK of a dump that it could not finish.
+const ABORT_COMMENT: &[u8] = b"-- due to errors";
 
-/// What a script consists of.
+/// An item of a script.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Piece {
     /// A line that begins with a dot.
     Command(String),
+    /// A SQL statement.
     Statement(Statement),
 }
 
@@ -38,18 +39,19 @@ pub struct ScriptFile<R> {
     input: R,
     statement_bytes_max: usize,
     script: Script,
-    /// What has arrived behind the last end of a line or semicolon.
+    /// The input after the last newline or semicolon.
     rest: Vec<u8>,
     is_at_line_start: bool,
     line: u64,
-    /// Where the statement has begun that `script` has a part of, and how long that is.
+    /// The first line of the incomplete statement in `script`, and its length so far.
     first_line: u64,
     pending_bytes: usize,
-    is_over: bool,
-    is_given_up: bool,
+    is_at_end: bool,
+    is_aborted: bool,
 }
 
 impl<R: BufRead> ScriptFile<R> {
+    /// Reads from `input`. A statement that exceeds the limit is an error.
     pub fn new(input: R, statement_bytes_max: usize) -> Self {
         Self {
             input,
@@ -60,23 +62,24 @@ impl<R: BufRead> ScriptFile<R> {
             line: 1,
             first_line: 1,
             pending_bytes: 0,
-            is_over: false,
-            is_given_up: false,
+            is_at_end: false,
+            is_aborted: false,
         }
     }
 
+    /// The underlying reader.
     pub fn input(&self) -> &R {
         &self.input
     }
 
-    /// Waits for more input, and gives what that completes. `None` after the end.
+    /// Reads more input and returns the items that it completes. `None` after the end.
     pub fn next_pieces(&mut self) -> io::Result<Option<Vec<Piece>>> {
-        if self.is_over && self.is_given_up {
+        if self.is_at_end && self.is_aborted {
             let what = "sqlite3 has ended this dump with ROLLBACK, since its database is damaged: \
                         its .recover saves what is left";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
-        if self.is_over {
+        if self.is_at_end {
             return Ok(None);
         }
         let mut rest = std::mem::take(&mut self.rest);
@@ -86,14 +89,14 @@ impl<R: BufRead> ScriptFile<R> {
         let may_complete = bytes == 0 || memchr::memchr2(b'\n', b';', arrived).is_some();
         rest.extend_from_slice(arrived);
         self.input.consume(bytes);
-        self.is_over = bytes == 0;
+        self.is_at_end = bytes == 0;
         let (mut pieces, mut taken) = (Vec::new(), 0);
         while may_complete && let Some(bytes) = self.take(&rest[taken..], &mut pieces) {
             taken += bytes;
         }
         rest.drain(..taken);
         self.rest = rest;
-        if self.is_over {
+        if self.is_at_end {
             pieces.extend(self.script.finish().map(|sql| self.statement(sql)));
         }
         if pieces.is_empty() && self.pending_bytes + self.rest.len() > self.statement_bytes_max {
@@ -110,7 +113,7 @@ impl<R: BufRead> ScriptFile<R> {
         Ok(Some(pieces))
     }
 
-    /// Takes a command, or SQL up to where a statement may end. Returns how many bytes that was.
+    /// Consumes a command, or SQL up to a newline or semicolon, and returns its length.
     fn take(&mut self, text: &[u8], pieces: &mut Vec<Piece>) -> Option<usize> {
         let is_between = !self.script.is_pending();
         let first = text.iter().find(|byte| !b" \t".contains(byte));
@@ -120,14 +123,15 @@ impl<R: BufRead> ScriptFile<R> {
             true => memchr::memchr(b'\n', text),
             false => memchr::memchr2(b'\n', b';', text),
         };
-        let last = (self.is_over && !text.is_empty()).then_some(text.len());
+        let last = (self.is_at_end && !text.is_empty()).then_some(text.len());
         let text = &text[..end.map(|at| at + 1).or(last)?];
         if is_between {
             (self.first_line, self.pending_bytes) = (self.line, 0);
-            // Comments between statements would else be kept with the next one.
+            // Comments between statements would otherwise be kept with the next one.
             self.script.forget_comments();
         }
-        self.is_given_up |= is_between && !self.is_at_line_start && text.trim_ascii() == GIVEN_UP;
+        self.is_aborted |=
+            is_between && !self.is_at_line_start && text.trim_ascii() == ABORT_COMMENT;
         if is_command {
             pieces.push(Piece::Command(String::from_utf8_lossy(text).into_owned()));
         } else if !is_comment {
@@ -153,8 +157,8 @@ impl Statement {
         unmarked(&self.marked)
     }
 
-    /// The same statement in UTF-8, with texts that have the bytes of the script. `None` if other
-    /// bytes stand in a name or in the schema.
+    /// An equivalent statement in UTF-8, whose strings evaluate to the bytes in the script. `None`
+    /// if a name or a schema statement has invalid bytes.
     pub fn sql(&self) -> Option<Cow<'_, str>> {
         if !self.marked.contains(MARK) {
             return Some(Cow::Borrowed(&self.marked));
@@ -193,14 +197,14 @@ fn with_infinities(sql: String) -> String {
         return sql;
     }
     let mut is_in_values = false;
-    let mended = all_tokens(&sql).map(|token| {
+    let fixed = all_tokens(&sql).map(|token| {
         is_in_values |= token == "VALUES";
         match is_in_values && token == "Inf" {
             true => "9e999",
             false => token,
         }
     });
-    mended.collect()
+    fixed.collect()
 }
 
 fn marked(bytes: &[u8]) -> Cow<'_, str> {

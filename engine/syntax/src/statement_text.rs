@@ -1,105 +1,124 @@
-//! What the text of statements tells when no answer does.
+//! Classifies SQL by its tokens, without compiling it.
+//!
+//! These functions run for every request. They scan no further than needed, and the text of a
+//! single statement is only searched for a semicolon.
 
-use crate::script::Script;
+use crate::script::State;
+use crate::tokens::{all_tokens, first_token, is_one_of, tokens, unquoted};
 
-/// Whether these statements may have committed something, should nobody know how they have ended.
-/// `in_transaction`: one was open before.
+/// Whether these statements may have committed something, if their outcome is unknown.
+/// `in_transaction` is whether a transaction was open before them.
 pub fn may_commit(sql: &str, mut in_transaction: bool) -> bool {
-    first_words(sql).iter().any(|word| match word.as_str() {
-        "SELECT" | "VALUES" | "EXPLAIN" => false,
-        "BEGIN" | "SAVEPOINT" => {
-            in_transaction = true;
-            false
+    statement_starts(sql).map(first_keyword).any(|keyword| {
+        let is = |keywords: &[&str]| is_one_of(keyword, keywords);
+        if is(&["BEGIN", "SAVEPOINT", "ROLLBACK"]) {
+            in_transaction = !is(&["ROLLBACK"]);
+            return false;
         }
-        "ROLLBACK" => {
-            in_transaction = false;
-            false
-        }
-        "COMMIT" | "END" | "RELEASE" => true,
         // WITH and PRAGMA may write.
-        _ => !in_transaction,
+        is(&["COMMIT", "END", "RELEASE"])
+            || !in_transaction && !is(&["SELECT", "VALUES", "EXPLAIN"])
     })
 }
 
-/// Whether these statements may begin a transaction or end one, if all of them succeed.
+/// Whether these statements may begin or end a transaction, if all of them succeed.
 pub fn may_change_transaction(sql: &str) -> bool {
-    let changes = |word: &String| {
-        matches!(
-            word.as_str(),
-            "BEGIN" | "SAVEPOINT" | "ROLLBACK" | "COMMIT" | "END" | "RELEASE"
-        )
-    };
-    first_words(sql).iter().any(changes)
+    let keywords = ["BEGIN", "SAVEPOINT", "ROLLBACK", "COMMIT", "END", "RELEASE"];
+    statement_starts(sql).any(|start| is_one_of(first_keyword(start), &keywords))
 }
 
-/// Whether one of these statements ends a transaction.
+/// Whether one of these statements is a `COMMIT`, or a `ROLLBACK` of the whole transaction.
 pub fn ends_transaction(sql: &str) -> bool {
-    let ends = |statement: &String| {
-        let mut words = words(statement);
-        let first = words.next().unwrap_or_default().to_ascii_uppercase();
-        match first.as_str() {
-            "COMMIT" | "END" => true,
-            "ROLLBACK" => !words.any(|word| word.eq_ignore_ascii_case("TO")),
-            _ => false,
-        }
-    };
-    statements(sql).iter().any(ends)
-}
-
-/// Whether a statement that gives rows may also write.
-pub fn may_return_written(sql: &str) -> bool {
-    sql.to_ascii_uppercase().contains("RETURNING")
-}
-
-/// The first word of each statement, in capitals.
-fn first_words(sql: &str) -> Vec<String> {
-    let first = |statement: &String| {
-        let word = words(statement).next().unwrap_or_default();
-        word.to_ascii_uppercase()
-    };
-    statements(sql).iter().map(first).collect()
-}
-
-fn statements(sql: &str) -> Vec<String> {
-    let mut script = Script::default();
-    let mut statements = script.push(sql);
-    statements.extend(script.finish());
-    statements
-}
-
-/// The words and quoted names at the start of a statement, up to anything else.
-pub(crate) fn words(sql: &str) -> impl Iterator<Item = &str> {
-    let mut rest = sql;
-    std::iter::from_fn(move || {
-        rest = skip_blanks(rest);
-        let first = rest.chars().next()?;
-        let word = match first {
-            '"' | '\'' | '`' => rest[1..].split(first).next()?,
-            '[' => rest[1..].split(']').next()?,
-            _ => {
-                let end = rest.find(|c: char| !(c.is_alphanumeric() || c == '_' || c == '$'));
-                let (word, tail) = rest.split_at(end.unwrap_or(rest.len()));
-                rest = tail;
-                return (!word.is_empty()).then_some(word);
-            }
-        };
-        // One quote on each side; the second may be missing.
-        rest = rest.get(word.len() + 2..).unwrap_or_default();
-        Some(word)
+    statement_starts(sql).any(|start| {
+        let mut tokens = tokens(start).take_while(|token| *token != ";");
+        let keyword = tokens.next().unwrap_or_default();
+        is_one_of(keyword, &["COMMIT", "END"])
+            || is_one_of(keyword, &["ROLLBACK"]) && !tokens.any(|token| is_one_of(token, &["TO"]))
     })
 }
 
-fn skip_blanks(mut sql: &str) -> &str {
-    loop {
-        sql = sql.trim_start();
-        if let Some(comment) = sql.strip_prefix("--") {
-            sql = comment.split_once('\n').map_or("", |(_, rest)| rest);
-        } else if let Some(comment) = sql.strip_prefix("/*") {
-            sql = comment.split_once("*/").map_or("", |(_, rest)| rest);
-        } else {
-            return sql;
-        }
+/// Whether the text has a `RETURNING` clause, so that a statement that returns rows may also write.
+pub fn may_return_written(sql: &str) -> bool {
+    const KEYWORD: &str = "RETURNING";
+    // Searching for the last letter is much faster than finding all tokens.
+    let is_mentioned = memchr::memchr2_iter(b'g', b'G', sql.as_bytes()).any(|at| {
+        let word = sql.get((at + 1).saturating_sub(KEYWORD.len())..=at);
+        word.is_some_and(|word| word.eq_ignore_ascii_case(KEYWORD))
+    });
+    is_mentioned && tokens(sql).any(|token| token.eq_ignore_ascii_case(KEYWORD))
+}
+
+/// Whether the first keyword is `SELECT`, `VALUES` or `WITH`. Compiling such a statement does not
+/// change its session, though one with `WITH` may write when it runs.
+pub fn starts_as_query(sql: &str) -> bool {
+    is_one_of(first_keyword(sql), &["SELECT", "VALUES", "WITH"])
+}
+
+/// Whether the text is one statement that begins with `SELECT`.
+pub fn is_single_select(sql: &str) -> bool {
+    is_one_of(first_keyword(sql), &["SELECT"]) && !is_script(sql)
+}
+
+/// Whether the text is one `COMMIT` or `END`.
+pub fn is_single_commit(sql: &str) -> bool {
+    let keyword = statement_starts(sql).next().map(first_keyword);
+    keyword.is_some_and(|keyword| is_one_of(keyword, &["COMMIT", "END"])) && !is_script(sql)
+}
+
+/// Whether the text is one statement that may write rows, without surrounding whitespace. Only
+/// these may be compiled on another session's connection: a PRAGMA can take effect when compiled.
+pub fn looks_like_lone_write(sql: &str) -> bool {
+    let first = all_tokens(sql).next().unwrap_or_default();
+    is_one_of(first, &["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"])
+        && !sql.ends_with(|last: char| last.is_ascii_whitespace())
+        && !is_script(sql)
+}
+
+/// Whether a statement is `PRAGMA journal_mode` without a value.
+pub fn reads_journal_mode(statement: &str) -> bool {
+    let mut tokens = tokens(statement).filter(|token| *token != ";");
+    if !is_one_of(tokens.next().unwrap_or_default(), &["PRAGMA"]) {
+        return false;
     }
+    match [(); 4].map(|()| tokens.next()) {
+        [Some(name), None, ..] | [_, Some("."), Some(name), None] => {
+            unquoted(name).eq_ignore_ascii_case("journal_mode")
+        }
+        _ => false,
+    }
+}
+
+/// Whether the text has more than one statement.
+pub fn is_script(sql: &str) -> bool {
+    statement_starts(sql).nth(1).is_some()
+}
+
+/// The first token that is not whitespace or a comment; empty if there is none.
+pub fn first_keyword(sql: &str) -> &str {
+    tokens(sql).next().unwrap_or_default()
+}
+
+/// For each statement, the text from its first token to the end of `sql`. A statement is scanned
+/// only when the next one is requested.
+pub fn statement_starts(mut sql: &str) -> impl Iterator<Item = &str> {
+    let mut state = State::Start;
+    std::iter::from_fn(move || {
+        if state != State::Start {
+            let from_semicolon = &sql[memchr::memchr(b';', sql.as_bytes())?..];
+            let mut rest = from_semicolon.bytes();
+            if rest.all(|byte| byte == b';' || byte.is_ascii_whitespace()) {
+                return None;
+            }
+        }
+        loop {
+            let (start, before) = (sql, state);
+            let (token, _) = first_token(sql)?;
+            (sql, state) = (&sql[token.len()..], state.after(token));
+            if before == State::Start && state != State::Start {
+                return Some(start);
+            }
+        }
+    })
 }
 
 #[cfg(test)]
@@ -109,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_reads_or_stays_in_a_transaction_commits_nothing() {
+    fn reads_and_open_transactions_commit_nothing() {
         let cases = [
             // Alone, and in a transaction that was open before.
             ("SELECT 1", [false, false]),
@@ -141,7 +160,7 @@ mod tests {
 
     /// The body of a trigger ends no transaction.
     #[test]
-    fn what_begins_or_ends_a_transaction_is_seen() {
+    fn transaction_control_is_detected() {
         for sql in [
             " begin immediate",
             "Savepoint a",
@@ -167,6 +186,7 @@ mod tests {
             ("rollback transaction", true),
             ("ROLLBACK TO s", false),
             ("rollback transaction to savepoint s", false),
+            ("ROLLBACK; ALTER TABLE a RENAME TO b", true),
             ("RELEASE s", false),
             ("SELECT 'COMMIT'", false),
         ] {
@@ -174,27 +194,91 @@ mod tests {
         }
     }
 
+    #[test]
+    fn only_tokens_classify_a_statement() {
+        let check = |classify: fn(&str) -> bool, matching: &[&str], others: &[&str]| {
+            matching
+                .iter()
+                .for_each(|sql| assert!(classify(sql), "{sql}"));
+            others
+                .iter()
+                .for_each(|sql| assert!(!classify(sql), "{sql}"));
+        };
+        check(
+            starts_as_query,
+            &[
+                "/* */ select 1",
+                "VALUES(1)",
+                "\nWITH a AS (SELECT 1) DELETE FROM t",
+            ],
+            &["", "SELECTED", "-- SELECT", "PRAGMA a"],
+        );
+        check(
+            is_single_select,
+            &["SELECT ';'", " select 1; ; -- ;", "SELECT 1;\n"],
+            &[
+                "SELECT 1; DELETE FROM t",
+                "SELECT $a(');DELETE FROM t --'",
+                "VALUES (1)",
+            ],
+        );
+        check(
+            looks_like_lone_write,
+            &["INSERT INTO t VALUES (';')", "delete FROM t;"],
+            &[
+                "DELETE FROM t; COMMIT",
+                "DELETE FROM t;\n",
+                "UPDATED",
+                "PRAGMA a",
+            ],
+        );
+        check(
+            may_return_written,
+            &[
+                "DELETE FROM t Returning*",
+                "SELECT 1; DELETE FROM t RETURNING a",
+            ],
+            &["SELECT 'RETURNING', returning_a -- RETURNING", "g"],
+        );
+        check(
+            is_single_commit,
+            &["COMMIT", " commit;", "END TRANSACTION", "/* */ end ;\n"],
+            &["", "ROLLBACK", "COMMIT; BEGIN", "SELECT 'end'"],
+        );
+        check(
+            reads_journal_mode,
+            &[
+                "PRAGMA journal_mode",
+                "/* = */ pragma main.\"JOURNAL_MODE\";",
+            ],
+            &[
+                "PRAGMA journal_mode = wal",
+                "PRAGMA journal_mode(wal)",
+                "PRAGMA a",
+            ],
+        );
+    }
+
     const BEFORE: &str = "(--[a;']{0,3}\n|/\\*[a;']{0,3}\\*/| ){0,3}";
-    const BEHIND: &str = "( '[a;]*')?";
+    const AFTER: &str = "( '[a;]*')?";
 
     proptest! {
-        /// Whatever stands around the statements, each is told by its first word.
+        /// Comments and strings around a statement do not hide its first word.
         #[test]
         fn each_statement_has_its_first_word(
-            statements in prop::collection::vec((BEFORE, "[A-Za-z]{1,8}", BEHIND), 0..5)
+            statements in prop::collection::vec((BEFORE, "[A-Za-z]{1,8}", AFTER), 0..5)
         ) {
-            let text = |(before, word, behind): &(String, String, String)| {
-                format!("{before}{word}{behind};")
+            let text = |(before, word, after): &(String, String, String)| {
+                format!("{before}{word}{after};")
             };
             let text: String = statements.iter().map(text).collect();
-            let words = statements.iter().map(|(_, word, _)| word.to_ascii_uppercase());
-            prop_assert_eq!(first_words(&text), words.collect::<Vec<_>>());
+            let words = statements.iter().map(|(_, word, _)| word);
+            prop_assert!(statement_starts(&text).map(first_keyword).eq(words));
         }
 
         #[test]
         fn any_text_has_an_end(text in any::<String>()) {
-            first_words(&text);
-            words(&text).count();
+            prop_assert!(statement_starts(&text).count() <= text.len());
         }
     }
 }

@@ -1,26 +1,29 @@
-//! What the statement of a virtual table tells about where its rows are.
+//! Parses `CREATE VIRTUAL TABLE` statements to find where a table stores its rows.
 
 use crate::tokens::{tokens, unquoted};
 
-/// A module of SQLite that keeps rows.
+/// A built-in virtual table module that stores rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Module {
     /// FTS3 or FTS4.
     Fts3(Content),
+    /// FTS5.
     Fts5(Content),
-    /// With coordinates that are reals, or else integers.
+    /// An R-tree.
     Rtree {
+        /// Whether its coordinates are REAL rather than INTEGER.
         has_reals: bool,
     },
 }
 
-/// Where the texts of a full-text index are.
+/// Where a full-text index stores the indexed text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
+    /// In its own shadow table.
     Own,
     /// In a table or view of the user.
     External,
-    /// Nowhere, or with what no row shows: the index cannot be made from rows.
+    /// Nowhere, or with hidden data: the index cannot be rebuilt from its rows.
     None,
 }
 
@@ -38,7 +41,7 @@ impl Arguments {
         self.0.first().map_or("", String::as_str)
     }
 
-    /// FTS5 takes the start of a name for it, which has `letters_min` if no earlier one has them.
+    /// The value of an option. FTS5 also accepts a prefix of at least `letters_min` characters.
     fn option(&self, name: &str, letters_min: usize) -> Option<&str> {
         let is_it = |word: &str| match self.module() {
             "fts5" => word.len() >= letters_min && name.starts_with(word),
@@ -51,7 +54,7 @@ impl Arguments {
 }
 
 impl Module {
-    /// That of a statement; `None` for any other module.
+    /// The module that a statement uses; `None` for any other module.
     pub fn of(sql: &str) -> Option<Self> {
         let arguments = Arguments::of(sql);
         let content = match arguments.option("content", 1) {
@@ -77,7 +80,7 @@ impl Module {
         }
     }
 
-    /// The name by which its rowid is sure to be reached.
+    /// A name for its rowid that no column can hide.
     pub fn rowid(self) -> &'static str {
         match self {
             Self::Fts3(_) => "docid",
@@ -86,8 +89,8 @@ impl Module {
     }
 }
 
-/// The names of the plain tables that the statement of a virtual one makes. Others that are named
-/// like them are the user's.
+/// The names of a virtual table's shadow tables. Other tables with the same prefix belong to the
+/// user.
 pub fn shadows(table: &str, sql: &str) -> Vec<String> {
     let arguments = Arguments::of(sql);
     let mut endings = match arguments.module() {
@@ -126,7 +129,7 @@ pub fn shadow_pattern(table: &str) -> String {
     format!("{escaped}\\_%")
 }
 
-/// The table of an index that has a row for each row that it knows, if it has one.
+/// The `docsize` table of a full-text index, which has one row for each indexed row.
 pub fn sizes(table: &str, sql: &str) -> Option<String> {
     shadows(table, sql)
         .into_iter()

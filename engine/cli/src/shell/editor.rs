@@ -149,8 +149,8 @@ impl Helper for Assistant {}
 /// Bold keywords, green texts, cyan numbers, faint comments.
 fn colour(token: &str) -> Option<u8> {
     match token.as_bytes() {
-        [b'\'', ..] => Some(32),
-        [b'0'..=b'9', ..] => Some(36),
+        [b'\'', ..] | [b'x' | b'X', b'\'', ..] => Some(32),
+        [b'0'..=b'9', ..] | [b'.', _, ..] => Some(36),
         [b'-' | b'/', ..] if is_blank(token) => Some(2),
         _ => is_keyword(token).then_some(1),
     }

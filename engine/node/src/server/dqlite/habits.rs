@@ -1,7 +1,8 @@
-//! What clients of dqlite are used to, where each has its own way.
+//! Compatibility with the conventions of dqlite's client libraries.
 
 use ringlite_replica::Input;
 use ringlite_replica::request::{RowLimit, Source, Work};
+use ringlite_syntax::statement_text::is_single_commit;
 
 use super::{Ask, ClientConnection, response_to};
 use crate::sql::settings::{Setting, Settings};
@@ -120,16 +121,7 @@ pub(super) fn code_behind_rows(code: u64) -> u64 {
 
 /// Whether a request ends a transaction, and does nothing else.
 pub(super) fn is_commit(request: &Ask) -> bool {
-    let Ask::Sql(Work::Execute(Source::Text { sql, .. })) = request else {
-        return false;
-    };
-    let sql = sql.trim_matches(|letter: char| letter.is_ascii_whitespace() || letter == ';');
-    let word = sql.split_ascii_whitespace().next().unwrap_or_default();
-    let is_alone = !sql.contains(';');
-    is_alone
-        && ["COMMIT", "END"]
-            .iter()
-            .any(|end| word.eq_ignore_ascii_case(end))
+    matches!(request, Ask::Sql(Work::Execute(Source::Text { sql, .. })) if is_single_commit(sql))
 }
 
 #[cfg(test)]
@@ -157,23 +149,6 @@ mod tests {
         #[test]
         fn any_name_is_accepted_or_rejected(name in "a\\?(_fk|_pragma|[=&()%2' ä]|on){0,12}") {
             drop(settings_in(&name));
-        }
-    }
-
-    #[test]
-    fn a_commit_is_known_by_its_word() {
-        let is_commit =
-            |sql: &str| is_commit(&Ask::Sql(Work::Execute(Source::text(sql, Vec::new()))));
-        for sql in ["COMMIT", " commit;", "END TRANSACTION", "end ;\n"] {
-            assert!(is_commit(sql), "{sql}");
-        }
-        for sql in [
-            "",
-            "ROLLBACK",
-            "COMMIT; BEGIN",
-            "INSERT INTO t VALUES ('end')",
-        ] {
-            assert!(!is_commit(sql), "{sql}");
         }
     }
 }

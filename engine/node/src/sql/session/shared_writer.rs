@@ -3,40 +3,27 @@
 use std::sync::Arc;
 
 use ringlite_replica::request::{Batch, BatchUse, Source, Work};
+pub use ringlite_syntax::statement_text::looks_like_lone_write;
 use rusqlite::ffi;
 
 use super::super::authorizer;
 use super::SqlSession;
 use super::statement_cache::{SHARED_CACHE_STATEMENTS, StatementCache};
 
-/// A longer text stays on its session's connection: it has its values in it, most likely, and would
-/// take the place of others here.
+/// A longer text runs on its own connection. It probably contains its values, and would evict
+/// reusable statements from the cache.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
-/// Whether a text begins as a write of rows does. Only such ones may be compiled elsewhere: a
-/// PRAGMA can take effect by that alone.
-fn begins_write(sql: &str) -> bool {
-    let words = ["INSERT", "REPLACE", "UPDATE", "DELETE", "WITH"];
-    words.iter().any(|word| {
-        let start = sql.as_bytes().get(..word.len());
-        start.is_some_and(|start| start.eq_ignore_ascii_case(word.as_bytes()))
-    })
+/// The length is checked first, so that a long text is not scanned on the event loop.
+fn is_candidate(sql: &str) -> bool {
+    sql.len() <= TEXT_BYTES_MAX && looks_like_lone_write(sql)
 }
 
-/// Whether a text looks like a single write of rows.
-pub fn looks_like_lone_write(sql: &str) -> bool {
-    begins_write(sql)
-        && !sql.trim_end_matches(';').contains(';')
-        && !sql.ends_with(|letter: char| letter.is_ascii_whitespace())
-}
-
-/// The text of a batch that looks like one.
+/// The text of a batch that consists of one such write.
 fn lone_write(batch: &Batch) -> Option<&Arc<str>> {
     let is_plain = !batch.is_transaction && batch.usage != BatchUse::Query;
     match &*batch.statements {
-        [one] if is_plain && batch.progress.from == 0 && looks_like_lone_write(&one.sql) => {
-            Some(&one.sql)
-        }
+        [one] if is_plain && batch.progress.from == 0 && is_candidate(&one.sql) => Some(&one.sql),
         _ => None,
     }
 }
@@ -87,7 +74,7 @@ impl SqlSession {
                 }
                 _ => return None,
             },
-            Work::Execute(Source::Text { sql, from: 0, .. }) if looks_like_lone_write(sql) => {
+            Work::Execute(Source::Text { sql, from: 0, .. }) if is_candidate(sql) => {
                 (Arc::clone(sql), None)
             }
             Work::Batch(batch) if let Some(sql) = lone_write(batch) => (Arc::clone(sql), None),

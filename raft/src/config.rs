@@ -1,4 +1,4 @@
-//! What a replica is told at its start: who it is, its patience, and what it may hold.
+//! The configuration of a Raft node: its id, timeouts and limits.
 
 use crate::entry::{Entry, PAYLOAD_BYTES_MAX, TermRun};
 use crate::membership::{Configuration, ConfigurationError, FormatLevel};

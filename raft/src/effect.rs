@@ -1,4 +1,4 @@
-//! What goes into a replica and what comes out of it.
+//! The inputs and effects of the Raft state machine.
 
 use crate::config::HardState;
 use crate::entry::Entry;

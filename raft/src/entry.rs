@@ -1,4 +1,4 @@
-//! What Raft replicates: an entry, and the few things that its kind may be.
+//! Log entries and their kinds.
 
 use crate::types::{EntryId, LogIndex, Term};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
-//! Disk operations: which were asked for, which are durable, and what waits for them.
+//! Tracks pending disk operations, and the effects that wait for them to be durable.
 //!
-//! Hard states and appends share one sequence, so that a vote can never overtake an append that was
-//! accepted before it, nor the other way round (openraft, "io ordering").
+//! Hard states and appends share one sequence, so that a vote and an append are never reordered
+//! (openraft, "io ordering").
 
 use crate::config::HardState;
 use crate::effect::Effect;

@@ -1,6 +1,6 @@
-//! What peers say to each other.
+//! The messages between peers.
 //!
-//! A message names its term, never its sender: the connection knows who sits at the other end.
+//! A message carries its term but not its sender, which the connection identifies.
 
 pub(crate) mod codec;
 

@@ -1,4 +1,4 @@
-//! What a leader knows about one peer's log, and what is on its way there.
+//! A leader's replication progress for one peer, including the appends in flight.
 
 use crate::entry::Entry;
 use crate::membership::MemberRole;

@@ -1,4 +1,4 @@
-//! How many voters agree: the one place where majorities are counted.
+//! Quorum calculation. No other module counts majorities.
 
 /// The number of voters that make a majority.
 pub(crate) const fn majority(voters: usize) -> usize {

@@ -1,9 +1,9 @@
-//! The state machine: what every role shares, and the way in and out.
+//! The Raft state machine: its state, inputs and effects.
 //!
-//! The parts of the protocol are in the submodules: [`election`] (terms, votes, timers),
-//! [`follower`] (entries and heartbeats that come in), [`leader`] (replies, commit, reads),
-//! [`replication`] (what goes out to each peer), [`membership`], [`transfer`] (of leadership),
-//! [`snapshots`], [`lease`] and [`debt`] (after damage). This file owns the state and the turn.
+//! The protocol is implemented in the submodules: [`election`] (terms, votes, timers), [`follower`]
+//! (incoming entries and heartbeats), [`leader`] (responses, commit, reads), [`replication`]
+//! (outgoing messages), [`membership`], [`transfer`] (of leadership), [`snapshots`], [`lease`] and
+//! [`debt`] (after log corruption).
 
 mod debt;
 mod election;

@@ -1,4 +1,4 @@
-//! An entry as it lies in a segment: header, payload, zero padding up to the next 4 KiB block.
+//! The on-disk format of an entry: header, payload, and zero padding to the next 4 KiB block.
 //!
 //! The header says everything that recovery needs to judge the record and its neighbours; see
 //! [`recover`](crate::recover). `docs/FORMAT.md` has the byte table. The places of the magic, the

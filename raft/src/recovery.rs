@@ -1,4 +1,4 @@
-//! What a restart concludes from the bytes of its log: which records hold, and where the log ends.
+//! Log recovery: decides which records are valid and where the log ends.
 //!
 //! The question is always the same. At some place a segment does not go on: was that record never
 //! completely written (*torn*: a crash came first, nobody was told that it is durable, it is cut),

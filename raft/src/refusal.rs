@@ -1,4 +1,4 @@
-//! Why a replica does not do what it is asked for. Nothing has changed then.
+//! The reasons for which Raft rejects a request. A rejected request changes nothing.
 
 use crate::membership::ConfigurationError;
 use crate::types::{LogIndex, NodeId, Term};

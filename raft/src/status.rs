@@ -1,4 +1,4 @@
-//! What a replica can tell about itself.
+//! The status that a Raft node reports.
 
 use crate::membership::MemberRole;
 use crate::progress::Mode;

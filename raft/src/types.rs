@@ -1,7 +1,4 @@
-//! The numbers of the protocol, each with a type of its own.
-//!
-//! A term can never be passed where an index is wanted, and a completed disk write can never be
-//! taken for a read request. All of them are plain `u64` inside, because codecs need the bytes.
+//! Newtypes for terms, indexes and ids, so that one cannot be passed for another.
 
 use std::fmt;
 

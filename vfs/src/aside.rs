@@ -1,4 +1,4 @@
-//! Threads for what a shard's core must not wait for.
+//! Background threads for work that must not block a shard's event loop.
 
 use std::io;
 use std::thread::{Builder, JoinHandle};

@@ -1,12 +1,11 @@
-//! Backfill: committed frames moved from the WAL into the database file. SQLite calls its own way
-//! of doing so a checkpoint.
+//! Checkpoints (`backfill` in the code): copying committed frames from the WAL to the database
+//! file.
 //!
-//! Why readers may go on meanwhile: a backfill up to frame M begins when no read transaction of
-//! either view has a snapshot below M (but for those whose mark bounds M) and none reads the file
-//! alone, because READ(0) is taken. By then both views end at M or later. Whoever begins to read
-//! later sees M or more, finds every page that is being written in the WAL, and so reads from the
-//! file only pages that are not touched. When all of them are written, `nBackfill` tells later
-//! readers to take them from the file.
+//! Readers can run concurrently. A checkpoint up to frame M begins only when no read transaction of
+//! either view has a snapshot below M (except those whose mark bounds M), and none reads only the
+//! file, since READ(0) is locked. Both views then end at M or later. A later reader therefore finds
+//! every page that is being written in the WAL, and reads only untouched pages from the file. Once
+//! all are written, `nBackfill` directs new readers to the file.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Connections: how they are set up, and what the VFS knows of them.
+//! Opens SQLite connections on the VFS, and inspects their state.
 
 use std::borrow::Cow;
 use std::ffi::{CStr, CString};

@@ -1,4 +1,4 @@
-//! Creating a database: its name, its first page, its file.
+//! Creating a database: name validation, the first page and the file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

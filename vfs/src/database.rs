@@ -1,4 +1,4 @@
-//! A database: its file, its current epoch, and what of it has committed and been captured.
+//! An open database: its file, its current epoch, and its committed and captured positions.
 
 use std::fmt;
 use std::path::Path;

@@ -1,9 +1,8 @@
-//! Reads of a file, and who is told before one of them waits for the disk.
+//! File reads that notify the calling thread before they block on the disk.
 //!
-//! What is in the page cache is read at once. For the rest a thread can ask to be told before it is
-//! made to wait ([`with_disk_wait`]): a thread that must not wait then does something else in the
-//! middle of the read, as a coroutine can, until the page cache has it or another thread goes on. A
-//! thread that has not asked just waits.
+//! Data in the page cache is read immediately. For other data, a thread that must not block can
+//! register a callback ([`with_disk_wait`]). The callback can suspend a coroutine until the data is
+//! cached or another thread takes over. Without a callback, the read blocks.
 
 use std::cell::RefCell;
 use std::fs::File;

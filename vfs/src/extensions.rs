@@ -1,8 +1,7 @@
-//! Loadable extensions: the operator's, and no others.
+//! Loadable extensions, limited to those that the operator has listed.
 //!
-//! SQLite loads a library through the VFS of the connection. Ours hands over to that of the system
-//! for the libraries of [`VfsOptions::extensions`](crate::VfsOptions::extensions), and refuses any
-//! other path.
+//! SQLite loads a library through the connection's VFS. This one delegates to the system's VFS for
+//! the paths in [`VfsOptions::extensions`](crate::VfsOptions::extensions), and rejects all others.
 
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::os::unix::ffi::OsStrExt;

@@ -1,6 +1,6 @@
-//! The C face of main files and WAL files: `sqlite3_io_methods`.
+//! The `sqlite3_io_methods` callbacks for database and WAL files.
 //!
-//! Each callback turns SQLite's pointers into Rust values and does nothing else.
+//! Each callback only converts SQLite's pointers into Rust values.
 
 use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! The C face of temporary files.
+//! The `sqlite3_io_methods` callbacks for temporary files.
 
 use std::cell::RefCell;
 use std::ffi::{c_int, c_void};

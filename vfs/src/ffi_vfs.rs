@@ -1,4 +1,4 @@
-//! The C face of the VFS itself: `sqlite3_vfs`.
+//! The `sqlite3_vfs` callbacks.
 
 use std::cell::RefCell;
 use std::ffi::{CStr, c_char, c_int, c_void};

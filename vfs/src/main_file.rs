@@ -1,4 +1,4 @@
-//! The database file: read by everybody, written by a backfill alone.
+//! The database file. All connections read it, and checkpoints write it.
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,5 @@
-//! Known bugs that can be switched on, one at a time, so that it is seen whether the tests find
-//! them. Only in builds with the feature `mutations`; `tests/src/sim_mutations.rs` has the list.
+//! Deliberate bugs that can be enabled one at a time, to check that the tests detect them. They
+//! exist only with the feature `mutations`; `tests/src/sim_mutations.rs` lists them.
 
 use std::sync::OnceLock;
 

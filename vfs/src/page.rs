@@ -1,4 +1,4 @@
-//! Pages: their sizes, their numbers, their images.
+//! Page sizes, page numbers and page images.
 
 use std::fmt;
 use std::ops::Deref;

@@ -1,12 +1,10 @@
-//! Pages of database files that were read lately, for all connections of a VFS.
+//! A cache of recently read database pages, shared by all connections of a VFS.
 //!
-//! What one connection has read and checked the next one finds here, where it would else take two
-//! system calls and a checksum. Connections that only read use the pages where they are; the others
-//! copy them into caches of their own.
+//! A hit saves two system calls and a checksum. Read-only connections use the pages in place; the
+//! others copy them into their own caches.
 //!
-//! Each page has one place, which it shares with others. Whoever reads a page from the file takes
-//! note of how often its place had changed before, so that nothing stays here that was read while a
-//! backfill replaced it.
+//! The cache is direct-mapped. A reader notes the version of a slot before it reads the file, so
+//! that a page is not cached if a checkpoint replaced it during the read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,4 +1,4 @@
-//! Pins: commits that are kept readable without a connection, and what keeps frames in the WAL.
+//! Pins, which keep a commit readable without a connection.
 
 use std::fmt;
 

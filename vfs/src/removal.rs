@@ -1,4 +1,4 @@
-//! Removal: a database goes, and its name is free at once.
+//! Removing a database. Its name can be reused immediately.
 
 use std::fs;
 use std::io;

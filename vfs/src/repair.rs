@@ -1,5 +1,4 @@
-//! Repair: pages of a database file that the disk has changed are put back as another replica has
-//! them.
+//! Repairs corrupt pages of a database file with the images of another replica.
 //!
 //! Which image is the right one? The file has a page as it was at the last backfill, and as long as
 //! no later frame holds an image of the page, every state since then has it like that. So the state

@@ -1,4 +1,4 @@
-//! Restart: an empty WAL in place of one whose frames are all in the file.
+//! Restarts a WAL once all of its frames have been checkpointed.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Roll-back: commits cut off, and a new epoch begun.
+//! Rolls back uncommitted transactions and starts a new epoch.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Spills: the frames of one large transaction, in a file of their own.
+//! The temporary file that holds the frames of one large transaction.
 //!
-//! The file is never synced, since the log is the durability. Memory has 8 bytes for each frame:
-//! the number of its page, and a checksum, so that nothing is given out that the disk has changed.
+//! It is never synced, since the log provides durability. Each frame takes 8 bytes of memory: its
+//! page number, and a checksum that detects corruption of the file.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! What threads meet at: the primitives of std or, with the feature `shuttle`, those of the crate
-//! of that name, which tries their interleavings one by one (`tests/interleavings.rs`).
+//! Synchronization primitives: those of std or, with the feature `shuttle`, those of that crate,
+//! which explores thread interleavings (`tests/interleavings.rs`).
 
 #[cfg(not(feature = "shuttle"))]
 pub(crate) use std::{

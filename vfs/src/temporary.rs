@@ -1,4 +1,4 @@
-//! Temporary files: memory up to a bound, then a file without a name.
+//! SQLite's temporary files, which stay in memory up to a limit and then move to disk.
 
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -1,5 +1,5 @@
-//! Files without a name, for what is too much for memory. They are gone when they are dropped, and
-//! after a crash.
+//! Anonymous files for data that does not fit in memory. They disappear when dropped, and after a
+//! crash.
 
 use std::fs::{File, OpenOptions};
 use std::io;

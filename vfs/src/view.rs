@@ -1,4 +1,4 @@
-//! A view: what one kind of connection sees of the WAL of an epoch.
+//! The views through which connections see the WAL of an epoch.
 //!
 //! There are two. Connections that write see the *live* view, whose header SQLite publishes with
 //! each commit. Read-only connections see the *committed* view, whose header the VFS publishes when

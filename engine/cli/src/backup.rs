@@ -1,4 +1,4 @@
-//! `ringlite backup` and `ringlite restore`: a database as a file, out of a cluster and into one.
+//! `ringlite backup` and `ringlite restore`.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `ringlite certificates`: an authority, and what it signs, for people who have none.
+//! `ringlite certificates`: creates a CA and issues certificates.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};

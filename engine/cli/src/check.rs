@@ -1,4 +1,4 @@
-//! `ringlite check`: whether a node would be fast on this machine, and what to change.
+//! `ringlite check`: tests this machine's suitability for a node, and suggests changes.
 
 use std::io;
 use std::path::{Path, PathBuf};

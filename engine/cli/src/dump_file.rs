@@ -1,6 +1,6 @@
-//! A dump made into a database file by plain SQLite, on this machine.
+//! Converts a SQL dump into a database file with a local SQLite.
 //!
-//! That takes what no node runs: a dump writes the schema table, and tables within virtual ones.
+//! Unlike a node, that accepts writes to the schema table and to shadow tables.
 
 use std::ffi::{CStr, CString};
 use std::fs::File;

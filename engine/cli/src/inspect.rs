@@ -1,4 +1,4 @@
-//! `ringlite inspect`: what lies in a data directory.
+//! `ringlite inspect`: prints the contents of a data directory.
 
 use std::io::{self, Write};
 use std::path::PathBuf;

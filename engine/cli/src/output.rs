@@ -1,4 +1,4 @@
-//! What commands print: tables for people, JSON for programs.
+//! Command output, as tables or JSON.
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};

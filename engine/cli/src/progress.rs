@@ -1,4 +1,4 @@
-//! A bar on the terminal for what takes long.
+//! A progress bar for the terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 

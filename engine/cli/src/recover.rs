@@ -1,4 +1,5 @@
-//! `ringlite recover`: a node goes on alone after the loss of a majority, or of a part of its log.
+//! `ringlite recover`: restarts a node as a single-node cluster after a loss of quorum or log
+//! corruption.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;

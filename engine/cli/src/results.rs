@@ -1,9 +1,8 @@
-//! The rows of a result, printed in a [`Format`]. `docs/reference/shell.md` has how each writes a
-//! value.
+//! Prints result rows in a [`Format`]; `docs/reference/shell.md` describes each.
 //!
-//! Rows are written batch by batch. A drawn table needs the widths of its columns first; it is
-//! drawn after [`TABLE_ROWS_MAX`] rows, and then again, so that memory stays bounded. On a terminal
-//! that is too narrow for the columns, each row is a table of its own.
+//! Rows are written in batches. A table needs its column widths first, so a new one is drawn every
+//! [`TABLE_ROWS_MAX`] rows to bound memory. If the terminal is too narrow for the columns, each row
+//! is printed as its own table.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

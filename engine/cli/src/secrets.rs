@@ -1,4 +1,4 @@
-//! Passwords of people, which are never arguments: everybody on the machine sees those.
+//! Reads passwords. They are never taken from arguments, which other users of the machine can see.
 
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};

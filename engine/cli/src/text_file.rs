@@ -1,4 +1,4 @@
-//! Text as people save it, read as UTF-8.
+//! Detects the encoding of a text file and decodes it to UTF-8.
 
 use std::io::{self, BufRead, Read};
 

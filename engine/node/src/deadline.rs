@@ -1,4 +1,4 @@
-//! When waits end.
+//! Deadline arithmetic.
 
 use std::time::{Duration, Instant};
 

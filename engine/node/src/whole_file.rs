@@ -1,5 +1,4 @@
-//! Files that are whole: one that is written appears under its name only when it is, and durable,
-//! and one that is read has no part elsewhere.
+//! Atomic, durable file writes, and checks that a file which is read is self-contained.
 
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};

@@ -1,4 +1,4 @@
-//! What the first bytes of a database file must say for it to become a database here.
+//! Validates the header of a SQLite file before it is restored.
 
 use ringlite_vfs::PageSize;
 

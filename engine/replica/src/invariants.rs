@@ -1,4 +1,4 @@
-//! What holds between two turns, for tests to check.
+//! Invariants that hold between two event-loop iterations, for tests.
 
 use crate::Replica;
 

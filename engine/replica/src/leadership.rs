@@ -1,4 +1,4 @@
-//! What begins and ends with this node's leadership.
+//! State changes when this node gains or loses leadership.
 
 use ringlite_raft::Role;
 

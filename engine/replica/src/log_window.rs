@@ -1,11 +1,10 @@
-//! The end of the log that is kept for members that lack it, whether they are there or not.
+//! The tail of the log that is retained for lagging or offline members.
 //!
-//! A member that is further behind than the window is left to a snapshot, so that one that is down
-//! does not hold everybody's log. The window is a number of bytes, because that is what the log
-//! takes on the disk.
+//! A member that lags by more than the window gets a snapshot instead, so that it cannot block log
+//! compaction. The window is measured in bytes, as it limits disk usage.
 //!
-//! For a copy that is under way, a snapshot's or that of a restored file, the log is held beyond
-//! the window: for as long as it is no longer than the copy itself and a bound.
+//! While a snapshot or a restored file is being copied, the log is retained beyond the window, up
+//! to the size of the copy plus a limit.
 
 use std::collections::VecDeque;
 

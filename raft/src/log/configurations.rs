@@ -1,4 +1,4 @@
-//! The configurations of a log: the one as of its base, and those that came with entries behind it.
+//! The configurations in a log: the one at its base, and those of later entries.
 
 use crate::membership::Configuration;
 use crate::types::{LogIndex, NodeId};

@@ -1,4 +1,4 @@
-//! The term of every entry, in a few runs instead of one number per entry.
+//! Run-length encoding of the terms of log entries.
 
 use crate::config::ConfigError;
 use crate::entry::TermRun;

@@ -1,10 +1,9 @@
-//! Messages as frames: a fixed header, then a body, all little-endian. `docs/FORMAT.md` has the
-//! byte tables.
+//! The wire format of messages: a fixed header and a body, both little-endian. `docs/FORMAT.md` has
+//! the layout.
 //!
-//! A frame from a peer is believed in this order: the length has a bound before anything is
-//! allocated, the checksum covers everything behind it, and only then are fields read. No count in
-//! a body leads to an allocation that the bytes at hand do not justify. Payloads are slices of the
-//! body and are not copied.
+//! Decoding checks the length before it allocates, then the checksum, and only then reads fields.
+//! No count in a body causes an allocation that is out of proportion to the received bytes.
+//! Payloads are slices of the body, not copies.
 
 use super::{AppendResult, Conflict, Message};
 use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! What a node owes whose log was damaged: the promises that it cannot prove any more.
+//! Voting restrictions for a node that has lost acknowledged entries to log corruption.
 //!
 //! A member of a cluster that finds a durable entry damaged goes on with the log cut below it. It
 //! may have acknowledged that entry and the ones behind it, and leaders may have counted it when

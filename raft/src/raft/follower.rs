@@ -1,4 +1,4 @@
-//! What a follower does with what its leader sends (Raft paper, figure 2).
+//! A follower's handling of appends and heartbeats (Raft paper, figure 2).
 
 use super::Raft;
 use crate::entry::{Entry, EntryKind};

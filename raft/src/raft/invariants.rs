@@ -1,4 +1,4 @@
-//! What is always true of a replica between two steps.
+//! Invariants that hold between two steps.
 
 use super::Raft;
 use crate::status::Role;

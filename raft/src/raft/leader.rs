@@ -1,4 +1,4 @@
-//! What a leader does with the replies: progress, commit, and proofs of leadership.
+//! A leader's handling of responses: progress, commit, and confirmation of leadership.
 
 use super::Raft;
 use crate::effect::Effect;

@@ -1,4 +1,4 @@
-//! A leader's lease: for how long it may answer reads without asking (thesis, 6.4.1).
+//! Leader leases, during which a leader serves reads without a heartbeat round (thesis, 6.4.1).
 //!
 //! A voter that answered a heartbeat refuses to elect another leader until it has heard nothing for
 //! the shortest election timeout. So from when the heartbeats of a round were *sent* no other

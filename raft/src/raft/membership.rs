@@ -1,4 +1,4 @@
-//! Changes of members: one at a time, in force from the moment they are in the log (thesis, 4).
+//! Membership changes, one at a time. Each takes effect when it is appended (thesis, 4).
 
 use super::Raft;
 use crate::entry::EntryKind;

@@ -1,5 +1,5 @@
-//! Elections and changes of members, exhaustively: every order of events of a small cluster of real
-//! replicas, within stated bounds, by the model checker `stateright`.
+//! Model checking of elections and membership changes with `stateright`: every order of events in a
+//! small cluster of real replicas, within stated bounds.
 //!
 //! What is simplified makes more possible than there is, or leaves out what other tests cover:
 //! - a node may stand for election at any moment, as if its leader had told it to, so that neither

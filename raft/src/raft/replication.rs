@@ -1,9 +1,9 @@
-//! What a leader sends: appends, heartbeats, and how it finds out what was lost.
+//! Log replication: appends, heartbeats, and detection of lost messages.
 //!
-//! Appends are formed once per turn and peer, so that all proposals of the turn travel in one
-//! message. The commit index travels with the next append. When there is none, the next tick tells
-//! it by a heartbeat to those peers that have not been told; there is no extra message per commit
-//! on the hot path, and a follower's view of an idle log lags by at most one tick.
+//! Appends are built once per iteration and peer, so that all proposals of an iteration share a
+//! message. The commit index is sent with the next append, or else with a heartbeat at the next
+//! tick. A commit thus needs no extra message, and a follower of an idle log lags by at most one
+//! tick.
 
 use super::Raft;
 use crate::effect::Effect;

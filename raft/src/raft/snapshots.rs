@@ -1,4 +1,4 @@
-//! Snapshots as the protocol sees them: who needs one, and what it does to the log that gets it.
+//! Decides which peers need a snapshot, and resets the log of a node that installs one.
 
 use super::Raft;
 use crate::effect::{Effect, SnapshotResult};

@@ -1,4 +1,4 @@
-//! Handing leadership over: on request, and when this node should not lead any longer.
+//! Leadership transfer, on request or when this node should no longer lead.
 
 use super::Raft;
 use crate::effect::{Effect, TransferOutcome};

@@ -1,4 +1,4 @@
-//! Why a log cannot be recovered, in sentences for the operator.
+//! The errors of log recovery.
 
 use crate::record::RecordIdentity;
 use crate::types::{EntryId, LogIndex, Term};

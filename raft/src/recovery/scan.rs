@@ -1,5 +1,4 @@
-//! One segment's bytes: the records from its start on, and every whole header after the place where
-//! they end.
+//! Scans one segment for its consecutive records, and for any intact headers after them.
 
 use super::error::RecoveryError;
 use crate::record::{

@@ -1,4 +1,4 @@
-//! One test per row of the decision table, then what no row may get wrong on random logs.
+//! One test for each row of the decision table, and properties of random logs.
 
 mod behind_a_base;
 mod faulty;

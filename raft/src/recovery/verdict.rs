@@ -1,4 +1,4 @@
-//! The decision table: what the end of a segment means.
+//! The decision table that classifies the end of a segment.
 //!
 //! At the end of each segment's records the log lacks some index i. The rows are tried in order;
 //! the first whose condition holds decides.

@@ -1,4 +1,4 @@
-//! `ringlite demo`: a cluster of three on this machine, shown at work and put to the test.
+//! `ringlite demo`: runs a local three-node cluster under load and failures.
 
 mod writers;
 

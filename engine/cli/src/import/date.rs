@@ -1,4 +1,4 @@
-//! Dates as people write them, made into those of ISO 8601, which sort and which SQLite reads.
+//! Converts common date formats to ISO 8601, which sorts correctly and which SQLite understands.
 
 use time::{Date, Duration, Month};
 

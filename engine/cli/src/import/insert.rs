@@ -1,4 +1,4 @@
-//! Rows go into their table, many in each statement.
+//! Inserts imported rows with multi-row statements.
 
 use ringlite_node::client::PreparedStatement;
 use ringlite_replica::rows::Value;

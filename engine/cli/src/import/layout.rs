@@ -1,5 +1,4 @@
-//! How a delimited file is laid out: its separator, where its table begins, and its header. All of
-//! that is decided by its first records.
+//! Detects the separator, the first row and the header of a delimited file from its first records.
 
 use std::collections::BTreeMap;
 use std::io::BufRead;

@@ -1,4 +1,4 @@
-//! Numbers as people and spreadsheets write them.
+//! Parses numbers in the formats of different locales and spreadsheets.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! The file of an import, which is read more than once.
+//! The input of an import, which can be read more than once.
 
 use std::cell::RefCell;
 use std::fs::File;

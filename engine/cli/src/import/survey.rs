@@ -1,4 +1,4 @@
-//! What a column is, judged by all its cells.
+//! Infers the type of a column from all of its cells.
 //!
 //! It is of numbers, or of dates, if all its cells are. If at least half of them are and others are
 //! not, a new column is text with a note, and an existing one needs an option. So do cells that can

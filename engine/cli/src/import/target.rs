@@ -1,4 +1,4 @@
-//! The table that a file goes into.
+//! The target table of an import.
 
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::{quoted, text_literal};

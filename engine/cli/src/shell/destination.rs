@@ -1,4 +1,4 @@
-//! Where results go: the standard output, or the file of `.output` or `.once`.
+//! The destination of results: standard output, or the file of `.output` or `.once`.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};

@@ -1,4 +1,4 @@
-//! What helps while a line is typed: completion and colours.
+//! Completion and syntax highlighting for the line editor.
 
 use std::borrow::Cow;
 use std::ffi::c_int;

@@ -1,4 +1,4 @@
-//! The shell for a person at a terminal.
+//! The interactive mode of the shell.
 
 use std::{
     fs,

@@ -1,8 +1,7 @@
-//! A script is run: its statements and commands as they come, up to the first error.
+//! Runs the statements and commands of a script, up to the first error.
 //!
-//! Within a transaction the INSERTs that have arrived together go in one request, since a round
-//! trip takes far longer than a row. If one of them fails, they are run again one by one, so that
-//! the error names it.
+//! Within a transaction, consecutive INSERTs are sent in one request, since a round trip takes far
+//! longer than a row. If one fails, they are retried one by one, so that the error identifies it.
 
 use std::fs::File;
 use std::io::{self, Read};

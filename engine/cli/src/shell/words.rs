@@ -1,4 +1,4 @@
-//! The words of a command, with quotes as sqlite3 has them.
+//! Splits a dot command into arguments, with the quoting rules of sqlite3.
 
 /// Blanks part words. Between `'` a word stands as it is; between `"` a backslash escapes. `None`
 /// if a quote is not closed.

@@ -1,4 +1,4 @@
-//! The file in which rqlite has its users.
+//! Reads rqlite's user file.
 
 use std::path::Path;
 

@@ -1,7 +1,6 @@
-//! How long one task has kept the core from all others, and with what.
+//! Measures how long a task blocks the event loop, and records what it was doing.
 //!
-//! Whatever runs on the core should give it back within some milliseconds, so a clock will do that
-//! counts in those and costs next to nothing.
+//! Tasks should yield within a few milliseconds, so a cheap clock of that resolution is enough.
 
 use std::cell::Cell;
 use std::time::Duration;

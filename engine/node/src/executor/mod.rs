@@ -1,4 +1,4 @@
-//! What runs the tasks of a shard, on its pinned core.
+//! The single-threaded executor that runs a shard's tasks on its pinned core.
 //!
 //! Tasks sleep on one ring, for sockets, files, timers and wake-ups from other threads. Where
 //! io_uring is not available, epoll and threads do the same.

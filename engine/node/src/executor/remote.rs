@@ -1,4 +1,4 @@
-//! How other threads wake tasks of an executor.
+//! Wakes an executor's tasks from other threads.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};

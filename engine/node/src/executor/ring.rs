@@ -1,4 +1,4 @@
-//! What an executor asks of the kernel: all that its tasks wait for arrives here.
+//! The executor's interface to the kernel: it submits operations and receives their completions.
 
 mod epoll;
 mod uring;

@@ -1,4 +1,4 @@
-//! Sleeping tasks.
+//! Timers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,10 +1,9 @@
-//! A request to the kernel that no core of the machine sleeps while a node has work.
+//! Keeps the CPU out of deep idle states while a node has work.
 //!
-//! A commit is a chain of short steps with waits between them, and each wait on an idle core ends
-//! with waking it, which takes longer than the steps in a virtual machine: there an idle core is
-//! given back to the host. The kernel's quality of service for the latency of cores
-//! (`Documentation/power/pm_qos_interface.rst`) keeps idle cores polling instead, in the kernel,
-//! where every thread and every interrupt comes before that.
+//! A commit is a chain of short steps with waits between them. In a virtual machine, an idle core
+//! is returned to the host, and waking it takes longer than the steps. The kernel's CPU latency QoS
+//! (`Documentation/power/pm_qos_interface.rst`) makes idle cores poll instead, which delays no
+//! thread or interrupt.
 
 use std::cell::{Cell, RefCell};
 use std::fs::{File, OpenOptions};

@@ -1,5 +1,4 @@
-//! The machine that a node runs on: what a node needs of it, its cores, and how fast its disk and
-//! its network are.
+//! The host machine: requirements, CPU cores, memory, and disk and network latency.
 
 pub mod awake;
 pub mod cores;

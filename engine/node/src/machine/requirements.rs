@@ -1,4 +1,4 @@
-//! What a node finds on this machine, or does without.
+//! Detects the features of this machine that a node can use.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! The rounds of a node that looks for its cluster under a name. What it makes of them is for
-//! [`Seeker`] to decide, whose page says why there is never a second cluster.
+//! Performs the DNS lookups and requests of cluster discovery. [`Seeker`] makes the decisions.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;

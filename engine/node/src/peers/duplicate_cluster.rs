@@ -1,4 +1,4 @@
-//! Who calls at the address of a node that may have to [give way](gives_way).
+//! Collects evidence that this node's cluster duplicates an older one, and must [stop](gives_way).
 //!
 //! A node is *recognised* if its data directory is young, and a member of another cluster calls it
 //! as one of its own, having known a node in the same directory of the same machine. One such node

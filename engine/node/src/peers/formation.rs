@@ -1,10 +1,10 @@
-//! The first start of a fixed cluster, without amnesia.
+//! Bootstraps a cluster from a fixed list of members.
 //!
-//! A node with an empty directory may vote only if no member has ever started: else it could be
-//! one that has voted before and lost its disk. So each node asks every other one. If all are at
-//! their first start too, the cluster forms, and its id is a hash of all members' incarnations,
-//! which all of them now know. If some have formed it already, with this very directory's
-//! incarnation, then this node had only been interrupted, and joins them. Otherwise it refuses.
+//! A node with an empty directory may vote only if no member has ever started; otherwise it might
+//! have voted before and lost its disk. So each node queries all others. If all are starting for
+//! the first time, the cluster forms, and its id is a hash of all members' incarnations. If some
+//! have already formed it with this directory's incarnation, this node was only interrupted, and
+//! joins them. Otherwise it fails to start.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The first words between two nodes: who each is, and whether they may talk.
+//! The handshake in which two nodes identify themselves and accept or reject the connection.
 //!
 //! The dialling node sends a [`Hello`], the other answers with one that has a [`Verdict`]. The
 //! magic differs from every version word of the client protocol, so that one port serves both.

@@ -1,8 +1,8 @@
-//! How a node becomes a member of a running cluster, and tells it what has changed about itself.
+//! Joins a running cluster, and reports changes of this node's details.
 //!
-//! It asks the leader, which it finds through any node, as a client does. The leader makes it a
-//! spare; what it does from then on is the leader's decision. Asking twice does no harm: the leader
-//! knows the node by the incarnation of its directory.
+//! The node finds the leader through any member, as a client does. The leader adds it as a spare,
+//! and chooses its role from then on. The request is idempotent: the leader identifies the node by
+//! the incarnation of its directory.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,9 @@
-//! Who else is in the cluster, as far as this node knows, and the links with them.
+//! The known members of the cluster, and the links to them.
 //!
-//! Members come and go with the configuration in the log. There is a link to each of them, and to
-//! whoever else of this cluster has dialled, for as long as it is connected: a node that is behind
-//! is called by a leader that it does not know yet, and one that was removed asks what has become
-//! of it. Whether a node belongs to the cluster is for consensus to say, not for the handshake.
+//! Membership follows the configuration in the log. There is a link to each member, and to any
+//! other node of this cluster while it is connected: a lagging node may be contacted by a leader
+//! that it does not know yet, and a removed node queries its status. Raft, not the handshake,
+//! decides who is a member.
 
 pub(crate) mod compression;
 pub(crate) mod discovery;

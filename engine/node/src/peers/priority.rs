@@ -1,4 +1,4 @@
-//! How the links of a leader share its uplink.
+//! Shares a leader's uplink among its links.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! Where a node looks for the others: at addresses that it was told, or under a name.
+//! The sources of peer addresses: a fixed list, or a DNS name.
 
 use std::fmt;
 use std::io;

@@ -1,5 +1,5 @@
-//! SRV records (RFC 2782), asked of the name servers of this machine. The standard library looks up
-//! addresses only.
+//! Queries this machine's name servers for SRV records (RFC 2782), which the standard library
+//! cannot look up.
 
 use std::io::{Error, ErrorKind, Read as _, Result, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};

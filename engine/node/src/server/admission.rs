@@ -1,5 +1,5 @@
-//! Who may connect: no more clients than the process has descriptors for, less some for the node's
-//! own databases, its other files and its links to other nodes.
+//! Limits client connections to the available file descriptors, minus a reserve for databases,
+//! other files and peer links.
 
 use std::cell::Cell;
 use std::io::Result;

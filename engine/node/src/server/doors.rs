@@ -1,5 +1,4 @@
-//! How connections get from one shard to another: each is served on the executor of the shard that
-//! it is about, and all come in where the node listens.
+//! Hands connections from the listener to the executor of the shard that serves them.
 
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};

@@ -1,4 +1,4 @@
-//! Callers of HTTP on the node's port: who serves them has threads of his own.
+//! Hands HTTP connections on the node's port to the HTTP server's threads.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;

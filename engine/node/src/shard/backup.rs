@@ -1,8 +1,7 @@
-//! A consistent copy of a database, read slice by slice while writing goes on.
+//! Reads a consistent copy of a database, concurrently with writes.
 //!
-//! The copy is of the state at one applied index. Where each of its pages is, is found at the
-//! start; the pages themselves are read a slice at a time, so that memory is bounded, and by other
-//! threads, which may wait for the disk.
+//! The copy is of one applied index. Its pages are located at the start, and then read in slices,
+//! which bounds memory, by threads that may block on the disk.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The time of a shard, in ticks.
+//! A shard's clock, in ticks.
 //!
-//! It is taken from `CLOCK_BOOTTIME`, which goes on while the machine is suspended: leases and the
-//! promises behind them are counted in these ticks, and must not outlive what they mean.
+//! It uses `CLOCK_BOOTTIME`, which keeps running while the machine is suspended, so that leases
+//! expire on time.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a run lacks from the disk, fetched by its core.
+//! Reads, asynchronously on the event loop, the data that a suspended statement needs from disk.
 
 use std::os::fd::BorrowedFd;
 use std::rc::Rc;

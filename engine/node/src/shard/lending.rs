@@ -1,4 +1,4 @@
-//! Connections for threads of the program: see [`crate::sql::lent`].
+//! Lends connections to application threads; see [`crate::sql::lent`].
 
 use std::rc::Rc;
 

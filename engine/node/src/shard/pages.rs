@@ -1,5 +1,4 @@
-//! Single pages of a database, for a node whose disk has changed its own: it dials another one and
-//! asks.
+//! Requests single pages from another node, to repair corrupt ones.
 
 use std::io::{Error, ErrorKind, Result};
 use std::time::{Duration, Instant};

@@ -1,9 +1,8 @@
-//! What a shard does about pages of its database files that the disk has changed: it asks another
-//! node how they are, and writes them anew. Why the answer is right is said where that is done
-//! ([`ringlite_vfs::FileCheck`]).
+//! Repairs corrupt pages of database files with copies from another node.
+//! [`ringlite_vfs::FileCheck`] explains why those are correct.
 //!
-//! Whoever meets a damaged page is told so. Then all of the file is looked at, in slices on a
-//! thread of the blocking pool, and everything else goes on.
+//! A statement that reads a corrupt page fails. The whole file is then checked in slices on the
+//! blocking pool, concurrently with other work.
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! What a shard notes of the commits that are under way, for their stages.
+//! Timestamps of the commits in flight, for the latency histograms.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Turns of a shard: it does what the driver of its replica says, one step after the other.
+//! One iteration of a shard's event loop: performs the steps that the replica's driver returns.
 
 use std::rc::Rc;
 use std::time::Instant;

@@ -1,12 +1,12 @@
-//! Whether SQL may do what it does, for whom it runs.
+//! Permission checks for SQL.
 //!
-//! SQLite asks its authorizer what a statement does when it compiles it, and not when it runs it.
-//! So each compiled statement keeps what it needs ([`Needs`]), and every run compares that with the
-//! rights of this moment ([`Allowed`]). What SQLite compiles while it runs is compared at once. The
-//! authorizer misses some reads, so the program is inspected too (`statement/inspection.rs`).
+//! SQLite calls the authorizer when it compiles a statement, not when it runs it. Each compiled
+//! statement therefore keeps the permissions that it needs ([`Needs`]), and each run compares them
+//! with the current ones ([`Allowed`]). SQL that is compiled during a run is checked immediately.
+//! The authorizer misses some reads, so the program is inspected too (`statement/inspection.rs`).
 //!
-//! Some virtual tables compile statements that write when they are met, also for a SELECT. What a
-//! statement that only reads is asked about beside reading is not its own.
+//! Some virtual tables compile writing statements on first use, even for a SELECT. Those actions
+//! are not attributed to a read-only statement.
 
 use std::ffi::CString;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
-//! What SQL may not do here, because it would leave the replicated database or break the node.
+//! Rejects SQL that would bypass replication or break the node.
 //!
-//! SQLite asks the authorizer about each action of a statement while it compiles it, and says no
-//! more than "not authorized" when one is refused. So the reason is left with the connection, where
-//! whoever called SQLite finds it ([`observe`]). Not with the thread: a call of SQLite may come
-//! back on another one than it was made on.
+//! SQLite calls the authorizer for each action of a statement while compiling it, and reports only
+//! "not authorized". The reason is therefore stored with the connection, for the caller to read
+//! ([`observe`]). A thread-local would not do: a call of SQLite may return on another thread.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The databases themselves: their files, what is applied to them, and their past states.
+//! Opens and removes databases, applies pages to them, and reads their past states.
 
 use std::fs::File;
 use std::io::ErrorKind;

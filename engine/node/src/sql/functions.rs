@@ -1,8 +1,7 @@
-//! SQL functions that SQLite has and rusqlite's build of it leaves out: those of mathematics
-//! (`SQLITE_ENABLE_MATH_FUNCTIONS`). That option can be set only in the environment of a build,
-//! which a crate cannot do for its users.
+//! SQLite's math functions (`SQLITE_ENABLE_MATH_FUNCTIONS`), which rusqlite's build omits. The
+//! option can be set only in the build environment, which a crate cannot do for its users.
 //!
-//! As in SQLite, an argument that is no number gives NULL, and so does a result that is none.
+//! As in SQLite, an argument or a result that is not a number gives NULL.
 
 use std::f64::consts::PI;
 use std::ffi::{CStr, c_int, c_void};

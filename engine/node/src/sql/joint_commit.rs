@@ -1,4 +1,4 @@
-//! What a session commits in several databases at once, and the databases it has.
+//! Commits of one session in several attached databases.
 
 use std::ffi::{CStr, CString};
 use std::sync::atomic::{AtomicPtr, Ordering};

@@ -1,5 +1,5 @@
-//! Large transactions: those of this node that wait before their commits, and those of others whose
-//! pages have come ahead.
+//! Large transactions: local ones that wait before their commit, and replicated ones whose pages
+//! are staged.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! What has gone wrong on a connection, in words that name the cause.
+//! Converts the last error of a connection into an error that names the cause.
 
 use std::ffi::{CStr, c_int};
 

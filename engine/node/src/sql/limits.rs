@@ -1,5 +1,4 @@
-//! Bounds on what one statement, or all of them together, may take. `docs/reference/sql.md` lists
-//! them.
+//! Resource limits for statements. `docs/reference/sql.md` lists them.
 
 mod memory_limit;
 

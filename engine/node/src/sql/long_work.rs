@@ -1,4 +1,4 @@
-//! What has been writing in a database for long, as operators and waiting writers are told.
+//! Describes long-running write transactions, for operators and waiting writers.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A database file that arrives in pieces, kept where nothing sees it until it is whole.
+//! Stages the chunks of a restored database file until it is complete.
 
 use std::fs::File;
 use std::io::{self, Write as _};

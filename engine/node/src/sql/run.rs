@@ -1,4 +1,4 @@
-//! A run as a coroutine: it begins on the shard's core, and can go on on another thread.
+//! Runs a statement as a coroutine, which starts on the event loop and can move to a worker thread.
 
 mod stack;
 

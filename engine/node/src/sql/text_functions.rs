@@ -1,6 +1,5 @@
-//! `instr`, `replace` and `trim` as SQLite has them, in time that grows with their arguments and
-//! not with the product of these: nothing can interrupt a call, and two texts of some megabytes
-//! kept a core for hours.
+//! Linear-time replacements for SQLite's `instr`, `replace` and `trim`. The originals are quadratic
+//! and cannot be interrupted, so strings of a few megabytes could occupy a core for hours.
 
 mod random_blob;
 

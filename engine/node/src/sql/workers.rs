@@ -1,4 +1,4 @@
-//! The threads on which long statements go on.
+//! The worker threads for long-running statements.
 
 use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;

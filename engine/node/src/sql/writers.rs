@@ -1,10 +1,9 @@
-//! The connections that write for all sessions, one for each database.
+//! The shared writer connection of each database.
 //!
-//! A connection has to read anew whatever another one has changed since its last transaction: the
-//! pages that it needs, and those of the schema. So a write that is a transaction of its own, and
-//! needs nothing that only its session's connection has, runs on one connection for all of them,
-//! which finds its pages as it left them. What SQLite counts goes with the session ([`Counts`]), so
-//! that SQL shows no difference.
+//! A connection must reread its pages and its schema after another one has written. Autocommit
+//! writes that need no state of their session's connection therefore share one connection, whose
+//! page cache stays warm. Counters such as `changes()` move with the session ([`Counts`]), so SQL
+//! sees no difference.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, c_int, c_void};

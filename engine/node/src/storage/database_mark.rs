@@ -1,8 +1,8 @@
-//! Which database a file is of: its id, as an extended attribute of the file.
+//! Stores a database's id in an extended attribute of its file.
 //!
-//! A name can be given to another database, and a node can end between that and its next manifest.
-//! It then starts with a file that is newer than what the manifest says of the name. The attribute
-//! is there before the file has its name, so that the two never part.
+//! A name can be reused for another database, and a node can crash before the next manifest records
+//! that. The file is then newer than the manifest's entry for its name. The attribute is set before
+//! the file gets its name, so it always identifies the file.
 
 use std::fs::File;
 use std::io;

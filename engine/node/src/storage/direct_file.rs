@@ -1,4 +1,4 @@
-//! Files that are read and written past the page cache (O_DIRECT), in whole blocks.
+//! Direct IO (O_DIRECT) in whole blocks, which bypasses the page cache.
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd as _;

@@ -1,4 +1,4 @@
-//! What lies in a data directory, damaged or not, without a change to it.
+//! Reads a data directory, which may be corrupt, without changing it.
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
-//! Where the records of the log are: reading entries that are in memory no longer, and cutting off
-//! those that nobody needs.
+//! The index of log records, for reading entries from disk and for log compaction.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

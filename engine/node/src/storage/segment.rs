@@ -1,9 +1,9 @@
-//! Segments: the log's files, written ahead of use so that an append changes no metadata (an
-//! unwritten extent would cost a journal commit at each durable write).
+//! Log segments. They are preallocated and written, so that an append changes no file metadata: an
+//! unwritten extent would cost a journal commit for each durable write.
 //!
-//! A segment that the log was cut behind is used again under a new number, as it is: its old
-//! records name a lower one, so that recovery knows them. Only one whose payloads could pass for
-//! records is not. A new file is written with zeros first.
+//! A compacted segment is reused under a new number without being erased, since recovery recognises
+//! its old records by their lower number. The exception is a segment whose payloads could be
+//! mistaken for records. A new file is filled with zeros.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

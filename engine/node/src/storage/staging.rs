@@ -1,5 +1,5 @@
-//! A snapshot on its way in: the files of another node's databases, kept beside this node's own
-//! until one record of the manifest makes them the databases.
+//! The staging area for an incoming snapshot. Its files replace the shard's databases with one
+//! update of the manifest.
 //!
 //! ```text
 //! shard-N/snapshot/state    which snapshot it is, and what of it is on stable storage

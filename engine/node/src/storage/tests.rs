@@ -1,4 +1,4 @@
-//! The writer and recovery together: lives of a node's disk, one after the other.
+//! Tests of the log writer and recovery across restarts.
 
 mod compressed;
 mod cutting;

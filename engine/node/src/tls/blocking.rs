@@ -1,4 +1,4 @@
-//! A connection of a thread that waits for it, plain or encrypted.
+//! A blocking connection, plain or encrypted.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -1,16 +1,4 @@
-//! TLS: who a node or a client is, and connections that may be encrypted.
-//!
-//! | file | owns |
-//! |---|---|
-//! | `files.rs` | certificates and keys in files, which are read again when they change |
-//! | `verifier.rs` | certificate verification, including a shared self-signed certificate |
-//! | `diagnosis.rs` | a node's check of its own certificate |
-//! | `subject.rs` | whom a certificate is of |
-//! | `session.rs` | the TLS of one connection, without IO |
-//! | `stream.rs` | a connection of an executor, plain or encrypted |
-//! | `carried.rs` | the same on a thread that is no shard's |
-//! | `blocking.rs` | the same for a thread that waits |
-//! | `error.rs` | what goes wrong, in words that name the remedy |
+//! TLS: certificates, their verification, and connections that may be encrypted.
 
 mod async_io;
 mod blocking;

@@ -1,4 +1,4 @@
-//! The TLS of one connection, whose bytes others carry.
+//! The TLS state of one connection, without IO.
 
 use std::io::{ErrorKind, Read as _, Result, Write as _};
 

@@ -1,4 +1,4 @@
-//! Whom a certificate is of.
+//! The subject of a certificate: its name, hosts and expiry date.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

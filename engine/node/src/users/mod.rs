@@ -1,14 +1,7 @@
-//! Who may do what.
+//! Users and their permissions.
 //!
-//! | file | owns |
-//! |---|---|
-//! | `rights.rs` | what users may do |
-//! | `table.rs` | the users as they lie in a database of the cluster |
-//! | `making.rs` | what makes the first user, and any other |
-//! | `passwords.rs` | the thread that checks passwords |
-//!
-//! The shard that has the database of the users tells what is committed there ([`Users::set`]),
-//! before anybody hears that it is. Whatever runs for somebody from outside asks here, each time.
+//! The shard with the users database publishes each commit ([`Users::set`]) before it is
+//! acknowledged. Every external request is checked against the published state.
 
 mod passwords;
 mod permissions;

@@ -1,8 +1,8 @@
-//! Passwords: how they are kept, and the thread that checks them.
+//! Password hashes, and the thread that verifies them.
 //!
-//! Argon2 takes some 20 ms and 19 MiB for each check, so that nobody finds a password by trying.
-//! One thread does that, beside the cores of the shards and behind everybody else. Once a password
-//! was right a proof of it is kept in memory, by which the next connection is let in at once.
+//! Each Argon2 check takes about 20 ms and 19 MiB, to resist guessing. One low-priority thread runs
+//! them, off the shards' cores. A successful check is cached in memory, so later connections are
+//! accepted immediately.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, OnceLock, PoisonError};

@@ -1,4 +1,4 @@
-//! The users as they lie in a database of the cluster, which replicates them like any other.
+//! Reads the users from their replicated database.
 
 use std::collections::HashMap;
 

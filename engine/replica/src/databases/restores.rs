@@ -1,8 +1,8 @@
-//! Restores: files that become databases.
+//! Restores a database from a file.
 //!
-//! A file that is restored arrives in pieces over many entries, beside all other work. Every node
-//! gathers them where nothing sees them. The last entry makes the file a database; an abort, or
-//! the no-op of a new leader, discards it.
+//! The file is replicated in chunks over many entries, concurrently with other work, and each node
+//! stages them. The last entry installs the file. An abort, or the no-op entry of a new leader,
+//! discards it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,8 @@
-//! The members of the cluster, as the leader changes them: what is asked of it, and what keeps the
-//! numbers of voters and standbys.
+//! Membership changes on the leader, both requested and automatic.
 //!
-//! A request is a goal. While it is not reached, the next change towards it is proposed as soon as
-//! no other change is under way; so a goal that takes several changes, and one that is asked for
-//! again after a change of leaders, need no memory of what was done.
+//! A request is a goal. Until it is reached, the next change towards it is proposed whenever no
+//! other change is in flight. Goals that need several changes, and retries after a failover,
+//! therefore need no record of earlier steps.
 
 use bytes::Bytes;
 use ringlite_raft::{

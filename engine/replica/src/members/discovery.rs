@@ -1,4 +1,4 @@
-//! How nodes that know nothing but a name to look up become one cluster, and never two.
+//! Bootstraps exactly one cluster from nodes that find each other by a DNS name.
 //!
 //! A [`Seeker`] works in rounds. In each it looks the name up, asks all who are found, and takes a
 //! [`Decision`] from their answers. The next round asks only when that is carried out.

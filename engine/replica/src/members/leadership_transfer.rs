@@ -1,8 +1,8 @@
 //! Leadership transfer without failed writes, on request or before the node stops.
 //!
-//! New requests are held back until what is under way has been committed and answered. Only then is
-//! the other node told to take over; so nobody is left with an outcome that is unknown, and who has
-//! been held back is told "not leader" as soon as it is known who is.
+//! New requests are held until those in flight have been committed and answered. Only then is the
+//! successor asked to take over, so no outcome is unknown. The held requests get "not leader" as
+//! soon as the new leader is known.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,4 @@
-//! The same table for a log that was cut: what is behind the base is judged as before, and the base
-//! itself must be there.
+//! The decision table for a compacted log, whose base record must exist.
 
 use super::*;
 

@@ -1,5 +1,4 @@
-//! A corrupt log: how far it is recovered, what its node owes, and how it goes on. And records that
-//! lie where they do not belong.
+//! Recovery of corrupt logs and of misplaced records, and the resulting debt.
 
 use super::*;
 

@@ -1,5 +1,4 @@
-//! Whole segments that are gone, or of which no header is left: what lies behind them tells what it
-//! followed on.
+//! Recovery of logs in which whole segments are missing or have no intact header.
 
 use super::*;
 

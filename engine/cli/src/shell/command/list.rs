@@ -1,4 +1,4 @@
-//! Which commands there are, and what is nearest to one that is not.
+//! The list of dot commands, and suggestions for misspelled ones.
 
 use std::io::{self, Write};
 

@@ -1,7 +1,7 @@
-//! What a ring does, by epoll and threads: containers and hardened kernels refuse io_uring.
+//! The fallback to epoll and threads, for containers and hardened kernels that deny io_uring.
 //!
-//! Sockets are sent to at once. Files are read and written by threads, which tell the executor by a
-//! bell of theirs. Each descriptor is watched as a copy, since epoll knows no two watches of one.
+//! Sends are attempted immediately. Threads read and write files, and then wake the executor. Each
+//! descriptor is duplicated before it is watched, since epoll cannot watch one twice.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! A ring of io_uring: one system call submits what the tasks have asked for since the last one,
-//! sleeps, and brings what has happened.
+//! The io_uring backend. One system call submits the queued operations, sleeps, and collects
+//! completions.
 
 use std::cell::{Cell, RefCell};
 use std::io;

@@ -1,4 +1,4 @@
-//! A snapshot on its way in: what each frame of the leader means to the member. All calls block on
+//! The member's state of an incoming snapshot, and its handling of each frame. All calls block on
 //! the disk.
 
 use std::io::{Error, ErrorKind, Result};

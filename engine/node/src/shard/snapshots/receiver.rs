@@ -1,4 +1,4 @@
-//! The member's end: writes what arrives beside its own databases, and has it installed.
+//! Receives a snapshot into the staging area, and requests its installation.
 
 use std::cell::Cell;
 use std::io::{Error, ErrorKind, Result};

@@ -1,4 +1,4 @@
-//! What a session attaches and detaches, and snapshots of all that it has.
+//! A session's attached databases, and read snapshots across them.
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{DatabaseId, Error, rows::Value};

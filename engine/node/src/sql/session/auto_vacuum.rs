@@ -1,7 +1,7 @@
 //! `PRAGMA auto_vacuum` in a new database.
 //!
-//! SQLite takes the setting while a database has no page. Ours are made with their first one, so
-//! that it takes a VACUUM, which has nothing to copy.
+//! SQLite applies the setting only while a database has no pages. Ringlite creates the first page
+//! with the database, so a VACUUM of the empty database applies it.
 
 use super::super::statement::Statement;
 use super::{SqlSession, Stop};

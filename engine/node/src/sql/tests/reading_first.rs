@@ -1,4 +1,4 @@
-//! Transactions that read and then write, while others do.
+//! Concurrent transactions that read before they write.
 
 use super::*;
 

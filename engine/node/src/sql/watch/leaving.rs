@@ -1,5 +1,4 @@
-//! Heavy runs: those that leave the shard's core before their time there is over, because their
-//! next step could take long and cannot pause.
+//! Moves a statement off the event loop early if its next step may take long and cannot pause.
 
 use std::ffi::{CStr, c_int, c_void};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Cutting the log: what is left is found again, what was cut is gone, and no crash in between
-//! matters.
+//! Log compaction keeps exactly the right entries, also after a crash at any point.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Replacing the log by that of a snapshot: either log is found whole, wherever a crash comes.
+//! Replacing the log for a snapshot is atomic under crashes.
 
 use ringlite_raft::EntryId;
 

@@ -9,6 +9,7 @@ mod writes;
 use std::collections::BTreeMap;
 
 use ringlite::{Error, Result, Value};
+use ringlite_raft::FormatLevel;
 use ringlite_replica::Input;
 use ringlite_replica::request::{
     Attempt, Reply, Request, RequestId, SessionId, SessionOptions, Work,
@@ -78,7 +79,7 @@ impl Counters {
         let mut random = Random::new(!seed);
         let is_on = settings.mode == Mode::Recoverable
             && settings.scheme.is_none()
-            && random.per_mille(600);
+            && (settings.first_format_level_max >= FormatLevel::WRITE_IDS || random.per_mille(400));
         let clients = (0..CLIENTS * usize::from(is_on)).map(|_| Client {
             home: random.below(settings.size as u64) as usize,
             ids: WriteIds::new(random.number()),
@@ -169,7 +170,7 @@ impl Cluster {
 
     fn begin_call(&mut self, client: usize) -> Option<Call> {
         let (deadline, counters) = (self.now + self.patience() / 2, &mut self.counters);
-        if !self.is_stormy || !counters.random.per_mille(60) {
+        if !self.is_stormy || !counters.random.per_mille(300) {
             return None;
         }
         let Client { home, ids, .. } = &mut counters.clients[client];

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
+use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Role};
 
 use crate::request::{RecordedWork, Reply, RequestId, SessionId, Standing, Until, Work};
 use crate::writes::{Attempt, Lookup, Owner, Records, WriteId, WriteTag};
@@ -113,7 +113,9 @@ impl Retries {
 impl Replica {
     /// Takes an attempt of a write at the serving leader.
     pub(super) fn write_once(&mut self, request: RequestId, work: Work, tag: WriteTag) {
-        if tag.term != self.raft.status().term && !mutation!(TagOfAnyTermRuns) {
+        // Raft may have stepped down in this turn, and then already has the next term.
+        let raft = self.raft.status();
+        if raft.role != Role::Leader || (tag.term != raft.term && !mutation!(TagOfAnyTermRuns)) {
             return self.refuse(request, Error::NotLeader { leader: None });
         }
         let is_retry = tag.attempt != Attempt::First;

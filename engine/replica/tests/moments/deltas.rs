@@ -2,6 +2,8 @@
 
 use ringlite_raft::{FormatLevel, Message, NodeId};
 use ringlite_replica::deltas::DeltaCounts;
+use ringlite_replica::request::{Attempt, Request, Source, Work};
+use ringlite_replica::writes::WriteIds;
 
 use super::lone::{BaseTrouble, Lone, receive};
 use super::{Input, SessionId};
@@ -266,4 +268,35 @@ fn an_older_member_gets_whole_pages() {
     pair.update(3);
     assert_eq!(pair.exchange(), 3);
     pair.assert_caught_up(0, 0, 0);
+}
+
+#[test]
+fn a_write_record_adds_a_few_bytes_to_a_delta() {
+    let mut pair = Pair::new(FormatLevel::NEWEST);
+    let ids = WriteIds::new(1);
+    ids.publish(pair.leader.replica().log_position());
+    let sent_bytes = [('a', true), ('b', true), ('c', false)].map(|(letter, is_tagged)| {
+        let sql = format!("UPDATE t SET data = '{letter}' || substr(data, 2) WHERE id = 7");
+        let work = Work::Execute(Source::text(sql, Vec::new()));
+        let mut pending = ids.begin();
+        let tag = pending.tag(Attempt::First);
+        let request = match is_tagged {
+            true => Request::Write { work, tag },
+            false => Request::Sql(work),
+        };
+        let (_, asked) = pair.leader.ask(pair.session, request);
+        pair.leader.turn([asked]);
+        let mut sent = pair.leader.sent.iter().rev();
+        let bytes = sent.find_map(|message| match message {
+            Message::Application { body, .. } => Some(body.len()),
+            _ => None,
+        });
+        pair.commit();
+        pending.finish();
+        assert_eq!(pair.exchange(), 0, "the follower needed whole pages");
+        bytes.expect("a delta")
+    });
+    // The first record of a writer has its full id.
+    let [first, later, untagged] = sent_bytes;
+    assert_eq!((first - untagged, later - untagged), (13, 5));
 }

@@ -210,7 +210,7 @@ impl Replica {
             Input::Ran(ran) => self.ran(ran),
             Input::Interrupted { session } => self.interrupt(session),
             Input::Left { request, writes } => self.left(request, writes),
-            Input::Captured { captures } => self.all_captured(captures),
+            Input::Captured { captures } => self.all_captured(captures, None),
             Input::Offered(offer) => self.offered(offer),
             Input::FramesRead { offer, pages } => self.frames_read(offer, pages),
             Input::BasesRead(bases) => self.bases_read(bases),

@@ -127,13 +127,7 @@ impl Statement {
         if is_vacuum {
             observed.verb = Verb::Vacuum;
         }
-        if !readonly && observed.control == Some(Control::Begin) {
-            // Others cannot write as long as it goes on.
-            observed.needs.add(None, Rights::WRITE);
-        }
-        if readonly && !observed.optimizes {
-            observed.needs.keep_reading();
-        }
+        adjust_needs(&mut observed, readonly);
         let mut statement = Self {
             raw,
             connection: Rc::clone(connection),
@@ -560,6 +554,17 @@ impl Statement {
             ffi::SQLITE_OK => Ok(()),
             code => Err(last_error(&self.connection, code)),
         }
+    }
+}
+
+/// Corrects the permissions that the authorizer has derived, given whether the statement writes.
+fn adjust_needs(observed: &mut Observed, readonly: bool) {
+    if !readonly && observed.control == Some(Control::Begin) {
+        // Others cannot write as long as it goes on.
+        observed.needs.add(None, Rights::WRITE);
+    }
+    if readonly && !observed.optimizes {
+        observed.needs.keep_reading();
     }
 }
 

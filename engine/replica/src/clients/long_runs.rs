@@ -58,13 +58,17 @@ impl Replica {
         }
     }
 
-    /// Takes what committed on other threads, found by nobody's run.
-    pub(crate) fn all_captured(&mut self, captures: Vec<(DatabaseId, Capture)>) {
+    /// Takes the captures that the run of `finder` returned, or that were taken between runs.
+    pub(crate) fn all_captured(
+        &mut self,
+        captures: Vec<(DatabaseId, Capture)>,
+        finder: Option<RequestId>,
+    ) {
         if captures.len() > 1 {
             self.speculation.note_joint();
         }
         for (database, capture) in captures {
-            self.captured(database, capture, None);
+            self.captured(database, capture, finder);
         }
     }
 

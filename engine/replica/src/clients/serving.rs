@@ -199,12 +199,7 @@ impl Replica {
         let ended = session.ran(request, standing, !captures.is_empty(), self.now);
         let databases = session.databases.clone();
         // Before the reply, which has seen them.
-        if captures.len() > 1 {
-            self.speculation.note_joint();
-        }
-        for (database, capture) in captures {
-            self.captured(database, capture, Some(request));
-        }
+        self.all_captured(captures, Some(request));
         let has_lost_one = self.settle_write_locks(id);
         let has_failed = matches!(outcome, Outcome::Failed(_));
         if request.serial == INTERNAL_SERIAL {

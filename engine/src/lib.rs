@@ -5,15 +5,16 @@
 //! quorum, which is a majority of the voters.
 //!
 //! ```no_run
-//! use ringlite::{Node, params};
+//! use ringlite::{Node, Statements};
 //!
 //! let node = Node::builder("data").start()?;
 //! let database = node.database("app")?;
-//! database.execute("CREATE TABLE IF NOT EXISTS greeting (text TEXT)", ())?;
-//! database.execute("INSERT INTO greeting VALUES (?)", params!["hello"])?;
-//! for row in database.query("SELECT text FROM greeting", ())?.iter() {
-//!     println!("{}", row.get::<String>(0)?);
-//! }
+//! database.execute("CREATE TABLE IF NOT EXISTS accounts (name TEXT, balance INTEGER)", ())?;
+//! database.write(|tx| {
+//!     tx.execute("INSERT INTO accounts VALUES (?, ?)", ("Ada", 70))?;
+//!     tx.execute("INSERT INTO accounts VALUES (?, ?)", ("Bob", 30))
+//! })?;
+//! let accounts: Vec<(String, i64)> = database.query_as("SELECT * FROM accounts", ())?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -22,7 +23,7 @@
 //! | task | API |
 //! |---|---|
 //! | run a node in this process | [`Node`], configured with [`NodeBuilder`] |
-//! | run SQL on it | [`Database`], [`Rows`] |
+//! | run SQL on it | [`Database`], with [`Params`] and [`Row`] |
 //! | run a transaction | [`Database::write`], [`Database::read`], [`Database::begin`] |
 //! | choose the consistency of a read | [`ReadLevel`] |
 //! | handle errors and retries | [`Error`] |
@@ -37,10 +38,11 @@
 pub mod internals;
 
 pub use ringlite_api::{
-    ColumnIndex, Database, Given, InterruptHandle, Node, NodeBuilder, OpenTransaction, Parameters,
-    Params, Prepared, Row, Rows, StatementKind, StatementText, Statements, ToValue, Transaction,
-    Tx, from_sql, params,
+    ColumnIndex, Database, Given, Node, NodeBuilder, OpenTransaction, Params, Prepared, Row, Rows,
+    StatementKind, StatementText, Statements, ToValue, Tx, from_sql, params,
 };
+#[doc(hidden)]
+pub use ringlite_api::{Parameters, Transaction};
 pub use ringlite_node::client::{Client, ClientError, ClientOptions};
 pub use ringlite_node::local_cluster;
 pub use ringlite_node::machine::{cores::cores, probe};
@@ -52,8 +54,9 @@ pub use ringlite_node::wire::backup_head::BackupHead;
 pub use ringlite_node::wire::read_level::ReadLevel;
 pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{
-    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, Result, ShardPlace, shard_of,
+    CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result, ShardPlace, shard_of,
 };
+pub use ringlite_session::InterruptHandle;
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
 

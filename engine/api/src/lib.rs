@@ -1,24 +1,23 @@
 //! The public API for a node that is embedded in an application.
 
+mod autocommit;
 mod closures;
 mod database;
-mod lent_session;
+mod legacy;
 mod node;
 mod on_thread;
 mod open_transaction;
 mod parameters;
 mod params;
-mod requests;
 mod row_as;
 mod rows;
-mod session;
 mod statement_text;
 mod statements;
-mod transaction;
 mod tx;
-mod write_turns;
+mod work;
 
 pub use database::Database;
+pub use legacy::Transaction;
 pub use node::{Node, NodeBuilder};
 pub use open_transaction::OpenTransaction;
 pub use parameters::{Parameters, ToValue};
@@ -29,10 +28,8 @@ pub use params::{Given, Params};
 pub use ringlite_replica::rows::Value;
 pub use row_as::from_sql;
 pub use rows::{ColumnIndex, Row, Rows};
-pub use session::InterruptHandle;
 #[cfg(fuzzing)]
 pub use statement_text::assert_kind_as_sqlite;
 pub use statement_text::{StatementKind, StatementText};
 pub use statements::{Prepared, Statements};
-pub use transaction::Transaction;
 pub use tx::Tx;

@@ -6,6 +6,7 @@ mod builder;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
@@ -15,6 +16,7 @@ use ringlite_node::wire::DatabaseEntry;
 #[cfg(doc)]
 use ringlite_replica::Error;
 use ringlite_replica::{NodeAddress, Result, Status};
+use ringlite_session::Router;
 
 pub use self::builder::NodeBuilder;
 use crate::database::Database;
@@ -34,9 +36,17 @@ use crate::database::Database;
 ///
 /// Dropping a node stops it and blocks like [`Node::stop`]. This can take about ten seconds,
 /// because the node first checkpoints its databases.
-pub struct Node(RunningNode);
+pub struct Node {
+    runtime: RunningNode,
+    router: Arc<Router>,
+}
 
 impl Node {
+    fn new(runtime: RunningNode) -> Self {
+        let router = Arc::new(Router::new(runtime.handle().clone()));
+        Self { runtime, router }
+    }
+
     /// Returns a builder for a node with the data directory `data`, which is created if missing.
     pub fn builder(data: impl AsRef<Path>) -> NodeBuilder {
         NodeBuilder::new(data.as_ref())
@@ -51,7 +61,7 @@ impl Node {
     /// # Errors
     /// [`Error::NotLeader`] if this node has no such database, and no leader is found within 10 s.
     pub fn database(&self, name: &str) -> Result<Database> {
-        Database::connect(self.handle(), name)
+        self.router.connect(name).map(Database::new)
     }
 
     /// Creates a database with the given page size. [`Node::database`] creates databases with pages
@@ -62,7 +72,7 @@ impl Node {
     /// Returns [`Error::NotLeader`] if no leader is found within 10 s. After
     /// [`Error::OutcomeUnknown`], the database may or may not exist.
     pub fn create_database(&self, name: &str, page_size_bytes: u32) -> Result<()> {
-        self.handle().create_database(name, page_size_bytes)
+        self.router.create_database(name, page_size_bytes)
     }
 
     /// Drops a database. Its sessions end, every node deletes its file, and its name can be reused.
@@ -71,7 +81,7 @@ impl Node {
     /// Fails if the database does not exist. Returns [`Error::NotLeader`] if no leader is found
     /// within 10 s. After [`Error::OutcomeUnknown`], the database may or may not exist.
     pub fn drop_database(&self, name: &str) -> Result<()> {
-        self.handle().drop_database(name)
+        self.router.drop_database(name)
     }
 
     /// Lists the databases that this node has applied, sorted by name.
@@ -124,22 +134,22 @@ impl Node {
 
     /// Returns the listen address, if any. If port 0 was requested, it has the actual port.
     pub fn listens_at(&self) -> Option<SocketAddr> {
-        self.0.listens_at()
+        self.runtime.listens_at()
     }
 
-    /// The node's runtime, for Ringlite's own front ends. Not a stable API.
+    /// The node's runtime and session layer, for Ringlite's own front ends. Not a stable API.
     #[doc(hidden)]
-    pub fn runtime(&self) -> &RunningNode {
-        &self.0
+    pub fn internals(&self) -> (&RunningNode, &Arc<Router>) {
+        (&self.runtime, &self.router)
     }
 
     fn handle(&self) -> &NodeHandle {
-        self.0.handle()
+        self.runtime.handle()
     }
 
     /// Returns a function that stops the node from any thread.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
-        self.0.stopper()
+        self.runtime.stopper()
     }
 
     /// Waits until the node has stopped.
@@ -147,7 +157,7 @@ impl Node {
     /// # Errors
     /// Returns the fatal error that stopped the node, if any.
     pub fn wait(self) -> std::result::Result<(), NodeError> {
-        self.0.wait()
+        self.runtime.wait()
     }
 
     /// Shuts the node down gracefully, and waits until it has stopped.
@@ -155,7 +165,7 @@ impl Node {
     /// # Errors
     /// Returns the fatal error that stopped the node earlier, if any.
     pub fn stop(self) -> std::result::Result<(), NodeError> {
-        self.0.stop()
+        self.runtime.stop()
     }
 }
 

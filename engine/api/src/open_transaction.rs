@@ -1,15 +1,17 @@
 //! A transaction that spans several calls and awaits.
 
-use ringlite_replica::{Result, request::Executed};
+use futures_lite::future::block_on;
+use ringlite_replica::Result;
+use ringlite_replica::request::Executed;
+use ringlite_session::{Connection, InterruptHandle, Mode, Transaction};
 use serde::de::DeserializeOwned;
 
-use super::Database;
-use super::params::Params;
-use super::rows::Row;
-use super::session::InterruptHandle;
-use super::statements::{Prepared, Statements};
-use super::transaction::Transaction;
-use super::tx::Tx;
+use crate::database::Database;
+use crate::params::Params;
+use crate::rows::{Row, Rows};
+use crate::statements::{Prepared, Statements};
+use crate::tx::Tx;
+use crate::work;
 
 /// A write transaction that can span calls and awaits, from [`Database::begin`]. Dropping it rolls
 /// it back.
@@ -38,7 +40,7 @@ impl Database {
     /// # Errors
     /// See [`Database::execute`].
     pub fn begin(&self) -> Result<OpenTransaction> {
-        self.transaction().map(OpenTransaction)
+        block_on(self.session.begin(&[], Mode::Blocking)).map(OpenTransaction)
     }
 
     /// Async version of [`Database::begin`].
@@ -46,7 +48,7 @@ impl Database {
     /// # Errors
     /// See [`Database::begin`].
     pub async fn begin_async(&self) -> Result<OpenTransaction> {
-        self.transaction_async().await.map(OpenTransaction)
+        (self.session.begin(&[], Mode::Async).await).map(OpenTransaction)
     }
 }
 
@@ -54,10 +56,9 @@ impl OpenTransaction {
     /// Commits the transaction. On return, it is durable on a quorum.
     ///
     /// # Errors
-    /// See [`Database::execute`]. After `Error::OutcomeUnknown`, it
-    /// may or may not have been committed.
+    /// See [`Database::execute`].
     pub fn commit(self) -> Result<()> {
-        self.0.commit()
+        block_on(self.0.commit(Mode::Blocking))
     }
 
     /// Async version of [`OpenTransaction::commit`].
@@ -65,7 +66,7 @@ impl OpenTransaction {
     /// # Errors
     /// See [`OpenTransaction::commit`].
     pub async fn commit_async(self) -> Result<()> {
-        self.0.commit_async().await
+        self.0.commit(Mode::Async).await
     }
 
     /// Rolls the transaction back. Unlike dropping it, this waits for the rollback.
@@ -73,7 +74,7 @@ impl OpenTransaction {
     /// # Errors
     /// See [`Database::execute`].
     pub fn rollback(self) -> Result<()> {
-        self.0.rollback()
+        block_on(self.0.rollback(Mode::Blocking))
     }
 
     /// Async version of [`OpenTransaction::rollback`].
@@ -81,12 +82,12 @@ impl OpenTransaction {
     /// # Errors
     /// See [`OpenTransaction::rollback`].
     pub async fn rollback_async(self) -> Result<()> {
-        self.0.rollback_async().await
+        self.0.rollback(Mode::Async).await
     }
 
     /// Returns a handle that interrupts the transaction's statements.
     pub fn interrupt_handle(&self) -> InterruptHandle {
-        self.0.interrupt_handle()
+        self.0.session().interrupt_handle()
     }
 
     /// Async version of [`Statements::execute`].
@@ -95,7 +96,8 @@ impl OpenTransaction {
     /// See [`Statements::execute`].
     pub async fn execute_async(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
         let values = parameters.into_given()?.in_order_of(sql)?;
-        self.0.execute_async(sql, values).await
+        let reply = self.0.run(work::execute(sql, values), Mode::Async);
+        reply.await.map(work::executed)
     }
 
     /// Async version of [`Statements::execute_batch`].
@@ -103,7 +105,14 @@ impl OpenTransaction {
     /// # Errors
     /// See [`Statements::execute_batch`].
     pub async fn execute_batch_async(&self, sql: &str) -> Result<()> {
-        self.0.execute_async(sql, ()).await.map(drop)
+        let reply = self.0.run(work::execute(sql, Vec::new()), Mode::Async);
+        reply.await.map(drop)
+    }
+
+    async fn all_rows(&self, sql: &str, parameters: impl Params) -> Result<Rows> {
+        let values = parameters.into_given()?.in_order_of(sql)?;
+        let reply = self.0.run(work::query(sql, values), Mode::Async);
+        reply.await.map(work::rows)
     }
 
     /// Async version of [`Statements::query_map`].
@@ -116,8 +125,7 @@ impl OpenTransaction {
         parameters: impl Params,
         mut read: impl FnMut(&Row<'_>) -> Result<T>,
     ) -> Result<Vec<T>> {
-        let values = parameters.into_given()?.in_order_of(sql)?;
-        let rows = self.0.query_async(sql, values).await?;
+        let rows = self.all_rows(sql, parameters).await?;
         rows.iter().map(|row| read(&row)).collect()
     }
 
@@ -131,8 +139,7 @@ impl OpenTransaction {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        let values = parameters.into_given()?.in_order_of(sql)?;
-        let rows = self.0.query_async(sql, values).await?;
+        let rows = self.all_rows(sql, parameters).await?;
         rows.first().map(|row| read(&row)).transpose()
     }
 
@@ -151,11 +158,11 @@ impl OpenTransaction {
 
 impl Statements for OpenTransaction {
     fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
-        Tx::there(&self.0).execute(sql, parameters)
+        Tx(Connection::Write(&self.0)).execute(sql, parameters)
     }
 
     fn execute_batch(&self, sql: &str) -> Result<()> {
-        Tx::there(&self.0).execute_batch(sql)
+        Tx(Connection::Write(&self.0)).execute_batch(sql)
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
@@ -171,7 +178,7 @@ impl Statements for OpenTransaction {
         parameters: impl Params,
         each: impl FnMut(&Row<'_>) -> Result<()>,
     ) -> Result<()> {
-        Tx::there(&self.0).query_each(sql, parameters, each)
+        Tx(Connection::Write(&self.0)).query_each(sql, parameters, each)
     }
 
     fn query_row<T>(
@@ -180,6 +187,6 @@ impl Statements for OpenTransaction {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        Tx::there(&self.0).query_row(sql, parameters, read)
+        Tx(Connection::Write(&self.0)).query_row(sql, parameters, read)
     }
 }

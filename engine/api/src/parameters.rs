@@ -1,6 +1,10 @@
 //! Values for the parameters of a statement.
 
+use ringlite_replica::Result;
 use ringlite_replica::rows::Value;
+use rusqlite::ToSql;
+
+use crate::params::{Given, Params};
 
 /// A type that can be bound to a statement parameter.
 pub trait ToValue {
@@ -80,11 +84,56 @@ impl<T: ToValue + ?Sized> ToValue for &T {
     }
 }
 
-/// Positional parameters for one call: `()`, [`params!`](crate::params), or a list of values.
+/// The bound of `execute` and `query` since the first release. It covers the types of [`Params`].
+#[doc(hidden)]
 pub trait Parameters {
     /// Returns the values in parameter order.
     fn into_values(self) -> Vec<Value>;
+
+    /// Returns the values for the parameters of `sql`.
+    fn bind_to(self, _sql: &str) -> Result<Vec<Value>>
+    where
+        Self: Sized,
+    {
+        Ok(self.into_values())
+    }
 }
+
+/// Implements [`Parameters`] for types of [`Params`], which need the statement to be put in order.
+macro_rules! from_params {
+    ($([$($generics:tt)*] $type:ty;)+) => {$(
+        impl<$($generics)*> Parameters for $type {
+            fn into_values(self) -> Vec<Value> {
+                match self.into_given() {
+                    Ok(given) if given.named.is_empty() => given.positional,
+                    _ => panic!("these parameters need their statement: use Params::into_given"),
+                }
+            }
+
+            fn bind_to(self, sql: &str) -> Result<Vec<Value>> {
+                self.into_given()?.in_order_of(sql)
+            }
+        }
+    )+};
+}
+
+from_params! {
+    [] Given;
+    [] &[&dyn ToSql];
+    [T: ToSql] &[(&str, T)];
+    [T: ToSql + ?Sized, const N: usize] &[&T; N];
+    [T: ToSql + ?Sized, const N: usize] &[(&str, &T); N];
+}
+
+macro_rules! tuples {
+    () => {};
+    ($first:ident $($rest:ident)*) => {
+        from_params! { [$first: ToSql, $($rest: ToSql),*] ($first, $($rest),*); }
+        tuples!($($rest)*);
+    };
+}
+
+tuples!(A B C D E F G H I J K L M N O P);
 
 impl Parameters for () {
     fn into_values(self) -> Vec<Value> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ringlite_replica::{
     Error, Result,
-    rows::{Column, Value},
+    rows::{Column, RowBatch, Value},
 };
 
 /// The complete result of a query, held in memory.
@@ -27,7 +27,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    pub(crate) fn new(columns: Arc<[Column]>, rows: Vec<Vec<Value>>) -> Self {
+    pub(crate) fn new(RowBatch { columns, rows, .. }: RowBatch) -> Self {
         Self { columns, rows }
     }
 

@@ -140,7 +140,7 @@ fn verb(sql: &str) -> Option<&str> {
 #[cfg(any(test, fuzzing))]
 pub(crate) fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     // The settings in any text are recorded without a panic.
-    let settings = ringlite_node::client::leader_session::RecordedSettings::default();
+    let settings = ringlite_session::RecordedSettings::default();
     settings.note_success(sql);
     settings.note_failure(sql);
     let (Ok(text), false) = (StatementText::new(sql), sql.contains('\0')) else {

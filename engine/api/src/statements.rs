@@ -1,4 +1,4 @@
-//! The methods that all kinds of transaction share.
+//! The methods that databases and transactions share.
 
 use ringlite_replica::{Result, request::Executed};
 use serde::de::DeserializeOwned;
@@ -6,8 +6,7 @@ use serde::de::DeserializeOwned;
 use super::params::Params;
 use super::rows::Row;
 
-/// Runs statements in a transaction of [`Database::write`](super::Database::write),
-/// [`Database::read`](super::Database::read) or [`Database::begin`](super::Database::begin).
+/// Runs statements: on a [`Database`](crate::Database), or in one of its transactions.
 ///
 /// ```no_run
 /// use ringlite::{ReadLevel, Statements};

@@ -2,18 +2,22 @@
 
 use std::fmt;
 
+use futures_lite::future::block_on;
 use ringlite_node::sql::direct::{Direct, DirectRows, only_reads};
 use ringlite_node::sql::{Wanted, ends_with_its_call};
-use ringlite_replica::{Result, request::Executed, rows::Value};
+use ringlite_replica::Result;
+use ringlite_replica::request::{Executed, Reply, Work};
+use ringlite_replica::rows::Value;
+use ringlite_session::{Connection, Mode};
 use ringlite_syntax::statement_text::ends_transaction;
 
-use super::params::{Given, Params};
-use super::rows::Row;
-use super::statements::{Prepared, Statements};
-use super::transaction::Transaction;
+use crate::params::{Given, Params};
+use crate::rows::{Row, Rows};
+use crate::statements::{Prepared, Statements};
+use crate::work;
 
-/// The transaction that [`Database::write`](super::Database::write) and
-/// [`Database::read`](super::Database::read) pass to their closure. Its methods are those of
+/// The transaction that [`Database::write`](crate::Database::write) and
+/// [`Database::read`](crate::Database::read) pass to their closure. Its methods are those of
 /// [`Statements`].
 ///
 /// ```no_run
@@ -28,41 +32,27 @@ use super::transaction::Transaction;
 /// # Ok(())
 /// # }
 /// ```
-pub struct Tx<'a>(Place<'a>);
+pub struct Tx<'a>(pub(crate) Connection<'a>);
 
-/// Where its statements run.
-enum Place<'a> {
-    /// On this thread.
-    Here(&'a Direct),
-    /// At the leader.
-    There(&'a Transaction),
-    /// There too, and without a write.
-    ReadingThere(&'a Transaction),
-}
-
-impl<'a> Tx<'a> {
-    pub(super) fn here(direct: &'a Direct) -> Self {
-        Self(Place::Here(direct))
-    }
-
-    pub(super) fn there(transaction: &'a Transaction) -> Self {
-        Self(Place::There(transaction))
-    }
-
-    pub(super) fn reading_there(transaction: &'a Transaction) -> Self {
-        Self(Place::ReadingThere(transaction))
-    }
-
-    /// Asks the leader, unless the statements end the transaction.
-    fn ask<T>(&self, sql: &str, ask: impl FnOnce() -> Result<T>) -> Result<T> {
+impl Tx<'_> {
+    /// Sends statements to the transaction's shard, unless they would end the transaction.
+    fn send(&self, sql: &str, work: Work) -> Result<Reply> {
+        let (Connection::Write(transaction) | Connection::Read(transaction)) = self.0 else {
+            unreachable!("a direct connection runs its statements itself");
+        };
         if ends_transaction(sql) {
             return Err(ends_with_its_call());
         }
-        let is_read = matches!(self.0, Place::ReadingThere(_));
-        ask().map_err(|error| match error.code() {
+        let is_read = matches!(self.0, Connection::Read(_));
+        block_on(transaction.run(work, Mode::Blocking)).map_err(|error| match error.code() {
             rusqlite::ffi::SQLITE_READONLY if is_read => only_reads(),
             _ => error,
         })
+    }
+
+    fn send_query(&self, sql: &str, parameters: impl Params) -> Result<Rows> {
+        let values = parameters.into_given()?.in_order_of(sql)?;
+        self.send(sql, work::query(sql, values)).map(work::rows)
     }
 }
 
@@ -84,28 +74,22 @@ fn values_for(given: Given, wanted: &Wanted<'_>) -> Result<Vec<Value>> {
 
 impl Statements for Tx<'_> {
     fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
-        let direct = match self.0 {
-            Place::Here(direct) => direct,
-            Place::There(transaction) | Place::ReadingThere(transaction) => {
-                let values = parameters.into_given()?.in_order_of(sql)?;
-                return self.ask(sql, || transaction.execute(sql, values));
-            }
-        };
         let given = parameters.into_given()?;
-        direct.execute(sql, |wanted| values_for(given, &wanted))
+        match self.0 {
+            Connection::Direct(direct) => direct.execute(sql, |wanted| values_for(given, &wanted)),
+            _ => (self.send(sql, work::execute(sql, given.in_order_of(sql)?))).map(work::executed),
+        }
     }
 
     fn execute_batch(&self, sql: &str) -> Result<()> {
         match self.0 {
-            Place::Here(direct) => direct.execute_batch(sql),
-            Place::There(transaction) | Place::ReadingThere(transaction) => {
-                self.ask(sql, || transaction.execute(sql, ())).map(drop)
-            }
+            Connection::Direct(direct) => direct.execute_batch(sql),
+            _ => self.send(sql, work::execute(sql, Vec::new())).map(drop),
         }
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
-        if let Place::Here(direct) = self.0 {
+        if let Connection::Direct(direct) = self.0 {
             direct.prepare(sql)?;
         }
         Ok(Prepared {
@@ -120,13 +104,9 @@ impl Statements for Tx<'_> {
         parameters: impl Params,
         mut each: impl FnMut(&Row<'_>) -> Result<()>,
     ) -> Result<()> {
-        let direct = match self.0 {
-            Place::Here(direct) => direct,
-            Place::There(transaction) | Place::ReadingThere(transaction) => {
-                let values = parameters.into_given()?.in_order_of(sql)?;
-                let rows = self.ask(sql, || transaction.query(sql, values))?;
-                return rows.iter().try_for_each(|row| each(&row));
-            }
+        let Connection::Direct(direct) = self.0 else {
+            let rows = self.send_query(sql, parameters)?;
+            return rows.iter().try_for_each(|row| each(&row));
         };
         let mut rows = begin(direct, sql, parameters)?;
         while let Some(values) = rows.next_row()? {
@@ -141,18 +121,14 @@ impl Statements for Tx<'_> {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        let direct = match self.0 {
-            Place::Here(direct) => direct,
-            Place::There(transaction) | Place::ReadingThere(transaction) => {
-                let values = parameters.into_given()?.in_order_of(sql)?;
-                let rows = self.ask(sql, || transaction.query(sql, values))?;
-                return rows.first().map(|row| read(&row)).transpose();
-            }
+        let Connection::Direct(direct) = self.0 else {
+            let rows = self.send_query(sql, parameters)?;
+            return rows.first().map(|row| read(&row)).transpose();
         };
         let mut rows = begin(direct, sql, parameters)?;
         let first = rows.next_row()?;
         let columns = std::sync::Arc::clone(&rows.columns);
-        // One that writes has to come to its end.
+        // A statement that writes must run to completion.
         rows.end()?;
         first
             .map(|values| read(&Row::new(&columns, &values)))

@@ -3,26 +3,24 @@
 use std::io;
 use std::rc::Rc;
 
-use flume::Receiver;
 use futures_lite::{Stream, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderValue};
-use ringlite_node::shard::commands::{BackupPiece, ShardCommand};
 use ringlite_node::users::Rights;
 use ringlite_replica::{Error, Result};
+use ringlite_session::BackupStream;
 use rusqlite::ffi;
 
 use super::dumps::{self, Conversion, Format};
 use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
 use super::parameters::Parameters;
+use super::relay::Forwardable;
 use super::replies::{Answer, Body, answer};
-use super::requests::{Asked, Forwardable, database_of};
+use super::requests::{Asked, database_of};
 use super::{Http, scratch};
 
-/// Chunks of pages between the shard and the client.
-const CHUNKS_IN_FLIGHT: usize = 2;
 /// Names the format of a backup. Older versions, which ignore most options, do not send it.
 const FORMAT_HEADER: &str = "x-ringlite-backup-format";
 
@@ -97,7 +95,7 @@ async fn backup_here(
         let pages = Pages::request(http, database, is_local, &conversion.format).await?;
         answer
             .headers_mut()
-            .insert(header::CONTENT_LENGTH, pages.bytes.into());
+            .insert(header::CONTENT_LENGTH, pages.stream.head.bytes().into());
         *answer.body_mut() = streamed(stream::try_unfold(pages, |mut pages| async {
             Ok(pages.next().await?.map(|chunk| (chunk.into(), pages)))
         }));
@@ -121,55 +119,31 @@ pub(super) fn streamed(chunks: impl Stream<Item = Result<Bytes>> + Send + 'stati
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// The database file, as its shard reads it.
+/// The database file in the requested journal mode.
 pub(super) struct Pages {
-    chunks: Receiver<Result<BackupPiece>>,
-    bytes: u64,
-    received_bytes: u64,
+    stream: BackupStream,
     keeps_wal_mode: bool,
 }
 
 impl Pages {
     async fn request(http: &Http, database: &str, is_local: bool, format: &Format) -> Result<Self> {
         let shard = match is_local {
-            true => http
-                .node
-                .shards
-                .of(database)
-                .ok_or(Error::NotLeader { leader: None })?,
+            true => (http.router.shard(database)).ok_or(Error::NotLeader { leader: None })?,
             false => leading_shard(http, database)?,
         };
-        let (database, (pieces, chunks)) = (database.to_owned(), flume::bounded(CHUNKS_IN_FLIGHT));
-        let sent = shard.commands.send(match is_local {
-            true => ShardCommand::LocalBackup { database, pieces },
-            false => ShardCommand::Backup { database, pieces },
-        });
-        sent.map_err(|_| Error::Stopped)?;
-        let BackupPiece::Head(head) = chunks.recv_async().await.map_err(|_| Error::Stopped)??
-        else {
-            unreachable!("a backup starts with its head");
-        };
         Ok(Self {
-            chunks,
-            bytes: head.bytes(),
-            received_bytes: 0,
+            stream: shard.backup(database, is_local).await?,
             keeps_wal_mode: matches!(format, Format::Binary),
         })
     }
 
-    /// The next chunk. `None` only after the whole file: a shard that stops earlier is an error.
+    /// The next chunk, or `None` after the whole file.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>> {
-        if self.received_bytes >= self.bytes {
-            return Ok(None);
+        let is_first = self.stream.received_bytes == 0;
+        let mut chunk = self.stream.next().await?;
+        if let Some(chunk) = chunk.as_mut().filter(|_| is_first && !self.keeps_wal_mode) {
+            scratch::set_rollback_mode(chunk);
         }
-        let piece = self.chunks.recv_async().await.map_err(|_| Error::Stopped)?;
-        let BackupPiece::Pages(mut chunk) = piece? else {
-            unreachable!("a backup has one head");
-        };
-        if self.received_bytes == 0 && !self.keeps_wal_mode {
-            scratch::set_rollback_mode(&mut chunk);
-        }
-        self.received_bytes += chunk.len() as u64;
-        Ok(Some(chunk))
+        Ok(chunk)
     }
 }

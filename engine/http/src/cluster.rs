@@ -4,7 +4,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ringlite_node::executor;
-use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::status::{MemberStatus, ShardStatus};
 use ringlite_replica::Status;
 use serde_json::{Value, json};
@@ -13,17 +12,9 @@ use super::parameters::Parameters;
 use super::probes::{self, PROBE_TIME_MAX};
 use super::{Http, readiness};
 
-pub(super) async fn first_status(http: &Http) -> Option<Status> {
-    http.node.shards.all()?.first()?.status().await
-}
-
 /// The status of the shard that holds a database.
 pub(super) async fn status_of(http: &Http, database: &str) -> Option<Status> {
     http.node.shards.of(database)?.status().await
-}
-
-pub(super) async fn status_at(shard: &ShardHandle) -> Option<Status> {
-    shard.status().await
 }
 
 /// A member in `/nodes` and `/leader`.

@@ -20,11 +20,12 @@ use ringlite_node::tls::{Stream, Subject, host_of};
 use ringlite_node::users::Refused;
 use ringlite_node::wire::Principal;
 use ringlite_replica::Error;
+use ringlite_replica::request::WriteTag;
 
 use super::client_socket::ClientSocket;
-use super::forwarding::{self, FORWARDED};
 use super::io::{Clock, Io};
 use super::parameters::Parameters;
+use super::relay::{self, FORWARDED, WRITE_TAG};
 use super::replies::{Answer, plain};
 use super::request_body::RequestBody;
 use super::requests::Asked;
@@ -91,6 +92,7 @@ async fn respond(
     let (parts, body) = request.into_parts();
     let mut body = RequestBody::new(body);
     let (version, origin) = (parts.version, parts.headers.get(header::ORIGIN).cloned());
+    let is_relayed = parts.headers.contains_key(FORWARDED);
     let mut answer = match admit(http, caller, &parts).await {
         Ok(_) if !body.set_encoding(&parts.headers) => {
             let reason = "the only supported Content-Encoding is gzip";
@@ -114,6 +116,9 @@ async fn respond(
     }
     let version = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
     headers.insert("x-rqlite-version", version);
+    if is_relayed {
+        headers.insert(WRITE_TAG, HeaderValue::from_static("1"));
+    }
     origins::add_cors_headers(headers, origin, &http.node.http_access);
     if !http.node.shards.users().is_open() {
         let basic = HeaderValue::from_static("Basic realm=\"rqlite\"");
@@ -159,7 +164,14 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
         }
         _ => {}
     }
+    let tag = parts.headers.get(WRITE_TAG);
+    let tag = tag.map(|value| write_tag(http, caller, value).ok_or(()));
+    let Ok(tag) = tag.transpose() else {
+        let reason = "only cluster members may send write ids: use Idempotency-Key";
+        return Err(deny(http, caller, StatusCode::FORBIDDEN, reason));
+    };
     Ok(Asked {
+        tag,
         parameters,
         principal,
         account,
@@ -169,7 +181,21 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
     })
 }
 
-/// By what the caller is known.
+/// Whether the caller has the certificate of a cluster member.
+fn is_member(http: &Http, caller: &Caller) -> bool {
+    caller.subject.as_ref().is_some_and(|subject| {
+        let members = http.node.shards.members();
+        members.iter().any(|at| subject.serves_at(host_of(at)))
+    })
+}
+
+/// The write id of a relayed request. It can reveal the result of another user's write.
+fn write_tag(http: &Http, caller: &Caller, value: &HeaderValue) -> Option<WriteTag> {
+    let is_trusted = !http.node.shards.users().has_any() || is_member(http, caller);
+    relay::write_tag(value).filter(|_| is_trusted)
+}
+
+/// Authenticates the caller.
 async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<Principal, Answer> {
     let own = match &caller.subject {
         None => Principal::Stranger,
@@ -177,14 +203,10 @@ async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<P
             name: subject.name.clone(),
         },
     };
-    let serves_at = |address: &String| {
-        let subject = caller.subject.as_ref();
-        subject.is_some_and(|subject| subject.serves_at(host_of(address)))
-    };
     if let Some(vouched) = headers.get(FORWARDED)
-        && http.node.shards.members().iter().any(serves_at)
+        && is_member(http, caller)
     {
-        return Ok(forwarding::principal(vouched).unwrap_or(own));
+        return Ok(relay::principal(vouched).unwrap_or(own));
     }
     let Some((user, password)) = headers.get(header::AUTHORIZATION).and_then(credentials) else {
         return Ok(own);

@@ -12,7 +12,7 @@ use futures_lite::future::block_on;
 use hyper::body::Bytes;
 use ringlite_node::machine::memory::Reservation;
 use ringlite_node::startup::NodeHandle;
-use ringlite_replica::{Error, rows::RowBatch, rows::Value};
+use ringlite_replica::{BusyReason, Error, rows::RowBatch, rows::Value};
 use ringlite_syntax::dump::{self, Snapshot};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ffi};
@@ -84,10 +84,9 @@ pub(super) fn convert(
             false => job.run(pages, chunks, Write::flush),
         }
     });
-    let what = "the node cannot start another thread";
     spawned
         .map(|_| Output(output))
-        .map_err(|_| Error::Busy { what })
+        .map_err(|_| Error::busy(BusyReason::Threads))
 }
 
 /// An error with the conversions that [`dump::dump`] needs.

@@ -1,6 +1,6 @@
 //! The rqlite-compatible HTTP API, with metrics and health checks. See [`serve`].
 //!
-//! It runs on its own threads, and uses the node as an embedding application does.
+//! It runs on its own threads, and reaches the shards through the session layer.
 
 // | file | owns |
 // |---|---|
@@ -16,7 +16,6 @@
 // | `parameters.rs` | query string parsing |
 // | `statements.rs` | the statements of a body |
 // | `answers.rs` | their results as JSON, streamed |
-// | `sessions.rs` | sessions of the node that run them |
 // | `queues.rs` | queued writes, their delivery and their losses |
 // | `merging.rs` | several of them in one transaction |
 // | `operations.rs` | what backups, loads and membership changes share |
@@ -28,7 +27,7 @@
 // | `metrics.rs` | the node's metrics |
 // | `exposition.rs` | their output formats |
 // | `io.rs` | a connection and a clock, as hyper needs them |
-// | `forwarding.rs` | requests that another node must serve |
+// | `relay.rs` | sending a request to the leader |
 // | `shutdown.rs` | draining queues and connections at a clean stop |
 // | `cluster.rs` | cluster status in rqlite's format |
 
@@ -43,7 +42,6 @@ mod cluster;
 mod connection;
 mod dumps;
 mod exposition;
-mod forwarding;
 mod framing;
 mod io;
 mod membership;
@@ -56,13 +54,13 @@ mod probes;
 mod queries;
 mod queues;
 mod readiness;
+mod relay;
 mod replies;
 mod request_body;
 mod requests;
 mod routes;
 mod scratch;
 mod scripts;
-mod sessions;
 mod shutdown;
 mod slots;
 mod statements;
@@ -73,14 +71,15 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use forwarding::Leaders;
 use queues::Queues;
+use relay::Leaders;
 use ringlite_api::Node;
 use ringlite_node::executor::{self, Spin};
 use ringlite_node::server::http::HttpCaller;
 use ringlite_node::server::logins::Logins;
 use ringlite_node::startup::NodeHandle;
-use sessions::Sessions;
+use ringlite_replica::BusyReason;
+use ringlite_session::{BatchRunner, Router};
 use shutdown::Shutdown;
 use slots::Slots;
 
@@ -92,7 +91,8 @@ const PROBES_MAX: usize = 64;
 /// What all connections share.
 struct Http {
     node: NodeHandle,
-    sessions: Sessions,
+    router: Arc<Router>,
+    batches: BatchRunner,
     leaders: Leaders,
     logins: Logins,
     queues: Queues,
@@ -116,7 +116,8 @@ struct Http {
 /// # Errors
 /// Fails if the thread cannot be started.
 pub fn serve(node: &Node) -> std::io::Result<()> {
-    let node = node.runtime();
+    let (node, router) = node.internals();
+    let router = Arc::clone(router);
     let (node, callers, steps) = (node.handle().clone(), node.open_http(), node.stop_steps());
     let thread = std::thread::Builder::new().name("ringlite-http".into());
     thread.spawn(move || {
@@ -124,21 +125,20 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
         scratch::remove_leftovers(&node);
         let cores = node.cores.clone();
         let http = Rc::new(Http {
-            sessions: Sessions::new(node.clone()),
+            batches: BatchRunner::new(Arc::clone(&router)),
+            router,
             leaders: Leaders::new(node.tls.clone()),
             logins: Logins::new(Arc::clone(node.shards.users()), node.cores.clone()),
             queues: Queues::default(),
             shutdown: Shutdown::default(),
-            transfers: Slots::new(TRANSFERS_MAX, "too many loads and backups are running"),
-            probes: Slots::new(
-                PROBES_MAX,
-                "too many status requests to other nodes are running",
-            ),
+            transfers: Slots::new(TRANSFERS_MAX, BusyReason::Transfers),
+            probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
             answered: RefCell::default(),
             node,
         });
         let serves = async move {
-            executor::spawn(sessions::expire(Rc::clone(&http))).detach();
+            let sessions = Rc::clone(&http);
+            executor::spawn(async move { sessions.batches.close_idle_sessions().await }).detach();
             futures_lite::future::or(accept(&http, callers), shutdown::run(&http, steps)).await;
         };
         if let Err(error) = executor::run(cores, Spin::default(), serves) {

@@ -9,14 +9,15 @@ use ringlite_node::executor;
 use ringlite_node::users::Rights;
 use ringlite_raft::NodeId;
 use ringlite_replica::request::{MemberRequest, Request};
-use ringlite_replica::{Error, Result, follows};
+use ringlite_replica::{BusyReason, Error, Result, Status, follows};
 use rusqlite::ffi;
 use serde_json::{Map, Value};
 
+use super::Http;
 use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
+use super::relay::Forwardable;
 use super::replies::{Answer, plain};
-use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER};
-use super::{Http, cluster};
+use super::requests::{Asked, LOOK_AGAIN_AFTER};
 
 /// How long a change may take to show on the other shards, or a new leader to be known.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -58,17 +59,7 @@ pub(super) async fn step_down(
     let to = id_in(&request.body)?.map(|id| id.parse().map(NodeId).map_err(|_| unknown(&id)));
     let to = to.transpose()?;
     let database = first_database(http);
-    let leader = || {
-        Some(
-            http.node
-                .shards
-                .of(&database)?
-                .readers
-                .leadership()
-                .leader()?
-                .id,
-        )
-    };
+    let leader = || Some(http.router.shard(&database)?.leadership().leader()?.id);
     let previous = Cell::new(None);
     let attempt = async || {
         previous.set(leader());
@@ -118,29 +109,31 @@ fn invalid_body() -> Error {
 }
 
 async fn change(http: &Http, asked: &Asked, database: &str, wanted: MemberRequest) -> Result<()> {
-    let session = http.sessions.dedicated(asked.account, database);
-    session.ask(Request::Members(wanted)).await.map(drop)
+    let session = http.batches.dedicated(asked.account, database)?;
+    session.send(Request::Members(wanted)).await.map(drop)
+}
+
+async fn first_status(http: &Http) -> Result<Status> {
+    let first = http.router.shards().first().ok_or(Error::Stopped)?;
+    first.status().await
 }
 
 async fn member_ids(http: &Http) -> Result<Vec<NodeId>> {
-    let status = cluster::first_status(http).await.ok_or(Error::Stopped)?;
+    let status = first_status(http).await?;
     Ok(status.members.iter().map(|at| at.member.id).collect())
 }
 
 /// Waits until all shards have the members of the first: only then may a removed node be stopped.
 async fn all_shards_follow(http: &Http) -> Result<()> {
     let deadline = Instant::now() + SETTLE_TIME_MAX;
-    for shard in http.node.shards.all().unwrap_or_default().iter().skip(1) {
+    for shard in http.router.shards().iter().skip(1) {
         loop {
-            let statuses = cluster::status_at(shard)
-                .await
-                .zip(cluster::first_status(http).await);
+            let statuses = (shard.status().await.ok()).zip(first_status(http).await.ok());
             if statuses.is_some_and(|(shard, first)| follows(&shard, &first)) {
                 break;
             }
             if Instant::now() >= deadline {
-                let what = "not all shards have removed the member yet; leave its node running";
-                return Err(Error::Busy { what });
+                return Err(Error::busy(BusyReason::ShardsLagging));
             }
             executor::sleep(LOOK_AGAIN_AFTER).await;
         }

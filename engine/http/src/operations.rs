@@ -5,16 +5,17 @@ use std::rc::Rc;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use hyper::{StatusCode, header};
-use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::users::Rights;
 use ringlite_replica::{Error, Result};
+use ringlite_session::{ShardClient, WriteId};
 use rusqlite::ffi;
 use serde_json::Value;
 
 use super::Http;
 use super::bodies::Leaving;
+use super::relay::Forwardable;
 use super::replies::{Answer, JSON};
-use super::requests::{Asked, Forwardable, ask_leader, failed};
+use super::requests::{Asked, failed, route};
 
 /// Checks a permission in a database, or in the cluster.
 pub(super) fn authorize(
@@ -50,9 +51,9 @@ pub(super) fn internal(code: i32, message: impl Into<String>) -> Error {
 }
 
 /// The shard of a database, if this node leads it.
-pub(super) fn leading_shard<'a>(http: &'a Http, database: &str) -> Result<&'a ShardHandle> {
-    let shard = http.node.shards.of(database);
-    let shard = shard.filter(|shard| shard.readers.leadership().is_serving());
+pub(super) fn leading_shard<'a>(http: &'a Http, database: &str) -> Result<&'a ShardClient> {
+    let shard = http.router.shard(database).map(AsRef::as_ref);
+    let shard = shard.filter(|shard| shard.leadership().is_serving());
     shard.ok_or(Error::NotLeader { leader: None })
 }
 
@@ -64,7 +65,8 @@ pub(super) async fn at_leader(
     request: &Forwardable,
     attempt: impl AsyncFn() -> Result<Answer>,
 ) -> Result<Answer> {
-    let answer = ask_leader(http, asked, database, request, attempt).await?;
+    let attempt = async |_| Ok(attempt().await?);
+    let answer = route(http, asked, (database, WriteId::None), request, attempt).await?;
     let is_json = answer
         .headers()
         .get(header::CONTENT_TYPE)

@@ -106,7 +106,7 @@ pub(super) fn add_cors_headers(
         header::ACCESS_CONTROL_ALLOW_METHODS,
         fixed("OPTIONS, GET, POST, DELETE"),
     );
-    let allowed = fixed("Content-Type, Authorization, Content-Encoding");
+    let allowed = fixed("Content-Type, Authorization, Content-Encoding, Idempotency-Key");
     response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
     // A forwarded response has the leader's, whose settings may differ.
     response.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);

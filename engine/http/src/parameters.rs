@@ -1,23 +1,13 @@
-//! What stands behind the `?` of a URL.
+//! Query string parsing.
 
 use std::time::Duration;
 
 use ringlite_replica::request::{BatchUse, Nanoseconds};
+use ringlite_session::BatchLevel;
 
 /// The parameters of a request. A flag is on if it is there, whatever its value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parameters(Vec<(String, String)>);
-
-/// How fresh a read has to be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Level {
-    /// Whatever this node has applied, if it has heard of a leader within the time.
-    Local { freshness: Option<Duration> },
-    /// The same on a standby that keeps up, and `Leader` on other nodes.
-    OfRole { freshness: Option<Duration> },
-    /// Everything that was acknowledged before.
-    Leader,
-}
 
 impl Parameters {
     /// # Errors
@@ -72,7 +62,7 @@ impl Parameters {
     }
 
     /// How fresh the reads of a request have to be. Writes always go to the leader.
-    pub(super) fn level(&self, usage: BatchUse) -> Level {
+    pub(super) fn level(&self, usage: BatchUse) -> BatchLevel {
         let level = self.get("level").unwrap_or_default();
         // As in rqlite, zero means no limit, and no data is fresh enough for a negative one.
         let freshness = self.get("freshness").and_then(|text| match duration(text) {
@@ -80,12 +70,12 @@ impl Parameters {
             None => Some(Duration::ZERO),
         });
         match usage {
-            BatchUse::Execute => Level::Leader,
+            BatchUse::Execute => BatchLevel::Leader,
             // The leader's data is as fresh as possible.
-            _ if self.has("freshness_strict") => Level::Leader,
-            _ if level.eq_ignore_ascii_case("none") => Level::Local { freshness },
-            _ if level.eq_ignore_ascii_case("auto") => Level::OfRole { freshness },
-            _ => Level::Leader,
+            _ if self.has("freshness_strict") => BatchLevel::Leader,
+            _ if level.eq_ignore_ascii_case("none") => BatchLevel::Local { freshness },
+            _ if level.eq_ignore_ascii_case("auto") => BatchLevel::OfRole { freshness },
+            _ => BatchLevel::Leader,
         }
     }
 
@@ -161,9 +151,9 @@ mod tests {
         assert!(parameters.has("pretty"));
         assert_eq!(parameters.get("q"), Some("a b c"));
         let level = parameters.level(BatchUse::Query);
-        assert_eq!(level, Level::Local { freshness: None });
+        assert_eq!(level, BatchLevel::Local { freshness: None });
         assert_eq!(parameters.level(BatchUse::Both), level);
-        assert_eq!(parameters.level(BatchUse::Execute), Level::Leader);
+        assert_eq!(parameters.level(BatchUse::Execute), BatchLevel::Leader);
         for wrong in ["timeout=5", "retries=x", "q=", "freshness_strict"] {
             Parameters::of(wrong).unwrap_err();
         }
@@ -176,10 +166,16 @@ mod tests {
         assert_eq!(negative.timeout(), Parameters::default().timeout());
         assert_eq!(negative.time_max(), None);
         let freshness = Some(Duration::ZERO);
-        assert_eq!(negative.level(BatchUse::Query), Level::Local { freshness });
+        assert_eq!(
+            negative.level(BatchUse::Query),
+            BatchLevel::Local { freshness }
+        );
         let zero = Parameters::of("level=auto&freshness=0s").unwrap();
         let freshness = None;
-        assert_eq!(zero.level(BatchUse::Query), Level::OfRole { freshness });
+        assert_eq!(
+            zero.level(BatchUse::Query),
+            BatchLevel::OfRole { freshness }
+        );
     }
 
     proptest! {

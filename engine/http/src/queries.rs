@@ -1,31 +1,31 @@
 //! The endpoints that run SQL statements.
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, header};
 use ringlite_node::executor;
-use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
-use ringlite_raft::MemberRole;
 use ringlite_replica::{
-    Error,
-    request::{Batch, BatchAnswer, BatchStatement, BatchUse, MemoryMeter},
+    Error, ErrorKind,
+    request::{Batch, BatchAnswer, BatchUse},
 };
+use ringlite_session::{BatchMemory, BatchResults, WriteId, errors, only_selects};
 use rusqlite::ffi;
 
 use super::answers::{self, Form};
-use super::parameters::Level;
+use super::relay::Forwardable;
 use super::replies::{Answer, plain};
-use super::requests::{Asked, Forwardable, ask_leader, database_of, failed, told};
-use super::sessions::Results;
+use super::requests::{Asked, database_of, failed, name_error, route, told};
 use super::statements::{self, Parsed, Rejection};
 use super::{Http, cluster, queues};
 
 /// The header with the SQLite result code of a failed statement. A queue on another node needs it.
 pub(super) const ERROR_CODE: &str = "x-ringlite-error-code";
+/// The header with which a client makes its own retries safe.
+pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// A longer body is parsed on another thread.
 const LARGE_BODY_BYTES: usize = 256 << 10;
 
@@ -109,24 +109,30 @@ pub(super) fn rejected(rejection: Rejection) -> Answer {
     }
 }
 
-/// The memory of a request's statements and results. The batch shares it with the response.
-#[derive(Debug, Default)]
-pub(super) struct RequestMemory {
-    /// Counted by the body itself.
-    body_bytes: usize,
-    statement_bytes: usize,
-    reservation: Mutex<Reservation>,
-}
-
-impl MemoryMeter for RequestMemory {
-    fn set(&self, bytes: usize) -> Result<(), Error> {
-        let bytes = self.statement_bytes + bytes;
-        if self.body_bytes + bytes > LARGE_BUDGET_BYTES {
-            return Err(Exhausted::Always.into());
-        }
-        let reservation = self.reservation.lock();
-        let mut reservation = reservation.unwrap_or_else(PoisonError::into_inner);
-        Ok(reservation.resize(bytes)?)
+/// The write id of a request that runs statements.
+async fn write_id(http: &Http, asked: &Asked, usage: BatchUse, request: &Forwardable) -> WriteId {
+    let key = match request.parts.headers.get(IDEMPOTENCY_KEY) {
+        _ if usage == BatchUse::Query => return WriteId::None,
+        None => return WriteId::Automatic,
+        Some(key) => key.clone(),
+    };
+    let user = http.node.shards.users().name(asked.account).to_string();
+    let (database, body) = (
+        database_of(&asked.parameters).to_owned(),
+        request.body.clone(),
+    );
+    let form = [
+        usage == BatchUse::Both,
+        asked.parameters.has("transaction"),
+        is_text(request),
+    ];
+    let hash = move || {
+        let (user, database, form) = (user.as_bytes(), database.as_bytes(), form.map(u8::from));
+        WriteId::of_key(&[key.as_bytes(), user, database, &form, &body])
+    };
+    match request.body.len() <= LARGE_BODY_BYTES {
+        true => hash(),
+        false => executor::unblock(hash).await,
     }
 }
 
@@ -146,23 +152,17 @@ pub(super) async fn execute(
         is_transaction: parameters.has("transaction"),
         names_tables: parameters.has("qualify_columns"),
         time_max: parameters.time_max(),
-        meter: Some(Arc::new(RequestMemory {
-            body_bytes: request.body.len(),
-            statement_bytes: memory.bytes(),
-            reservation: Mutex::new(memory),
-        })),
+        meter: Some(Arc::new(BatchMemory::new(request.body.len(), memory))),
         ..Batch::new(statements, usage)
     };
     let database = database_of(parameters);
-    let attempt = async || {
-        let _running = match usage {
-            BatchUse::Query => None,
-            _ => Some(http.sessions.begin_write(database)?),
-        };
-        let results = run_here(http, asked, &batch).await?;
-        Ok(respond(http, asked, &batch, results, begun).await)
+    let (owner, level) = ((asked.account, database), parameters.level(usage));
+    let attempt = async |tag| {
+        let run = (http.batches).run(owner, &batch, level, tag, &asked.has_created);
+        Ok(respond(http, asked, &batch, run.await?, begun).await)
     };
-    match ask_leader(http, asked, database, request, attempt).await {
+    let id = write_id(http, asked, usage, request).await;
+    match route(http, asked, (database, id), request, attempt).await {
         Ok(answer) => answer,
         // rqlite's clients know this form.
         Err(Error::TooStale { .. }) => {
@@ -180,87 +180,6 @@ pub(super) async fn execute(
             failed(&error)
         }
     }
-}
-
-/// Runs a batch on this node's data if its level allows that, and otherwise as the leader.
-async fn run_here(http: &Http, asked: &Asked, batch: &Batch) -> Result<Results, Error> {
-    if batch.statements.is_empty() {
-        return Ok(Vec::new());
-    }
-    let database = database_of(&asked.parameters);
-    let local = match asked.parameters.level(batch.usage) {
-        Level::Local { freshness } => read_locally(http, asked, batch, freshness).await?,
-        Level::OfRole { freshness } if is_current_standby(http, database).await => {
-            read_locally(http, asked, batch, freshness).await?
-        }
-        Level::OfRole { .. } | Level::Leader => None,
-    };
-    match local {
-        Some(results) => Ok(results),
-        None => {
-            let (sessions, batch) = (&http.sessions, batch.clone());
-            let has_created = &asked.has_created;
-            sessions
-                .run(asked.account, database, batch, has_created)
-                .await
-        }
-    }
-}
-
-/// Whether this node is a standby and keeps up. A spare may not know its role, because it gets no
-/// log.
-async fn is_current_standby(http: &Http, database: &str) -> bool {
-    let shard = http.node.shards.of(database);
-    if shard.is_none_or(|shard| shard.readers.lags()) {
-        return false;
-    }
-    let status = cluster::status_of(http, database).await;
-    status.is_some_and(|status| {
-        let mut members = status.members.iter().map(|at| &at.member);
-        members.any(|member| member.id == status.id && member.role == MemberRole::Standby)
-    })
-}
-
-/// Runs a batch on this node's data. `None`: it is for the leader.
-async fn read_locally(
-    http: &Http,
-    asked: &Asked,
-    batch: &Batch,
-    freshness: Option<Duration>,
-) -> Result<Option<Results>, Error> {
-    let database = database_of(&asked.parameters);
-    let Some(shard) = http.node.shards.of(database) else {
-        return Ok(None);
-    };
-    let fresh = shard.readers.check_freshness(freshness);
-    let is_read = batch.usage == BatchUse::Query || are_selects(&batch.statements);
-    if is_read {
-        fresh.clone()?;
-    }
-    let read = http.sessions.read(asked.account, database, batch.clone());
-    match read.await? {
-        // A statement that does not compile here may be a write to a new table.
-        Some(results) if is_read || errors(&results).next().is_none() => {
-            fresh.map(|()| Some(results))
-        }
-        _ => Ok(None),
-    }
-}
-
-/// Whether the text alone shows that nothing is written.
-fn are_selects(statements: &[BatchStatement]) -> bool {
-    statements.iter().all(|statement| {
-        let sql = statement.sql.trim_ascii().trim_end_matches(';');
-        let verb = sql.get(.."select".len());
-        verb.is_some_and(|verb| verb.eq_ignore_ascii_case("select")) && !sql.contains(';')
-    })
-}
-
-fn errors(results: &Results) -> impl Iterator<Item = &Error> {
-    results.iter().filter_map(|(result, _)| match result {
-        BatchAnswer::Failed(error) => Some(error),
-        _ => None,
-    })
 }
 
 /// Whether a result code means that the statement or its values are wrong. A statement with any
@@ -282,14 +201,14 @@ async fn respond(
     http: &Http,
     asked: &Asked,
     batch: &Batch,
-    mut results: Results,
+    mut results: BatchResults,
     begun: Instant,
 ) -> Answer {
     let parameters = &asked.parameters;
     name_timeout(batch, &mut results);
     errors(&results).for_each(|error| asked.report_denial(http, error));
-    let codes = errors(&results).map(Error::code);
-    let code = codes.min_by_key(|code| is_invalid_statement(*code));
+    let worst = errors(&results).min_by_key(|error| is_invalid_statement(error.code()));
+    let failure = worst.map(|error| (error.code(), error.kind()));
     let time = parameters.has("timings").then(|| begun.elapsed());
     let is_strong = |level: &str| level.eq_ignore_ascii_case("strong");
     let mut index = None;
@@ -318,22 +237,21 @@ async fn respond(
         out.raw("}");
         out
     });
-    if let Some(code) = code {
+    if let Some((code, kind)) = failure {
         answer.headers_mut().insert(ERROR_CODE, code.into());
+        name_error(&mut answer, kind);
     }
     answer
 }
 
 /// Starts the error of an expired `db_timeout` with the words that rqlite's clients look for.
-fn name_timeout(batch: &Batch, results: &mut Results) {
-    if let [(BatchAnswer::Failed(Error::Sqlite { code, message }), _)] = &mut results[..]
-        && *code == ffi::SQLITE_INTERRUPT
+fn name_timeout(batch: &Batch, results: &mut BatchResults) {
+    if let [(BatchAnswer::Failed(error), _)] = &mut results[..]
+        && error.kind() == ErrorKind::StatementTimeout
         && batch.time_max.is_some()
-        // Matches both `--statement-timeout` and the former name, which an older leader reports.
-        && message.contains("--statement-time")
+        && let Error::Sqlite { message, .. } = error
     {
-        let is_query = batch.usage == BatchUse::Query
-            || batch.usage == BatchUse::Both && are_selects(&batch.statements);
+        let is_query = batch.usage != BatchUse::Execute && only_selects(batch);
         let kind = if is_query { "query" } else { "execute" };
         *message = format!("{kind} timeout: {message}");
     }

@@ -1,8 +1,7 @@
 //! Queued writes: one queue for each database, in the order of arrival.
 //!
 //! A write stays in the queue of the node that accepted it until the leader has answered for it. It
-//! is sent again only if it certainly did not run. If that cannot be known, it counts as lost, and
-//! `wait` reports that.
+//! runs exactly once. If its outcome stays unknown, it counts as lost, and `wait` reports that.
 
 mod delivery;
 
@@ -16,6 +15,7 @@ use delivery::Loss;
 use futures_lite::FutureExt as _;
 use hyper::StatusCode;
 use hyper::body::Bytes;
+use hyper::header::HeaderValue;
 use ringlite_node::executor;
 use ringlite_node::machine::memory::Reservation;
 use ringlite_node::users::Rights;
@@ -26,8 +26,9 @@ use ringlite_replica::{
 };
 use rusqlite::ffi;
 
+use super::relay::Forwardable;
 use super::replies::{Answer, plain};
-use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER, database_of, failed, told};
+use super::requests::{Asked, LOOK_AGAIN_AFTER, database_of, failed, told};
 use super::statements::{NO_STATEMENTS, Parsed};
 use super::{Http, merging, queries};
 
@@ -86,6 +87,7 @@ struct Queued {
     /// Empty if the client only waits for earlier writes.
     body: Bytes,
     is_text: bool,
+    idempotency_key: Option<HeaderValue>,
     can_merge: bool,
     /// Gets the response to a failed `wait`.
     waiter: Option<flume::Sender<Result<(), Answer>>>,
@@ -95,7 +97,8 @@ struct Queued {
 
 impl Queued {
     fn bytes(&self) -> usize {
-        WRITE_BYTES + self.options.len() + self.body.len()
+        let key_bytes = self.idempotency_key.as_ref().map_or(0, HeaderValue::len);
+        WRITE_BYTES + self.options.len() + self.body.len() + key_bytes
     }
 
     /// Returns whether a client is still waiting.
@@ -155,6 +158,7 @@ async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queue
         return Err(failed(&error));
     }
     let is_text = queries::is_text(&request);
+    let idempotency_key = request.parts.headers.get(queries::IDEMPOTENCY_KEY).cloned();
     Ok(Queued {
         principal: asked.principal.clone(),
         client: (asked.account, asked.address),
@@ -165,8 +169,10 @@ async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queue
         },
         is_text,
         can_merge: !is_text
+            && idempotency_key.is_none()
             && parameters.time_max().is_none()
             && merging::are_plain(&parsed.statements),
+        idempotency_key,
         waiter: None,
         earlier_loss: None,
     })
@@ -184,7 +190,7 @@ async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Resul
     }
     let denials = async |account| {
         let batch = Batch::new(parsed.statements.clone(), BatchUse::Check);
-        let results = http.sessions.read(account, database, batch).await;
+        let results = http.batches.read(account, database, batch).await;
         let results = results.ok().flatten().unwrap_or_default().into_iter();
         results.map(|(result, _)| match result {
             BatchAnswer::Failed(error) if error.code() == ffi::SQLITE_AUTH => Some(error),

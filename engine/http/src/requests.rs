@@ -1,35 +1,30 @@
-//! What a caller asks, and who answers it: this node or the leader.
+//! A request, and its way to the node that serves it.
 
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_lite::FutureExt as _;
-use hyper::body::Bytes;
+use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
-use hyper::http::request::Parts;
-use hyper::{Method, StatusCode};
 use ringlite_node::executor;
 use ringlite_node::machine::memory::Reservation;
 use ringlite_node::wire::Principal;
-use ringlite_replica::{Error, request::Account};
+use ringlite_replica::request::{Account, WriteTag};
+use ringlite_replica::{Error, ErrorKind};
+use ringlite_session::{Attempted, Failure, Route, Step, WriteId};
 use rusqlite::ffi;
 
 use super::Http;
 use super::answers;
-use super::forwarding::{self, NO_LEADER, Progress, Unanswered};
 use super::parameters::Parameters;
+use super::relay::{self, Forwardable, IN_DOUBT, NO_LEADER, Relayed};
 use super::replies::{Answer, JSON, answer, plain};
 
 /// The database of callers who name none.
 const DATABASE: &str = "main.db";
 /// The header that names the node which has answered.
 pub(super) const SERVED_BY: &str = "x-rqlite-served-by";
-/// The time between two looks whether the leader that was asked is still the leader.
-const LOOK_FOR_LOSS_AFTER: Duration = Duration::from_millis(100);
-/// How long a former leader gets to answer a write. After a leadership transfer it always does.
-const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 /// The time between two looks for a leader.
 pub(super) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
@@ -41,8 +36,10 @@ pub(super) struct Asked {
     pub(super) parameters: Parameters,
     pub(super) principal: Principal,
     pub(super) account: Account,
-    /// Another node has sent it on.
+    /// Whether another node has relayed it.
     pub(super) is_forwarded: bool,
+    /// The write id that came with it from that node.
+    pub(super) tag: Option<WriteTag>,
     /// Where the connection comes from.
     pub(super) address: IpAddr,
     /// Whether the request has created its database.
@@ -68,70 +65,75 @@ impl Asked {
     }
 }
 
-/// A request that another node may have to answer.
-pub(super) struct Forwardable {
-    pub(super) parts: Parts,
-    pub(super) body: Bytes,
-}
-
-impl Forwardable {
-    pub(super) fn only_reads(&self) -> bool {
-        self.parts.method == Method::GET || self.parts.uri.path().starts_with("/db/query")
-    }
-}
-
-/// Asks this node, and the leader of a database's shard if that is another one, for as long as the
-/// caller waits. Whatever has answered [`Error::NotLeader`] has done nothing.
-pub(super) async fn ask_leader(
+/// Serves a request with `attempt` on this node, or relays it to the leader of a database's shard.
+pub(super) async fn route(
     http: &Rc<Http>,
     asked: &Asked,
-    database: &str,
+    (database, id): (&str, WriteId),
     request: &Forwardable,
-    attempt: impl AsyncFn() -> Result<Answer, Error>,
+    attempt: impl AsyncFn(Option<WriteTag>) -> Attempted<Answer>,
 ) -> Result<Answer, Error> {
-    let deadline = Instant::now() + asked.parameters.timeout();
+    let attempt = async |tag| {
+        let mut answer = attempt(tag).await?;
+        let shard = http.router.shard(database);
+        let leadership = shard.map(|at| at.leadership()).filter(|at| at.is_serving());
+        if let Some(leader) = leadership.and_then(|leadership| leadership.leader())
+            && let Ok(address) = HeaderValue::from_str(&leader.address)
+        {
+            answer.headers_mut().insert(SERVED_BY, address);
+        }
+        Ok(answer)
+    };
+    let unavailable = |reason| {
+        let mut answer = plain(StatusCode::SERVICE_UNAVAILABLE, reason);
+        name_error(&mut answer, ErrorKind::NotLeader);
+        Ok(answer)
+    };
+    if asked.is_forwarded {
+        // The node that relayed it has the route.
+        return match attempt(asked.tag).await {
+            Ok(answer) => Ok(answer),
+            Err(Failure::NotExecuted | Failure::Final(Error::Stopped | Error::Removed)) => {
+                unavailable(NO_LEADER)
+            }
+            Err(Failure::Unknown { .. }) if asked.tag.is_some() => unavailable(IN_DOUBT),
+            Err(Failure::Unknown { .. }) => Err(Error::OutcomeUnknown),
+            Err(Failure::Final(error)) => Err(error),
+        };
+    }
+    let mut route = Route::new(asked.parameters.timeout(), id);
     loop {
-        match attempt().await {
-            Ok(mut answer) => {
-                if let Some(address) = http.node.serves_at(database)
-                    && let Ok(address) = HeaderValue::from_str(&address)
-                {
-                    answer.headers_mut().insert(SERVED_BY, address);
+        let shard = http.router.shard(database).map(AsRef::as_ref);
+        let leader = || shard?.leadership().leader();
+        let attempted = match route.next(shard) {
+            Ok(Step::Local) => attempt(shard.and_then(|shard| route.tag(shard))).await,
+            Ok(Step::Leader) => match shard.zip(leader()) {
+                None => continue,
+                Some((_, leader)) if asked.parameters.has("redirect") && !route.is_in_doubt() => {
+                    Ok(redirected(http, &leader.address, request))
                 }
-                return Ok(answer);
+                Some((shard, leader)) => {
+                    let relayed = Relayed {
+                        request,
+                        principal: &asked.principal,
+                        tag: route.tag(shard),
+                        is_retry: route.is_in_doubt(),
+                        has_key: matches!(id, WriteId::Key(_)),
+                    };
+                    // Boxed, so that the future of a request that is served here stays small.
+                    Box::pin(relay::send(http, shard, &leader.address, &relayed)).await
+                }
+            },
+            Ok(Step::Wait(time)) => {
+                executor::sleep(time).await;
+                continue;
             }
-            Err(Error::NotLeader { .. } | Error::Stopped | Error::Removed)
-                if asked.is_forwarded =>
-            {
-                // The node that forwarded it looks for the next leader.
-                return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, NO_LEADER));
-            }
-            Err(Error::NotLeader { .. }) => {}
+            Err(Error::NotLeader { .. }) => return unavailable(NO_LEADER),
             Err(error) => return Err(error),
+        };
+        if let Some(result) = route.settle(attempted) {
+            return result;
         }
-        if let Some(leader) = http.node.leader_of(database) {
-            if asked.parameters.has("redirect") {
-                return Ok(redirected(http, &leader, request));
-            }
-            // In a box, so that requests that are answered here have no room for it.
-            let forwarded = Box::pin(async {
-                let progress = Progress::default();
-                let as_whom = &asked.principal;
-                let forwarded = forwarding::forward(http, &leader, as_whom, request, &progress);
-                let lost = lost(http, database, &leader, request, &progress);
-                forwarded.or(lost).await
-            });
-            match forwarded.await {
-                Ok(answer) => return Ok(answer),
-                Err(Unanswered::NotExecuted) => {}
-                Err(Unanswered::Unknown) if request.only_reads() => {}
-                Err(Unanswered::Unknown) => return Err(Error::OutcomeUnknown),
-            }
-        }
-        if Instant::now() >= deadline {
-            return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, NO_LEADER));
-        }
-        executor::sleep(LOOK_AGAIN_AFTER).await;
     }
 }
 
@@ -143,28 +145,6 @@ pub(super) fn told(parameters: &Parameters, json: String) -> Answer {
     };
     let json = Reservation::unchecked(json.len()).attach(json);
     answer(StatusCode::OK, JSON, json)
-}
-
-/// Returns when `leader` no longer leads and may never answer.
-async fn lost<T>(
-    http: &Http,
-    database: &str,
-    leader: &str,
-    request: &Forwardable,
-    progress: &Progress,
-) -> Result<T, Unanswered> {
-    let mut led_at = Instant::now();
-    loop {
-        executor::sleep(LOOK_FOR_LOSS_AFTER).await;
-        if http.node.leader_of(database).as_deref() == Some(leader) {
-            led_at = Instant::now();
-        } else if !progress.is_sent()
-            || request.only_reads()
-            || led_at.elapsed() >= FORMER_LEADER_TIME_MAX
-        {
-            return Err(progress.unanswered());
-        }
-    }
 }
 
 /// Sends a caller who wants that to the leader.
@@ -201,8 +181,16 @@ pub(super) fn failed(error: &Error) -> Answer {
             _ if matches!(error, Error::Misuse { .. }) => StatusCode::BAD_REQUEST,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         },
-        // Nothing was done.
+        // Nothing was executed.
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    plain(status, error.to_string())
+    let mut answer = plain(status, error.to_string());
+    name_error(&mut answer, error.kind());
+    answer
+}
+
+/// Adds the header with the stable name of an error.
+pub(super) fn name_error(answer: &mut Answer, kind: ErrorKind) {
+    let name = HeaderValue::from_static(kind.name());
+    answer.headers_mut().insert("x-ringlite-error", name);
 }

@@ -8,9 +8,10 @@ use hyper::{Method, StatusCode};
 use ringlite_replica::request::BatchUse;
 use serde_json::{Value, json};
 
+use super::relay::Forwardable;
 use super::replies::{Answer, answer, plain};
 use super::request_body::RequestBody;
-use super::requests::{Asked, COPIES, Forwardable, told};
+use super::requests::{Asked, COPIES, told};
 use super::uploads::{self, Endpoint};
 use super::{Http, backups, cluster, membership, metrics, operations, queries, readiness};
 

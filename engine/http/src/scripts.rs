@@ -13,6 +13,7 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
+use ringlite_session::{BatchMemory, DedicatedSession};
 use ringlite_syntax::dump_load::{DumpLoader, STATEMENT_BYTES_MAX, Step};
 use ringlite_syntax::script_file::{Piece, ScriptFile};
 use rusqlite::ffi;
@@ -20,11 +21,9 @@ use serde_json::json;
 
 use super::Http;
 use super::operations::{bad_request, leading_shard};
-use super::queries::RequestMemory;
 use super::replies::{Answer, plain};
 use super::requests::{Asked, database_of, told};
 use super::scratch::ScratchFile;
-use super::sessions::Dedicated;
 
 /// How much of the script is read at a time, and so about the size of a batch.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -33,11 +32,11 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<Answer> {
     let database = database_of(&asked.parameters);
     leading_shard(http, database)?;
-    let _running = http.sessions.begin_write(database)?;
+    let _running = http.batches.begin_write(database)?;
     let file = Arc::clone(file);
     let reader = executor::unblock(move || Reader::open(&file)).await?;
     let mut load = Load {
-        session: http.sessions.dedicated(asked.account, database),
+        session: http.batches.dedicated(asked.account, database)?,
         time_max: asked.parameters.time_max(),
         started: Instant::now(),
         has_run: false,
@@ -75,7 +74,7 @@ pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> 
 }
 
 struct Load<'a> {
-    session: Dedicated<'a>,
+    session: DedicatedSession<'a>,
     /// `db_timeout`, in nanoseconds, for the whole script.
     time_max: Option<u64>,
     started: Instant,
@@ -132,13 +131,13 @@ impl Load<'_> {
         let elapsed = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let batch = Batch {
             keeps_transaction: true,
-            meter: Some(Arc::new(RequestMemory::default())),
+            meter: Some(Arc::new(BatchMemory::default())),
             time_max: self
                 .time_max
                 .map(|time| time.saturating_sub(elapsed).max(1)),
             ..Batch::new([text].into(), BatchUse::Execute)
         };
-        let reply = self.session.ask(Request::Sql(Work::Batch(batch))).await?;
+        let reply = self.session.send(Request::Sql(Work::Batch(batch))).await?;
         self.has_run = true;
         let Reply::Batch { mut answers, .. } = reply else {
             unreachable!("a batch has the reply {reply:?}");

@@ -90,7 +90,7 @@ pub(super) async fn run(http: &Http, steps: flume::Receiver<StopStep>) {
         match steps.recv_async().await {
             Ok(StopStep::Drain(stop_shards)) => {
                 http.queues.drain().await;
-                http.sessions.stop().await;
+                http.batches.stop().await;
                 drop(stop_shards);
             }
             Ok(StopStep::Close(completed)) => break completed,

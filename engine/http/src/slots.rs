@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use ringlite_node::executor;
-use ringlite_replica::{Error, Result};
+use ringlite_replica::{BusyReason, Error, Result};
 
 pub(super) struct Slots {
     free: flume::Receiver<()>,
     release: flume::Sender<()>,
     /// The cause in the error of a request that gets no slot.
-    exhausted: &'static str,
+    exhausted: BusyReason,
 }
 
 /// Released when it is dropped, on any thread.
 pub(super) struct Slot(flume::Sender<()>);
 
 impl Slots {
-    pub(super) fn new(count: usize, exhausted: &'static str) -> Self {
+    pub(super) fn new(count: usize, exhausted: BusyReason) -> Self {
         let (release, free) = flume::bounded(count);
         while release.try_send(()).is_ok() {}
         Self {
@@ -31,9 +31,7 @@ impl Slots {
         let freed = async { Ok(self.free.recv_async().await) };
         match executor::in_time(timeout, freed).await {
             Ok(_) => Ok(Slot(self.release.clone())),
-            Err(_) => Err(Error::Busy {
-                what: self.exhausted,
-            }),
+            Err(_) => Err(Error::busy(self.exhausted)),
         }
     }
 }

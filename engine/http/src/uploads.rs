@@ -12,20 +12,22 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use ringlite_node::executor;
-use ringlite_node::shard::commands::ShardCommand;
 use ringlite_node::startup::NodeHandle;
 use ringlite_node::users::Rights;
 use ringlite_replica::file_header::{self, HEADER_BYTES};
 use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
+use ringlite_session::WriteId;
 use rusqlite::ffi;
 
 use super::backups::streamed;
-use super::forwarding::StoredBody;
 use super::operations::{at_leader, authorize, bad_request, leading_shard};
+use super::queries::IDEMPOTENCY_KEY;
+use super::relay::Forwardable;
+use super::relay::StoredBody;
 use super::replies::{Answer, Body, plain};
 use super::request_body::RequestBody;
-use super::requests::{Asked, Forwardable, LOOK_AGAIN_AFTER, ask_leader, database_of, told};
+use super::requests::{Asked, LOOK_AGAIN_AFTER, database_of, route, told};
 use super::scratch::{self, ScratchFile};
 use super::{Http, scripts};
 
@@ -50,6 +52,10 @@ pub(super) async fn load(
     body: &mut RequestBody,
 ) -> Result<Answer> {
     let database = database_of(&asked.parameters);
+    if parts.headers.contains_key(IDEMPOTENCY_KEY) {
+        let what = "Idempotency-Key applies only to /db/execute and /db/request: remove it";
+        return Err(bad_request(what));
+    }
     admit(http, asked, endpoint).await?;
     let _slot = http.transfers.take(asked.parameters.timeout()).await?;
     let start = async {
@@ -89,8 +95,8 @@ pub(super) async fn load(
         body: Bytes::new(),
     };
     if !is_file {
-        let attempt = async || scripts::run(http, asked, &file).await;
-        return ask_leader(http, asked, database, &request, attempt).await;
+        let attempt = async |_| Ok(scripts::run(http, asked, &file).await?);
+        return route(http, asked, (database, WriteId::None), &request, attempt).await;
     }
     let attempt = async || {
         restore(http, asked, &file).await?;
@@ -174,15 +180,12 @@ async fn restore(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<
     let shard = leading_shard(http, database)?;
     let (checked, node) = (Arc::clone(file), http.node.clone());
     executor::unblock(move || check_file(&checked, &node)).await?;
-    let session = http.sessions.dedicated(asked.account, database);
+    let session = http.batches.dedicated(asked.account, database)?;
     let send = async |request: Admin| {
         // Back-pressure. It also lets the leader abort a restore that its disk does not take.
-        let (reply, written) = flume::bounded(1);
-        let sent = shard.commands.send(ShardCommand::AwaitRestoreWrites(reply));
-        sent.map_err(|_| Error::Stopped)?;
-        written.recv_async().await.map_err(|_| Error::Stopped)?;
+        shard.flush_restores().await?;
         let is_last = request == Admin::FinishRestore;
-        match session.ask(Request::Admin(request)).await {
+        match session.send(Request::Admin(request)).await {
             // The next leader discards an unfinished restore, so it can be repeated there.
             Err(Error::OutcomeUnknown) if !is_last => Err(Error::NotLeader { leader: None }),
             result => result.map(drop),

@@ -305,8 +305,8 @@ fn text_in(row: &[Value], column: usize) -> io::Result<&str> {
     match row.get(column) {
         Some(Value::Text(text)) => Ok(text),
         _ => Err(io::Error::other(
-            "a name or a statement of the schema is no UTF-8; `ringlite backup` copies such a \
-             database as it is",
+            "a name or a statement in the schema is not valid UTF-8; `ringlite backup` copies such \
+             a database unchanged",
         )),
     }
 }

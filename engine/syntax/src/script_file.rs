@@ -75,8 +75,8 @@ impl<R: BufRead> ScriptFile<R> {
     /// Reads more input and returns the items that it completes. `None` after the end.
     pub fn next_pieces(&mut self) -> io::Result<Option<Vec<Piece>>> {
         if self.is_at_end && self.is_aborted {
-            let what = "sqlite3 has ended this dump with ROLLBACK, since its database is damaged: \
-                        its .recover saves what is left";
+            let what = "sqlite3 ended this dump with ROLLBACK because its database is corrupt: use \
+                        its .recover command to salvage the data";
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         if self.is_at_end {

@@ -116,7 +116,7 @@ fn a_read_sees_one_state_and_writes_nothing() {
         let (before, after) = database.read(level, read).unwrap();
         assert_eq!(before, after);
         let writes = database.read(level, |tx| insert(tx, 1)).unwrap_err();
-        assert!(writes.to_string().contains("only reads"), "{writes}");
+        assert!(writes.to_string().contains("is read-only"), "{writes}");
     }
     assert_eq!(count(&database), 3);
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::embedded_cluster::Cluster;
 use futures_lite::future::{self, block_on};
-use ringlite::{Client, Database, Error, ReadLevel, Value, params};
+use ringlite::{Client, Database, Error, ReadLevel, Statements, Value, params};
 
 const ENDLESS: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
@@ -501,5 +501,44 @@ fn a_handle_knows_whether_its_transaction_is_open_wherever_it_runs() {
             assert_eq!(database.execute(sql, ()).is_ok(), succeeds, "{sql}");
             assert_eq!(database.in_transaction(), is_open, "{sql}");
         }
+    }
+}
+
+/// The sockets that are connected to `address`.
+fn connections_to(address: std::net::SocketAddr) -> usize {
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let peer = format!(":{:04X}", address.port());
+    let is_connected = |line: &&str| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        fields[2].ends_with(&peer) && fields[3] == "01"
+    };
+    table.lines().filter(is_connected).count()
+}
+
+#[test]
+fn handles_share_connections_and_keep_their_own_sessions() {
+    let cluster = start();
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    let connections = || connections_to(leader.listens_at().unwrap());
+    let sessions = || leader.status().unwrap().sessions;
+    let (connections_before, sessions_before) = (connections(), sessions());
+    let handles: Vec<_> = (0..50).map(|_| follower.database("app").unwrap()).collect();
+    for (number, handle) in (1_i64..).zip(&handles) {
+        let insert = "INSERT INTO t (rowid) VALUES (?)";
+        handle.execute(insert, [number]).unwrap();
+        let own = format!("CREATE TEMP TABLE own AS SELECT {number} AS n");
+        handle.execute(&own, ()).unwrap();
+        handle.write(|tx| tx.execute("DELETE FROM t", ())).unwrap();
+    }
+    for (number, handle) in (1_i64..).zip(&handles) {
+        assert_eq!(integer(handle, "SELECT n FROM own"), number);
+        assert_eq!(integer(handle, "SELECT last_insert_rowid()"), number);
+    }
+    assert!(connections() <= connections_before + 3, "{}", connections());
+    drop(handles);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while sessions() > sessions_before {
+        assert!(Instant::now() < deadline, "{} sessions", sessions());
+        std::thread::yield_now();
     }
 }

@@ -1,6 +1,7 @@
 //! Async versions of a node's methods. An operation that has started continues if its future is
 //! dropped.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_node::shard::commands::ShardCommand;
@@ -45,8 +46,8 @@ impl Node {
     /// # Errors
     /// See [`Node::database`].
     pub async fn database_async(&self, name: &str) -> Result<Database> {
-        let (node, name) = (self.handle().clone(), name.to_owned());
-        on_thread(move || Database::connect(&node, &name)).await?
+        let (router, name) = (Arc::clone(&self.router), name.to_owned());
+        on_thread(move || router.connect(&name).map(Database::new)).await?
     }
 
     /// Async version of [`Node::create_database`].
@@ -54,8 +55,8 @@ impl Node {
     /// # Errors
     /// See [`Node::create_database`].
     pub async fn create_database_async(&self, name: &str, page_size_bytes: u32) -> Result<()> {
-        let (node, name) = (self.handle().clone(), name.to_owned());
-        on_thread(move || node.create_database(&name, page_size_bytes)).await?
+        let (router, name) = (Arc::clone(&self.router), name.to_owned());
+        on_thread(move || router.create_database(&name, page_size_bytes)).await?
     }
 
     /// Async version of [`Node::drop_database`].
@@ -63,8 +64,8 @@ impl Node {
     /// # Errors
     /// See [`Node::drop_database`].
     pub async fn drop_database_async(&self, name: &str) -> Result<()> {
-        let (node, name) = (self.handle().clone(), name.to_owned());
-        on_thread(move || node.drop_database(&name)).await?
+        let (router, name) = (Arc::clone(&self.router), name.to_owned());
+        on_thread(move || router.drop_database(&name)).await?
     }
 
     /// Async version of [`Node::databases`].

@@ -58,7 +58,7 @@ impl NodeBuilder {
     /// # Errors
     /// Fails if the settings are invalid, or the address or the data directory cannot be used.
     pub fn start(self) -> Result<Node, NodeError> {
-        self.0.start().map(Node)
+        self.0.start().map(Node::new)
     }
 
     /// Sets a setting by the name and in the notation of `ringlite serve`, such as `"wal-size"` and

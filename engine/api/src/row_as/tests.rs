@@ -13,7 +13,11 @@ fn row(columns: &[(&str, Value)]) -> Rows {
         name: name.to_owned(),
         kind: ColumnKind::Plain,
     };
-    Rows::new(names.into_iter().map(column).collect(), vec![values])
+    Rows::new(ringlite_replica::rows::RowBatch {
+        columns: names.into_iter().map(column).collect(),
+        rows: vec![values],
+        complete: true,
+    })
 }
 
 fn read<T: DeserializeOwned>(columns: &[(&str, Value)]) -> Result<T, String> {

@@ -8,10 +8,10 @@ use std::{
 };
 
 use ringlite_node::client::interrupter::Interrupter;
-use ringlite_node::client::leader_session::{LeaderSession, Unanswered};
 use ringlite_node::client::{Client, ClientError};
 use ringlite_node::wire::read_level::ReadLevel;
 use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_session::{ClientSession, RequestFailure};
 use ringlite_syntax::statement_text::may_return_written;
 use signal_hook::{consts::SIGINT, iterator::Signals};
 
@@ -33,15 +33,15 @@ pub(crate) enum StatementError {
     RolledBack(#[source] ClientError),
     /// The statement may have been committed, or not.
     #[error(
-        "the connection was lost while the statement ran: its outcome is unknown, \
-         look before running it again ({0})"
+        "the connection was lost while the statement ran: its outcome is unknown, check the data \
+         before running it again ({0})"
     )]
     OutcomeUnknown(#[source] ClientError),
     /// Rows had been printed when the connection was lost.
-    #[error("the connection was lost within the result: it is incomplete ({0})")]
+    #[error("the connection was lost while receiving the result: it is incomplete ({0})")]
     Incomplete(#[source] ClientError),
     /// A statement that writes and returns rows was interrupted when it had written everything.
-    #[error("interrupted within the result: what the statement has written stays")]
+    #[error("interrupted while receiving the result: the statement's changes remain in effect")]
     InterruptedWithinRows,
     /// Ctrl-c has come between two statements.
     #[error("interrupted")]
@@ -51,12 +51,14 @@ pub(crate) enum StatementError {
     Output(#[source] io::Error),
 }
 
-impl From<Unanswered> for StatementError {
-    fn from(unanswered: Unanswered) -> Self {
-        match unanswered {
-            Unanswered::Elsewhere(error) | Unanswered::Failed(error) => Self::Failed(error),
-            Unanswered::RolledBack(error) => Self::RolledBack(error),
-            Unanswered::Unknown(error) => Self::OutcomeUnknown(error),
+impl From<RequestFailure> for StatementError {
+    fn from(failure: RequestFailure) -> Self {
+        match failure {
+            RequestFailure::NotExecuted(error) | RequestFailure::Failed(error) => {
+                Self::Failed(error)
+            }
+            RequestFailure::RolledBack(error) => Self::RolledBack(error),
+            RequestFailure::Unknown(error) => Self::OutcomeUnknown(error),
         }
     }
 }
@@ -90,7 +92,8 @@ impl Stop {
 
 /// A session at the leader, and how it prints.
 pub(crate) struct Session {
-    leader: LeaderSession,
+    client: Client,
+    state: ClientSession,
     /// Stops the statement that runs, from another thread.
     pub(super) interrupter: Arc<Interrupter>,
     /// How results are printed.
@@ -104,7 +107,8 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(client: Client, format: Format) -> Self {
         Self {
-            leader: LeaderSession::new(client, false),
+            client,
+            state: ClientSession::default(),
             interrupter: Arc::default(),
             style: format.into(),
             stop: Stop::default(),
@@ -142,11 +146,11 @@ impl Session {
     }
 
     pub(crate) fn in_transaction(&self) -> bool {
-        self.leader.in_transaction()
+        self.state.in_transaction()
     }
 
     pub(super) fn address(&self) -> &str {
-        self.leader.client.address()
+        self.client.address()
     }
 
     /// Runs a statement and prints its rows. If nothing of it was done, it goes to the next leader.
@@ -170,7 +174,7 @@ impl Session {
             let mut printer = ResultPrinter::new(&mut *out, &self.style);
             let mut written = Ok(());
             let (reads, interrupter) = (&self.reads, &self.interrupter);
-            let ran = self.leader.run(sql, |client| match reads {
+            let ran = self.state.run(&mut self.client, sql, |client| match reads {
                 Some((level, database)) => {
                     let batch = client.query_at(*level, database, sql)?;
                     written = printer.print(&batch);
@@ -194,13 +198,13 @@ impl Session {
                         row_count,
                     });
                 }
-                Err(Unanswered::Elsewhere(error)) => error,
-                Err(Unanswered::Failed(error) | Unanswered::RolledBack(error))
+                Err(RequestFailure::NotExecuted(error)) => error,
+                Err(RequestFailure::Failed(error) | RequestFailure::RolledBack(error))
                     if has_columns && is_interrupt(&error) && may_return_written(sql) =>
                 {
                     return Err(StatementError::InterruptedWithinRows);
                 }
-                Err(unanswered) => return Err(unanswered.into()),
+                Err(failure) => return Err(failure.into()),
             };
             if has_columns {
                 return Err(StatementError::Incomplete(error));
@@ -236,7 +240,7 @@ impl Session {
     }
 
     pub(super) fn reconnect(&mut self) -> Result<(), StatementError> {
-        let reconnected = self.leader.reconnect();
+        let reconnected = self.state.reconnect(&mut self.client);
         reconnected.map_err(StatementError::Failed)
     }
 
@@ -258,8 +262,8 @@ impl Session {
         &mut self,
         question: impl Fn(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, StatementError> {
-        match self.leader.run("", &question) {
-            Err(Unanswered::Elsewhere(_)) => {
+        match self.state.run(&mut self.client, "", &question) {
+            Err(RequestFailure::NotExecuted(_)) => {
                 self.reconnect()?;
                 self.ask_once(question)
             }
@@ -272,7 +276,9 @@ impl Session {
         &mut self,
         question: impl FnOnce(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, StatementError> {
-        self.leader.run("", question).map_err(StatementError::from)
+        self.state
+            .run(&mut self.client, "", question)
+            .map_err(StatementError::from)
     }
 }
 

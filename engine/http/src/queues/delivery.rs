@@ -9,13 +9,14 @@ use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, header};
 use ringlite_node::executor;
-use ringlite_replica::{CODE_OUTCOME_UNKNOWN, request::BatchUse};
+use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, ErrorKind, request::BatchUse};
 use rusqlite::ffi;
 
-use super::super::forwarding::ProbeFirst;
 use super::super::parameters::Parameters;
+use super::super::relay::Forwardable;
+use super::super::relay::ProbeFirst;
 use super::super::replies::{Answer, Body, plain};
-use super::super::requests::{Asked, Forwardable, SERVED_BY};
+use super::super::requests::{Asked, SERVED_BY};
 use super::super::{Http, merging, queries};
 use super::Queued;
 
@@ -137,9 +138,13 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
         account: write.client.0,
         address: write.client.1,
         is_forwarded: false,
+        tag: None,
         has_created: false.into(),
     };
-    let (parts, ()) = request.into_parts();
+    let (mut parts, ()) = request.into_parts();
+    if let Some(key) = &write.idempotency_key {
+        parts.headers.insert(queries::IDEMPOTENCY_KEY, key.clone());
+    }
     let request = Forwardable { parts, body };
     loop {
         let response = queries::execute(http, &asked, BatchUse::Execute, &request).await;
@@ -174,6 +179,7 @@ async fn interpret(response: Answer, is_transaction: bool) -> Outcome {
     };
     let status = match code {
         CODE_OUTCOME_UNKNOWN => return Outcome::Lost(Loss::Unknown),
+        code if code == Error::ResultLost.code() => return Outcome::Done,
         code if queries::is_invalid_statement(code) => return Outcome::Invalid(message),
         code if code & 0xff == ffi::SQLITE_BUSY && is_transaction => return Outcome::NotExecuted,
         ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,
@@ -184,17 +190,12 @@ async fn interpret(response: Answer, is_transaction: bool) -> Outcome {
 
 /// Older leaders report the failure of a whole request with the status 200, and only as text.
 fn older_failure(message: String) -> Outcome {
-    let starts = |prefix| message.starts_with(prefix);
-    if starts("the outcome is unknown") {
-        Outcome::Lost(Loss::Unknown)
-    } else if starts("this was done") {
-        Outcome::Done
-    } else if starts("busy: the result is larger") {
-        Outcome::Invalid(message)
-    } else if ["busy: ", "the node has stopped", "not leader"].map(starts) != [false; 3] {
-        Outcome::NotExecuted
-    } else {
-        Outcome::Invalid(message)
+    use ErrorKind::{Busy, NotLeader, OutcomeUnknown, Removed, Stopped, WriteLockTimeout};
+    match Error::from_released_text(None, message.clone()).kind() {
+        _ if message.starts_with("this was done") => Outcome::Done,
+        OutcomeUnknown => Outcome::Lost(Loss::Unknown),
+        Busy | WriteLockTimeout | Stopped | NotLeader | Removed => Outcome::NotExecuted,
+        _ => Outcome::Invalid(message),
     }
 }
 

@@ -379,7 +379,7 @@ fn set_timeout(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
 
 /// Tries the addresses of a name in turn.
 fn connect_to_any(addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStream> {
-    let mut refused = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut refused = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
     for (address, time) in deadline::attempts(addresses, time) {
         // Zero is no time that the system takes.
         match TcpStream::connect_timeout(address, time.max(Duration::from_millis(1))) {
@@ -394,7 +394,7 @@ fn connect_to_any(addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStr
 fn named(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
-            io::Error::new(io::ErrorKind::TimedOut, "no answer within the timeout")
+            io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response")
         }
         _ => error,
     }

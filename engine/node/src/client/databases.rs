@@ -15,7 +15,7 @@ use crate::wire::{DatabaseEntry, Request, Response};
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// What a backup leaves out of the server's answer is an error of the server.
-const BACKUP_BYTES: &str = "as many bytes as BACKUP said";
+const BACKUP_BYTES: &str = "the number of bytes announced by BACKUP";
 
 impl Client {
     /// Creates a database with pages of `page_size` bytes, a power of two from 512 to 65536.

@@ -178,7 +178,8 @@ impl ClientError {
     }
 
     /// Whether nothing more can be asked in the session, and an open transaction is rolled back.
-    pub(crate) fn ends_session(&self) -> bool {
+    #[doc(hidden)]
+    pub fn ends_session(&self) -> bool {
         self.is_not_leader() || self.is_outcome_unknown() || self.is_connection_lost()
     }
 }

@@ -1,4 +1,4 @@
-//! Stopping what a server runs for one thread, from another one.
+//! Cancels a client's request from another thread.
 
 use std::io::Write as _;
 use std::net::Shutdown;
@@ -7,79 +7,62 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::tls::BlockingStream;
 use crate::wire::Request;
 
-/// Stops what a server runs for a session, from any thread.
+/// Cancels the request in flight on a connection, from any thread.
 #[derive(Default)]
-pub struct Interrupter(Mutex<RunningRequest>);
+pub struct Interrupter(Mutex<State>);
 
 #[derive(Default)]
-struct RunningRequest {
-    /// The connection, beside which the thread waits for an answer.
+struct State {
+    /// A second handle of the connection.
     stream: Option<BlockingStream>,
     is_running: bool,
-    is_asked: bool,
-    /// The session has ended.
-    is_over: bool,
-}
-
-impl RunningRequest {
-    fn end_stream(&mut self) {
-        if let Some(stream) = self.stream.take() {
-            // The connection may have ended by itself.
-            let _ = stream.socket().shutdown(Shutdown::Both);
-        }
-    }
+    is_interrupted: bool,
 }
 
 impl Interrupter {
-    /// Returns whether something ran that was not interrupted before.
+    /// Returns whether a request was running that had not been interrupted yet.
     pub fn interrupt(&self) -> bool {
-        let mut running = self.lock();
-        if !running.is_running || running.is_asked {
+        let mut state = self.lock();
+        if !state.is_running || state.is_interrupted {
             return false;
         }
         let mut frame = Vec::new();
         let encoded = Request::Interrupt { database: 0 }.encode(&mut frame);
-        if let (Some(stream), Ok(())) = (&mut running.stream, encoded) {
-            // If the connection fails, whoever waits for an answer on it hears that.
-            running.is_asked = stream.write_all(&frame).is_ok();
+        if let (Some(stream), Ok(())) = (&mut state.stream, encoded) {
+            // If the connection fails, the thread that waits for the response notices.
+            state.is_interrupted = stream.write_all(&frame).is_ok();
         }
-        running.is_asked
+        state.is_interrupted
     }
 
-    /// Ends the connection, and each one that comes later. With it the leader ends what runs there,
-    /// and the transaction.
+    /// Closes the connection. The server then cancels the request and rolls back the transaction.
     pub fn disconnect(&self) {
-        let mut running = self.lock();
-        running.is_over = true;
-        running.end_stream();
+        if let Some(stream) = self.lock().stream.take() {
+            // The connection may be closed already.
+            let _ = stream.socket().shutdown(Shutdown::Both);
+        }
     }
 
     pub(crate) fn connected(&self, stream: Option<BlockingStream>) {
-        let mut running = self.lock();
-        let is_over = running.is_over;
-        *running = RunningRequest {
+        *self.lock() = State {
             stream,
-            is_over,
-            ..RunningRequest::default()
+            ..State::default()
         };
-        if is_over {
-            running.end_stream();
-        }
     }
 
-    pub fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.lock().is_running = true;
     }
 
-    /// Takes note that the request has its answer. Returns whether an INTERRUPT was sent, which has
-    /// another one.
-    pub fn end(&self) -> bool {
-        let mut running = self.lock();
-        running.is_running = false;
-        std::mem::take(&mut running.is_asked)
+    /// Notes that the request has its response. Returns whether an INTERRUPT was sent, which has a
+    /// response of its own.
+    pub(crate) fn end(&self) -> bool {
+        let mut state = self.lock();
+        state.is_running = false;
+        std::mem::take(&mut state.is_interrupted)
     }
 
-    fn lock(&self) -> MutexGuard<'_, RunningRequest> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

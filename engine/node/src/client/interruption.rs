@@ -4,11 +4,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringlite_replica::request::Reply;
 use ringlite_replica::rows::{RowBatch, Value};
 
 use super::interrupter::Interrupter;
 use super::{Client, ClientError, ClientOptions, DATABASE_ID};
-use crate::tls::BlockingStream;
 use crate::wire::{self, Response};
 
 /// How long a silent server is waited for before it is asked whether it is there, and how long it
@@ -19,7 +19,7 @@ const LOOK_TIME_MAX: Duration = Duration::from_secs(5);
 const PATIENT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// How a query has ended.
-pub(crate) enum QueryEnd<T> {
+pub enum QueryEnd<T> {
     /// The query has come to its end, with this.
     Whole(T),
     /// There were more rows than were to be taken, and the rest was called off.
@@ -31,7 +31,8 @@ pub(crate) enum QueryEnd<T> {
 impl Client {
     /// While the server is silent, `is_lost` is asked every `slice` whether to give it up before
     /// [`ClientOptions::request_timeout`](super::ClientOptions::request_timeout) has passed.
-    pub(crate) fn set_patience(
+    #[doc(hidden)]
+    pub fn watch_server(
         &mut self,
         slice: Duration,
         is_lost: impl FnMut() -> bool + Send + 'static,
@@ -43,17 +44,34 @@ impl Client {
         }
     }
 
-    /// From now on `sent` is called whenever a request was sent as a whole. Before that an
-    /// INTERRUPT of another handle could overtake it, or come into the middle of it.
-    pub(crate) fn on_sent(&mut self, sent: impl FnMut() + Send + 'static) {
+    /// Returns the means to interrupt this connection's requests. It needs
+    /// [`Client::watch_server`].
+    #[doc(hidden)]
+    pub fn interrupter(&mut self) -> Arc<Interrupter> {
+        let interrupter = Arc::default();
+        self.attach(&interrupter);
+        interrupter
+    }
+
+    /// An INTERRUPT may be sent only after a whole request, which it could otherwise overtake.
+    fn attach(&mut self, interrupter: &Arc<Interrupter>) {
         if let Some(connection) = &mut self.connection {
-            connection.on_sent(Some(Box::new(sent)));
+            let begins = Arc::clone(interrupter);
+            connection.on_sent(Some(Box::new(move || begins.begin())));
+            interrupter.connected(connection.second_handle().ok());
         }
     }
 
-    /// Another handle on the connection, to send an INTERRUPT while this one waits.
-    pub(crate) fn second_handle(&self) -> Option<BlockingStream> {
-        self.connection.as_ref()?.second_handle().ok()
+    /// Makes internal requests, which the caller's interrupts are not meant for.
+    #[doc(hidden)]
+    pub fn uninterrupted<T>(&mut self, send: impl FnOnce(&mut Self) -> T) -> T {
+        let connection = self.connection.as_mut();
+        let sent = connection.and_then(|connection| connection.on_sent(None));
+        let response = send(self);
+        if let Some(connection) = &mut self.connection {
+            connection.on_sent(sent);
+        }
+        response
     }
 
     /// Takes the answer to an INTERRUPT that another thread has sent while a request was under way
@@ -102,10 +120,10 @@ impl Client {
         connection.set_at_work(Box::new(move || {
             let asked = Client::dial_to(&address, options.clone(), tls.clone());
             asked
-                .and_then(|mut client| client.status())
+                .and_then(|mut client| client.node_status())
                 .is_ok_and(|status| {
-                    let mut work = status["long_work"].as_array().into_iter().flatten();
-                    work.any(|work| work["database"] == *database)
+                    let mut work = status.long_work.iter().flatten();
+                    work.any(|work| work.database == database)
                 })
         }));
     }
@@ -155,9 +173,7 @@ impl Client {
         ask: impl FnOnce(&mut Self) -> Result<QueryEnd<()>, ClientError>,
     ) -> Result<(), ClientError> {
         self.wait_while_alive()?;
-        let begins = Arc::clone(interrupter);
-        self.on_sent(move || begins.begin());
-        interrupter.connected(self.second_handle());
+        self.attach(interrupter);
         let ended = ask(self);
         let is_interrupted = interrupter.end();
         interrupter.connected(None);
@@ -182,7 +198,7 @@ impl Client {
         sql: &str,
         parameters: &[Value],
         bytes_max: usize,
-    ) -> Result<QueryEnd<RowBatch>, ClientError> {
+    ) -> Result<QueryEnd<Reply>, ClientError> {
         let mut response = self.exchange_with(parameters, |out| {
             wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
         })?;
@@ -210,10 +226,10 @@ impl Client {
             response = self.receive_success()?;
         }
         Ok(match whole {
-            Some(batch) if bytes <= bytes_max => QueryEnd::Whole(RowBatch {
+            Some(batch) if bytes <= bytes_max => QueryEnd::Whole(Reply::Rows(RowBatch {
                 complete: true,
                 ..batch
-            }),
+            })),
             _ => QueryEnd::TooLarge,
         })
     }

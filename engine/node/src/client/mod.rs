@@ -7,14 +7,12 @@
 mod connection;
 mod databases;
 mod error;
-pub mod forwarder;
 pub mod interrupter;
 mod interruption;
 mod leader;
-pub mod leader_session;
-pub mod leadership;
 mod members;
 mod options;
+mod pooled;
 mod source_file;
 mod typed_error;
 
@@ -22,11 +20,11 @@ use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
 use connection::Connection;
 pub use error::{ClientError, TriedAddress};
-pub(crate) use interruption::QueryEnd;
+pub use interruption::QueryEnd;
 pub use options::ClientOptions;
 pub use ringlite_replica::request::Executed;
 use ringlite_replica::{
-    request::{SessionOptions, TransactionState},
+    request::TransactionState,
     rows::{RowBatch, Value},
 };
 pub use source_file::SourceFile;
@@ -36,8 +34,8 @@ use crate::deadline;
 use crate::tls::{Tls, TlsFiles, TlsPolicy};
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    self, ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED,
-    OPEN_TELLS, OPEN_TRANSACTION, Request, Response, ServerEntry, VFS_NAME, WireError,
+    self, ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_TELLS, PoolRequest, Request,
+    Response, ServerEntry, VFS_NAME, WireError,
 };
 
 /// The one database of a connection has this id.
@@ -112,6 +110,8 @@ pub struct Client {
     /// What the last answer has told of the session's transaction, if its server tells.
     told: Option<TransactionState>,
     last_failure: Option<TypedFailure>,
+    /// Precedes each request, if the connection serves a session of a pool.
+    pooled: Option<PoolRequest>,
 }
 
 impl Client {
@@ -175,6 +175,7 @@ impl Client {
             tls,
             told: None,
             last_failure: None,
+            pooled: None,
         };
         client.reconnect()?;
         Ok(client)
@@ -261,25 +262,6 @@ impl Client {
     /// A failure with code 5 if a database is already open.
     pub fn open(&mut self, database: &str) -> Result<(), ClientError> {
         self.open_with(database, 0)
-    }
-
-    /// [`Client::open`] of a session as it is behind a handle, or a transaction, of the Rust API.
-    /// Unless `create`, there has to be such a database.
-    #[doc(hidden)]
-    pub fn open_for(
-        &mut self,
-        options: SessionOptions,
-        database: &str,
-        create: bool,
-    ) -> Result<(), ClientError> {
-        let flags = [
-            (!options.repeats_reads, OPEN_PLAIN_BEGIN),
-            (options.ends_failed_scripts, OPEN_SHARED),
-            (options.is_transaction, OPEN_TRANSACTION),
-            (!create, OPEN_EXISTING),
-        ];
-        let flags = flags.iter().filter(|(is_set, _)| *is_set);
-        self.open_with(database, flags.fold(OPEN_HERE, |all, (_, flag)| all | flag))
     }
 
     fn open_with(&mut self, database: &str, flags: u64) -> Result<(), ClientError> {
@@ -694,7 +676,11 @@ impl Client {
         &mut self,
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
     ) -> Result<Response, ClientError> {
-        let response = self.exchange_any(encode)?;
+        let prefix = self.pooled.clone().map(Request::Pool);
+        let response = self.exchange_any(|out| {
+            prefix.iter().try_for_each(|prefix| prefix.encode(out))?;
+            encode(out)
+        })?;
         self.success(response)
     }
 

@@ -86,7 +86,7 @@ impl SourceFile {
         let companions = refuse_companions(&self.path);
         let reason = match (unchanged, companions) {
             (false, _) => {
-                "it was written while it was read; restore a copy that nobody uses".into()
+                "it was modified while being read; restore a copy that is not in use".into()
             }
             (true, Err(reason)) => reason,
             (true, Ok(())) => return Ok(()),

@@ -108,7 +108,7 @@ impl WorkerCores {
     }
 
     /// Lets each line that this thread logs say from which node it is, until this is dropped.
-    pub(crate) fn logs(&self) -> EnteredSpan {
+    pub fn logs(&self) -> EnteredSpan {
         self.span.clone().entered()
     }
 }

@@ -8,6 +8,7 @@ mod large_messages;
 mod members;
 mod moving;
 mod passing;
+mod pools;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use inbox::Inbox;
 use large_messages::{Rejection, shared_sql};
 use moving::{Ended, HomeSession};
 pub(super) use moving::{MovedClient, go_on};
+use pools::PoolState;
+pub(super) use pools::Pools;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
     Error, Input,
@@ -37,8 +40,9 @@ use crate::tls::Stream;
 use crate::users::Rights;
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
-    OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response,
+    CODE_EXPIRED, CODE_NOT_COMMITTED, Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN,
+    OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request,
+    Response,
 };
 
 /// Rows that take about so much memory travel in one message.
@@ -77,6 +81,7 @@ struct ClientConnection {
     knows_doubt: bool,
     place: Place,
     caller: Caller,
+    pool: PoolState,
 }
 
 /// Serves a client whose first word was `version`, until it leaves.
@@ -88,7 +93,7 @@ pub(super) async fn serve(
 ) -> std::io::Result<()> {
     if version != PROTOCOL_VERSION && version != PROTOCOL_LEGACY {
         let refusal =
-            format!("this port speaks version 1 of the dqlite protocol, not {version:#x}");
+            format!("this port supports version 1 of the dqlite protocol, not {version:#x}");
         return refuse(&mut stream, FailureCode::Protocol, refusal).await;
     }
     let shard = gateway.shard.borrow().clone();
@@ -117,6 +122,7 @@ pub(super) async fn serve(
         },
         told: None,
         dialect: Dialect::Dqlite,
+        pool: PoolState::default(),
         place,
     };
     connection.live(None).await
@@ -216,6 +222,9 @@ impl ClientConnection {
         if let Some(shard) = elsewhere {
             return Ok(Some(Ended::Elsewhere { shard, request }));
         }
+        if let Request::Pool(request) = request {
+            return Box::pin(self.serve_pool(request)).await;
+        }
         if self.is_for_other_leader(&request) {
             return Box::pin(self.proxy(request)).await;
         }
@@ -226,6 +235,9 @@ impl ClientConnection {
     /// Sends a response, which is in memory only once meanwhile.
     async fn write(&mut self, response: Response) -> std::io::Result<()> {
         self.place.let_go();
+        if !matches!(&response, Response::Rows(batch) if !batch.complete) {
+            self.return_session();
+        }
         let response = match self.incoming.has_typed_errors {
             true => response,
             false => response.untyped(),
@@ -238,10 +250,8 @@ impl ClientConnection {
         Ok(())
     }
 
-    async fn open(&mut self, name: &str, flags: u64, vfs: &str) -> std::io::Result<()> {
-        let database = plain_name(name.to_owned());
-        // The clients in Python name none.
-        self.knows_doubt = vfs.is_empty() && flags == 0;
+    /// Applies the flags of an OPEN.
+    fn apply_flags(&mut self, flags: u64) {
         self.options = SessionOptions {
             account: self.caller.account,
             repeats_reads: flags & OPEN_PLAIN_BEGIN == 0,
@@ -250,6 +260,13 @@ impl ClientConnection {
         };
         self.dialect = Dialect::of_flags(flags);
         self.told = (flags & OPEN_TELLS != 0).then_some(TransactionState::None);
+    }
+
+    async fn open(&mut self, name: &str, flags: u64, vfs: &str) -> std::io::Result<()> {
+        let database = plain_name(name.to_owned());
+        // The clients in Python name none.
+        self.knows_doubt = vfs.is_empty() && flags == 0;
+        self.apply_flags(flags);
         let users = self.gateway.shards.users();
         let rights = users.rights(self.caller.account, Some(&database));
         let create = flags & OPEN_EXISTING == 0 && rights.has(Rights::CREATE);
@@ -339,7 +356,7 @@ impl ClientConnection {
             }
             None => Err(Error::misuse(
                 rusqlite::ffi::SQLITE_MISUSE,
-                "READ is for the levels leader (1) and local (2)",
+                "READ supports only the levels leader (1) and local (2)",
             )),
         };
         self.write(response_to(read)).await
@@ -356,7 +373,7 @@ impl ClientConnection {
             },
             _ => Response::failure(
                 FailureCode::Parse,
-                "this version does not serve this request",
+                "this version does not support this request",
             ),
         }
     }
@@ -370,6 +387,12 @@ impl ClientConnection {
 
     /// Asks the replica. If the answer takes its time, the client may interrupt it, or leave.
     async fn ask(&mut self, request: Ask) -> std::io::Result<ClientAnswer> {
+        let request = match (request, self.pool.tag.take()) {
+            (Ask::Sql(work @ (Work::Execute(_) | Work::Query { .. })), Some(tag)) => {
+                Ask::Write { work, tag }
+            }
+            (request, _) => request,
+        };
         let pending = self.shard.ask(self.session, self.options, request);
         let answer = self.answer_to(&pending).await?;
         self.note_opened(&answer.reply);
@@ -537,14 +560,17 @@ fn response_to(reply: Result<Reply, Error>) -> Response {
             page_size: u64::from(digest.page_size),
             digest: digest.digest,
         },
-        Ok(
-            Reply::Prepared { .. }
-            | Reply::Joined { .. }
-            | Reply::Batch { .. }
-            | Reply::Done
-            | Reply::NotCommitted
-            | Reply::Expired,
-        ) => Response::Empty,
+        Ok(Reply::Prepared { .. } | Reply::Joined { .. } | Reply::Batch { .. } | Reply::Done) => {
+            Response::Empty
+        }
+        Ok(Reply::NotCommitted) => Response::Failure {
+            code: CODE_NOT_COMMITTED,
+            message: "the write was not committed".into(),
+        },
+        Ok(Reply::Expired) => Response::Failure {
+            code: CODE_EXPIRED,
+            message: "the write id has expired".into(),
+        },
         Err(error) => Response::from(error),
     }
 }

@@ -47,6 +47,7 @@ pub(crate) struct Gateway {
     pub(crate) doors: Doors,
     pub(crate) tls: Option<Arc<Tls>>,
     logins: Logins,
+    pools: dqlite::Pools,
 }
 
 impl Gateway {
@@ -60,6 +61,7 @@ impl Gateway {
     ) -> Rc<Self> {
         Rc::new(Self {
             logins: Logins::new(Arc::clone(shards.users()), cores),
+            pools: dqlite::Pools::default(),
             identity,
             seeking: Seeking::default(),
             shard: RefCell::default(),
@@ -86,12 +88,10 @@ impl Gateway {
         match (identity.cluster, identity.joins) {
             (Some(_), _) => "not leader: this node is starting",
             (None, true) if self.seeking.goes_on() => {
-                "not leader: this node looks for the others (--discover), and its log says more"
+                "not leader: this node is discovering the other nodes (--discover); see its log"
             }
-            (None, true) => "not leader: this node waits for a place in the cluster that it joins",
-            (None, false) => {
-                "not leader: the cluster is at its first start and waits for its members"
-            }
+            (None, true) => "not leader: this node is waiting to join its cluster",
+            (None, false) => "not leader: the cluster is bootstrapping and waiting for its members",
         }
     }
 }
@@ -111,7 +111,7 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
     let listeners = listeners.all.into_iter().chain(listeners.http);
     let listener = match TcpListener::new(listeners.collect()) {
         Ok(listener) => listener,
-        Err(error) => return error!("nobody can connect: {error}"),
+        Err(error) => return error!("cannot accept connections: {error}"),
     };
     loop {
         admission.room().await;
@@ -132,7 +132,7 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
             Err(error) => {
                 // Most likely the process is out of descriptors, and some connection has to end
                 // first.
-                warn!("a connection cannot be accepted: {error}");
+                warn!("cannot accept a connection: {error}");
                 executor::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -160,23 +160,21 @@ async fn greet(
     let (mut stream, greeting) = greeting.await?;
     match greeting {
         Greeting::Client { .. } | Greeting::Peer(_) if is_for_http => {
-            let why = "this port speaks HTTP only (--http): use the one of --listen";
+            let why = "this port speaks HTTP only (--http): use the port of --listen";
             dqlite::refuse(&mut stream, FailureCode::Error, why).await?;
-            Err(refused(
-                "it does not speak HTTP, and has called at the port for that",
-            ))
+            Err(refused("it sent a non-HTTP request to the HTTP port"))
         }
         Greeting::Peer(asks) => Box::pin(greet_peer(stream, gateway, asks, place)).await,
         Greeting::Plain { word } if http::begins(word) => {
             http::reject(stream, http::PLAIN_REFUSED).await?;
-            Err(refused("it does not speak TLS"))
+            Err(refused("it does not use TLS"))
         }
         Greeting::Http { word } => http::hand_over(stream, word, &gateway, place).await,
         Greeting::Plain { .. } => {
-            let why = "this port speaks TLS only: connect with the certificate of the authority \
-                       that has signed this node's (--tls-ca)";
+            let why = "this port speaks TLS only: connect with the certificate of the CA that \
+                       signed this node's certificate (--tls-ca)";
             dqlite::refuse(&mut stream, FailureCode::Auth, why).await?;
-            Err(refused("it does not speak TLS"))
+            Err(refused("it does not use TLS"))
         }
         Greeting::Client { version } => match place.becomes_client() {
             Err(refusal) => dqlite::refuse(&mut stream, FailureCode::Busy, refusal).await,
@@ -218,7 +216,7 @@ async fn read_greeting(
         }
         (None, true) => {
             socket.write_all(&NO_TLS_HERE).await?;
-            return Err(refused("it speaks TLS, and this node has no --tls-cert"));
+            return Err(refused("it uses TLS, but this node has no --tls-cert"));
         }
         // Whoever says that he is a node would be taken for one, and have every right.
         (Some(tls), false) if !tls.allows_plain() || users.has_any() => {
@@ -228,7 +226,7 @@ async fn read_greeting(
     };
     if word == PEER_MAGIC && !stream.is_protected() && users.has_any() {
         return Err(refused(
-            "the cluster has users, and this node has no --tls-cert",
+            "the cluster has users, but this node has no --tls-cert",
         ));
     }
     if http::begins(word) {

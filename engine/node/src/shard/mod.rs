@@ -12,6 +12,7 @@ pub mod commands;
 mod fetch;
 mod files;
 pub mod handles;
+pub mod leadership;
 mod lending;
 pub(crate) mod long_work;
 mod members;

@@ -27,7 +27,7 @@ use ringlite_replica::{
 use threads::{JOBS_MAX, Threads};
 
 use super::clock;
-use crate::client::leadership::Leadership;
+use super::leadership::Leadership;
 use crate::deadline;
 use crate::machine::cores::WorkerCores;
 use crate::machine::memory::Reservation;
@@ -35,7 +35,6 @@ use crate::sql::direct::Direct;
 use crate::sql::reader::{ReadFailure, ReadStopper, Reader};
 use crate::sql::settings::ForeignKeysDefault;
 use crate::sql::{Access, RunLimits};
-use crate::tls::Tls;
 use crate::wire::read_level::ReadLevel;
 
 /// Connections of one database that are kept for later reads.
@@ -192,16 +191,10 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// `tls` is for asking the leader.
-    pub fn new(
-        limits: RunLimits,
-        read_time: Duration,
-        cores: WorkerCores,
-        tls: Option<Arc<Tls>>,
-    ) -> Self {
+    pub fn new(limits: RunLimits, read_time: Duration, cores: WorkerCores) -> Self {
         Self {
             applied: AtomicU64::new(0),
-            leadership: Arc::new(Leadership::new(limits.statement_time, tls)),
+            leadership: Arc::default(),
             freshness: Freshness::new(),
             alone_until: AtomicU64::new(0),
             databases: Mutex::default(),
@@ -347,6 +340,11 @@ impl Readers {
     /// A snapshot has taken the place of all databases.
     pub(crate) fn replace_all(&self) {
         lock(&self.databases).clear();
+    }
+
+    /// The statement timeout, or zero if there is none.
+    pub fn statement_time(&self) -> Duration {
+        self.limits.statement_time
     }
 
     /// How long a session that does not write may hold a snapshot.
@@ -684,7 +682,7 @@ mod tests {
     #[test]
     fn a_lead_ends_in_time_though_nobody_says_so() {
         let cores = WorkerCores::beside(None, &[0]);
-        let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores, None);
+        let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores);
         assert!(!readers.leads_alone());
         readers.leads_alone_until(clock::now() + Duration::from_millis(200));
         assert!(readers.leads_alone());

@@ -270,7 +270,7 @@ impl AtHand {
 pub fn only_reads() -> Error {
     Error::misuse(
         ffi::SQLITE_READONLY,
-        "this transaction only reads: write in one of `Database::write`",
+        "this transaction is read-only: use `Database::write` to write",
     )
 }
 

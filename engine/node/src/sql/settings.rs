@@ -117,7 +117,7 @@ impl Setting {
     }
 
     /// An SQL expression that is true on a connection where this value is in effect.
-    pub(crate) fn test(self) -> String {
+    pub fn test(self) -> String {
         let (name, value) = (self.name(), self.value);
         let current = match name {
             "case_sensitive_like" => "('a' NOT LIKE 'A')".to_owned(),
@@ -140,7 +140,7 @@ impl Setting {
     }
 
     /// Whether a new connection has this value, given the default for foreign keys.
-    pub(crate) fn is_initial(self, foreign_keys: bool) -> bool {
+    pub fn is_initial(self, foreign_keys: bool) -> bool {
         match self.index {
             FOREIGN_KEYS => self.value == u32::from(foreign_keys),
             index => self.value == PRAGMAS[index].initial,
@@ -153,7 +153,7 @@ impl Setting {
     }
 
     /// Whether SQLite resets it at the end of the next transaction.
-    pub(crate) fn is_transient(self) -> bool {
+    pub fn is_transient(self) -> bool {
         self.index == DEFER_FOREIGN_KEYS
     }
 
@@ -195,7 +195,7 @@ impl Settings {
     }
 
     /// A transaction has ended.
-    pub(crate) fn forget_transient(&mut self) {
+    pub fn forget_transient(&mut self) {
         self.0[DEFER_FOREIGN_KEYS] = None;
     }
 

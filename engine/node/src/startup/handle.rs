@@ -2,25 +2,19 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_replica::{
-    Error, NodeAddress, Result, Status,
-    request::{Admin, Request, RequestId, SessionId, SessionOptions},
-};
-use ringlite_vfs::PageSize;
+use ringlite_replica::{Error, NodeAddress, Result, Status};
 
 use super::error::NodeError;
-use crate::client::leadership::LEADER_TIMEOUT;
 use crate::deadline;
 use crate::machine::cores::WorkerCores;
 use crate::server::Admission;
 use crate::server::http::HttpAccess;
 use crate::shard::commands::{Commands, ShardCommand};
-use crate::shard::handles::{ShardHandle, Shards};
-use crate::shard::waiting::Asker;
+use crate::shard::handles::Shards;
 use crate::tls::Tls;
 
 /// A node as other parts of its process reach it, which do not keep it alive.
@@ -44,64 +38,6 @@ pub struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Where this node is reached, if it leads the shard of a database.
-    pub fn serves_at(&self, database: &str) -> Option<String> {
-        let is_serving = self.shards.of(database)?.readers.leadership().is_serving();
-        is_serving.then(|| self.leader_of(database)).flatten()
-    }
-
-    /// Where the node is reached that leads the shard of a database.
-    pub fn leader_of(&self, database: &str) -> Option<String> {
-        let leader = self.shards.of(database)?.readers.leadership().leader()?;
-        Some(leader.address)
-    }
-
-    pub fn create_database(&self, name: &str, page_size_bytes: u32) -> Result<()> {
-        let page_size = PageSize::new(page_size_bytes)
-            .map_err(|error| Error::misuse(rusqlite::ffi::SQLITE_MISUSE, error.to_string()))?;
-        let name = name.to_owned();
-        self.administer(self.shard_of(&name)?, &Admin::Create { name, page_size })
-    }
-
-    pub fn drop_database(&self, name: &str) -> Result<()> {
-        let name = name.to_owned();
-        self.administer(self.shard_of(&name)?, &Admin::Drop { name })
-    }
-
-    /// The shard that a database of this name is in. A node whose cluster has not formed waits for
-    /// that as for a leader.
-    pub fn shard_of(&self, name: &str) -> Result<&ShardHandle> {
-        let deadline = Instant::now() + LEADER_TIMEOUT;
-        loop {
-            if let Some(shard) = self.shards.of(name) {
-                return Ok(shard);
-            }
-            if self.commands.is_closed() {
-                return Err(Error::Stopped);
-            }
-            if Instant::now() >= deadline {
-                return Err(Error::NotLeader { leader: None });
-            }
-            std::thread::sleep(Duration::from_millis(1));
-        }
-    }
-
-    fn administer(&self, shard: &ShardHandle, admin: &Admin) -> Result<()> {
-        let (reply, answer) = flume::bounded(1);
-        let session = SessionId(self.sessions.fetch_add(1, Ordering::Relaxed));
-        let asked = shard.commands.send(ShardCommand::Ask {
-            id: RequestId { session, serial: 0 },
-            options: SessionOptions::default(),
-            request: Request::Admin(admin.clone()),
-            asker: Asker::of(reply),
-        });
-        asked.map_err(|_| Error::Stopped)?;
-        match answer.recv().map_err(|_| Error::Stopped)? {
-            Err(Error::NotLeader { .. }) => shard.readers.leadership().administer(admin),
-            reply => reply.map(|_| ()),
-        }
-    }
-
     pub fn has_stopped(&self) -> bool {
         self.commands.is_closed()
     }

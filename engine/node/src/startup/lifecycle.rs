@@ -75,7 +75,6 @@ impl ShardSetup {
             self.settings.limits,
             self.settings.read_time,
             self.worker_cores(),
-            self.tls.clone(),
         )
     }
 
@@ -553,7 +552,7 @@ mod tests {
         let (commands, commanded) = executor::channel();
         let shards = Shards::default();
         let cores = WorkerCores::beside(None, &[0]);
-        let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores, None);
+        let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores);
         shards.set(vec![ShardHandle {
             commands,
             readers: Arc::new(readers),

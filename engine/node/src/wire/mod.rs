@@ -17,6 +17,7 @@ mod error;
 mod frame;
 mod open_flags;
 mod own;
+mod pool;
 mod principal;
 pub mod read_level;
 mod request;
@@ -31,10 +32,11 @@ pub use error::{FailureCode, WireError};
 pub use frame::tell_transaction;
 pub(crate) use frame::told_transaction;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
+pub use open_flags::OPEN_EXISTING;
 pub(crate) use open_flags::{
-    OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS,
-    OPEN_TRANSACTION,
+    OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION, flags_of,
 };
+pub use pool::{CODE_EXPIRED, CODE_NOT_COMMITTED, PoolId, PoolRequest};
 pub use principal::{Password, Principal};
 pub use request::{
     Request, VFS_NAME, encode_execute, encode_execute_sql, encode_query, encode_query_sql,

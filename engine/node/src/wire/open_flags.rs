@@ -1,10 +1,12 @@
 //! The flags of OPEN that are Ringlite's. Older nodes, and dqlite, ignore them.
 
+use ringlite_replica::request::SessionOptions;
+
 /// BEGIN means what it does in SQLite, and not BEGIN IMMEDIATE.
 pub(crate) const OPEN_PLAIN_BEGIN: u64 = 1 << 32;
 
 /// A database that is not there is not created, but a failure with code 12 (`SQLITE_NOTFOUND`).
-pub(crate) const OPEN_EXISTING: u64 = 1 << 33;
+pub const OPEN_EXISTING: u64 = 1 << 33;
 
 /// The node is to answer itself, and not to pass the connection on to the one that leads the
 /// database's shard.
@@ -22,3 +24,16 @@ pub(crate) const OPEN_TELLS: u64 = 1 << 37;
 
 /// The client understands the extended dialect (`dialect.rs`). READ has this flag too.
 pub(crate) const OPEN_EXTENDED: u64 = 1 << 38;
+
+/// The flags with which a follower opens a session on the leader.
+pub(crate) fn flags_of(options: SessionOptions) -> u64 {
+    let flags = [
+        (!options.repeats_reads, OPEN_PLAIN_BEGIN),
+        (options.ends_failed_scripts, OPEN_SHARED),
+        (options.is_transaction, OPEN_TRANSACTION),
+    ];
+    let flags = flags.iter().filter(|(is_set, _)| *is_set);
+    flags.fold(OPEN_HERE | OPEN_TELLS | OPEN_EXTENDED, |all, (_, flag)| {
+        all | flag
+    })
+}

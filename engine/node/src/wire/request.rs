@@ -56,6 +56,7 @@ pub(super) mod kind {
     pub(crate) const LOG_IN: u8 = 0x99;
     pub(crate) const ACT_FOR: u8 = 0x9a;
     pub(crate) const STOP_WRITER: u8 = 0x9b;
+    pub(crate) const POOL: u8 = 0x9c;
     pub(crate) const READ: u8 = 0x82;
 }
 
@@ -309,6 +310,9 @@ pub enum Request {
         /// The SQL.
         sql: String,
     },
+    /// 0x9c, Ringlite: between nodes, a request about a pool of sessions.
+    #[doc(hidden)]
+    Pool(super::PoolRequest),
 }
 
 impl Request {
@@ -331,6 +335,7 @@ impl Request {
             | kind::EXEC_SQL
             | kind::QUERY_SQL
             | kind::INTERRUPT => decode_sql(kind, schema, reader),
+            kind::POOL => super::PoolRequest::read(kind, reader).map(Self::Pool),
             _ => decode_admin(kind, reader),
         }
     }
@@ -408,6 +413,7 @@ impl Request {
             Self::LogIn { .. } => kind::LOG_IN,
             Self::ActFor { .. } => kind::ACT_FOR,
             Self::Read { .. } => kind::READ,
+            Self::Pool(_) => kind::POOL,
         }
     }
 
@@ -498,6 +504,7 @@ impl Request {
             | Self::LogIn { .. }
             | Self::ActFor { .. }
             | Self::Read { .. } => own::put_body(self, out),
+            Self::Pool(request) => request.put(out),
         }
         0
     }
@@ -514,7 +521,7 @@ fn check_schema(kind: u8, schema: u8) -> Result<(), WireError> {
         | kind::DIGEST
         | kind::STATUS
         | kind::READ
-        | kind::BACKUP..=kind::STOP_WRITER => (0, false),
+        | kind::BACKUP..=kind::POOL => (0, false),
         _ => return Err(WireError::UnknownRequest { kind }),
     };
     if schema > schema_max {

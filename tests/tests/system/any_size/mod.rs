@@ -92,7 +92,7 @@ fn commits_beside(nodes: &Nodes, work: impl FnOnce()) -> Vec<Duration> {
         let table = "CREATE TABLE IF NOT EXISTS t (data)";
         client.execute(table, &[]).unwrap();
         let (mut times, mut due) = (Vec::new(), Instant::now());
-        while !is_over.load(Ordering::Relaxed) {
+        while times.is_empty() || !is_over.load(Ordering::Relaxed) {
             due = (due + PACE).max(Instant::now());
             thread::sleep(due.saturating_duration_since(Instant::now()));
             let began = Instant::now();

@@ -1,5 +1,6 @@
 //! rqlite's API, as its clients see it: what each path, form and error answers.
 
+mod idempotency;
 mod queues;
 mod reads;
 mod results;
@@ -76,7 +77,7 @@ fn ask(address: &str, method: &str, path: &str, body: &str) -> Answer {
 }
 
 /// The results of a request that was served.
-fn results(address: &str, path: &str, body: &Value) -> Value {
+pub(crate) fn results(address: &str, path: &str, body: &Value) -> Value {
     let answer = ask(address, "POST", path, &body.to_string());
     assert_eq!(answer.status, 200, "{path} {body}: {answer:?}");
     answer.json()["results"].clone()

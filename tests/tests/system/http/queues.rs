@@ -148,8 +148,12 @@ fn writes_queued_while_the_leader_is_frozen_go_to_the_next_one() {
 }
 
 #[test]
-fn wait_reports_once_that_the_leader_died_with_an_earlier_write() {
-    let (_directory, mut nodes) = three_nodes();
+fn without_write_ids_wait_reports_once_that_the_leader_died_with_an_earlier_write() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "5"]);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
     let (leader, follower) = leader_and_follower(&nodes);
     create_table(&follower);
     // The first statement shows that the leader has the request, and the second never ends.
@@ -170,6 +174,26 @@ fn wait_reports_once_that_the_leader_died_with_an_earlier_write() {
     assert_eq!(failed.status, 409, "{failed:?}");
     assert!(failed.text().contains("outcome is unknown"), "{failed:?}");
     assert_eq!(flush(&follower).status, 200);
+}
+
+#[test]
+fn queued_writes_in_flight_survive_a_killed_leader() {
+    let (_directory, mut nodes) = three_nodes();
+    let (leader, follower) = leader_and_follower(&nodes);
+    create_table(&follower);
+    let slow = "INSERT INTO started WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
+                WHERE i < 5000000) SELECT count(*) FROM n";
+    let write = json!(["CREATE TABLE started (a)", slow]);
+    results(&follower, "/db/execute?queue", &write);
+    queue_inserts(&follower);
+    wait_until_started(&follower);
+    nodes.kill(leader);
+    assert_eq!(flush(&follower).status, 200);
+    assert_eq!(values(&follower, COUNTS), json!([[QUEUED, QUEUED]]));
+    assert_eq!(
+        values(&follower, "SELECT a FROM started"),
+        json!([[5_000_000]])
+    );
 }
 
 #[test]

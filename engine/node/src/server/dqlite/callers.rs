@@ -86,6 +86,7 @@ fn needed(request: &Request) -> Needed<'_> {
         | Request::Describe
         | Request::Status
         | Request::Databases
+        | Request::Pool(_)
         | Request::LogIn { .. }
         | Request::ActFor { .. } => Needed::Known,
     }
@@ -118,13 +119,18 @@ impl Caller {
         Self { account, kind }
     }
 
+    /// Whether it may pool sessions. Their write ids reveal the results of other users' writes.
+    pub(super) fn may_pool(self, users: &Users) -> bool {
+        self.kind == Kind::Member || !users.has_any()
+    }
+
     /// Whether a request may be served.
     fn check(self, request: &Request, stream: &Stream, users: &Users) -> Result<(), Refused> {
         let because = |reason: &str| Err(Refused::Because(reason.into()));
         match (self.kind, needed(request)) {
             (Kind::WithNodeCertificate, _) if users.has_any() => because(
-                "the certificate is that of a node: a client needs one of its own (ringlite \
-                 certificates DIR --client NAME)",
+                "the certificate is that of a node: a client needs its own (ringlite certificates \
+                 DIR --client NAME)",
             ),
             (Kind::Member | Kind::Newcomer, Needed::Node(address)) => {
                 let subject = stream.subject();
@@ -136,14 +142,14 @@ impl Caller {
                 }
             }
             (Kind::Client, Needed::Node(_)) if stream.is_protected() || users.has_any() => {
-                because("only a node with a certificate of its own can be a member")
+                because("only a node with its own certificate can be a member")
             }
             (Kind::Newcomer, _) => match request {
                 Request::Leader
                 | Request::LeaderOf { .. }
                 | Request::Client { .. }
                 | Request::Cluster { .. } => Ok(()),
-                _ => because("the node is no member of the cluster yet"),
+                _ => because("the node is not a member of the cluster yet"),
             },
             (_, Needed::Known | Needed::Node(_)) => users.check_known(self.account),
             (_, Needed::Rights(rights, database)) => users.check(self.account, rights, database),

@@ -66,7 +66,12 @@ impl ClientConnection {
     async fn databases(&self) -> Vec<DatabaseEntry> {
         let mut all = match self.shard.place().count {
             1 => self.shard.databases(),
-            _ => self.of_all_shards(ShardCommand::Databases).await.concat(),
+            _ => self
+                .gateway
+                .shards
+                .query(ShardCommand::Databases)
+                .await
+                .concat(),
         };
         let users = self.gateway.shards.users();
         all.retain(|at| users.rights(self.caller.account, Some(&at.name)) != Rights::NONE);

@@ -87,7 +87,7 @@ fn too_long() -> Error {
     Error::Sqlite {
         code: rusqlite::ffi::SQLITE_TOOBIG,
         message: format!(
-            "statement too long: the SQL of one request may have {} MiB; pass large values as \
+            "statement too long: the SQL of one request is limited to {} MiB; pass large values as \
              parameters, or split the script",
             SQL_BYTES_MAX >> 20
         ),
@@ -202,8 +202,8 @@ fn no_room(bytes: usize) -> IoError {
         ErrorKind::QuotaExceeded,
         format!(
             "other requests are using this node's memory, and there is no room for a response of \
-             {} KiB: retry later, or request less at once; an open transaction is rolled back, and \
-             what was committed stays",
+             {} KiB: retry later, or request less data; an open transaction is rolled back, and \
+             committed changes remain",
             bytes >> 10
         ),
     )

@@ -120,7 +120,7 @@ impl ClientConnection {
             databases_max,
             reply,
         };
-        self.of_all_shards(check).await.into_iter().collect()
+        self.gateway.shards.query(check).await.into_iter().collect()
     }
 
     /// The answer to a question about the cluster, or about this node as a member; `None` to any
@@ -232,7 +232,7 @@ impl ClientConnection {
         let deadline = Instant::now() + FOLLOWED_TIMEOUT;
         let count = self.shard.place().count as usize;
         loop {
-            let shards = self.of_all_shards(ShardCommand::Status).await;
+            let shards = self.gateway.shards.query(ShardCommand::Status).await;
             // A shard that has stopped follows nobody, and is not among them.
             if shards.len() == count && shards.iter().all(|shard| follows(shard, &shards[0])) {
                 return Ok(());

@@ -24,7 +24,7 @@ use crate::server::admission::Place;
 use crate::server::doors::MovedConnection;
 use crate::shard::commands::ShardCommand;
 use crate::tls::{Detached, Stream};
-use crate::wire::{Dialect, FailureCode, Request};
+use crate::wire::{Dialect, FailureCode, PoolRequest, Request};
 
 /// Where a session is whose connection is elsewhere.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +53,7 @@ pub(crate) struct MovedClient {
     told: Option<TransactionState>,
     dialect: Dialect,
     knows_doubt: bool,
+    has_typed_errors: bool,
     home: Option<HomeSession>,
     restores: Option<HomeSession>,
     place: Place,
@@ -73,10 +74,12 @@ pub(crate) async fn go_on(moved: MovedClient, gateway: Rc<Gateway>) -> std::io::
     let back = home.take_if(|home| home.shard == number);
     let is_open = back.is_some();
     let back = back.or(moved.restores.filter(|restores| restores.shard == number));
+    let mut incoming = Inbox::new(moved.unread);
+    incoming.has_typed_errors = moved.has_typed_errors;
     let connection = ClientConnection {
         knows_doubt: moved.knows_doubt,
         stream,
-        incoming: Inbox::new(moved.unread),
+        incoming,
         outgoing: Vec::new(),
         legacy: moved.legacy,
         session: back.map_or_else(|| shard.new_session(), |home| home.session),
@@ -90,6 +93,7 @@ pub(crate) async fn go_on(moved: MovedClient, gateway: Rc<Gateway>) -> std::io::
         dialect: moved.dialect,
         place: moved.place,
         caller: moved.caller,
+        pool: Default::default(),
     };
     connection.live(Some(moved.request)).await
 }
@@ -114,6 +118,7 @@ impl ClientConnection {
         let time = readers.read_time();
         self.stream.set_write_timeout(Some(time));
         let ended = self.run(first).await;
+        self.leave_pool();
         let here = self.here();
         let goes_on = matches!(ended, Ok(Ended::Elsewhere { .. }));
         let restores_here = self.restores.is_some_and(|at| at.shard == here.shard);
@@ -178,6 +183,7 @@ impl ClientConnection {
             told: self.told,
             dialect: self.dialect,
             knows_doubt: self.knows_doubt,
+            has_typed_errors: self.incoming.has_typed_errors,
             home,
             restores: self.restores,
             place: self.place,
@@ -223,7 +229,10 @@ impl ClientConnection {
             Request::RestoreChunk { .. } | Request::FinishRestore => {
                 self.restores.map_or(here, |restores| restores.shard)
             }
-            Request::Client { .. } => here,
+            Request::Pool(PoolRequest::Open(pool) | PoolRequest::UseSession { pool, .. }) => {
+                pool.shard.min(place.count - 1)
+            }
+            Request::Client { .. } | Request::Pool(PoolRequest::CloseSession(_)) => here,
             _ => 0,
         };
         (wanted != here).then_some(wanted)
@@ -248,22 +257,5 @@ impl ClientConnection {
             && self
                 .shard
                 .with_replica(|replica| replica.has_session(self.session));
-    }
-
-    /// Asks each shard of the node, in their order. Those that have stopped are left out.
-    pub(super) async fn of_all_shards<T>(
-        &self,
-        ask: impl Fn(flume::Sender<T>) -> ShardCommand,
-    ) -> Vec<T> {
-        let mut all = Vec::new();
-        for handle in self.gateway.shards.all().unwrap_or_default() {
-            let (reply, answer) = flume::bounded(1);
-            if handle.commands.send(ask(reply)).is_ok()
-                && let Ok(answer) = answer.recv_async().await
-            {
-                all.push(answer);
-            }
-        }
-        all
     }
 }

@@ -60,7 +60,7 @@ impl ClientConnection {
         if let Some(leader) = self.shard.leader() {
             match self.send_to_leader(&leader, &request).await {
                 Ok(stream) => there = Some(stream),
-                Err(error) => debug!("{leader} cannot be reached for a client: {error}"),
+                Err(error) => debug!("cannot proxy a client to {leader}: {error}"),
             }
         }
         match (there, &request) {
@@ -130,6 +130,9 @@ impl ClientConnection {
         } else {
             request.encode(&mut bytes).map_err(std::io::Error::other)?;
         }
+        if self.incoming.has_typed_errors {
+            FrameHeader::announce_typed_errors(&mut bytes[size_of_val(&version)..]);
+        }
         let tls = self.gateway.tls.as_ref();
         let mut there = Box::pin(tls::connect(&leader.address, CONNECT_TIMEOUT, tls)).await?;
         admission::notice_death(&there)?;
@@ -156,7 +159,7 @@ impl ClientConnection {
         there.read_exact(&mut answer).await?;
         match answer == expected {
             true => Ok(()),
-            false => Err(std::io::Error::other("it refuses to answer for this node")),
+            false => Err(std::io::Error::other("it rejected this node's credentials")),
         }
     }
 }

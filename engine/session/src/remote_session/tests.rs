@@ -1,29 +1,30 @@
-//! The connection to the leader, whose end is scripted here: what goes over it and when, which no
-//! real leader can be made to show.
+//! A session against a scripted leader of an older version, which knows no pools. The script shows
+//! the order of messages, which a real leader cannot be made to reveal.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::pin::Pin;
 use std::thread;
 
-use ringlite_raft::NodeId;
-use ringlite_replica::{
-    NodeAddress,
-    request::{SessionId, TransactionState},
+use futures_lite::future::{block_on, poll_once};
+use ringlite_node::machine::cores::WorkerCores;
+use ringlite_node::shard::handles::ShardHandle;
+use ringlite_node::shard::readers::Readers;
+use ringlite_node::wire::{
+    self, BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, OPEN_EXISTING, PROTOCOL_VERSION,
+    Response,
 };
+use ringlite_raft::NodeId;
+use ringlite_replica::request::{RowLimit, SessionOptions, Source, TransactionState};
+use ringlite_replica::rows::Value;
+use ringlite_replica::{NodeAddress, Result};
 
 use super::*;
-use crate::client::leadership::LEADER_TIMEOUT;
-use crate::wire::{
-    self, BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE,
-    OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, PROTOCOL_VERSION, Response,
-};
+use crate::connection_pool::ConnectionPool;
+use crate::route::{LEADER_TIMEOUT, Route, WriteId};
+use crate::session::Session;
 
 const DATABASE: &str = "app";
-/// All requests of a test.
-const ASKED: RequestId = RequestId {
-    session: SessionId(1),
-    serial: 1,
-};
 /// Far more than the sockets between two ends hold.
 const LARGE_BYTES: usize = 32 << 20;
 /// What is not sent within this time is not sent.
@@ -72,12 +73,9 @@ impl Leader {
     }
 
     fn opens(&mut self, create: bool) {
-        let existing = if create { 0 } else { OPEN_EXISTING };
         match self.next() {
             wire::Request::Open { name, flags, .. } => {
-                let always = OPEN_PLAIN_BEGIN | OPEN_SHARED | OPEN_HERE | OPEN_TELLS;
-                let expected = always | OPEN_EXTENDED | existing;
-                assert_eq!((name.as_str(), flags), (DATABASE, expected));
+                assert_eq!((&*name, flags & OPEN_EXISTING == 0), (DATABASE, create));
             }
             other => panic!("{other:?} in place of OPEN"),
         }
@@ -89,52 +87,82 @@ impl Leader {
     }
 }
 
-/// A session of a node that knows `address` for the leader's.
+type Call<'a> = Pin<Box<dyn Future<Output = Result<Reply>> + 'a>>;
+
+/// A session on a node whose leader is at a listener.
 struct ForwardedSession {
-    leadership: Arc<Leadership>,
-    forwarder: Forwarder,
-    interrupter: Arc<Interrupter>,
+    session: Session,
+    _control: Leader,
 }
 
 impl ForwardedSession {
     fn at(listener: &TcpListener) -> Self {
-        let leadership = Arc::new(Leadership::new(Duration::from_secs(30), None));
-        leadership.set_leader(Some(NodeAddress {
+        let cores = WorkerCores::beside(None, &[0]);
+        let readers = Arc::new(Readers::new(
+            Default::default(),
+            Duration::ZERO,
+            cores.clone(),
+        ));
+        readers.leadership().set_leader(Some(NodeAddress {
             id: NodeId(1),
             address: listener.local_addr().unwrap().to_string(),
         }));
-        let interrupter = Arc::new(Interrupter::default());
-        let started = Forwarder::start(
-            Arc::clone(&leadership),
-            DATABASE,
-            SessionOptions::HANDLE,
-            Arc::clone(&interrupter),
-            Arc::default(),
-        );
+        let pool = ConnectionPool::new(Arc::clone(&readers), 0, None);
+        let (commands, _) = ringlite_node::executor::channel();
+        let handle = ShardHandle { commands, readers };
+        let shard = Arc::new(ShardClient::new(handle, pool, cores, Arc::default()));
+        let control = thread::scope(|scope| {
+            scope.spawn(|| assert!(shard.pool.link().unwrap().pool.is_none()));
+            let mut control = Leader::accept(listener);
+            assert!(matches!(control.next(), wire::Request::Pool(_)));
+            let unknown = wire::WireError::UnknownRequest { kind: 0x9c };
+            control.answer(&[Response::from(&unknown)]);
+            control
+        });
+        let scope = Scope {
+            database: DATABASE.to_owned(),
+            options: SessionOptions::HANDLE,
+            ..Scope::default()
+        };
         Self {
-            leadership,
-            forwarder: started.unwrap(),
-            interrupter,
+            session: Session::new(&shard, scope),
+            _control: control,
         }
     }
 
-    fn asks(&self, request: Request) -> flume::Receiver<Forwarded> {
-        self.asks_within(LEADER_TIMEOUT, request)
+    fn asks(&self, work: Work) -> Call<'_> {
+        started(Box::pin(self.session.run(work, Mode::Async)))
     }
 
-    fn asks_within(&self, time: Duration, request: Request) -> flume::Receiver<Forwarded> {
-        self.forwarder.ask(ASKED, request, time)
+    fn opens(&self) -> Call<'_> {
+        started(Box::pin(async {
+            let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
+            self.session.open(true, &mut route, Mode::Async).await?;
+            Ok(Reply::Opened)
+        }))
     }
 
     /// With a session of the leader's on the database.
     fn opened(listener: &TcpListener) -> (Self, Leader) {
         let session = Self::at(listener);
-        let opened = session.asks(open_request(true));
+        let opened = session.opens();
         let mut leader = Leader::accept(listener);
         leader.opens(true);
         leader.answer(&[Response::Database { id: 0 }]);
-        assert_eq!(answer(&opened), Ok(Reply::Opened));
+        assert_eq!(block_on(opened), Ok(Reply::Opened));
         (session, leader)
+    }
+
+    fn interrupt(&self) {
+        self.session.interrupt_handle().interrupt();
+    }
+}
+
+/// Polls a call once, which submits its request.
+fn started(mut call: Call<'_>) -> Call<'_> {
+    match block_on(poll_once(&mut call)) {
+        Some(result) => Box::pin(std::future::ready(result)),
+        None => call,
     }
 }
 
@@ -142,36 +170,18 @@ fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
-fn open_request(create: bool) -> Request {
-    Request::Open {
-        database: DATABASE.to_owned(),
-        create,
-    }
+fn execute(parameters: Vec<Value>) -> Work {
+    Work::Execute(Source::text("INSERT INTO t VALUES (?)", parameters))
 }
 
-fn execute(parameters: Vec<Value>) -> Request {
-    Request::Sql(Work::Execute(Source::text(
-        "INSERT INTO t VALUES (?)",
-        parameters,
-    )))
+fn begin() -> Work {
+    Work::Execute(Source::text("BEGIN", Vec::new()))
 }
 
-fn begin() -> Request {
-    Request::Sql(Work::Execute(Source::text("BEGIN", Vec::new())))
-}
-
-fn query() -> Request {
+fn query() -> Work {
     let limit = RowLimit::Whole { bytes_max: 1 << 20 };
     let source = Source::text("SELECT 1", Vec::new());
-    Request::Sql(Work::Query { source, limit })
-}
-
-fn answer(receiver: &flume::Receiver<Forwarded>) -> Result<Reply> {
-    match receiver.recv_timeout(Duration::from_secs(30)) {
-        Ok(Forwarded::Answered(answer)) => answer,
-        Ok(Forwarded::Home) => panic!("this node leads"),
-        Err(error) => panic!("no answer: {error}"),
-    }
+    Work::Query { source, limit }
 }
 
 const DONE: Response = Response::Result {
@@ -183,8 +193,7 @@ fn is_done(reply: &Result<Reply>) -> bool {
     matches!(reply, Ok(Reply::Executed(executed)) if executed.last_insert_rowid == 7)
 }
 
-/// One request, so that what the leader says is of one moment: a list of its databases, asked for
-/// before, once told that there was none, or let one be made that was dropped in between.
+/// A separate check for the database would race with a concurrent drop.
 #[test]
 fn the_leader_is_told_in_one_request_whether_it_may_make_the_database() {
     let listener = listen();
@@ -197,38 +206,15 @@ fn the_leader_is_told_in_one_request_whether_it_may_make_the_database() {
         message: "there is no database named \"app\"".into(),
     };
     leader.answer(&[none]);
-    let error = answer(&done).unwrap_err();
+    let error = block_on(done).unwrap_err();
     assert!(matches!(error, Error::Misuse { code: 12, .. }), "{error:?}");
     drop(leader);
     // It is asked again the next time.
-    let opened = session.asks(open_request(true));
+    let opened = session.opens();
     let mut leader = Leader::accept(&listener);
     leader.opens(true);
     leader.answer(&[Response::Database { id: 0 }]);
-    assert_eq!(answer(&opened), Ok(Reply::Opened));
-}
-
-/// The second request has spent its whole timeout behind the first when the leader changes.
-#[test]
-fn a_request_that_waited_behind_another_still_looks_for_the_next_leader() {
-    let listener = listen();
-    let (session, mut leader) = ForwardedSession::opened(&listener);
-    let timeout = Duration::from_secs(2);
-    let first = session.asks(execute(Vec::new()));
-    let second = session.asks_within(timeout, execute(Vec::new()));
-    leader.next();
-    assert!(second.recv_timeout(timeout).is_err());
-    leader.answer(&[DONE]);
-    assert!(is_done(&answer(&first)));
-    leader.next();
-    let (code, message) = (wire::FailureCode::NotLeader, "not leader");
-    leader.answer(&[Response::failure(code, message)]);
-    let mut next = Leader::accept(&listener);
-    next.opens(false);
-    next.answer(&[Response::Database { id: 0 }]);
-    next.next();
-    next.answer(&[DONE]);
-    assert!(is_done(&answer(&second)));
+    assert_eq!(block_on(opened), Ok(Reply::Opened));
 }
 
 /// The leader reads nothing yet, so that half of a request is on its way when it is to be
@@ -242,7 +228,7 @@ fn an_interrupt_does_not_split_its_request() {
     leader.0.peek(&mut [0]).unwrap();
     thread::scope(|scope| {
         // It may wait for room in the socket, if it is sent after all.
-        scope.spawn(|| session.interrupter.interrupt());
+        scope.spawn(|| session.interrupt());
         thread::sleep(SILENCE);
         match leader.next() {
             wire::Request::ExecuteSql { parameters, .. } => {
@@ -253,14 +239,14 @@ fn an_interrupt_does_not_split_its_request() {
     });
     assert!(leader.is_silent(), "an INTERRUPT was sent before its time");
     // It is sent as soon as it can be.
-    session.interrupter.interrupt();
+    session.interrupt();
     leader.expects_interrupt();
     let interrupted = Response::Failure {
         code: 9,
         message: "interrupted".into(),
     };
     leader.answer(&[interrupted, Response::Empty]);
-    let error = answer(&done).unwrap_err();
+    let error = block_on(done).unwrap_err();
     assert!(matches!(error, Error::Sqlite { code: 9, .. }), "{error:?}");
 }
 
@@ -273,7 +259,7 @@ fn what_nobody_awaits_any_more_is_not_sent() {
     drop(session.asks(execute(vec![Value::Integer(2)])));
     let third = session.asks(query());
     leader.answer(&[DONE]);
-    assert!(is_done(&answer(&first)), "{next:?}");
+    assert!(is_done(&block_on(first)), "{next:?}");
     assert!(matches!(leader.next(), wire::Request::QuerySql { .. }));
     drop(third);
 }
@@ -288,55 +274,49 @@ fn a_transaction_that_nobody_has_heard_of_ends_with_its_connection() {
         leader.next();
         if is_there {
             leader.answer_with(TransactionState::Begun, &[DONE]);
-            while unheard.is_empty() {
+            while !session.session.in_transaction() {
                 thread::yield_now();
             }
             drop(unheard);
-            session.forwarder.unheard(ASKED);
         } else {
             drop(unheard);
             leader.answer_with(TransactionState::Begun, &[DONE]);
         }
-        leader = writes_anew(&session, &listener);
+        leader = writes_on_a_new_connection(&session, &listener);
     }
 }
 
-/// Each would else wait for a leader when those before it have done so in vain.
+/// It records no write ids, so a second attempt could apply the write twice.
 #[test]
-fn requests_that_wait_for_each_other_wait_for_a_leader_at_the_same_time() {
+fn a_write_that_an_older_leader_does_not_answer_is_not_sent_again() {
     let listener = listen();
     let (session, mut leader) = ForwardedSession::opened(&listener);
-    let first = session.asks(execute(Vec::new()));
+    let write = session.asks(execute(Vec::new()));
     leader.next();
-    let second = session.asks_within(Duration::ZERO, execute(Vec::new()));
-    session.leadership.set_leader(None);
     drop(leader);
-    assert_eq!(answer(&first), Err(Error::OutcomeUnknown));
-    let second = second.recv_timeout(LEADER_TIMEOUT / 2);
-    let refused = Err(Error::NotLeader { leader: None });
-    assert!(matches!(second, Ok(Forwarded::Answered(answer)) if answer == refused));
+    assert_eq!(block_on(write), Err(Error::OutcomeUnknown));
 }
 
 #[test]
 fn an_interrupt_is_sent_once_and_only_while_something_runs() {
     let listener = listen();
     let (session, mut leader) = ForwardedSession::opened(&listener);
-    session.interrupter.interrupt();
+    session.interrupt();
     assert!(leader.is_silent(), "there is nothing to interrupt");
     let done = session.asks(query());
     assert!(matches!(leader.next(), wire::Request::QuerySql { .. }));
     wait_until_interrupted(&session, &mut leader);
-    session.interrupter.interrupt();
+    session.interrupt();
     assert!(leader.is_silent(), "one is enough");
     // In place of the rows.
     leader.answer(&[Response::Empty]);
-    assert_eq!(answer(&done), Err(Error::interrupted()));
-    session.interrupter.interrupt();
+    assert_eq!(block_on(done), Err(Error::interrupted()));
+    session.interrupt();
     assert!(leader.is_silent(), "it is over");
     let done = session.asks(execute(Vec::new()));
     assert!(matches!(leader.next(), wire::Request::ExecuteSql { .. }));
     leader.answer(&[DONE]);
-    assert!(is_done(&answer(&done)));
+    assert!(is_done(&block_on(done)));
 }
 
 /// The caller takes its transaction for rolled back.
@@ -346,13 +326,13 @@ fn a_transaction_whose_rows_were_interrupted_ends() {
     let (session, mut leader) = ForwardedSession::opened(&listener);
     let source = Source::text("INSERT INTO t VALUES (1) RETURNING a", Vec::new());
     let limit = RowLimit::Whole { bytes_max: 1 << 20 };
-    let request = Request::Sql(Work::Query { source, limit });
+    let request = Work::Query { source, limit };
     begins(&session, &mut leader);
     let done = session.asks(request);
     assert!(matches!(leader.next(), wire::Request::QuerySql { .. }));
     wait_until_interrupted(&session, &mut leader);
     leader.answer_with(TransactionState::Open, &[Response::Empty]);
-    assert_eq!(answer(&done), Err(Error::OutcomeUnknown));
+    assert_eq!(block_on(done), Err(Error::OutcomeUnknown));
     assert_eq!(
         leader.0.read(&mut [0]).unwrap(),
         0,
@@ -372,15 +352,15 @@ fn a_transaction_is_rolled_back_with_its_connection_and_goes_on_nowhere() {
                 let lost = session.asks(execute(Vec::new()));
                 leader.next();
                 drop(leader);
-                answer(&lost)
+                block_on(lost)
             }
             false => {
                 drop(leader);
-                answer(&session.asks(execute(Vec::new())))
+                block_on(session.asks(execute(Vec::new())))
             }
         };
         assert!(matches!(lost, Err(Error::NotLeader { .. })), "{lost:?}");
-        leader = writes_anew(&session, &listener);
+        leader = writes_on_a_new_connection(&session, &listener);
     }
 }
 
@@ -394,16 +374,16 @@ fn an_older_leader_is_asked_whether_a_transaction_is_open() {
         response.encode(&mut bytes).unwrap();
         leader.0.write_all(&bytes).unwrap();
     };
-    let opened = session.asks(open_request(true));
+    let opened = session.opens();
     let mut leader = Leader::accept(&listener);
     leader.opens(true);
     answers(&mut leader, Response::Database { id: 0 });
-    assert_eq!(answer(&opened), Ok(Reply::Opened));
+    assert_eq!(block_on(opened), Ok(Reply::Opened));
     // This can have begun none.
     let inserted = session.asks(execute(Vec::new()));
     leader.next();
     answers(&mut leader, DONE);
-    assert!(is_done(&answer(&inserted)));
+    assert!(is_done(&block_on(inserted)));
     assert!(leader.is_silent());
     let begun = session.asks(begin());
     leader.next();
@@ -417,9 +397,9 @@ fn an_older_leader_is_asked_whether_a_transaction_is_open() {
         message: "cannot start a transaction within a transaction".into(),
     };
     answers(&mut leader, refusal);
-    assert!(is_done(&answer(&begun)));
+    assert!(is_done(&block_on(begun)));
     drop(leader);
-    let lost = answer(&session.asks(execute(Vec::new())));
+    let lost = block_on(session.asks(execute(Vec::new())));
     assert!(matches!(lost, Err(Error::NotLeader { .. })), "{lost:?}");
 }
 
@@ -439,7 +419,7 @@ fn an_interrupt_does_not_hide_what_became_of_the_statement() {
         wait_until_interrupted(&session, &mut leader);
         let fails = matches!(own, Response::Failure { .. });
         leader.answer(&[own, Response::Empty]);
-        let reply = answer(&done);
+        let reply = block_on(done);
         assert!(is_done(&reply) != fails, "{reply:?}");
         if fails {
             let code = reply.unwrap_err().code();
@@ -450,18 +430,18 @@ fn an_interrupt_does_not_hide_what_became_of_the_statement() {
     let done = session.asks(execute(Vec::new()));
     assert!(matches!(leader.next(), wire::Request::ExecuteSql { .. }));
     leader.answer(&[DONE]);
-    assert!(is_done(&answer(&done)));
+    assert!(is_done(&block_on(done)));
 }
 
 /// The next request gets through, on another connection.
-fn writes_anew(session: &ForwardedSession, listener: &TcpListener) -> Leader {
+fn writes_on_a_new_connection(session: &ForwardedSession, listener: &TcpListener) -> Leader {
     let done = session.asks(execute(Vec::new()));
     let mut leader = Leader::accept(listener);
     leader.opens(false);
     leader.answer(&[Response::Database { id: 0 }]);
     leader.next();
     leader.answer(&[DONE]);
-    assert!(is_done(&answer(&done)));
+    assert!(is_done(&block_on(done)));
     leader
 }
 
@@ -469,14 +449,14 @@ fn begins(session: &ForwardedSession, leader: &mut Leader) {
     let begun = session.asks(begin());
     leader.next();
     leader.answer_with(TransactionState::Begun, &[DONE]);
-    assert!(is_done(&answer(&begun)));
+    assert!(is_done(&block_on(begun)));
 }
 
 /// The thread that sends the request may not have noted yet that it has: interrupts until one
 /// arrives.
 fn wait_until_interrupted(session: &ForwardedSession, leader: &mut Leader) {
     loop {
-        session.interrupter.interrupt();
+        session.interrupt();
         if !leader.is_silent() {
             return leader.expects_interrupt();
         }

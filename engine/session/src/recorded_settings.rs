@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use ringlite_replica::rows::Value;
 use ringlite_syntax::tokens::{tokens, unquoted};
 
-use crate::sql::settings::{Setting, Settings};
+use ringlite_node::sql::settings::{Setting, Settings};
 
 /// The settings of a session, shared by the threads that use it.
 #[derive(Debug, Default)]
@@ -20,12 +20,12 @@ pub struct RecordedSettings {
 
 /// A query that finds out which PRAGMAs of a failed script have taken effect.
 pub struct Probe {
-    pub sql: String,
+    pub(crate) sql: String,
     candidates: Vec<Setting>,
 }
 
 impl RecordedSettings {
-    pub fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: Settings) -> Self {
         Self {
             has_any: AtomicBool::new(settings != Settings::NONE),
             settings: Mutex::new(settings),
@@ -42,7 +42,7 @@ impl RecordedSettings {
         previous
     }
 
-    pub fn get(&self) -> Settings {
+    pub(crate) fn get(&self) -> Settings {
         match self.has_any.load(Ordering::Acquire) {
             true => self.change(|_| ()),
             false => Settings::NONE,
@@ -50,7 +50,7 @@ impl RecordedSettings {
     }
 
     /// The settings for the next transaction, which uses up the transient ones.
-    pub fn for_transaction(&self) -> Settings {
+    pub(crate) fn for_transaction(&self) -> Settings {
         match self.has_any.load(Ordering::Acquire) {
             true => self.change(Settings::forget_transient),
             false => Settings::NONE,
@@ -75,7 +75,7 @@ impl RecordedSettings {
     }
 
     /// One of these statements has failed, and the session continues. If there is a probe, its row
-    /// goes to [`RecordedSettings::note_probed`].
+    /// goes to `note_probed`.
     pub fn note_failure(&self, sql: &str) -> Option<Probe> {
         let known = self.for_transaction();
         if !mentions_pragma(sql) {
@@ -101,7 +101,7 @@ impl RecordedSettings {
         })
     }
 
-    pub fn note_probed(&self, probe: &Probe, rows: &[Vec<Value>]) {
+    pub(crate) fn note_probed(&self, probe: &Probe, rows: &[Vec<Value>]) {
         let results = probe.candidates.iter().zip(rows.iter().flatten());
         let in_effect = results.filter(|(_, result)| **result == Value::Integer(1));
         self.change(|settings| in_effect.for_each(|(setting, _)| settings.set(*setting)));
@@ -152,7 +152,7 @@ fn assignment(tokens: &[&str]) -> Option<Setting> {
         [schema, ".", rest @ ..] => (Some(unquoted(schema)), rest),
         _ => (None, tokens),
     };
-    let ([name, "=", "=", value @ ..] | [name, "=" | "(", value @ ..]) = tokens else {
+    let [name, "=" | "==" | "(", value @ ..] = tokens else {
         return None;
     };
     let value = match value {

@@ -1,4 +1,7 @@
-//! Requests that another node has to answer: the leader.
+//! Relays a whole request to the leader's HTTP port, and streams the response back.
+//!
+//! This is the transport of a [`Route`](ringlite_session::Route). Leaders of every version
+//! understand it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -9,16 +12,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use data_encoding::HEXLOWER;
 use futures_lite::{FutureExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{Method, Request, Response, StatusCode};
 use ringlite_node::executor;
 use ringlite_node::machine::memory::Reservation;
 use ringlite_node::tls::{self, Tls};
 use ringlite_node::wire::Principal;
+use ringlite_replica::Error;
+use ringlite_replica::request::WriteTag;
+use ringlite_session::{Attempted, Failure, ShardClient};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
 
@@ -26,13 +34,20 @@ use super::Http;
 use super::bodies::Leaving;
 use super::io::Io;
 use super::replies::{Answer, Body};
-use super::requests::Forwardable;
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
 /// another node. All versions send it.
 pub(super) const NO_LEADER: &str = "leader not found";
-/// The header by which a node says for whom it asks. Nobody else is believed it.
+/// The same for a request with a write id that may have committed.
+pub(super) const IN_DOUBT: &str = "leadership lost: retry with the same write id";
+/// In a relayed request: its write id. In the response to one: this node understands write ids.
+pub(super) const WRITE_TAG: &str = "x-ringlite-write";
+/// The header that names the user of a relayed request. It is trusted only from cluster members.
 pub(super) const FORWARDED: &str = "x-ringlite-for";
+/// How often to check whether a silent node is still the leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a former leader gets to answer a write. After a leadership transfer it always does.
+const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// Connections with one leader that are kept.
 const IDLE_MAX: usize = 64;
@@ -54,14 +69,39 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(120);
 #[derive(Clone)]
 pub(super) struct ProbeFirst;
 
-/// In the extensions of a request whose body is in a file: reads it anew for each attempt.
+/// In the extensions of a request whose body is in a file: reads it again for each attempt.
 #[derive(Clone)]
 pub(super) struct StoredBody(pub(super) Arc<dyn Fn() -> Body + Send + Sync>);
+
+/// A request that another node may have to serve.
+pub(super) struct Forwardable {
+    pub(super) parts: Parts,
+    pub(super) body: Bytes,
+}
+
+impl Forwardable {
+    fn only_reads(&self) -> bool {
+        self.parts.method == Method::GET || self.parts.uri.path().starts_with("/db/query")
+    }
+}
+
+/// One attempt to have the leader serve a request.
+pub(super) struct Relayed<'a> {
+    pub(super) request: &'a Forwardable,
+    pub(super) principal: &'a Principal,
+    pub(super) tag: Option<WriteTag>,
+    /// Whether an earlier attempt may have committed.
+    pub(super) is_retry: bool,
+    /// Whether the tag stands for the client's idempotency key.
+    pub(super) has_key: bool,
+}
 
 /// A connection with a leader.
 struct Connection {
     requests: SendRequest<Body>,
     socket: OwnedFd,
+    /// Whether its last response has confirmed that the node understands write ids.
+    knows_tags: bool,
 }
 
 impl Connection {
@@ -80,6 +120,7 @@ impl Connection {
             *probe.method_mut() = Method::OPTIONS;
             self.requests.ready().await.ok()?;
             let response = self.requests.send_request(probe).await.ok()?;
+            self.knows_tags = response.headers().contains_key(WRITE_TAG);
             let is_ok = response.status().is_success();
             response.into_body().collect().await.ok().filter(|_| is_ok)
         };
@@ -107,31 +148,26 @@ pub(super) struct Leaders {
     is_watched: Cell<bool>,
 }
 
-/// Why there is no answer.
-pub(super) enum Unanswered {
-    /// The request can be sent again.
-    NotExecuted,
-    /// It may have been executed.
-    Unknown,
-}
-
 /// How much of a request has left this node. A leader runs none before it has the whole body.
 #[derive(Default)]
-pub(super) struct Progress {
+struct Progress {
+    /// Whether the leader has got a write id that it understands.
+    has_tag: Cell<bool>,
     is_started: Cell<bool>,
     unsent_bytes: Arc<AtomicUsize>,
 }
 
 impl Progress {
-    pub(super) fn is_sent(&self) -> bool {
+    fn is_sent(&self) -> bool {
         self.is_started.get() && self.unsent_bytes.load(Ordering::Relaxed) == 0
     }
 
     /// What a missing response means at this point.
-    pub(super) fn unanswered(&self) -> Unanswered {
-        match self.is_sent() {
-            true => Unanswered::Unknown,
-            false => Unanswered::NotExecuted,
+    fn failure(&self, request: &Forwardable) -> Failure {
+        match self.is_sent() && !request.only_reads() {
+            false => Failure::NotExecuted,
+            true if self.has_tag.get() => Error::OutcomeUnknown.into(),
+            true => Failure::Final(Error::OutcomeUnknown),
         }
     }
 
@@ -180,9 +216,8 @@ fn keep_idle(http: &Rc<Http>, address: &str, connection: Connection) {
 /// Closes idle connections that are old or go to a node that no longer leads, until none is left.
 async fn close_unneeded(http: Rc<Http>) {
     let leads = |address: &str| {
-        let mut shards = http.node.shards.all().unwrap_or_default().iter();
-        shards.any(|shard| {
-            let leadership = shard.readers.leadership();
+        http.router.shards().iter().any(|shard| {
+            let leadership = shard.leadership();
             !leadership.is_stopped() && leadership.leader().is_some_and(|at| at.address == address)
         })
     };
@@ -196,50 +231,102 @@ async fn close_unneeded(http: Rc<Http>) {
     http.leaders.is_watched.set(false);
 }
 
-/// Sends a request to the node at `address` on behalf of a client.
-pub(super) async fn forward(
+/// Sends a request to the leader at `address`. Gives up if that node is silent and no longer leads.
+pub(super) async fn send(
     http: &Rc<Http>,
+    shard: &ShardClient,
     address: &str,
-    principal: &Principal,
-    request: &Forwardable,
-    progress: &Progress,
-) -> Result<Answer, Unanswered> {
-    let connection = ready_connection(http, address, request).await;
-    let mut connection = connection.ok_or(Unanswered::NotExecuted)?;
-    let mut forwarded = in_name_of(principal, address, progress.track(request))?;
-    *forwarded.method_mut() = request.parts.method.clone();
-    *forwarded.uri_mut() = request.parts.uri.clone();
-    if let Some(kind) = request.parts.headers.get(header::CONTENT_TYPE) {
-        let headers = forwarded.headers_mut();
-        headers.insert(header::CONTENT_TYPE, kind.clone());
-    }
-    progress.is_started.set(true);
-    let response = match connection.requests.try_send_request(forwarded).await {
-        Ok(response) => response,
-        Err(mut error) => {
-            return Err(match error.take_message() {
-                Some(_) => Unanswered::NotExecuted,
-                None => progress.unanswered(),
-            });
+    relayed: &Relayed<'_>,
+) -> Attempted<Answer> {
+    let (progress, request) = (Progress::default(), relayed.request);
+    let lost = async {
+        let mut led_at = Instant::now();
+        loop {
+            executor::sleep(LEADER_CHECK_INTERVAL).await;
+            let leader = shard.leadership().leader();
+            let can_retry = leader.is_some() && progress.has_tag.get() && shard.records_write_ids();
+            if leader.is_some_and(|leader| leader.address == address) {
+                led_at = Instant::now();
+            } else if can_retry
+                || matches!(progress.failure(request), Failure::NotExecuted)
+                || led_at.elapsed() >= FORMER_LEADER_TIME_MAX
+            {
+                return Err(progress.failure(request));
+            }
         }
     };
+    let answer = exchange(http, address, relayed, &progress).or(lost).await?;
+    match answer.status() {
+        // A rejection of the retry says nothing about the earlier attempt.
+        StatusCode::SERVICE_UNAVAILABLE if relayed.is_retry => Err(Failure::NotExecuted),
+        status if relayed.is_retry && status != StatusCode::OK => {
+            Err(Failure::Final(Error::OutcomeUnknown))
+        }
+        _ => Ok(answer),
+    }
+}
+
+async fn exchange(
+    http: &Rc<Http>,
+    address: &str,
+    relayed: &Relayed<'_>,
+    progress: &Progress,
+) -> Attempted<Answer> {
+    let request = relayed.request;
+    let connection = ready_connection(http, address, request).await;
+    let mut connection = connection.ok_or(Failure::NotExecuted)?;
+    if !connection.knows_tags && relayed.is_retry {
+        return Err(Failure::Final(Error::OutcomeUnknown));
+    } else if !connection.knows_tags && relayed.has_key {
+        let what = "the leader runs an older version, which ignores Idempotency-Key: upgrade it";
+        return Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what).into());
+    }
+    let mut forwarded = in_name_of(relayed.principal, address, progress.track(request))?;
+    *forwarded.method_mut() = request.parts.method.clone();
+    *forwarded.uri_mut() = request.parts.uri.clone();
+    let headers = forwarded.headers_mut();
+    if let Some(kind) = request.parts.headers.get(header::CONTENT_TYPE) {
+        headers.insert(header::CONTENT_TYPE, kind.clone());
+    }
+    if let Some(tag) = relayed.tag.filter(|_| connection.knows_tags) {
+        let hex = HeaderValue::from_str(&HEXLOWER.encode(&tag.to_bytes()));
+        headers.insert(WRITE_TAG, hex.expect("digits are valid in a header"));
+        progress.has_tag.set(true);
+    }
+    progress.is_started.set(true);
+    let response = connection.requests.try_send_request(forwarded).await;
+    let response = response.map_err(|mut error| match error.take_message() {
+        Some(_) => Failure::NotExecuted,
+        None => progress.failure(request),
+    })?;
     let (mut head, body) = response.into_parts();
     // These describe the connection with the leader, not the one with the client.
     head.headers.remove(header::CONNECTION);
     head.headers.remove(header::TRANSFER_ENCODING);
+    connection.knows_tags = head.headers.remove(WRITE_TAG).is_some();
     let bytes = body.size_hint().exact();
     if bytes.is_none_or(|bytes| bytes > BUFFERED_BYTES_MAX) {
         return Ok(Response::from_parts(head, streamed(connection, body)));
     }
-    let body = body.collect().await.map_err(|_| progress.unanswered())?;
-    let body = body.to_bytes();
+    let body = body.collect().await;
+    let body = body.map_err(|_| progress.failure(request))?.to_bytes();
     if progress.is_sent() {
         keep_idle(http, address, connection);
     }
-    if head.status == StatusCode::SERVICE_UNAVAILABLE && body.starts_with(NO_LEADER.as_bytes()) {
-        return Err(Unanswered::NotExecuted);
+    let is_unavailable = |reason: &str| {
+        head.status == StatusCode::SERVICE_UNAVAILABLE && body.starts_with(reason.as_bytes())
+    };
+    if is_unavailable(NO_LEADER) {
+        return Err(Failure::NotExecuted);
+    } else if is_unavailable(IN_DOUBT) {
+        return Err(Error::OutcomeUnknown.into());
     }
     Ok(Response::from_parts(head, Leaving(body).boxed_unsync()))
+}
+
+/// The write id in a header.
+pub(super) fn write_tag(value: &HeaderValue) -> Option<WriteTag> {
+    WriteTag::from_bytes(&HEXLOWER.decode(value.as_bytes()).ok()?)
 }
 
 /// An idle connection, or a new one.
@@ -257,16 +344,12 @@ async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> 
 }
 
 /// A request with the headers that every forwarded one has.
-fn in_name_of(
-    principal: &Principal,
-    address: &str,
-    body: Body,
-) -> Result<Request<Body>, Unanswered> {
+fn in_name_of(principal: &Principal, address: &str, body: Body) -> Attempted<Request<Body>> {
     let request = Request::builder()
         // The leader need not accept the name by which the client knows this node.
         .header(header::HOST, address)
-        .header(FORWARDED, words(principal));
-    request.body(body).map_err(|_| Unanswered::NotExecuted)
+        .header(FORWARDED, encode_principal(principal));
+    request.body(body).map_err(|_| Failure::NotExecuted)
 }
 
 /// Relays a response body at the pace of the client. The connection ends with it.
@@ -299,11 +382,15 @@ async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::
         }
     };
     executor::spawn(runs).detach();
-    Ok(Connection { requests, socket })
+    Ok(Connection {
+        requests,
+        socket,
+        knows_tags: false,
+    })
 }
 
-/// Somebody in a header.
-fn words(principal: &Principal) -> String {
+/// Encodes a principal for the header.
+fn encode_principal(principal: &Principal) -> String {
     let (kind, id, name) = match principal {
         Principal::Node => ("node", 0, ""),
         Principal::Certificate { name } => ("certificate", 0, name.as_str()),
@@ -317,7 +404,7 @@ fn words(principal: &Principal) -> String {
         .finish()
 }
 
-/// Whom a header means.
+/// Decodes the principal in the header.
 pub(super) fn principal(value: &HeaderValue) -> Option<Principal> {
     let fields: HashMap<_, _> = form_urlencoded::parse(value.as_bytes())
         .into_owned()
@@ -342,10 +429,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whoever_is_vouched_for_is_understood(name in ".*", id in any::<i64>()) {
+        fn a_principal_round_trips(name in ".*", id in any::<i64>()) {
             let certificate = Principal::Certificate { name: name.clone() };
             for principal in [Principal::User { name, id }, certificate, Principal::Stranger] {
-                let value = HeaderValue::from_str(&words(&principal)).unwrap();
+                let value = HeaderValue::from_str(&encode_principal(&principal)).unwrap();
                 prop_assert_eq!(super::principal(&value), Some(principal));
             }
         }

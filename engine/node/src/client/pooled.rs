@@ -1,0 +1,109 @@
+//! What the session layer needs of a client, mainly pools of sessions: see [`PoolRequest`].
+
+use ringlite_replica::request::{
+    Reply, RowLimit, SessionOptions, Source, TransactionState, Work, WriteTag,
+};
+
+use super::interrupter::Interrupter;
+use super::{Client, ClientError, QueryEnd};
+use crate::wire::{OPEN_EXISTING, PoolId, PoolRequest, Request, flags_of};
+
+#[doc(hidden)]
+impl Client {
+    /// Opens a database in a session with these options.
+    pub fn open_for(
+        &mut self,
+        options: SessionOptions,
+        database: &str,
+        create: bool,
+    ) -> Result<(), ClientError> {
+        let existing = if create { 0 } else { OPEN_EXISTING };
+        self.open_with(database, flags_of(options) | existing)
+    }
+
+    /// The transaction state that the last response reported. Older servers report none.
+    pub fn reported_transaction(&self) -> Option<TransactionState> {
+        self.told
+    }
+
+    /// Closes the connection.
+    pub fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
+    /// Makes this the control connection of a pool. Returns false if the server knows no pools.
+    pub fn open_pool(&mut self, pool: PoolId) -> Result<bool, ClientError> {
+        const UNKNOWN_REQUEST: u64 = crate::wire::FailureCode::Parse as u64;
+        match self.request_empty(&Request::Pool(PoolRequest::Open(pool))) {
+            Err(ClientError::Failure { code, .. }) if code == UNKNOWN_REQUEST => Ok(false),
+            opened => opened.map(|()| true),
+        }
+    }
+
+    /// Ends a session of the pool whose control connection this is.
+    pub fn close_pooled_session(&mut self, session: u64) -> Result<(), ClientError> {
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
+        let request = Request::Pool(PoolRequest::CloseSession(session));
+        let sent = connection.send(|out| request.encode(out));
+        self.keep_if_usable(sent)
+    }
+
+    /// Makes all further requests belong to a session of a pool.
+    pub fn use_pooled_session(
+        &mut self,
+        pool: PoolId,
+        session: u64,
+        options: SessionOptions,
+        database: &str,
+    ) {
+        self.pooled = Some(PoolRequest::UseSession {
+            pool,
+            session,
+            flags: flags_of(options),
+            tag: None,
+        });
+        if self.database.as_deref() != Some(database) {
+            self.database = Some(database.to_owned());
+            self.wait_for_long_work(database);
+        }
+    }
+
+    /// Runs SQL text, which `interrupter` can cancel. Only a pooled session sends the tag.
+    pub fn run_work(
+        &mut self,
+        work: &Work,
+        tag: Option<WriteTag>,
+        interrupter: &Interrupter,
+    ) -> Result<QueryEnd<Reply>, ClientError> {
+        self.set_tag(tag);
+        let ended = match work {
+            Work::Query {
+                source: Source::Text {
+                    sql, parameters, ..
+                },
+                limit: RowLimit::Whole { bytes_max },
+            } => self.query_within(sql, parameters, *bytes_max),
+            Work::Execute(Source::Text {
+                sql, parameters, ..
+            }) => {
+                let executed = self.execute(sql, parameters);
+                executed.map(|executed| QueryEnd::Whole(Reply::Executed(executed)))
+            }
+            other => unreachable!("a follower forwards SQL text, not {other:?}"),
+        };
+        self.set_tag(None);
+        if interrupter.end() && !matches!(ended, Ok(QueryEnd::Interrupted)) {
+            // If this fails, the connection is lost, which the next request finds out.
+            let _ = self.finish_interrupt();
+        }
+        ended
+    }
+
+    fn set_tag(&mut self, new: Option<WriteTag>) {
+        if let Some(PoolRequest::UseSession { tag, .. }) = &mut self.pooled {
+            *tag = new;
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Sessions that followers run over pools of connections: see [`PoolRequest`].
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::rc::Rc;
+
+use ringlite_replica::Input;
+use ringlite_replica::request::{SessionId, TransactionState, WriteTag};
+
+use super::{ClientConnection, Ended, refuse};
+use crate::server::admission::Place;
+use crate::wire::{FailureCode, PoolId, PoolRequest, Response};
+
+/// The pools of one shard, each with its sessions by number.
+#[derive(Default)]
+pub(crate) struct Pools(RefCell<HashMap<PoolId, HashMap<u64, Rc<PooledSession>>>>);
+
+/// Held by its pool, and by the connection that serves a request of it.
+struct PooledSession {
+    id: SessionId,
+    /// It counts as a client, so that its memory is bounded.
+    _place: Place,
+}
+
+/// A connection's part in a pool.
+#[derive(Default)]
+pub(super) struct PoolState {
+    /// The pool whose control connection it is.
+    controls: Option<PoolId>,
+    /// The session of the current request, and the connection's own.
+    borrowed: Option<(Rc<PooledSession>, SessionId)>,
+    /// The session in which the last request left a transaction open.
+    in_transaction: Option<SessionId>,
+    /// The tag of the current request.
+    pub(super) tag: Option<WriteTag>,
+}
+
+type Rejection = (FailureCode, String);
+
+fn protocol_error(message: &str) -> Rejection {
+    (FailureCode::Protocol, message.to_owned())
+}
+
+impl ClientConnection {
+    /// Serves a POOL request. A rejection closes the connection, because the client has already sent
+    /// the request that was meant for the session.
+    pub(super) async fn serve_pool(
+        &mut self,
+        request: PoolRequest,
+    ) -> std::io::Result<Option<Ended>> {
+        let is_open = matches!(request, PoolRequest::Open(_));
+        let served = match request {
+            _ if self.is_open || self.home.is_some() || self.restores.is_some() => {
+                Err(protocol_error("the connection already has a session"))
+            }
+            _ if !self.caller.may_pool(self.gateway.shards.users()) => {
+                Err(protocol_error("only cluster members may pool sessions"))
+            }
+            PoolRequest::Open(pool) => self.open_pool(pool),
+            PoolRequest::UseSession {
+                pool,
+                session,
+                flags,
+                tag,
+            } => self.borrow_session(pool, session).map(|()| {
+                self.apply_flags(flags);
+                // A request that is rejected before it runs must not report the transaction as over.
+                if self.pool.in_transaction.take() == Some(self.session) {
+                    self.told = Some(TransactionState::Open);
+                }
+                self.pool.tag = tag;
+            }),
+            PoolRequest::CloseSession(number) => {
+                let mut pools = self.gateway.pools.0.borrow_mut();
+                let sessions = self.pool.controls.and_then(|pool| pools.get_mut(&pool));
+                let session = sessions.and_then(|sessions| sessions.remove(&number));
+                session.into_iter().for_each(|at| self.close_if_last(at));
+                Ok(())
+            }
+        };
+        match served {
+            Ok(()) if is_open => self.write(Response::Empty).await.map(|()| None),
+            Ok(()) => Ok(None),
+            Err((code, message)) => {
+                refuse(&mut self.stream, code, message).await?;
+                Ok(Some(Ended::Left))
+            }
+        }
+    }
+
+    fn open_pool(&mut self, pool: PoolId) -> Result<(), Rejection> {
+        let mut pools = self.gateway.pools.0.borrow_mut();
+        if self.pool.controls.is_some() || pools.contains_key(&pool) {
+            return Err(protocol_error("the pool is already open"));
+        }
+        pools.insert(pool, HashMap::new());
+        self.pool.controls = Some(pool);
+        Ok(())
+    }
+
+    fn borrow_session(&mut self, pool: PoolId, number: u64) -> Result<(), Rejection> {
+        let mut pools = self.gateway.pools.0.borrow_mut();
+        let Some(sessions) = pools.get_mut(&pool) else {
+            let message = "not leader: the pool's control connection is closed";
+            return Err((FailureCode::NotLeader, message.to_owned()));
+        };
+        let session = match sessions.entry(number) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Rc::new(PooledSession {
+                _place: (self.place.for_proxy()).map_err(|why| (FailureCode::Busy, why))?,
+                id: self.shard.new_session(),
+            })),
+        };
+        if self.pool.borrowed.is_some() || Rc::strong_count(session) > 1 {
+            return Err(protocol_error("the session has a request in flight"));
+        }
+        let own = std::mem::replace(&mut self.session, session.id);
+        self.pool.borrowed = Some((Rc::clone(session), own));
+        Ok(())
+    }
+
+    /// Gives the borrowed session back. It is called before the last response of a request is sent,
+    /// since the next one may arrive on another connection.
+    pub(super) fn return_session(&mut self) {
+        if let Some((session, own)) = self.pool.borrowed.take() {
+            let is_open = self.told.is_some_and(|at| at != TransactionState::None);
+            self.pool.in_transaction = is_open.then_some(session.id);
+            (self.session, self.is_open, self.pool.tag) = (own, false, None);
+            self.close_if_last(session);
+        }
+    }
+
+    /// Ends the sessions that depend on this connection.
+    pub(super) fn leave_pool(&mut self) {
+        let borrowed = self.pool.borrowed.as_ref().map(|(session, _)| session.id);
+        if let Some(session) = borrowed.or(self.pool.in_transaction) {
+            self.shard.push(Input::SessionClosed { session });
+        }
+        self.return_session();
+        let pool = self.pool.controls.take();
+        let sessions = pool.and_then(|pool| self.gateway.pools.0.borrow_mut().remove(&pool));
+        for (_, session) in sessions.into_iter().flatten() {
+            self.close_if_last(session);
+        }
+    }
+
+    fn close_if_last(&self, session: Rc<PooledSession>) {
+        if let Some(PooledSession { id: session, .. }) = Rc::into_inner(session) {
+            self.shard.push(Input::SessionClosed { session });
+        }
+    }
+}

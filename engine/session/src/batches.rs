@@ -1,0 +1,450 @@
+//! Stateless batches of statements for any user, on pooled sessions of this node.
+//!
+//! A [`BatchRunner`] belongs to one thread, which runs Ringlite's executor.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_lite::FutureExt as _;
+use ringlite_node::executor;
+use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
+use ringlite_node::sql::Access;
+use ringlite_node::users::Rights;
+use ringlite_raft::MemberRole;
+use ringlite_replica::request::{
+    Account, Batch, BatchAnswer, BatchUse, MemoryMeter, Nanoseconds, Reply, Request,
+    SessionOptions, Work, WriteTag,
+};
+use ringlite_replica::{Error, Result};
+use ringlite_syntax::statement_text::is_single_select;
+use rusqlite::ffi;
+
+use crate::connection_pool::lock;
+use crate::local_session::{LocalSession, sql_request};
+use crate::route::{Attempted, Failure};
+use crate::router::Router;
+use crate::shard_client::ShardClient;
+
+/// Sessions of one account on one database that are opened without delay. Each takes about 150 KB.
+const POOL_SIZE: usize = 32;
+/// A further one is opened for a request that has waited for this long.
+const POOL_WAIT_MAX: Duration = Duration::from_millis(5);
+/// How many idle sessions a pool keeps, and for how long.
+const IDLE_MAX: usize = 64;
+const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// How long a clean stop waits for running writes.
+const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
+const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The result of each statement of a batch, and its duration.
+pub type BatchResults = Vec<(BatchAnswer, Nanoseconds)>;
+
+/// The errors among the results of a batch.
+pub fn errors(results: &BatchResults) -> impl Iterator<Item = &Error> {
+    results.iter().filter_map(|(result, _)| match result {
+        BatchAnswer::Failed(error) => Some(error),
+        _ => None,
+    })
+}
+
+/// Where a batch that only reads may run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchLevel {
+    /// On this node's copy.
+    Local {
+        /// The staleness bound.
+        freshness: Option<Duration>,
+    },
+    /// Like `Local` on a standby that keeps up, and like `Leader` on other nodes.
+    OfRole {
+        /// The staleness bound.
+        freshness: Option<Duration>,
+    },
+    /// On the leader, linearizably.
+    Leader,
+}
+
+/// The memory of a batch's statements and results, within the node's budget.
+#[derive(Debug, Default)]
+pub struct BatchMemory {
+    /// The size of the request, which has its own reservation.
+    request_bytes: usize,
+    statement_bytes: usize,
+    reservation: Mutex<Reservation>,
+}
+
+impl BatchMemory {
+    /// Takes over the reservation of the parsed statements.
+    pub fn new(request_bytes: usize, statements: Reservation) -> Self {
+        Self {
+            request_bytes,
+            statement_bytes: statements.bytes(),
+            reservation: Mutex::new(statements),
+        }
+    }
+}
+
+impl MemoryMeter for BatchMemory {
+    fn set(&self, bytes: usize) -> Result<()> {
+        let bytes = self.statement_bytes + bytes;
+        if self.request_bytes + bytes > LARGE_BUDGET_BYTES {
+            return Err(Exhausted::Always.into());
+        }
+        Ok(lock(&self.reservation).resize(bytes)?)
+    }
+}
+
+/// Runs batches on this node. Its owner routes them to the leader with a [`Route`](crate::Route).
+pub struct BatchRunner {
+    router: Arc<Router>,
+    pools: RefCell<HashMap<(Account, String), Rc<Pool>>>,
+    phase: Cell<Phase>,
+    /// Each running write holds a clone.
+    writes: Rc<()>,
+}
+
+/// How far the node's stop has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// New writes go to the next leader.
+    FinishingWrites,
+    /// Everything does. A shard that stops leaves its commands unanswered until it has flushed.
+    Stopping,
+}
+
+/// The sessions of one account on one database.
+struct Pool {
+    /// Idle sessions, each with the time of its last use.
+    idle: flume::Sender<(PooledSession, Instant)>,
+    next: flume::Receiver<(PooledSession, Instant)>,
+    /// Each open session holds a clone.
+    open: Rc<()>,
+}
+
+type PooledSession = (LocalSession, Rc<()>);
+
+impl Pool {
+    fn new() -> Rc<Self> {
+        let (idle, next) = flume::unbounded();
+        let open = Rc::default();
+        Rc::new(Self { idle, next, open })
+    }
+
+    fn open_count(&self) -> usize {
+        Rc::strong_count(&self.open) - 1
+    }
+
+    /// An idle session, or `None` if another should be opened.
+    async fn take(&self) -> Option<PooledSession> {
+        if !self.next.is_empty() || self.open_count() < POOL_SIZE {
+            return self.next.try_recv().ok().map(|(session, _)| session);
+        }
+        let next = async { self.next.recv_async().await.ok() };
+        let late = async {
+            executor::sleep(POOL_WAIT_MAX).await;
+            None
+        };
+        next.or(late).await.map(|(session, _)| session)
+    }
+
+    fn put_back(&self, session: PooledSession, used_at: Instant) {
+        if self.next.len() < IDLE_MAX && used_at.elapsed() < IDLE_TIME_MAX {
+            // The pool has the other end.
+            let _ = self.idle.send((session, used_at));
+        }
+    }
+}
+
+/// A session that one request has for itself. Dropping it rolls back its transaction.
+pub struct DedicatedSession<'a> {
+    runner: &'a BatchRunner,
+    session: LocalSession,
+    account: Account,
+    database: &'a str,
+}
+
+impl DedicatedSession<'_> {
+    /// Opens the database, and creates it if the account may.
+    ///
+    /// # Errors
+    /// Those of the shard.
+    pub async fn open(&self) -> Result<()> {
+        let opened = self.runner.open(&self.session, self.account, self.database);
+        opened.await.map(drop)
+    }
+
+    /// Sends a request to this node's shard.
+    ///
+    /// # Errors
+    /// Those of the shard.
+    pub async fn send(&self, request: Request) -> Result<Reply> {
+        self.runner.shard(self.database)?;
+        self.session.send(request).wait().await
+    }
+}
+
+impl BatchRunner {
+    /// Creates it. The owner also spawns [`BatchRunner::close_idle_sessions`].
+    pub fn new(router: Arc<Router>) -> Self {
+        Self {
+            router,
+            pools: RefCell::default(),
+            phase: Cell::new(Phase::Serving),
+            writes: Rc::default(),
+        }
+    }
+
+    /// Admits a write. A clean stop waits for as long as the returned value lives.
+    ///
+    /// # Errors
+    /// The node is stopping.
+    pub fn begin_write(&self, database: &str) -> Result<Rc<()>> {
+        match self.phase.get() {
+            Phase::Serving => Ok(Rc::clone(&self.writes)),
+            _ => Err(self.unavailable(database)),
+        }
+    }
+
+    /// Lets the running writes finish, and then uses the shards no more.
+    pub async fn stop(&self) {
+        self.phase.set(Phase::FinishingWrites);
+        let deadline = Instant::now() + FINISH_TIME_MAX;
+        while Rc::strong_count(&self.writes) > 1 && Instant::now() < deadline {
+            executor::sleep(FINISH_POLL_INTERVAL).await;
+        }
+        self.phase.set(Phase::Stopping);
+    }
+
+    /// The error of a request that a stopping node does not execute.
+    fn unavailable(&self, database: &str) -> Error {
+        let shard = self.router.shard(database);
+        match shard.is_none_or(|shard| shard.leadership().is_stopped()) {
+            true => Error::Stopped,
+            false => Error::NotLeader { leader: None },
+        }
+    }
+
+    /// The shard of a database, if it takes requests.
+    fn shard(&self, database: &str) -> Result<&Arc<ShardClient>> {
+        if self.phase.get() == Phase::Stopping {
+            return Err(self.unavailable(database));
+        }
+        let shard = self.router.shard(database);
+        shard.ok_or(Error::NotLeader { leader: None })
+    }
+
+    fn new_session(&self, account: Account, database: &str) -> Result<LocalSession> {
+        let options = SessionOptions {
+            account,
+            ..SessionOptions::HANDLE
+        };
+        Ok(LocalSession::new(self.shard(database)?, options))
+    }
+
+    /// A new session on the shard of a database, outside the pools.
+    ///
+    /// # Errors
+    /// The node is starting or stopping.
+    pub fn dedicated<'a>(
+        &'a self,
+        account: Account,
+        database: &'a str,
+    ) -> Result<DedicatedSession<'a>> {
+        Ok(DedicatedSession {
+            runner: self,
+            session: self.new_session(account, database)?,
+            account,
+            database,
+        })
+    }
+
+    /// Opens a database in a new session. Returns whether that has created it.
+    async fn open(&self, session: &LocalSession, account: Account, name: &str) -> Result<bool> {
+        let users = self.router.node().shards.users();
+        let rights = users.rights(account, Some(name));
+        if rights == Rights::NONE {
+            return Err(users.refused(account, rights, Some(name)).into());
+        }
+        match session.open(name, false).wait().await {
+            Err(error) if rights.has(Rights::CREATE) && error.code() == ffi::SQLITE_NOTFOUND => {
+                session.open(name, true).wait().await?;
+                info!("an HTTP request created the new database {name:?}");
+                Ok(true)
+            }
+            opened => opened.map(|_| false),
+        }
+    }
+
+    /// Runs a batch on this node's copy if `level` allows that, and otherwise as the leader. Sets
+    /// `has_created` if the database did not exist.
+    ///
+    /// # Errors
+    /// The batch as a whole has failed, or belongs on another node.
+    pub async fn run(
+        &self,
+        (account, database): (Account, &str),
+        batch: &Batch,
+        level: BatchLevel,
+        tag: Option<WriteTag>,
+        has_created: &Cell<bool>,
+    ) -> Attempted<BatchResults> {
+        let _running = match batch.usage {
+            BatchUse::Query => None,
+            _ => Some(self.begin_write(database)?),
+        };
+        if batch.statements.is_empty() {
+            return Ok(Vec::new());
+        }
+        if level != BatchLevel::Leader
+            && let Some(results) = self.read_at(level, account, database, batch).await?
+        {
+            return Ok(results);
+        }
+        let key = (account, database.to_owned());
+        let pool = Rc::clone(self.pools.borrow_mut().entry(key).or_insert_with(Pool::new));
+        loop {
+            let idle = pool.take().await;
+            let is_new = idle.is_none();
+            let session = match idle {
+                Some(session) => session,
+                None => Box::pin(self.grow(&pool, (account, database), has_created)).await?,
+            };
+            self.shard(database)?;
+            let request = sql_request(Work::Batch(batch.clone()), tag);
+            match session.0.send(request).wait().await {
+                // The node has lost and regained leadership, or the database was replaced.
+                Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {}
+                Ok(Reply::Batch { answers, has_state }) => {
+                    // The next request must not see this one's temporary tables.
+                    if !has_state {
+                        pool.put_back(session, Instant::now());
+                    }
+                    return Ok(answers);
+                }
+                Ok(Reply::Expired) => return Err(Failure::Final(Error::OutcomeUnknown)),
+                Ok(other) => unreachable!("a batch has the reply {other:?}"),
+                Err(error) => return Ok(as_result(error)?),
+            }
+        }
+    }
+
+    /// Opens another session for a pool.
+    async fn grow(
+        &self,
+        pool: &Pool,
+        (account, database): (Account, &str),
+        has_created: &Cell<bool>,
+    ) -> Result<PooledSession> {
+        let count = Rc::clone(&pool.open);
+        let opened = async {
+            let session = self.new_session(account, database)?;
+            if self.open(&session, account, database).await? {
+                has_created.set(true);
+            }
+            Ok((session, count))
+        };
+        opened.await.map_err(|error| {
+            // Requests for databases that do not exist must leave nothing behind.
+            let mut pools = self.pools.borrow_mut();
+            pools.retain(|_, pool| pool.open_count() > 0);
+            match error {
+                // Only the creation of the database is in doubt, and that can be repeated.
+                Error::OutcomeUnknown => Error::NotLeader { leader: None },
+                error => error,
+            }
+        })
+    }
+
+    /// Closes sessions that have been idle for long. It never returns.
+    pub async fn close_idle_sessions(&self) {
+        loop {
+            executor::sleep(IDLE_TIME_MAX / 2).await;
+            self.pools.borrow_mut().retain(|_, pool| {
+                for (session, used_at) in pool.next.drain() {
+                    pool.put_back(session, used_at);
+                }
+                pool.open_count() > 0
+            });
+        }
+    }
+
+    /// Runs a batch at a weaker level. `None`: it is for the leader.
+    async fn read_at(
+        &self,
+        level: BatchLevel,
+        account: Account,
+        database: &str,
+        batch: &Batch,
+    ) -> Result<Option<BatchResults>> {
+        let shard = self.shard(database)?;
+        let freshness = match level {
+            BatchLevel::Local { freshness } => freshness,
+            BatchLevel::OfRole { freshness } if is_current_standby(shard).await => freshness,
+            BatchLevel::OfRole { .. } | BatchLevel::Leader => return Ok(None),
+        };
+        let fresh = shard.readers.check_freshness(freshness);
+        let is_read = only_selects(batch);
+        if is_read {
+            fresh.clone()?;
+        }
+        match self.read(account, database, batch.clone()).await? {
+            // A statement that does not compile here may be a write to a new table.
+            Some(results) if is_read || errors(&results).next().is_none() => {
+                fresh.map(|()| Some(results))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Runs a batch on this node's copy. `None`: there is no copy, or a statement would write.
+    ///
+    /// # Errors
+    /// The batch as a whole has failed.
+    pub async fn read(
+        &self,
+        account: Account,
+        database: &str,
+        batch: Batch,
+    ) -> Result<Option<BatchResults>> {
+        let shard = self.shard(database)?;
+        let database = match shard.local_copy(database).await {
+            Err(error) if error.code() == ffi::SQLITE_NOTFOUND => return Ok(None),
+            opened => opened?,
+        };
+        let access = Access::of(self.router.node().shards.users(), account);
+        let read = shard.readers.batch_async(access, database, batch).await;
+        read.or_else(|error| as_result(error).map(Some))
+    }
+}
+
+/// Whether a batch cannot write, by its use or by its text alone.
+pub fn only_selects(batch: &Batch) -> bool {
+    let mut statements = batch.statements.iter();
+    batch.usage == BatchUse::Query || statements.all(|at| is_single_select(&at.sql))
+}
+
+/// Whether this node is a standby and keeps up. A spare may not know its role, because it gets no
+/// log.
+async fn is_current_standby(shard: &ShardClient) -> bool {
+    !shard.readers.lags()
+        && shard.status().await.is_ok_and(|status| {
+            let mut members = status.members.iter().map(|at| &at.member);
+            members.any(|member| member.id == status.id && member.role == MemberRole::Standby)
+        })
+}
+
+/// An SQL error that ends a whole batch, such as a failed COMMIT or a timeout, becomes its only
+/// result. Other errors are failures of the request.
+fn as_result(error: Error) -> Result<BatchResults> {
+    match error {
+        Error::Sqlite { code, .. } | Error::Misuse { code, .. } if code != ffi::SQLITE_AUTH => {
+            Ok(vec![(BatchAnswer::Failed(error), 0)])
+        }
+        Error::ResultLost => Ok(vec![(BatchAnswer::Failed(error), 0)]),
+        error => Err(error),
+    }
+}

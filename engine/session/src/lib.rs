@@ -1,0 +1,47 @@
+//! The session layer, between Ringlite's front ends and its shards.
+//!
+//! It routes each request to the leader, retries it after a leader change, and makes sure that a
+//! write is applied exactly once. Front ends only translate their protocol.
+//!
+//! | type | role |
+//! |---|---|
+//! | [`Router`] | the entry point of a node: finds a database's shard |
+//! | [`Route`] | the rule for where a request goes next, and for unknown outcomes |
+//! | [`Session`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
+//! | [`BatchRunner`] | stateless batches of statements, for HTTP |
+//! | [`ClientSession`] | a session over a network connection, for followers and the shell |
+//!
+//! Applications use the `ringlite` crate. This one has no stable API.
+
+#[macro_use]
+extern crate ringlite_node;
+
+mod batches;
+mod client_session;
+mod closures;
+mod connection_pool;
+mod local_session;
+mod reads;
+mod recorded_settings;
+mod remote_session;
+mod route;
+mod router;
+mod scope;
+mod session;
+mod shard_client;
+mod transaction;
+mod workers;
+mod write_queue;
+
+pub use batches::{
+    BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession, errors, only_selects,
+};
+pub use client_session::{ClientSession, RequestFailure};
+pub use closures::Connection;
+pub use recorded_settings::{Probe, RecordedSettings};
+pub use route::{Attempted, Failure, Route, Step, WriteId};
+pub use router::Router;
+pub use session::{InterruptHandle, Session};
+pub use shard_client::{BackupStream, ShardClient};
+pub use transaction::Transaction;
+pub use workers::Mode;

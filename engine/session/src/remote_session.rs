@@ -1,0 +1,310 @@
+//! A session on the leader, while that is another node.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ringlite_node::client::interrupter::Interrupter;
+use ringlite_node::client::{Client, ClientError, QueryEnd};
+use ringlite_node::wire::{CODE_EXPIRED, CODE_NOT_COMMITTED};
+use ringlite_replica::Error;
+use ringlite_replica::request::{Reply, RequestId, Work, WriteTag};
+use ringlite_syntax::statement_text::may_return_written;
+
+use crate::client_session::{ClientSession, RequestFailure};
+use crate::connection_pool::{Link, PooledConnection, lock};
+use crate::route::{Attempted, Failure};
+use crate::scope::{Scope, sql_of};
+use crate::shard_client::ShardClient;
+use crate::workers::{JobQueue, Mode};
+
+/// One attempt of a request.
+pub(crate) struct RemoteCall {
+    pub(crate) id: RequestId,
+    pub(crate) work: Work,
+    pub(crate) tag: Option<WriteTag>,
+    /// Whether only a leader that understands the tag may get the request.
+    pub(crate) needs_tag: bool,
+}
+
+/// Requests run one at a time, in the order of their submission.
+pub(crate) struct RemoteSession {
+    shard: Arc<ShardClient>,
+    scope: Arc<Scope>,
+    jobs: JobQueue,
+    /// Locked by the running job.
+    open: Mutex<Option<OpenSession>>,
+    /// Whether the last response left a transaction open.
+    in_transaction: AtomicBool,
+    running: Mutex<Running>,
+}
+
+/// How other threads reach the request in flight.
+#[derive(Default)]
+struct Running {
+    interrupter: Option<Arc<Interrupter>>,
+    is_cancelled: bool,
+}
+
+/// A session that exists on one leader. Dropping it closes it.
+struct OpenSession {
+    link: Arc<Link>,
+    number: u64,
+    /// Kept between requests only during a transaction, or if the leader knows no pools.
+    connection: Option<PooledConnection>,
+    state: ClientSession,
+    /// The request that began the open transaction.
+    begun_by: Option<RequestId>,
+}
+
+impl Drop for OpenSession {
+    fn drop(&mut self) {
+        self.link.close_session(self.number);
+        if let Some(connection) = self.connection.take() {
+            self.link.put_back(connection);
+        }
+    }
+}
+
+impl RemoteSession {
+    pub(crate) fn new(shard: &Arc<ShardClient>, scope: &Arc<Scope>) -> Arc<Self> {
+        Arc::new(Self {
+            shard: Arc::clone(shard),
+            scope: Arc::clone(scope),
+            jobs: JobQueue::default(),
+            open: Mutex::default(),
+            in_transaction: AtomicBool::new(false),
+            running: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.in_transaction.load(Ordering::Relaxed)
+    }
+
+    /// Opens the database on the leader.
+    pub(crate) async fn open(self: &Arc<Self>, create: bool, mode: Mode) -> Attempted<()> {
+        self.with_session(mode, move |this, open| this.prepare(open, create).map(drop))
+            .await
+    }
+
+    pub(crate) async fn run(self: &Arc<Self>, call: RemoteCall, mode: Mode) -> Attempted<Reply> {
+        self.with_session(mode, move |this, open| this.attempt(open, &call))
+            .await
+    }
+
+    /// Sleeps in the queue of requests, so that all waiting callers share one thread.
+    pub(crate) async fn sleep(&self, time: Duration, mode: Mode) -> Result<(), Error> {
+        let end = Instant::now() + time;
+        let sleep = move || std::thread::sleep(end.saturating_duration_since(Instant::now()));
+        self.jobs.run(mode, sleep).await
+    }
+
+    /// Rolls back the transaction that `request` began, because its caller has left.
+    pub(crate) fn abandon(self: &Arc<Self>, request: RequestId) {
+        let this = Arc::clone(self);
+        self.jobs.submit(Mode::Async, move || {
+            let mut open = lock(&this.open);
+            let is_abandoned = |open: &mut OpenSession| open.begun_by == Some(request);
+            if open.take_if(is_abandoned).is_some() {
+                this.in_transaction.store(false, Ordering::Relaxed);
+            }
+        });
+    }
+
+    pub(crate) fn interrupt(&self) {
+        // Under the lock, since the connection serves another session afterwards.
+        if let Some(interrupter) = &lock(&self.running).interrupter {
+            interrupter.interrupt();
+        }
+    }
+
+    /// Ends the request in flight, and prevents later ones.
+    pub(crate) fn cancel(&self) {
+        let mut running = lock(&self.running);
+        running.is_cancelled = true;
+        if let Some(interrupter) = &running.interrupter {
+            interrupter.disconnect();
+        }
+    }
+
+    async fn with_session<T: Send + 'static>(
+        self: &Arc<Self>,
+        mode: Mode,
+        job: impl FnOnce(&Self, &mut Option<OpenSession>) -> Attempted<T> + Send + 'static,
+    ) -> Attempted<T> {
+        let this = Arc::clone(self);
+        let job = move || {
+            let _logs = this.shard.cores.logs();
+            let mut open = lock(&this.open);
+            let attempted = job(&this, &mut open);
+            let in_transaction = open.as_ref().is_some_and(|at| at.state.in_transaction());
+            this.in_transaction.store(in_transaction, Ordering::Relaxed);
+            if let Some(open) = open.as_mut().filter(|open| open.link.pool.is_some())
+                && let Some(connection) = open.connection.take_if(|_| !in_transaction)
+            {
+                open.link.put_back(connection);
+            }
+            attempted
+        };
+        self.jobs.run(mode, job).await.map_err(Failure::Final)?
+    }
+
+    /// Returns the session on the current leader, with a connection. Opens one if necessary.
+    fn prepare<'a>(
+        &self,
+        slot: &'a mut Option<OpenSession>,
+        create: bool,
+    ) -> Attempted<&'a mut OpenSession> {
+        if self.shard.leadership().is_stopped() {
+            return Err(Failure::Final(Error::Stopped));
+        }
+        if !slot.as_ref().is_some_and(|at| at.state.in_transaction()) {
+            let link = self.shard.pool.link()?;
+            slot.take_if(|open| !Arc::ptr_eq(&open.link, &link));
+            match slot {
+                Some(open) => drop(self.connect(open)?),
+                None => *slot = Some(self.open_session(link, create)?),
+            }
+        }
+        slot.as_mut().ok_or(Failure::NotExecuted)
+    }
+
+    fn connect<'a>(&self, open: &'a mut OpenSession) -> Attempted<&'a mut Client> {
+        let connection = match open.connection.take() {
+            Some(connection) => connection,
+            None => self.shard.pool.take(&open.link)?,
+        };
+        let client = &mut open.connection.insert(connection).client;
+        if let Some(pool) = open.link.pool {
+            client.use_pooled_session(pool, open.number, self.scope.options, &self.scope.database);
+        }
+        Ok(client)
+    }
+
+    fn open_session(&self, link: Arc<Link>, create: bool) -> Attempted<OpenSession> {
+        let mut open = OpenSession {
+            link,
+            number: self.shard.new_session_id().0,
+            connection: None,
+            state: ClientSession::new(Arc::clone(&self.scope)),
+            begun_by: None,
+        };
+        let mut state = std::mem::take(&mut open.state);
+        let client = self.connect(&mut open)?;
+        let opened = client.open_for(self.scope.options, &self.scope.database, create);
+        match opened.and_then(|()| state.set_up(client)) {
+            Ok(()) => open.state = state,
+            Err(error) if error.ends_session() => {
+                client.disconnect();
+                return Err(Failure::NotExecuted);
+            }
+            Err(error) => return Err(Failure::Final(client.typed_error(error))),
+        }
+        Ok(open)
+    }
+
+    fn attempt(&self, slot: &mut Option<OpenSession>, call: &RemoteCall) -> Attempted<Reply> {
+        let rolled_back = || Failure::Final(self.shard.leadership().not_leader());
+        if self.scope.options.is_transaction && slot.is_none() {
+            return Err(rolled_back());
+        }
+        let open = self.prepare(slot, false)?;
+        let has_ids = open.link.pool.is_some();
+        if call.needs_tag && !has_ids {
+            return Err(Failure::Final(Error::OutcomeUnknown));
+        }
+        let in_transaction = open.state.in_transaction();
+        let failure = match self.send(open, call) {
+            Ok(Ok(reply)) => return Ok(reply),
+            // The caller takes its transaction to be over, but the leader still has it open.
+            Ok(Err(Error::OutcomeUnknown)) if open.state.in_transaction() => {
+                Failure::Final(Error::OutcomeUnknown)
+            }
+            // After some rows, these have another code on the wire.
+            Ok(Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)) if in_transaction => {
+                rolled_back()
+            }
+            Ok(Err(Error::NotLeader { .. } | Error::NoDatabaseOpened))
+            | Err(RequestFailure::NotExecuted(_)) => Failure::NotExecuted,
+            Ok(Err(error)) => return Err(Failure::Final(error)),
+            Err(RequestFailure::Unknown(error)) => {
+                debug!("no response from the leader: {error}");
+                match has_ids {
+                    true => Failure::Unknown { in_transaction },
+                    false => Failure::Final(Error::OutcomeUnknown),
+                }
+            }
+            Err(RequestFailure::RolledBack(_) | RequestFailure::Failed(_)) => rolled_back(),
+        };
+        *slot = None;
+        Err(failure)
+    }
+
+    /// Runs the call on the session's connection. The outer error ends the session.
+    fn send(
+        &self,
+        open: &mut OpenSession,
+        call: &RemoteCall,
+    ) -> Result<Result<Reply, Error>, RequestFailure> {
+        let Some(connection) = &mut open.connection else {
+            unreachable!("a prepared session has a connection");
+        };
+        let (client, interrupter) = (&mut connection.client, &connection.interrupter);
+        {
+            let mut running = lock(&self.running);
+            if running.is_cancelled {
+                return Ok(Err(Error::interrupted()));
+            }
+            running.interrupter = Some(Arc::clone(interrupter));
+        }
+        let (sql, mut typed) = (sql_of(&call.work), None);
+        let ended = open.state.run(client, sql, |client| {
+            let ended = client.run_work(&call.work, call.tag, interrupter);
+            // Now, because the requests that follow a failure replace the client's last error.
+            typed = ended
+                .as_ref()
+                .err()
+                .and_then(|error| reply_of(client, error));
+            ended
+        });
+        lock(&self.running).interrupter = None;
+        if open.state.has_just_begun() {
+            open.begun_by = Some(call.id);
+        }
+        // A statement with RETURNING has committed when it ends between two rows.
+        Ok(match (ended, typed) {
+            (Ok(QueryEnd::Whole(reply)), _) => Ok(reply),
+            (Ok(QueryEnd::Interrupted), _) if may_return_written(sql) => Err(Error::OutcomeUnknown),
+            (Ok(QueryEnd::Interrupted), _) => Err(Error::interrupted()),
+            (Ok(QueryEnd::TooLarge), _) if may_return_written(sql) => {
+                Err(Error::returned_too_much())
+            }
+            (Ok(QueryEnd::TooLarge), _) => Err(Error::result_too_large()),
+            (Err(_), Some(reply)) => reply,
+            (Err(failure), None) => return Err(failure),
+        })
+    }
+}
+
+/// The leader's reply that an error stands for. `None` if the session has ended.
+fn reply_of(client: &Client, error: &ClientError) -> Option<Result<Reply, Error>> {
+    if error.ends_session() {
+        return None;
+    }
+    Some(match error {
+        ClientError::Failure { code, .. } if *code == CODE_NOT_COMMITTED => Ok(Reply::NotCommitted),
+        ClientError::Failure { code, .. } if *code == CODE_EXPIRED => Ok(Reply::Expired),
+        ClientError::Failure { code, message } => {
+            let (code, message) = (*code, message.clone());
+            Err(client.typed_error(ClientError::Failure { code, message }))
+        }
+        error => Err(Error::misuse(
+            rusqlite::ffi::SQLITE_ERROR,
+            error.to_string(),
+        )),
+    })
+}
+
+#[cfg(test)]
+mod tests;

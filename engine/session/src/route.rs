@@ -1,0 +1,250 @@
+//! Routing and retries: the one rule for how a request reaches the leader.
+//!
+//! A request is tried on this node, then on the leader, and after a pause again, until its timeout.
+//! It is sent again only if it was not executed, or if it carries a write id, by which the next
+//! leader finds out what became of the earlier attempt. [`Route`] does no IO, so blocking and
+//! asynchronous callers share it, whatever their transport.
+
+use std::time::{Duration, Instant};
+
+use ringlite_replica::request::{Attempt, WriteTag};
+use ringlite_replica::writes::PendingWrite;
+use ringlite_replica::{Error, Result};
+use rusqlite::ffi;
+
+use crate::shard_client::ShardClient;
+
+/// How long a call of the embedding API waits for a leader.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Why an attempt has no result.
+#[derive(Debug)]
+pub enum Failure {
+    /// The attempt had no effect, and another node may serve the request.
+    NotExecuted,
+    /// The attempt may have committed.
+    Unknown {
+        /// Whether it was part of an open transaction, without which it must not run again.
+        in_transaction: bool,
+    },
+    /// The request ends with this error.
+    Final(Error),
+}
+
+/// The outcome of one attempt.
+pub type Attempted<T> = std::result::Result<T, Failure>;
+
+/// Classifies the error of a request outside a transaction.
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::NotLeader { .. } => Self::NotExecuted,
+            Error::OutcomeUnknown => Self::Unknown {
+                in_transaction: false,
+            },
+            error => Self::Final(error),
+        }
+    }
+}
+
+/// How the attempts of a request are recognised as one write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteId {
+    /// Not at all: an attempt with an unknown outcome is the last.
+    None,
+    /// By an id that this node allocates.
+    Automatic,
+    /// By an id that the client can send again, through any node.
+    Key([u8; 16]),
+}
+
+impl WriteId {
+    /// The id of a client's idempotency key. `parts` are the key and all that it is scoped to.
+    pub fn of_key(parts: &[&[u8]]) -> Self {
+        let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+        for part in parts {
+            hash.update(&(part.len() as u64).to_le_bytes());
+            hash.update(part);
+        }
+        let mut key = [0; 16];
+        key.copy_from_slice(&hash.finish().as_ref()[..16]);
+        Self::Key(key)
+    }
+}
+
+/// What the owner of a [`Route`] does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Try the request on this node.
+    Local,
+    /// Try it on the leader, if that is another node.
+    Leader,
+    /// Sleep for this long.
+    Wait(Duration),
+}
+
+/// The progress of one request. Alternate [`Route::next`] and [`Route::settle`].
+pub struct Route {
+    timeout: Duration,
+    /// Starts at the first failure, because an attempt may wait long for the write lock.
+    deadline: Option<Instant>,
+    previous: Option<Step>,
+    id: WriteId,
+    write: Option<PendingWrite>,
+    attempt: Attempt,
+}
+
+impl Route {
+    /// A request that waits for a leader for up to `timeout`.
+    pub fn new(timeout: Duration, id: WriteId) -> Self {
+        Self {
+            timeout,
+            deadline: None,
+            previous: None,
+            id,
+            write: None,
+            attempt: Attempt::First,
+        }
+    }
+
+    /// Whether an earlier attempt may have committed. The request must then go only to a node that
+    /// understands write ids.
+    pub fn is_in_doubt(&self) -> bool {
+        self.attempt != Attempt::First
+    }
+
+    /// The next step. `shard` is `None` until the node's cluster has formed.
+    ///
+    /// # Errors
+    /// The timeout has passed, or the node has stopped.
+    pub fn next(&mut self, shard: Option<&ShardClient>) -> Result<Step> {
+        let step = match self.previous {
+            None | Some(Step::Wait(_)) => Step::Local,
+            Some(Step::Local) => Step::Leader,
+            Some(Step::Leader) => Step::Wait(self.pause(shard)?),
+        };
+        self.previous = Some(step);
+        Ok(step)
+    }
+
+    /// The time to wait before another attempt.
+    pub(crate) fn pause(&mut self, shard: Option<&ShardClient>) -> Result<Duration> {
+        let leadership = shard.map(ShardClient::leadership);
+        let now = Instant::now();
+        let error = if leadership.is_some_and(|leadership| leadership.is_stopped()) {
+            Error::Stopped
+        } else if now >= *self.deadline.get_or_insert(now + self.timeout) {
+            let leader = leadership.and_then(|leadership| leadership.leader());
+            Error::NotLeader { leader }
+        } else {
+            return Ok(RETRY_INTERVAL);
+        };
+        Err(match self.is_in_doubt() {
+            true => Error::OutcomeUnknown,
+            false => error,
+        })
+    }
+
+    /// The tag to send with the next attempt, if the request has a write id.
+    pub fn tag(&mut self, shard: &ShardClient) -> Option<WriteTag> {
+        if self.write.is_none() {
+            let ids = shard.readers.write_ids();
+            self.write = match self.id {
+                WriteId::Key(key) => Some(ids.begin_with_key(key)),
+                // A sole voter has no successor that could be asked.
+                WriteId::Automatic if !shard.readers.is_sole_voter() => Some(ids.begin()),
+                WriteId::Automatic | WriteId::None => None,
+            };
+        }
+        Some(self.write.as_mut()?.tag(self.attempt))
+    }
+
+    /// Takes the outcome of an attempt. Returns the result of the request, or `None` if it
+    /// continues.
+    pub fn settle<T>(&mut self, attempted: Attempted<T>) -> Option<Result<T>> {
+        let result = match attempted {
+            Ok(value) => Ok(value),
+            Err(Failure::NotExecuted) => return None,
+            Err(Failure::Unknown { .. }) if self.write.is_none() => Err(Error::OutcomeUnknown),
+            Err(Failure::Unknown { in_transaction }) => {
+                if !self.is_in_doubt() {
+                    self.deadline = Some(Instant::now() + self.timeout);
+                    self.attempt = match in_transaction {
+                        true => Attempt::ResumeOnly,
+                        false => Attempt::Retry,
+                    };
+                }
+                return None;
+            }
+            Err(Failure::Final(error)) if self.is_in_doubt() => match error {
+                Error::Busy { .. } if error.is_retryable() => return None,
+                error if precedes_lookup(&error) => Err(Error::OutcomeUnknown),
+                error => Err(error),
+            },
+            Err(Failure::Final(error)) => Err(error),
+        };
+        if !matches!(result, Err(Error::OutcomeUnknown))
+            && let Some(write) = self.write.take()
+        {
+            write.finish();
+        }
+        Some(result)
+    }
+}
+
+/// Whether an error can reject a retry before its write id is looked up. It then says nothing about
+/// the earlier attempt.
+fn precedes_lookup(error: &Error) -> bool {
+    let is_of_statement = matches!(
+        error,
+        Error::Sqlite { .. } | Error::Misuse { .. } | Error::ResultLost
+    );
+    !is_of_statement || matches!(error.code(), ffi::SQLITE_AUTH | ffi::SQLITE_NOTFOUND)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn in_doubt() -> Route {
+        let mut route = Route::new(Duration::ZERO, WriteId::Automatic);
+        route.attempt = Attempt::Retry;
+        route
+    }
+
+    #[test]
+    fn a_request_is_tried_locally_and_on_the_leader_until_its_timeout() {
+        let mut route = Route::new(Duration::from_secs(3_600), WriteId::None);
+        let steps = [(); 4].map(|()| route.next(None).unwrap());
+        let wait = Step::Wait(RETRY_INTERVAL);
+        assert_eq!(steps, [Step::Local, Step::Leader, wait, Step::Local]);
+        let mut route = Route::new(Duration::ZERO, WriteId::None);
+        assert_eq!(route.pause(None), Err(Error::NotLeader { leader: None }));
+        assert_eq!(in_doubt().pause(None), Err(Error::OutcomeUnknown));
+    }
+
+    #[test]
+    fn a_write_without_an_id_is_not_retried() {
+        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
+        let settled = route.settle::<()>(Err(Error::OutcomeUnknown.into()));
+        assert_eq!(settled, Some(Err(Error::OutcomeUnknown)));
+    }
+
+    /// The caller would take these errors to mean that nothing was committed.
+    #[test]
+    fn a_rejected_retry_does_not_deny_the_earlier_attempt() {
+        let settle = |error| in_doubt().settle::<()>(Err(Failure::Final(error)));
+        for error in [
+            Error::NotLeader { leader: None },
+            Error::Stopped,
+            Error::misuse(ffi::SQLITE_AUTH, "denied"),
+            Error::misuse(ffi::SQLITE_NOTFOUND, "no such database"),
+        ] {
+            assert_eq!(settle(error), Some(Err(Error::OutcomeUnknown)));
+        }
+        assert_eq!(settle(Error::write_lock_held()), None);
+        let constraint = Error::misuse(ffi::SQLITE_CONSTRAINT, "constraint failed");
+        assert_eq!(settle(constraint.clone()), Some(Err(constraint)));
+    }
+}

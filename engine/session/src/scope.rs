@@ -1,0 +1,59 @@
+//! The state of a session that is restored wherever it is opened.
+
+use ringlite_node::sql::settings::Settings;
+use ringlite_replica::request::{RowLimit, SessionOptions, Source, Work};
+use ringlite_syntax::literal::quoted;
+
+use crate::recorded_settings::RecordedSettings;
+
+/// A session's database, attached databases and PRAGMAs. They survive a leader change.
+#[derive(Debug, Default)]
+pub(crate) struct Scope {
+    pub(crate) database: String,
+    /// Attached under their own names.
+    pub(crate) attached: Vec<String>,
+    pub(crate) options: SessionOptions,
+    pub(crate) settings: RecordedSettings,
+}
+
+impl Scope {
+    /// The scope of another session on the same databases.
+    pub(crate) fn derive(&self, options: SessionOptions, settings: Settings) -> Self {
+        Self {
+            database: self.database.clone(),
+            attached: self.attached.clone(),
+            options,
+            settings: RecordedSettings::new(settings),
+        }
+    }
+
+    /// The statements to run in a session that was just opened.
+    pub(crate) fn setup(&self) -> Vec<String> {
+        let attach = |name: &String| format!("ATTACH {0} AS {0}", quoted(name));
+        let settings = self.settings.get();
+        let pragmas = settings.iter().map(|setting| setting.statement());
+        self.attached.iter().map(attach).chain(pragmas).collect()
+    }
+}
+
+/// A statement of the session layer's own, which may or may not return rows.
+pub(crate) fn internal_query(sql: &str) -> Work {
+    Work::Query {
+        source: Source::text(sql, Vec::new()),
+        limit: RowLimit::Whole {
+            bytes_max: usize::MAX,
+        },
+    }
+}
+
+/// The SQL text of work that a [`Session`](crate::Session) runs.
+pub(crate) fn sql_of(work: &Work) -> &str {
+    match work {
+        Work::Execute(Source::Text { sql, .. })
+        | Work::Query {
+            source: Source::Text { sql, .. },
+            ..
+        } => sql,
+        other => unreachable!("a session runs SQL text, not {other:?}"),
+    }
+}

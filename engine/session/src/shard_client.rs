@@ -1,0 +1,146 @@
+//! The session layer's access to one shard: on this node, and on its leader.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ringlite_node::machine::cores::WorkerCores;
+use ringlite_node::shard::commands::{BackupPiece, ShardCommand};
+use ringlite_node::shard::handles::ShardHandle;
+use ringlite_node::shard::leadership::Leadership;
+use ringlite_node::shard::readers::{ReadDatabase, Readers};
+use ringlite_node::wire::backup_head::BackupHead;
+use ringlite_replica::request::SessionId;
+use ringlite_replica::{Error, Result, Status};
+
+use crate::connection_pool::ConnectionPool;
+
+/// Chunks of a backup between the shard and their consumer.
+const CHUNKS_IN_FLIGHT: usize = 2;
+
+/// One shard, as any thread of the process reaches it.
+pub struct ShardClient {
+    handle: ShardHandle,
+    pub(crate) readers: Arc<Readers>,
+    pub(crate) pool: ConnectionPool,
+    /// Has the span of the node's log lines.
+    pub(crate) cores: WorkerCores,
+    /// Shared by all shards of the node.
+    session_ids: Arc<AtomicU64>,
+}
+
+impl ShardClient {
+    pub(crate) fn new(
+        handle: ShardHandle,
+        pool: ConnectionPool,
+        cores: WorkerCores,
+        session_ids: Arc<AtomicU64>,
+    ) -> Self {
+        Self {
+            readers: Arc::clone(&handle.readers),
+            handle,
+            pool,
+            cores,
+            session_ids,
+        }
+    }
+
+    /// What this node knows about the shard's leader.
+    pub fn leadership(&self) -> &Leadership {
+        self.readers.leadership()
+    }
+
+    /// Whether this node knows that the cluster records write ids.
+    pub fn records_write_ids(&self) -> bool {
+        self.readers.write_ids().is_recorded()
+    }
+
+    pub(crate) fn new_session_id(&self) -> SessionId {
+        SessionId(self.session_ids.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Sends a command that has no reply. A shard that has stopped needs none of them.
+    pub(crate) fn notify(&self, command: ShardCommand) {
+        drop(self.handle.commands.send(command));
+    }
+
+    async fn query<T>(&self, command: impl FnOnce(flume::Sender<T>) -> ShardCommand) -> Result<T> {
+        let (reply, response) = flume::bounded(1);
+        self.notify(command(reply));
+        response.recv_async().await.map_err(|_| Error::Stopped)
+    }
+
+    /// The shard's status.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub async fn status(&self) -> Result<Status> {
+        self.handle.status().await.ok_or(Error::Stopped)
+    }
+
+    /// Waits until the disk has taken the chunks of restores that were sent so far.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub async fn flush_restores(&self) -> Result<()> {
+        self.query(ShardCommand::AwaitRestoreWrites).await
+    }
+
+    /// This node's copy of a database, for reads outside the event loop.
+    pub(crate) async fn local_copy(&self, name: &str) -> Result<Arc<ReadDatabase>> {
+        if let Some(database) = self.readers.find(name) {
+            return Ok(database);
+        }
+        let name = name.to_owned();
+        self.query(|reply| ShardCommand::Read { name, reply })
+            .await?
+    }
+
+    /// Starts a backup of a database: of what this node has applied if `is_local`, and otherwise of
+    /// all that is committed.
+    ///
+    /// # Errors
+    /// The database does not exist, or this node would have to be the leader.
+    pub async fn backup(&self, database: &str, is_local: bool) -> Result<BackupStream> {
+        let (database, (pieces, chunks)) = (database.to_owned(), flume::bounded(CHUNKS_IN_FLIGHT));
+        self.notify(match is_local {
+            true => ShardCommand::LocalBackup { database, pieces },
+            false => ShardCommand::Backup { database, pieces },
+        });
+        let first = chunks.recv_async().await.map_err(|_| Error::Stopped)?;
+        let BackupPiece::Head(head) = first? else {
+            unreachable!("a backup starts with its head");
+        };
+        Ok(BackupStream {
+            head,
+            received_bytes: 0,
+            chunks,
+        })
+    }
+}
+
+/// A database file, as its shard reads it.
+pub struct BackupStream {
+    /// The size and the log index of the copy.
+    pub head: BackupHead,
+    /// How much of the file has been returned.
+    pub received_bytes: u64,
+    chunks: flume::Receiver<Result<BackupPiece>>,
+}
+
+impl BackupStream {
+    /// The next chunk, or `None` after the whole file.
+    ///
+    /// # Errors
+    /// The backup was aborted, or the shard has stopped.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>> {
+        if self.received_bytes >= self.head.bytes() {
+            return Ok(None);
+        }
+        let piece = self.chunks.recv_async().await.map_err(|_| Error::Stopped)?;
+        let BackupPiece::Pages(chunk) = piece? else {
+            unreachable!("a backup has one head");
+        };
+        self.received_bytes += chunk.len() as u64;
+        Ok(Some(chunk))
+    }
+}

@@ -1,0 +1,106 @@
+//! Runs blocking network calls: on the caller's thread if it may block, and otherwise on a worker.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use ringlite_replica::{Error, Result};
+
+/// A worker thread ends after this long without a job.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Whether the thread that polls a call may block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It may: the future is run by `block_on`.
+    Blocking,
+    /// It belongs to an async runtime.
+    Async,
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Runs a job on an idle worker, or on a new one. Their number is not bounded, since a job may wait
+/// for a write lock that a later job releases. Each session has at most one.
+fn spawn(job: Job) -> std::io::Result<()> {
+    static IDLE: LazyLock<(flume::Sender<Job>, flume::Receiver<Job>)> =
+        LazyLock::new(|| flume::bounded(0));
+    let Err(unsent) = IDLE.0.try_send(job) else {
+        return Ok(());
+    };
+    let thread = std::thread::Builder::new().name("ringlite-forward".into());
+    let spawned = thread.spawn(move || {
+        unsent.into_inner()();
+        while let Ok(job) = IDLE.1.recv_timeout(IDLE_TIME_MAX) {
+            job();
+        }
+    });
+    spawned.map(drop)
+}
+
+/// Runs the jobs of one session in the order of their submission. It has no thread while it is
+/// idle.
+#[derive(Clone, Default)]
+pub(crate) struct JobQueue(Arc<Mutex<Option<VecDeque<Job>>>>);
+
+impl JobQueue {
+    /// Runs `job` after the earlier ones. It is skipped if the future is dropped before it starts.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        mode: Mode,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        let (reply, result) = flume::bounded(1);
+        self.submit(mode, move || {
+            if !reply.is_disconnected() {
+                drop(reply.send(job()));
+            }
+        });
+        result.recv_async().await.map_err(|_| {
+            let message = "cannot start a thread to forward the request to the leader";
+            Error::misuse(rusqlite::ffi::SQLITE_NOMEM, message)
+        })
+    }
+
+    /// Runs `job` after the earlier ones, without waiting for it.
+    pub(crate) fn submit(&self, mode: Mode, job: impl FnOnce() + Send + 'static) {
+        let mut state = self.lock();
+        if let Some(waiting) = &mut *state {
+            return waiting.push_back(Box::new(job));
+        }
+        let waiting = state.insert(VecDeque::new());
+        if mode == Mode::Async {
+            waiting.push_back(Box::new(job));
+        } else {
+            drop(state);
+            job();
+            state = self.lock();
+        }
+        if state.take_if(|waiting| waiting.is_empty()).is_some() {
+            return;
+        }
+        drop(state);
+        let queue = self.clone();
+        if let Err(error) = spawn(Box::new(move || queue.drain())) {
+            warn!("cannot start a thread: {error}");
+            let abandoned = self.lock().take();
+            drop(abandoned);
+        }
+    }
+
+    fn drain(&self) {
+        loop {
+            let mut state = self.lock();
+            let Some(job) = state.as_mut().and_then(VecDeque::pop_front) else {
+                *state = None;
+                return;
+            };
+            drop(state);
+            job();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<VecDeque<Job>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

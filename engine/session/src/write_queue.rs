@@ -1,0 +1,219 @@
+//! Group commit for closures: the threads of one handle queue for a borrowed SQLite connection.
+//!
+//! The first thread borrows a connection from the shard. When its transaction ends, it passes the
+//! connection to the next thread in the queue, for a bounded time. The shard sees one request with
+//! several commits, like a script, and all those threads wait for its reply.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ringlite_node::shard::waiting::SharedAnswer;
+use ringlite_node::sql::lent::Lent;
+use ringlite_replica::request::SessionOptions;
+use ringlite_replica::{Error, Result};
+
+use crate::connection_pool::lock;
+use crate::local_session::{LocalSession, PendingReply};
+use crate::scope::Scope;
+use crate::shard_client::ShardClient;
+
+/// How long threads may pass a connection on. Other writers wait for that long.
+const BORROW_TIME_MAX: Duration = Duration::from_millis(2);
+
+pub(crate) struct WriteQueue {
+    shard: Arc<ShardClient>,
+    scope: Arc<Scope>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether a thread has the permit.
+    is_taken: bool,
+    waiting: VecDeque<(u64, flume::Sender<Handoff>)>,
+    tickets: u64,
+    /// Counts the borrowed connections. Only the holder of the newest one may pass the permit on.
+    generation: u64,
+    /// The session whose connection is borrowed.
+    session: Option<Arc<LocalSession>>,
+}
+
+struct Borrowed {
+    connection: Lent,
+    reply: Arc<SharedAnswer>,
+    since: Instant,
+}
+
+/// The permit in transit. Without a connection, its receiver borrows one.
+struct Handoff {
+    generation: u64,
+    borrowed: Option<Borrowed>,
+}
+
+/// The right to write. Dropping it passes it on.
+pub(crate) struct WritePermit {
+    queue: Arc<WriteQueue>,
+    generation: u64,
+    borrowed: Option<Borrowed>,
+}
+
+/// A place in the queue.
+struct Ticket {
+    queue: Arc<WriteQueue>,
+    number: u64,
+    handoff: flume::Receiver<Handoff>,
+}
+
+impl WritePermit {
+    /// The connection, and the reply which says that all it has read and written is committed.
+    pub(crate) fn connection(&self) -> (&Lent, PendingReply) {
+        let Some(borrowed) = &self.borrowed else {
+            unreachable!("an acquired permit has a connection");
+        };
+        let (reply, pending) = flume::bounded(1);
+        borrowed.reply.tell(reply);
+        (&borrowed.connection, PendingReply(pending))
+    }
+}
+
+impl Drop for WritePermit {
+    fn drop(&mut self) {
+        self.queue.pass_on(Handoff {
+            generation: self.generation,
+            borrowed: self.borrowed.take(),
+        });
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut state = lock(&self.queue.state);
+        let before = state.waiting.len();
+        state.waiting.retain(|(number, _)| *number != self.number);
+        let is_served = state.waiting.len() == before;
+        drop(state);
+        // The caller has left without taking the permit.
+        if is_served && let Ok(handoff) = self.handoff.try_recv() {
+            self.queue.pass_on(handoff);
+        }
+    }
+}
+
+impl WriteQueue {
+    pub(crate) fn new(shard: &Arc<ShardClient>, scope: &Arc<Scope>) -> Arc<Self> {
+        Arc::new(Self {
+            shard: Arc::clone(shard),
+            scope: Arc::clone(scope),
+            state: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn interrupt(&self) {
+        if let Some(session) = &lock(&self.state).session {
+            session.interrupt();
+        }
+    }
+
+    /// Waits for the permit and a connection.
+    ///
+    /// # Errors
+    /// Those of the shard. Nothing was executed.
+    pub(crate) async fn acquire(self: &Arc<Self>) -> Result<WritePermit> {
+        let handoff = match self.enter() {
+            Ok(handoff) => handoff,
+            Err(ticket) => (ticket.handoff.recv_async().await).map_err(|_| Error::Stopped)?,
+        };
+        let mut permit = WritePermit {
+            queue: Arc::clone(self),
+            generation: handoff.generation,
+            borrowed: handoff.borrowed,
+        };
+        while permit.borrowed.is_none() {
+            let session = self.session().await?;
+            match self.borrow(&session, permit.generation).await {
+                Ok(borrowed) => permit.borrowed = Some(borrowed),
+                Err(error) => {
+                    lock(&self.state).session = None;
+                    // After these, a new session may succeed.
+                    if !matches!(error, Error::NoDatabaseOpened | Error::DatabaseGone { .. }) {
+                        return Err(error);
+                    }
+                }
+            }
+        }
+        Ok(permit)
+    }
+
+    /// Takes the permit if it is free, and otherwise a place in the queue.
+    fn enter(self: &Arc<Self>) -> std::result::Result<Handoff, Ticket> {
+        let mut state = lock(&self.state);
+        if !std::mem::replace(&mut state.is_taken, true) {
+            return Ok(Handoff {
+                generation: state.generation,
+                borrowed: None,
+            });
+        }
+        let (sender, handoff) = flume::bounded(1);
+        state.tickets += 1;
+        let number = state.tickets;
+        state.waiting.push_back((number, sender));
+        Err(Ticket {
+            queue: Arc::clone(self),
+            number,
+            handoff,
+        })
+    }
+
+    async fn session(&self) -> Result<Arc<LocalSession>> {
+        if let Some(session) = lock(&self.state).session.clone() {
+            return Ok(session);
+        }
+        let session = Arc::new(LocalSession::new(&self.shard, SessionOptions::HANDLE));
+        session.open(&self.scope.database, false).wait().await?;
+        lock(&self.state).session = Some(Arc::clone(&session));
+        Ok(session)
+    }
+
+    async fn borrow(self: &Arc<Self>, session: &LocalSession, generation: u64) -> Result<Borrowed> {
+        // A reply while a thread has the permit means that the shard has taken the connection back.
+        let queue = Arc::downgrade(self);
+        let reply = Arc::new(SharedAnswer::and_then(move || {
+            if let Some(queue) = queue.upgrade() {
+                let borrowed = None;
+                queue.pass_on(Handoff {
+                    generation,
+                    borrowed,
+                });
+            }
+        }));
+        let (connection, _) = session.borrow_connection(Some(Arc::clone(&reply))).await?;
+        Ok(Borrowed {
+            connection,
+            reply,
+            since: Instant::now(),
+        })
+    }
+
+    /// Gives the permit to the next thread, unless that has already happened.
+    fn pass_on(&self, mut handoff: Handoff) {
+        // An old connection goes back before the next thread asks for another.
+        let is_old = |borrowed: &mut Borrowed| borrowed.since.elapsed() >= BORROW_TIME_MAX;
+        drop(handoff.borrowed.take_if(is_old));
+        let mut state = lock(&self.state);
+        if state.generation == handoff.generation {
+            state.generation += u64::from(handoff.borrowed.is_none());
+            handoff.generation = state.generation;
+            while let Some((_, next)) = state.waiting.pop_front() {
+                match next.send(handoff) {
+                    Ok(()) => return,
+                    Err(flume::SendError(unsent)) => handoff = unsent,
+                }
+            }
+            state.is_taken = false;
+            state.generation += 1;
+        }
+        drop(state);
+        drop(handoff);
+    }
+}

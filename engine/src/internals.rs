@@ -5,8 +5,8 @@ pub use ringlite_node::startup::settings;
 pub use ringlite_node::storage::shard_directory;
 
 pub mod sql {
+    pub use ringlite_node::sql::borrowed_connection::Lent;
     pub use ringlite_node::sql::direct::{Direct, DirectRows};
-    pub use ringlite_node::sql::lent::Lent;
     pub use ringlite_node::sql::reader::Reader;
     pub use ringlite_node::sql::workers::Back;
     pub use ringlite_node::sql::{

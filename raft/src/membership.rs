@@ -1,8 +1,7 @@
-//! Who belongs to a cluster, and in what role: the configuration, its bytes, and its changes.
+//! Cluster membership: configurations, their encoding, and changes.
 //!
-//! A configuration travels as an entry of its own kind and holds for a node from the moment that it
-//! is in the node's log, committed or not (thesis, 4.1). Each one is complete, so that a node needs
-//! no earlier one to read it.
+//! A configuration is a log entry, and takes effect on a node as soon as it is in that node's log,
+//! committed or not (thesis, 4.1). Each one is complete, and does not depend on earlier ones.
 
 use crate::types::NodeId;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

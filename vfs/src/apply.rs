@@ -1,4 +1,4 @@
-//! Apply: commits put in from outside; and how far readers see what is committed for good.
+//! Applies replicated commits to the WAL, and advances the committed view.
 
 use std::borrow::Cow;
 use std::time::Duration;

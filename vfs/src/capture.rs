@@ -1,4 +1,4 @@
-//! Capture: what committed, taken out as page images.
+//! Extracts the page images of committed transactions, for replication.
 
 use crate::commit_note::CommitNote;
 use crate::database::{Database, DatabaseInner};

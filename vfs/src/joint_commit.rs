@@ -1,9 +1,9 @@
-//! Joint commits: what one connection commits in several databases at once.
+//! Atomic commits of one connection in several databases.
 //!
-//! In WAL mode SQLite commits one database after the other: it publishes the new header of each,
-//! and gives back the write locks when all are published. If it fails in between, it rolls back
-//! only what it has not published. A [`JointCommit`] undoes the rest. So that nobody has seen it
-//! until then, no read transaction begins on any of the databases meanwhile.
+//! In WAL mode SQLite commits the databases one by one: it publishes each new header, and then
+//! releases the write locks. After a failure in between, it rolls back only the unpublished ones. A
+//! [`JointCommit`] rolls back the rest. No read transaction can begin on any of the databases in
+//! the meantime, so a partial commit is never visible.
 
 use std::fmt;
 use std::sync::Arc;

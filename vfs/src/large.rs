@@ -1,9 +1,9 @@
-//! Large transactions, which no capture can hold: how they leave one replica and enter another.
+//! Replication of transactions that are too large to capture in memory.
 //!
-//! SQLite has written every page of a transaction before it lets anybody see the commit. In
-//! between, the [`Companion`] of its connection gets the pages, and may take its time to send them.
-//! The transaction is still open meanwhile: others read what was before, and it can fail. Another
-//! replica gathers the pages in a [`Staged`], and applies them with the capture that follows.
+//! SQLite writes all pages of a transaction before the commit becomes visible. Between these steps,
+//! the connection's [`Companion`] receives the pages and sends them. The transaction is still open:
+//! readers see the previous state, and it can fail. Another replica collects the pages in a
+//! [`Staged`], and applies them with the capture that follows.
 
 use std::fmt;
 use std::ops::Range;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures_lite::{AsyncRead as _, AsyncWrite as _};
 use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
 use ringlite_node::executor;
-use ringlite_node::tls::{Carried, Stream};
+use ringlite_node::tls::{AsyncStream, Stream};
 
 /// How long the other end may take nothing.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -23,22 +23,22 @@ thread_local! {
 
 /// A connection.
 pub(super) struct Io {
-    stream: Carried,
+    stream: AsyncStream,
 }
 
 impl Io {
     /// Takes a connection of which somebody has read `first` already.
     pub(super) fn new(stream: Stream, first: Vec<u8>) -> Self {
         stream.set_write_timeout(Some(WRITE_TIME_MAX));
-        let stream = Carried::new(stream, first);
+        let stream = AsyncStream::new(stream, first);
         Self { stream }
     }
 
-    pub(super) fn stream(&self) -> &Carried {
+    pub(super) fn stream(&self) -> &AsyncStream {
         &self.stream
     }
 
-    pub(super) fn into_stream(self) -> Carried {
+    pub(super) fn into_stream(self) -> AsyncStream {
         self.stream
     }
 

@@ -1,8 +1,8 @@
-//! The batch: what committed locally and is not in an entry yet.
+//! The batch of transactions that SQLite has committed and that are not yet in a log entry.
 //!
-//! What a large transaction has changed goes into the log in pieces, each with an entry of its own.
-//! So the small ones of other databases, which share the log, wait for a piece or two. The last
-//! piece makes the transaction count, and what its database commits meanwhile comes behind it.
+//! A large transaction enters the log in chunks, one entry each, so small transactions of other
+//! databases wait for a chunk or two at most. It takes effect with its last chunk, and later
+//! commits of its database follow that.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

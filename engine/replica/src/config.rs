@@ -1,4 +1,4 @@
-//! What a replica is told at its start: the members, its patience, and its bounds.
+//! The configuration of a replica: members, timeouts and limits.
 
 use crate::cluster_settings::ClusterSettings;
 use crate::member::NodeAddress;

@@ -1,4 +1,5 @@
-//! The driver of a replica: what a turn takes, in which order, and for how long.
+//! The driver, which decides the order and the time budget of a replica's inputs in each event-loop
+//! iteration (*turn*).
 //!
 //! Whoever runs a replica does so through this, be it the runtime of a node, the simulator or a
 //! test. So there is one schedule, and it is the one that is tried. The whole contract:

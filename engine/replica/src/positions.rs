@@ -1,4 +1,4 @@
-//! How far each of some databases was seen or written.
+//! A WAL position for each of several databases.
 
 use ringlite_vfs::WalPosition;
 

@@ -1,4 +1,4 @@
-//! What clients ask of a replica, what SQL it asks of the runtime, and what comes back.
+//! Client requests, the SQL work that the replica gives to the runtime, and their results.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What this leader has committed by itself, and Raft has not yet: transactions that are in no
-//! entry, and entries that are on their way.
+//! Transactions that SQLite has committed on this leader and Raft has not: those in the batch, and
+//! those in entries in flight.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::waiting::{Asker, SessionNotes, SharedAnswer};
-use ringlite_node::sql::lent::Lent;
+use ringlite_node::shard::pending_requests::{Asker, SessionNotes, SharedAnswer};
+use ringlite_node::sql::borrowed_connection::Lent;
 use ringlite_replica::request::{
     Reply, Request, RequestId, SessionId, SessionOptions, Work, WriteTag,
 };

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_node::sql::lent::Lent;
+use ringlite_node::sql::borrowed_connection::Lent;
 use ringlite_node::sql::settings::Settings;
 use ringlite_replica::request::{Outcome, Reply, SessionOptions, Source, Work};
 use ringlite_replica::{Error, Result};

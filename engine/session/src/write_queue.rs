@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringlite_node::shard::waiting::SharedAnswer;
-use ringlite_node::sql::lent::Lent;
+use ringlite_node::shard::pending_requests::SharedAnswer;
+use ringlite_node::sql::borrowed_connection::Lent;
 use ringlite_replica::request::SessionOptions;
 use ringlite_replica::{Error, Result};
 

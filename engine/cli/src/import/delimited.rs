@@ -8,8 +8,8 @@ use super::layout::Layout;
 use super::options::{Options, Type};
 use super::records::{Field, Record};
 use super::source::{self, Source};
-use super::survey::{Reading, Surroundings, Survey};
 use super::target::{self, Target, is_same_name};
+use super::type_inference::{Reading, Surroundings, Survey};
 use super::{ImportError, Result, Rows, TakeRow, check_column_count, shown};
 
 /// A last row that begins with one of these may be no data.

@@ -12,8 +12,8 @@ use serde_json::value::RawValue;
 
 use super::options::{Options, Type};
 use super::source::{self, Source, not_utf8};
-use super::survey::Reading;
 use super::target::{self, Target};
+use super::type_inference::Reading;
 use super::{COLUMNS_MAX, ImportError, ROW_BYTES_MAX, Result, Rows, TakeRow, shown};
 
 /// A real has every integer up to this one.

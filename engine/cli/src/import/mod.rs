@@ -17,10 +17,10 @@ mod number;
 mod options;
 mod records;
 mod source;
-mod survey;
 mod target;
 #[cfg(test)]
 mod tests;
+mod type_inference;
 
 use std::io;
 use std::path::PathBuf;

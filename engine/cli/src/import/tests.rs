@@ -1,4 +1,5 @@
-//! Files as people save them give the rows of the clean one, or a message with an option that does.
+//! Variants of a file either import the same rows, or fail with a message that names the option
+//! needed.
 
 use proptest::prelude::*;
 

@@ -9,10 +9,10 @@
 
 pub(crate) mod address;
 mod channel;
-mod holds;
 mod remote;
 mod ring;
 mod signal;
+mod stalls;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -35,8 +35,6 @@ pub use channel::channel;
 pub(crate) use channel::{Closed, Receiver, Sender};
 use futures_lite::future::block_on;
 use glommio::io::DmaBuffer;
-pub(crate) use holds::Hold;
-use holds::Holds;
 use pin_project_lite::pin_project;
 use remote::Remote;
 use ring::Ring;
@@ -44,6 +42,8 @@ use rustix::event::PollFlags;
 use rustix::thread::CpuSet;
 pub(crate) use signal::Signal;
 use slab::Slab;
+pub(crate) use stalls::Hold;
+use stalls::Holds;
 pub(crate) use tcp::{TcpListener, TcpStream};
 use timer::Timers;
 pub use timer::{Sleep, in_time, sleep};

@@ -1,4 +1,4 @@
-//! What is said on the connection of a snapshot: frames with a length, a type and a checksum.
+//! The frames of snapshot and repair connections, each with a length, a type and a checksum.
 //!
 //! ```text
 //! leader                                  member

@@ -1,25 +1,23 @@
 //! A client's connection: requests of the dqlite protocol in, responses out, one at a time.
 
-mod callers;
+mod authentication;
+mod compatibility;
 mod databases;
-mod habits;
 mod inbox;
 mod large_messages;
 mod members;
-mod moving;
-mod passing;
 mod pools;
+mod proxy;
+mod shard_routing;
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use callers::Caller;
+use authentication::Caller;
+use compatibility::{code_behind_rows, is_commit, plain_name};
 use futures_lite::{AsyncReadExt as _, future};
-use habits::{code_behind_rows, is_commit, plain_name};
 use inbox::Inbox;
 use large_messages::{Rejection, shared_sql};
-use moving::{Ended, HomeSession};
-pub(super) use moving::{MovedClient, go_on};
 use pools::PoolState;
 pub(super) use pools::Pools;
 use ringlite_raft::LogIndex;
@@ -30,12 +28,14 @@ use ringlite_replica::{
         TransactionState, Work,
     },
 };
+use shard_routing::{Ended, HomeSession};
+pub(super) use shard_routing::{MovedClient, go_on};
 
 use super::Gateway;
 use super::admission::Place;
 use crate::executor::in_time;
 use crate::shard::Shard;
-use crate::shard::waiting::Pending;
+use crate::shard::pending_requests::Pending;
 use crate::tls::Stream;
 use crate::users::Rights;
 use crate::wire::read_level::ReadLevel;

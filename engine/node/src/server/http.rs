@@ -115,10 +115,10 @@ pub(super) async fn hand_over(
     let address = stream.peer_address();
     let address = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
     let begun = Instant::now();
-    while !gateway.doors.serves_http() && begun.elapsed() < SERVED_WITHIN {
+    while !gateway.handoff.serves_http() && begun.elapsed() < SERVED_WITHIN {
         executor::sleep(LOOK_AGAIN_AFTER).await;
     }
-    if !gateway.doors.serves_http() || place.becomes_client().is_err() {
+    if !gateway.handoff.serves_http() || place.becomes_client().is_err() {
         return reject(stream, NOT_SERVED).await;
     }
     let caller = HttpCaller {
@@ -127,6 +127,6 @@ pub(super) async fn hand_over(
         address,
         place,
     };
-    gateway.doors.send_http(caller);
+    gateway.handoff.send_http(caller);
     Ok(())
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ringlite_replica::{BusyReason, Error};
 use throttle::{Admission, Credentials, Throttle};
 
-use super::refusals::{Refusals, make_room};
+use super::denial_log::{DenialLog, make_room};
 use crate::executor;
 use crate::machine::cores::WorkerCores;
 use crate::printable::shorten;
@@ -34,7 +34,7 @@ const TOO_MANY_GUESSES: Error = Error::busy(BusyReason::WrongPasswords);
 
 /// Authenticates the clients of one executor.
 pub struct Logins {
-    pub refusals: Refusals,
+    pub refusals: DenialLog,
     passwords: Passwords,
     users: Arc<Users>,
     hasher: RandomState,
@@ -67,7 +67,7 @@ impl Logins {
     /// Passwords are checked on `cores`.
     pub fn new(users: Arc<Users>, cores: WorkerCores) -> Self {
         Self {
-            refusals: Refusals::new(Arc::clone(&users)),
+            refusals: DenialLog::new(Arc::clone(&users)),
             passwords: Passwords::new(cores),
             users,
             hasher: RandomState::new(),

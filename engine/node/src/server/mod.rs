@@ -4,11 +4,11 @@
 //! Clients of dqlite are served by [`dqlite`]. Other nodes are handed to the shard that they want.
 
 mod admission;
-mod doors;
+mod denial_log;
 mod dqlite;
+mod handoff;
 pub mod http;
 pub mod logins;
-mod refusals;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,9 +17,9 @@ use std::time::Duration;
 
 pub(crate) use admission::{Admission, databases_max};
 use admission::{GREETING_TIME_MAX, Place};
-use doors::MovedConnection;
-pub(crate) use doors::{Door, Doors};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
+use handoff::MovedConnection;
+pub(crate) use handoff::{Handoff, HandoffReceiver};
 use logins::Logins;
 
 use crate::executor::{self, TcpListener, TcpStream, in_time};
@@ -44,7 +44,7 @@ pub(crate) struct Gateway {
     /// All shards of the node.
     pub(crate) shards: Shards,
     /// The ways by which connections get to the executors of other shards.
-    pub(crate) doors: Doors,
+    pub(crate) handoff: Handoff,
     pub(crate) tls: Option<Arc<Tls>>,
     logins: Logins,
     pools: dqlite::Pools,
@@ -55,7 +55,7 @@ impl Gateway {
     pub(crate) fn new(
         identity: SharedIdentity,
         shards: Shards,
-        doors: Doors,
+        handoff: Handoff,
         tls: Option<Arc<Tls>>,
         cores: WorkerCores,
     ) -> Rc<Self> {
@@ -66,7 +66,7 @@ impl Gateway {
             seeking: Seeking::default(),
             shard: RefCell::default(),
             shards,
-            doors,
+            handoff,
             tls,
         })
     }
@@ -106,7 +106,7 @@ pub(crate) struct Listeners {
 
 /// Accepts connections for ever.
 pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
-    let admission = Arc::clone(&gateway.doors.admission);
+    let admission = Arc::clone(&gateway.handoff.admission);
     let for_all = listeners.all.len();
     let listeners = listeners.all.into_iter().chain(listeners.http);
     let listener = match TcpListener::new(listeners.collect()) {
@@ -266,7 +266,7 @@ async fn greet_peer(
             place,
         };
         // A shard that has stopped closes the connection.
-        let _ = gateway.doors.send(wanted, moved);
+        let _ = gateway.handoff.send(wanted, moved);
         return Ok(());
     }
     // A hello for a shard that does not exist is refused by this one.

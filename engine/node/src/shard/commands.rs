@@ -12,8 +12,8 @@ use ringlite_replica::{
 use super::Shard;
 use super::backup::Backup;
 use super::long_work::LongWork;
+use super::pending_requests::Asker;
 use super::readers::ReadDatabase;
-use super::waiting::Asker;
 use crate::executor::{self, Hold, Receiver, Sender};
 use crate::stages::StageTimes;
 use crate::wire::DatabaseEntry;

@@ -1,4 +1,4 @@
-//! What a shard does with the files of its databases, and with the manifest that speaks of them.
+//! Performs a shard's effects on its database files and its manifest.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Lends connections to application threads; see [`crate::sql::lent`].
+//! Lends connections to application threads; see [`crate::sql::borrowed_connection`].
 
 use std::rc::Rc;
 
@@ -7,9 +7,9 @@ use ringlite_replica::{
     request::{MayWrite, RequestId},
 };
 
-use super::waiting::Waiter;
+use super::pending_requests::Waiter;
 use super::{Shard, time_of};
-use crate::sql::lent::Lent;
+use crate::sql::borrowed_connection::Lent;
 
 impl Shard {
     /// Lends a connection to whoever has made a request, if its turn to write has come.

@@ -1,4 +1,4 @@
-//! A shard and the other members: who they are, the links with them, and what they are told.
+//! A shard's view of the other members, and its links to them.
 
 mod duplicate_cluster;
 mod settings;

@@ -1,31 +1,31 @@
-//! A shard: the replica with its core, its disk, its sockets and its SQL.
+//! A shard: a replica with its event loop, storage, sockets and SQL.
 //!
-//! Everything here runs on one executor. Tasks push inputs to the replica's driver, and turns take
-//! them: everything that is ready, with its effects. What a turn has to send and to write leaves at
-//! its end, to the peers' sockets first and then to the log. Nothing on that path blocks: a
-//! statement that runs long goes on on a worker thread.
+//! Everything here runs on one executor. Tasks push inputs to the replica's driver, and each
+//! iteration processes those that are ready and performs their effects. At its end, messages go to
+//! the peers' sockets, and then entries to the log. Nothing on that path blocks: a long-running
+//! statement moves to a worker thread.
 
 pub(crate) mod backup;
 mod bases;
 mod clock;
 pub mod commands;
+mod commit_times;
 mod fetch;
 mod files;
 pub mod handles;
+mod iteration;
 pub mod leadership;
 mod lending;
 pub(crate) mod long_work;
 mod members;
 mod pages;
+pub mod pending_requests;
 pub mod readers;
 mod reads;
 mod repair;
 pub mod snapshots;
 mod status;
-mod times;
-mod turn;
 mod users;
-pub mod waiting;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -35,7 +35,9 @@ use std::time::{Duration, Instant};
 
 use bases::Warming;
 use clock::Clock;
+use commit_times::CommitTimes;
 use handles::Shards;
+use pending_requests::Waiting;
 use readers::Readers;
 use repair::Repairs;
 use ringlite_raft::{Entry, IoId, LogIndex, NodeId};
@@ -44,9 +46,7 @@ use ringlite_replica::{
     request::{MayWrite, Outcome, RequestId, Work},
 };
 pub(crate) use snapshots::{SNAPSHOT_RATE_DEFAULT, Snapshots};
-use times::CommitTimes;
 use users::UsersDatabase;
-use waiting::Waiting;
 
 use crate::executor::{self, Signal};
 use crate::machine::awake::Awake;

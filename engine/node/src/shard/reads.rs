@@ -1,4 +1,4 @@
-//! What a shard tells the readers on other threads.
+//! Publishes a shard's state to the reader threads.
 
 use std::sync::Arc;
 use std::time::Duration;

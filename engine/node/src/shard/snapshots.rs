@@ -1,9 +1,8 @@
-//! What a shard does to send a snapshot, and to become what one says.
+//! Sending and installing snapshots.
 //!
-//! Snapshots travel between nodes on connections of their own: a leader dials the member that needs
-//! one. Files are read, and written, in slices on threads of the blocking pool, so that neither
-//! node holds more than a few slices in memory, and its core is busy with one at a time. A
-//! connection that breaks is dialled again, and the member then says how far it has got.
+//! The leader opens a separate connection to the member that needs one. Files are read and written
+//! in slices on the blocking pool, which bounds memory and the work on the event loop. After a
+//! broken connection, the leader reconnects and the member reports where to resume.
 
 mod arrival;
 mod departure;

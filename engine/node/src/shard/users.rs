@@ -1,5 +1,5 @@
-//! The users, as soon as they are committed: before whoever has changed them hears that it is done,
-//! and before anybody else has his next turn.
+//! Publishes committed changes of users, before they are acknowledged and before the next request
+//! runs.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,7 +1,7 @@
-//! A connection that a thread has to itself for a transaction, without a word to the shard's core.
+//! A connection that one thread uses exclusively for a transaction, without involving the event
+//! loop.
 //!
-//! Rows are handed over one by one. Between two of them the program may use the connection for
-//! something else.
+//! Rows are returned one by one, and the application may run other statements between them.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

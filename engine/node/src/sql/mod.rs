@@ -7,13 +7,13 @@
 
 mod access;
 mod authorizer;
+pub mod borrowed_connection;
 mod databases;
 pub mod direct;
 pub mod functions;
 mod joint_commit;
 mod large;
 mod last_error;
-pub mod lent;
 mod limits;
 mod long_work;
 mod page_buffer;

@@ -1,8 +1,8 @@
-//! A compiled statement that owns a share of its connection.
+//! A compiled statement that shares ownership of its connection.
 //!
-//! rusqlite's own statement borrows the connection, and gives no access to the tail of a text, so
-//! that a session could keep neither statements nor half-read results. This is the thin layer
-//! over `sqlite3_stmt` that a session needs, and no more.
+//! rusqlite's statement borrows the connection and does not expose the unparsed tail of the SQL, so
+//! a session could keep neither statements nor partly read results. This is a minimal wrapper of
+//! `sqlite3_stmt`.
 
 mod inspection;
 mod rows;

@@ -1,9 +1,9 @@
-//! What a run looks at while it runs: when it has to pause, when it has to stop, and why.
+//! Decides when a running statement must pause or stop.
 
 pub(super) mod allocations;
 mod companion;
-mod leaving;
 mod notes;
+mod offload;
 
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

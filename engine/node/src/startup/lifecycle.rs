@@ -27,7 +27,7 @@ use crate::peers::discovery::Discovery;
 use crate::peers::formation;
 use crate::peers::joining::{self, Introduction};
 use crate::peers::seeds::Seeds;
-use crate::server::{self, Door, Doors, Gateway, Listeners};
+use crate::server::{self, Gateway, Handoff, HandoffReceiver, Listeners};
 use crate::shard::commands::{Commands, ShardCommand, refuse_until_stopped};
 use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::readers::Readers;
@@ -64,7 +64,7 @@ pub(super) struct ShardSetup {
     /// All shards of the node, once they are known.
     pub(super) shards: Shards,
     /// The ways by which connections get to the other shards.
-    pub(super) doors: Doors,
+    pub(super) handoff: Handoff,
     pub(super) tls: Option<Arc<Tls>>,
 }
 
@@ -126,9 +126,9 @@ async fn form_and_run(
     }
     // Cores without a shard are for what runs beside the shards.
     setup.cores.truncate(directory.place().count as usize);
-    let mut doors = setup.doors.make(directory.place().count);
-    executor::spawn(doors.remove(0).serve(Rc::clone(gateway))).detach();
-    others.start(&directory, &setup, own, doors, &started)?;
+    let mut handoff = setup.handoff.make(directory.place().count);
+    executor::spawn(handoff.remove(0).serve(Rc::clone(gateway))).detach();
+    others.start(&directory, &setup, own, handoff, &started)?;
     run_shard(directory, &setup, gateway, commands, started).await
 }
 
@@ -153,7 +153,7 @@ impl OtherShards {
         directory: &DataDirectory,
         setup: &ShardSetup,
         first: Commands,
-        doors: Vec<Door>,
+        handoff: Vec<HandoffReceiver>,
         started: &flume::Sender<()>,
     ) -> std::result::Result<(), NodeError> {
         let mut all = vec![first];
@@ -168,8 +168,8 @@ impl OtherShards {
             readers: Arc::new(setup.readers()),
         });
         setup.shards.set(handles.collect());
-        let ways = incoming.into_iter().zip(doors);
-        for (directory, (commands, door)) in directory.shards().skip(1).zip(ways) {
+        let ways = incoming.into_iter().zip(handoff);
+        for (directory, (commands, arrivals)) in directory.shards().skip(1).zip(ways) {
             let number = directory.place().number;
             let (own_setup, started) = (setup.clone(), started.clone());
             let lock = directory.lock();
@@ -177,7 +177,7 @@ impl OtherShards {
                 let setup = own_setup;
                 let _stops_all = StopsAll(setup.shards.clone());
                 let gateway = gateway_of(&directory, &setup);
-                executor::spawn(door.serve(Rc::clone(&gateway))).detach();
+                executor::spawn(arrivals.serve(Rc::clone(&gateway))).detach();
                 run_shard(directory, &setup, &gateway, &commands, started).await
             });
             self.lock().push(thread?);
@@ -247,7 +247,7 @@ fn gateway_of(directory: &DataDirectory, setup: &ShardSetup) -> Rc<Gateway> {
     Gateway::new(
         Rc::new(RefCell::new(directory.identity().clone())),
         setup.shards.clone(),
-        setup.doors.clone(),
+        setup.handoff.clone(),
         setup.tls.clone(),
         setup.worker_cores(),
     )

@@ -40,7 +40,7 @@ use crate::machine::{awake, requirements};
 use crate::peers::joining::Introduction;
 use crate::peers::seeds::{Seeds, Source};
 use crate::server::http::HttpAccess;
-use crate::server::{self, Doors, Listeners};
+use crate::server::{self, Handoff, Listeners};
 use crate::shard::handles::Shards;
 use crate::storage::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
 use crate::tls::{Tls, TlsFiles, TlsPolicy};
@@ -106,7 +106,7 @@ impl NodeSettings {
             spin,
             keep_awake,
             shards: shards_of_node,
-            doors: Doors::default(),
+            handoff: Handoff::default(),
             tls,
         };
         let access = self.http_access;
@@ -437,11 +437,11 @@ fn launch(
         others,
         listens_at,
         stopping: Stopping::default(),
-        doors: setup.doors.clone(),
+        handoff: setup.handoff.clone(),
         handle: NodeHandle {
             commands,
             shards: setup.shards.clone(),
-            admission: setup.doors.admission(),
+            admission: setup.handoff.admission(),
             data: data.to_owned(),
             sessions: Arc::new(AtomicU64::new(EMBEDDED_SESSION_BIT)),
             tls: setup.tls.clone(),

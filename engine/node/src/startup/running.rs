@@ -6,7 +6,7 @@ use super::error::NodeError;
 use super::handle::NodeHandle;
 use super::lifecycle::{self, OtherShards, ShardThread};
 use super::shutdown::{StopStep, Stopping};
-use crate::server::Doors;
+use crate::server::Handoff;
 use crate::server::http::HttpCaller;
 
 /// A node that has been started. Dropping it stops the node and waits for its threads.
@@ -14,7 +14,7 @@ pub struct RunningNode {
     pub(super) thread: Option<ShardThread>,
     pub(super) others: OtherShards,
     pub(super) listens_at: Option<SocketAddr>,
-    pub(super) doors: Doors,
+    pub(super) handoff: Handoff,
     pub(super) handle: NodeHandle,
     pub(super) stopping: Stopping,
 }
@@ -30,7 +30,7 @@ impl RunningNode {
 
     /// Starts accepting HTTP connections, and returns them. To be called once.
     pub fn open_http(&self) -> flume::Receiver<HttpCaller> {
-        self.doors.open_http()
+        self.handoff.open_http()
     }
 
     /// The steps of a stop that the HTTP thread performs. To be called once.

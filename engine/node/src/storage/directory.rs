@@ -1,4 +1,4 @@
-//! A data directory that a node holds.
+//! Creates, opens and locks a node's data directory.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};

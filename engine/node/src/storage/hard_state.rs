@@ -1,6 +1,6 @@
-//! The hard state: what a node must remember of its promises, in two copies.
+//! Raft's hard state (term and vote), stored in two copies.
 //!
-//! Nothing that depends on it leaves the node before both copies are durable; see `twin`.
+//! Nothing that depends on it leaves the node before both copies are durable.
 //!
 //! Versions 2 and 3 have the same layout. Version 3 declares that the log may have records of
 //! version 3, so an older binary rejects the directory before it reads the log. The records alone

@@ -1,4 +1,5 @@
-//! Who a data directory belongs to: written when it is made, completed when its cluster forms.
+//! The identity file of a data directory. It is written at creation, and completed when the cluster
+//! forms.
 //!
 //! One line of JSON and one line with its CRC. It is replaced as a whole (temporary name, fsync,
 //! rename, fsync of the directory), so that a crash leaves the old one or the new one.

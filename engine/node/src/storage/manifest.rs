@@ -1,6 +1,6 @@
 //! The manifest: where a shard's log begins, and what the files of its databases hold.
 //!
-//! It lies in two copies, `manifest.a` and `manifest.b`, of any length; see `twin`. What it says
+//! It lies in two copies, `manifest.a` and `manifest.b`, of any length. What it says
 //! is durable before anything is done because of it: a segment is used again only when the manifest
 //! no longer needs it, and a database's file is written only after its `target`.
 

@@ -1,4 +1,4 @@
-//! What a restart finds: the hard state, the manifest and the log, read from mapped segments.
+//! Crash recovery: reads the hard state, the manifest and the memory-mapped log segments.
 
 use std::borrow::Cow;
 use std::cell::Cell;

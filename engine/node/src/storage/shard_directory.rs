@@ -1,6 +1,6 @@
-//! The directory of one shard: where its files are, and what a start makes of them.
+//! The paths in a shard's directory, and the entry point of crash recovery.
 //!
-//! A node, an operator's decree and the simulated disks of the tests all read it here.
+//! Nodes, forced recovery and the simulator's disks all use it.
 
 use std::path::{Path, PathBuf};
 

@@ -11,7 +11,7 @@ use super::session::SEALED_BYTES;
 use super::stream::Stream;
 
 /// The connection.
-pub struct Carried {
+pub struct AsyncStream {
     stream: Stream,
     /// What has arrived before, and is not read yet.
     first: Vec<u8>,
@@ -19,7 +19,7 @@ pub struct Carried {
     sealed: Vec<u8>,
 }
 
-impl Carried {
+impl AsyncStream {
     /// Takes a connection of which somebody has read `first` already.
     pub fn new(stream: Stream, first: Vec<u8>) -> Self {
         Self {
@@ -46,7 +46,7 @@ impl Carried {
     }
 }
 
-impl Deref for Carried {
+impl Deref for AsyncStream {
     type Target = Stream;
 
     fn deref(&self) -> &Stream {
@@ -54,7 +54,7 @@ impl Deref for Carried {
     }
 }
 
-impl AsyncRead for Carried {
+impl AsyncRead for AsyncStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -70,7 +70,7 @@ impl AsyncRead for Carried {
     }
 }
 
-impl AsyncWrite for Carried {
+impl AsyncWrite for AsyncStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -10,7 +10,7 @@ mod stream;
 mod subject;
 mod verifier;
 
-pub use async_io::Carried;
+pub use async_io::AsyncStream;
 pub(crate) use blocking::BlockingStream;
 pub use error::TlsError;
 pub use files::TlsFiles;

@@ -6,8 +6,8 @@ use super::{
     body::{BodyReader, check_string, put_text, put_u32, put_u64},
     cluster::{ClusterFormat, Role},
     error::WireError,
+    extended_requests,
     frame::{BODY_BYTES_MAX, put_message},
-    own,
     principal::{Password, Principal},
     tuple::{parameters, put_parameters},
 };
@@ -503,7 +503,7 @@ impl Request {
             | Self::LeaderOf { .. }
             | Self::LogIn { .. }
             | Self::ActFor { .. }
-            | Self::Read { .. } => own::put_body(self, out),
+            | Self::Read { .. } => extended_requests::put_body(self, out),
             Self::Pool(request) => request.put(out),
         }
         0
@@ -633,7 +633,7 @@ fn decode_admin(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, WireErro
         kind::WEIGHT => Request::Weight {
             weight: body.u64("the weight")?,
         },
-        _ => return own::decode(kind, body),
+        _ => return extended_requests::decode(kind, body),
     })
 }
 

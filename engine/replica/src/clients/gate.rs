@@ -1,4 +1,4 @@
-//! The gate: the only way out for replies.
+//! The gate, which holds each response until it is safe to release.
 //!
 //! A reply leaves when (a) the commit index has reached the newest entry in the snapshot that it
 //! saw, and (b) leadership was confirmed at or after its request arrived. An entry that was

@@ -1,4 +1,5 @@
-//! Long runs: statements that go on on another thread, while their session's other requests wait.
+//! Long-running statements, which continue on a worker thread while the other requests of their
+//! session wait.
 //!
 //! Such a run may commit at any moment, and what it commits is seen by others before the run's end
 //! is known. Three rules keep the gate right:

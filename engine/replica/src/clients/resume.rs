@@ -1,8 +1,8 @@
-//! Requests that have waited, and need wait no longer: for what their session runs, for write
-//! locks, or for a handover that has come to nothing.
+//! Resumes requests that were waiting for their session, for a write lock, or for a leadership
+//! transfer that failed.
 //!
-//! They go on one at a time, when the runtime lets them. Whoever ends a long transaction may have a
-//! crowd behind it, and between two of these clock, disk and other nodes have to be heard.
+//! They resume one at a time. Many may be queued after a long transaction, and clock, disk and peer
+//! events must be handled between them.
 
 use super::session::Session;
 use super::write_queue::{Parked, Ticket};

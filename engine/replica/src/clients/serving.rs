@@ -1,4 +1,4 @@
-//! Serving clients: requests, runs, the write queue, and what becomes of them with leadership.
+//! Dispatches client requests and handles the results of their statements.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! A session as the replica sees it, and what it may do when.
+//! The replica's state of a client session.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,10 +1,9 @@
-//! The write queues: who holds each database's write lock, and who waits for it, in order.
+//! The write lock of each database, and the queue of sessions that wait for it.
 //!
-//! A session writes in all of its databases or in none: it takes its place in each of their queues
-//! at once, and only when it is the next in all of them. Every request that waits has a ticket, and
-//! each queue is in the order of tickets, so that the holder of the lowest ticket never waits for
-//! another one that waits: sessions that attached databases in opposite orders make way for each
-//! other.
+//! A session locks all of its databases or none: it joins all their queues at once, and proceeds
+//! when it is first in each. Each waiting request has a ticket, and queues are ordered by ticket.
+//! The lowest ticket thus never waits for another waiter, so sessions that attached databases in
+//! opposite orders cannot deadlock.
 
 use std::collections::{BTreeMap, VecDeque};
 

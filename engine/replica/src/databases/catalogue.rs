@@ -1,4 +1,4 @@
-//! The databases of a shard: which exist, and how far each one's commits have got.
+//! The catalogue of a shard's databases, with the commit position of each.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,16 +1,16 @@
-//! Backfill: when committed pages move from the in-memory WALs into the database files, and what
-//! the log and the memory may let go of then.
+//! Schedules checkpoints (`backfill` in the code), which move committed pages from the WALs to the
+//! database files, and the log compaction that follows.
 //!
-//! One database at a time goes through these stages. *Announce*: the manifest says how far its file
-//! may be written (`target`). *Write*: the pages go into the file, off this core. *Record*: the
-//! manifest says how far its file is complete (`applied`), and the log is cut.
+//! One database at a time passes three stages. *Announce*: the manifest records how far its file
+//! may be written (`target`). *Write*: another thread writes the pages. *Record*: the manifest
+//! records how far the file is complete (`applied`), and the log is compacted.
 //!
-//! A WAL that has grown to its limit is restarted: its writers (on a follower: all applying) wait
-//! for the few milliseconds in which the last frames are committed and written. Many of them are
-//! written off this core first, while the writers wait.
+//! A WAL that reaches its limit is restarted. Its writers (on a follower: all applying) pause for
+//! the few milliseconds in which the last frames are committed and written. If there are many,
+//! another thread writes them first, while the writers wait.
 //!
-//! A large transaction takes long to write. That goes on *aside*, once it is announced: the other
-//! databases have their turns meanwhile, and nobody waits for it.
+//! A large transaction takes long to write. Once announced, it is written in the background
+//! (*aside*), and blocks neither writers nor the checkpoints of other databases.
 
 use std::collections::BTreeMap;
 

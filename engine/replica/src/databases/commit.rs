@@ -1,5 +1,5 @@
-//! What commits: entries of this leader, whose pages are in its WAL already, and entries of others
-//! or of an earlier life, which are applied.
+//! Handles committed entries. This leader's own pages are already in its WAL; those of other
+//! leaders, and of log replay, are applied.
 
 use ringlite_raft::{EntryKind, LogIndex};
 

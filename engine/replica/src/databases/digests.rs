@@ -1,4 +1,4 @@
-//! Digests of databases, for which an index may have to be applied first.
+//! Digest requests, which may wait for a log index to be applied.
 
 use ringlite_raft::LogIndex;
 

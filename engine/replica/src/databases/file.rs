@@ -1,4 +1,4 @@
-//! How far the file of a database has followed its in-memory WAL.
+//! Tracks how much of a database's WAL has been checkpointed.
 
 use std::collections::VecDeque;
 

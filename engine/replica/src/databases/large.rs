@@ -1,10 +1,9 @@
-//! Transactions that are too large for memory, on their way into the log.
+//! Replicates transactions that are too large for memory.
 //!
-//! Such a transaction has written all its pages into a file of this leader, and waits before its
-//! commit, with the write lock. The pages go into the log as pieces. When all are committed, the
-//! transaction commits as any other, and its entry makes them count. Until then it can fail in any
-//! way, and an entry says that the pieces are void. `docs/internals/large-transactions.md` has the
-//! reasons.
+//! Such a transaction has written its pages to a file on the leader, and waits before its commit,
+//! holding the write lock. The pages enter the log in chunks. When all are committed, the
+//! transaction commits normally, and its entry makes them take effect. If it fails before that, an
+//! entry discards the chunks. See `docs/internals/large-transactions.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

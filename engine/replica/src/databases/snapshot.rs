@@ -1,4 +1,4 @@
-//! Snapshots: all databases of the shard, for a member that lacks what the log has no more.
+//! Snapshots: copies of all databases of a shard, for a member that needs compacted entries.
 //!
 //! **Sending.** The databases' files are copied while they are written, so that a copy is of no
 //! single index. That is sound for the reason that a restart is: what may have been written while

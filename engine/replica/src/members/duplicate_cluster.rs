@@ -1,17 +1,17 @@
-//! A node whose directory was lost, and which has begun a new cluster at its old address.
+//! Detects that a node which lost its data directory has bootstrapped a new cluster at its old
+//! address.
 //!
-//! That happens to the first node of a cluster whose disk was replaced, or is not mounted: its
-//! service starts it as ever, without `--join`. Its clients would write into an empty cluster. The
-//! old members call at its address, and take it for the node that it was. So it gives way: it stops
-//! at once, and does not begin again as a cluster of its own.
+//! This happens to the first node of a cluster if its disk is replaced or not mounted: its service
+//! starts it without `--join`, and its clients would write to an empty cluster. When the old
+//! members connect and address it as its former self, it *gives way*: it stops immediately, and
+//! does not bootstrap again.
 //!
-//! An address may also have changed hands, and members of an old cluster call at one that is not
-//! theirs any more. They must not stop a healthy node. So only a node gives way that is alone and
-//! has just begun.
+//! An address may also have been reassigned, and members of an old cluster must not stop a healthy
+//! node. So a node gives way only if it is alone and has just bootstrapped.
 //!
-//! If other nodes have lost their directories too, they may join the new cluster before the first
-//! call. Such a cluster gives way on stronger evidence, which the nodes collect among each other
-//! (`peers/duplicate_cluster.rs` in the engine).
+//! Other nodes that lost their directories may join the new cluster first. Such a cluster gives way
+//! on stronger evidence, which its nodes exchange (`peers/duplicate_cluster.rs` in
+//! `ringlite-node`).
 
 /// How long after the beginning of its cluster a node gives way, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;

@@ -1,15 +1,13 @@
-//! The format level: what the log may hold, and what nodes may say to each other.
+//! The format level, which limits the kinds of log entries and peer messages.
 //!
-//! It is a part of the configuration in the log. So whoever has an entry that needs a level has the
-//! configuration with that level before it, and a node that does not understand the level stops
-//! there. Before an entry of a later kind is written, [`Replica::format_level`] is asked for the
-//! level.
+//! It is part of the configuration in the log. Every entry that needs a level thus follows a
+//! configuration with that level, at which a node that does not support it stops. Check
+//! [`Replica::format_level`] before writing a newer kind of entry.
 //!
-//! The leader raises it as soon as all members are connected and understand more. A member that is
-//! away blocks that, whatever it has said before: it may come back with an older version. So nobody
-//! has to remember what members have said, and a new leader hears it with each connection. A place
-//! that no node has taken blocks nothing: the node that takes it has to understand the level by
-//! then.
+//! The leader raises the level when all members are connected and support a higher one. An offline
+//! member always blocks that, since it may return with an older version. Announced levels therefore
+//! need not be stored: each connection repeats them. A member that has not joined yet blocks
+//! nothing, and must support the level when it joins.
 
 use std::collections::BTreeMap;
 

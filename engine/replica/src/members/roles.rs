@@ -1,5 +1,4 @@
-//! Which member should do what: a decision from the leader's view of all members, one change at a
-//! time.
+//! Chooses the role of each member from the leader's view of the cluster, one change at a time.
 //!
 //! The leader keeps the numbers of voters and standbys at their targets. A voter that is gone for
 //! long is replaced: **first a standby is promoted, then the voter that is gone is demoted**. The

@@ -1,4 +1,4 @@
-//! The frames against golden bytes, damage and nonsense.
+//! Tests of the frames against golden bytes, corruption and random input.
 
 use futures_lite::future::block_on;
 use proptest::prelude::*;

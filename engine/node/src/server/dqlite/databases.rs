@@ -1,4 +1,4 @@
-//! Requests about databases as a whole: copies out, files in, creation, dropping, the list.
+//! Requests that create, drop, list, back up and restore databases.
 
 use std::rc::Rc;
 

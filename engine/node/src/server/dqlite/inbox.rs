@@ -1,4 +1,4 @@
-//! What a client has sent and is not served yet.
+//! Buffers the requests that a client has sent until they are served.
 
 use std::io::{ErrorKind, Result};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Statements that run one after the other, with an answer for each.
+//! Runs a batch of statements in order, with a result for each.
 
 use std::borrow::Cow;
 use std::sync::Arc;

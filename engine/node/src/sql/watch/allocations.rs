@@ -18,7 +18,7 @@ use std::sync::{Once, OnceLock};
 use rusqlite::ffi;
 
 use super::Watch;
-use super::leaving::LARGE_BYTES;
+use super::offload::LARGE_BYTES;
 
 /// The clock is checked whenever [`LARGE_BYTES`] have been allocated in total, where each
 /// allocation counts as at least this size. A short statement never gets there.

@@ -1,4 +1,5 @@
-//! What a run does where the VFS calls it: in the middle of many pages, and before a large commit.
+//! The VFS's callbacks into a running statement: after every few hundred pages, and before a large
+//! commit.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};

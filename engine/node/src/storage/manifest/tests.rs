@@ -1,4 +1,5 @@
-//! The codec against golden bytes, random manifests and damage; the two copies against crashes.
+//! Tests of the codec against golden bytes, random manifests and corruption, and of the two copies
+//! against crashes.
 
 use proptest::prelude::*;
 use ringlite_raft::NodeId;

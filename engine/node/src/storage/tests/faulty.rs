@@ -1,4 +1,4 @@
-//! A log that is damaged on the disk: who starts with it, what is owed, and how the log goes on.
+//! Starting with a corrupt log, the resulting debt, and later appends.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! What an operator's decree makes of a damaged log.
+//! Forced recovery of a corrupt log.
 
 use std::collections::BTreeSet;
 

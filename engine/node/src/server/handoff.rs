@@ -28,7 +28,7 @@ pub(super) enum MovedConnection {
 /// The doors of all shards of the node of this process, once it is known how many there are. Clones
 /// are of the same node.
 #[derive(Clone, Default)]
-pub(crate) struct Doors {
+pub(crate) struct Handoff {
     shards: Arc<OnceLock<Box<[Sender<MovedConnection>]>>>,
     /// Where callers of HTTP go, if they are served.
     http: Arc<OnceLock<flume::Sender<HttpCaller>>>,
@@ -36,15 +36,15 @@ pub(crate) struct Doors {
 }
 
 /// Where connections come to the executor of one shard.
-pub(crate) struct Door(Receiver<MovedConnection>);
+pub(crate) struct HandoffReceiver(Receiver<MovedConnection>);
 
-impl Doors {
+impl Handoff {
     /// Makes the doors of so many shards, in their order. To be called once.
-    pub(crate) fn make(&self, shards: u32) -> Vec<Door> {
+    pub(crate) fn make(&self, shards: u32) -> Vec<HandoffReceiver> {
         let (outer, inner): (Vec<_>, Vec<_>) = (0..shards).map(|_| executor::channel()).unzip();
         let made = self.shards.set(outer.into());
         debug_assert!(made.is_ok(), "a node has its shards for life");
-        inner.into_iter().map(Door).collect()
+        inner.into_iter().map(HandoffReceiver).collect()
     }
 
     /// From now on callers of HTTP come here. To be called once.
@@ -80,7 +80,7 @@ impl Doors {
     }
 }
 
-impl Door {
+impl HandoffReceiver {
     /// Serves the connections that come, for ever.
     pub(crate) async fn serve(self, gateway: Rc<Gateway>) {
         while let Some(moved) = self.0.recv().await {

@@ -16,13 +16,13 @@ const REASON_CHARACTERS_MAX: usize = 300;
 const ENTRIES_MAX: usize = 1_024;
 
 /// The denials of one executor.
-pub struct Refusals {
+pub struct DenialLog {
     /// Holds the counter of the whole node.
     users: Arc<Users>,
     logged_at: RefCell<HashMap<String, Instant>>,
 }
 
-impl Refusals {
+impl DenialLog {
     pub(super) fn new(users: Arc<Users>) -> Self {
         Self {
             users,

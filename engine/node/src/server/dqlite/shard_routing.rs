@@ -16,12 +16,12 @@ use ringlite_replica::{
     shard_of,
 };
 
-use super::callers::Caller;
+use super::authentication::Caller;
 use super::inbox::Inbox;
 use super::{ClientConnection, REQUEST_PIECE_TIME_MAX, refuse, refuse_within};
 use crate::server::Gateway;
 use crate::server::admission::Place;
-use crate::server::doors::MovedConnection;
+use crate::server::handoff::MovedConnection;
 use crate::shard::commands::ShardCommand;
 use crate::tls::{Detached, Stream};
 use crate::wire::{Dialect, FailureCode, PoolRequest, Request};
@@ -189,7 +189,7 @@ impl ClientConnection {
             place: self.place,
             caller: self.caller,
         });
-        let sent = self.gateway.doors.send(shard, moved);
+        let sent = self.gateway.handoff.send(shard, moved);
         sent.map_err(|_| None)
     }
 

@@ -1,8 +1,7 @@
-//! Connections that a shard lends to threads of the program, each for one transaction.
+//! Connections that a shard lends to application threads, each for one transaction.
 //!
-//! To the replica this is a run that has left the core and writes: nobody else writes in the
-//! database until the connection is back, and what is committed with it is captured as that of any
-//! such run.
+//! The replica treats this as a writing statement on another thread: it holds the write lock until
+//! the connection is returned, and its commits are captured in the same way.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use ringlite_replica::{
 
 use super::Shard;
 use crate::executor::Signal;
-use crate::sql::lent::Lent;
+use crate::sql::borrowed_connection::Lent;
 
 /// A request that was not answered yet.
 pub(super) struct Waiting {

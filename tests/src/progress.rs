@@ -1,7 +1,7 @@
 //! A count of a workload's commits, so that tests wait for load instead of sleeping.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::nodes::wait_until;
 
@@ -33,5 +33,15 @@ impl Progress {
             count if count >= goal => Ok(()),
             count => Err(format!("{count} of {goal} commits")),
         });
+    }
+}
+
+/// Sets a workload's stop flag when it is dropped, so that a failed check does not wait for the
+/// workload forever.
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }

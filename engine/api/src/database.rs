@@ -67,7 +67,8 @@ impl Database {
         self.with_attached(&[])
     }
 
-    /// Like [`Database::new_session`], with the databases `others` attached under their names, as in
+    /// Like [`Database::new_session`], with the databases `others` attached under their names, as
+    /// in
     /// `INSERT INTO other.t`. Its transactions commit atomically in all of them.
     ///
     /// ```no_run

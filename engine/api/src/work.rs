@@ -19,7 +19,6 @@ pub(crate) fn query(sql: &str, values: Vec<Value>) -> Work {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map`")]
 pub(crate) fn executed(reply: Reply) -> Executed {
     match reply {
         Reply::Executed(executed) => executed,

@@ -70,7 +70,10 @@ impl From<ringlite::Error> for Error {
         };
         let code = error.code();
         let kind = match &error {
-            ringlite::Error::OutcomeUnknown => ErrorKind::OutcomeUnknown,
+            // Released programs know no other kind that warns against repeating a write.
+            ringlite::Error::OutcomeUnknown | ringlite::Error::ResultLost => {
+                ErrorKind::OutcomeUnknown
+            }
             ringlite::Error::Stopped | ringlite::Error::Removed => ErrorKind::Stopped,
             _ if error.is_retryable() => ErrorKind::Retry,
             _ if error.is_constraint_violation() => ErrorKind::Constraint,

@@ -2,8 +2,8 @@
 
 use hyper::body::Bytes;
 use ringlite_node::machine::memory::Reservation;
-use ringlite_node::sql::looks_like_lone_write;
 use ringlite_replica::request::BatchStatement;
+use ringlite_syntax::statement_text::looks_like_lone_write;
 
 /// The limits of a merged request.
 const WRITES_MAX: usize = 128;

@@ -116,7 +116,7 @@ async fn write_id(http: &Http, asked: &Asked, usage: BatchUse, request: &Forward
         None => return WriteId::Automatic,
         Some(key) => key.clone(),
     };
-    let user = http.node.shards.users().name(asked.account).to_string();
+    let user = http.node.shards.users().name(asked.account);
     let (database, body) = (
         database_of(&asked.parameters).to_owned(),
         request.body.clone(),

@@ -3,8 +3,6 @@
 mod kind;
 mod released;
 
-use std::time::Duration;
-
 pub use kind::{BusyReason, ErrorKind};
 
 use crate::member::NodeAddress;
@@ -235,13 +233,12 @@ impl Error {
     }
 
     /// A statement exceeded its timeout.
-    pub fn statement_timeout(timeout: Duration) -> Self {
+    pub fn statement_timeout(timeout_ms: u128) -> Self {
         Self::Sqlite {
             code: rusqlite::ffi::SQLITE_INTERRUPT,
             message: format!(
-                "{STATEMENT_TIMEOUT}{} ms, the limit that --statement-timeout or the request sets, \
-                 and was stopped",
-                timeout.as_millis()
+                "{STATEMENT_TIMEOUT}{timeout_ms} ms, the limit that --statement-timeout or the \
+                 request sets, and was stopped"
             ),
         }
     }

@@ -23,8 +23,8 @@ use ringlite_syntax::statement_text::is_single_select;
 use rusqlite::ffi;
 
 use crate::connection_pool::lock;
+use crate::failure::{Attempted, Failure};
 use crate::local_session::{LocalSession, sql_request};
-use crate::route::{Attempted, Failure};
 use crate::router::Router;
 use crate::shard_client::ShardClient;
 

@@ -5,7 +5,9 @@
 //! |---|---|---|
 //! | an error of SQLite | failed, or rolled back | failed |
 //! | "not leader" | rolled back | not executed |
-//! | no response, or "outcome unknown" | rolled back; unknown if it may commit | not executed; the same |
+//! | no response, or "outcome unknown" | rolled back | not executed |
+//!
+//! The last case is unknown instead if the request may have committed.
 
 use std::sync::Arc;
 

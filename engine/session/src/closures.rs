@@ -12,8 +12,9 @@ use ringlite_node::sql::settings::Settings;
 use ringlite_node::wire::read_level::ReadLevel;
 use ringlite_replica::Error;
 
+use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
-use crate::route::{Attempted, Failure, LEADER_TIMEOUT, Route, WriteId};
+use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::session::Session;
 use crate::transaction::Transaction;
 use crate::workers::Mode;

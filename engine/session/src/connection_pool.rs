@@ -15,7 +15,7 @@ use ringlite_node::shard::readers::Readers;
 use ringlite_node::tls::Tls;
 use ringlite_node::wire::PoolId;
 
-use crate::route::{Attempted, Failure};
+use crate::failure::{Attempted, Failure};
 
 /// How long to wait for a response from a former leader. After a leadership transfer one comes.
 const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(2);

@@ -20,6 +20,7 @@ mod batches;
 mod client_session;
 mod closures;
 mod connection_pool;
+mod failure;
 mod local_session;
 mod reads;
 mod recorded_settings;
@@ -38,8 +39,9 @@ pub use batches::{
 };
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
+pub use failure::{Attempted, Failure};
 pub use recorded_settings::{Probe, RecordedSettings};
-pub use route::{Attempted, Failure, Route, Step, WriteId};
+pub use route::{Route, Step, WriteId};
 pub use router::Router;
 pub use session::{InterruptHandle, Session};
 pub use shard_client::{BackupStream, ShardClient};

@@ -71,7 +71,7 @@ impl LocalSession {
     /// Sends a request whose reply updates the notes.
     pub(crate) fn send_tracked(&self, id: RequestId, request: Request) -> PendingReply {
         self.submit(id, request, |asker| {
-            asker.session = Some(Arc::clone(&self.notes))
+            asker.session = Some(Arc::clone(&self.notes));
         })
     }
 

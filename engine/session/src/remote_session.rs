@@ -13,7 +13,7 @@ use ringlite_syntax::statement_text::may_return_written;
 
 use crate::client_session::{ClientSession, RequestFailure};
 use crate::connection_pool::{Link, PooledConnection, lock};
-use crate::route::{Attempted, Failure};
+use crate::failure::{Attempted, Failure};
 use crate::scope::{Scope, sql_of};
 use crate::shard_client::ShardClient;
 use crate::workers::{JobQueue, Mode};
@@ -192,7 +192,8 @@ impl RemoteSession {
         };
         let mut state = std::mem::take(&mut open.state);
         let client = self.connect(&mut open)?;
-        let opened = client.open_for(self.scope.options, &self.scope.database, create);
+        let (options, database) = (self.scope.options, &self.scope.database);
+        let opened = client.uninterrupted(|client| client.open_for(options, database, create));
         match opened.and_then(|()| state.set_up(client)) {
             Ok(()) => open.state = state,
             Err(error) if error.ends_session() => {

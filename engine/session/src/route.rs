@@ -12,41 +12,12 @@ use ringlite_replica::writes::PendingWrite;
 use ringlite_replica::{Error, Result};
 use rusqlite::ffi;
 
+use crate::failure::{Attempted, Failure};
 use crate::shard_client::ShardClient;
 
 /// How long a call of the embedding API waits for a leader.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Why an attempt has no result.
-#[derive(Debug)]
-pub enum Failure {
-    /// The attempt had no effect, and another node may serve the request.
-    NotExecuted,
-    /// The attempt may have committed.
-    Unknown {
-        /// Whether it was part of an open transaction, without which it must not run again.
-        in_transaction: bool,
-    },
-    /// The request ends with this error.
-    Final(Error),
-}
-
-/// The outcome of one attempt.
-pub type Attempted<T> = std::result::Result<T, Failure>;
-
-/// Classifies the error of a request outside a transaction.
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::NotLeader { .. } => Self::NotExecuted,
-            Error::OutcomeUnknown => Self::Unknown {
-                in_transaction: false,
-            },
-            error => Self::Final(error),
-        }
-    }
-}
 
 /// How the attempts of a request are recognised as one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

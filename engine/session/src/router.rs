@@ -15,8 +15,9 @@ use rusqlite::ffi;
 
 use crate::client_session::RequestFailure;
 use crate::connection_pool::ConnectionPool;
+use crate::failure::{Attempted, Failure};
 use crate::local_session::LocalSession;
-use crate::route::{Attempted, Failure, LEADER_TIMEOUT, Route, Step, WriteId};
+use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
 use crate::session::Session;
 use crate::shard_client::ShardClient;
 use crate::workers::Mode;

@@ -11,9 +11,10 @@ use ringlite_replica::request::{Reply, RequestId, SessionOptions, Work, WriteTag
 use ringlite_replica::{Error, Result};
 use ringlite_syntax::statement_text::may_commit;
 
+use crate::failure::{Attempted, Failure};
 use crate::local_session::{LocalSession, PendingReply, sql_request};
 use crate::remote_session::{RemoteCall, RemoteSession};
-use crate::route::{Attempted, Failure, LEADER_TIMEOUT, Route, Step, WriteId};
+use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
 use crate::scope::{Scope, internal_query, sql_of};
 use crate::shard_client::ShardClient;
 use crate::workers::Mode;
@@ -173,10 +174,7 @@ impl Session {
     pub(crate) async fn follow(&self, work: &Work, route: &mut Route, mode: Mode) -> Result<Reply> {
         loop {
             let attempted = match self.next_step(route, mode).await? {
-                Step::Local => {
-                    let tag = route.tag(self.shard());
-                    self.attempt_locally(work, tag, mode).await
-                }
+                Step::Local => self.attempt_locally(work, route, mode).await,
                 _ => self.attempt_remotely(work, route, mode).await,
             };
             match route.settle(attempted) {
@@ -243,12 +241,17 @@ impl Session {
     pub(crate) async fn attempt_locally(
         &self,
         work: &Work,
-        tag: Option<WriteTag>,
+        route: &mut Route,
         mode: Mode,
     ) -> Attempted<Reply> {
         let is_transaction = self.scope.options.is_transaction;
         let in_transaction = is_transaction || self.local.in_transaction();
+        if route.is_in_doubt() && !in_transaction {
+            // To the retry of a committed write, the shard reports a missing session as unknown.
+            self.open_locally(false).await.map_err(open_failure)?;
+        }
         loop {
+            let tag = route.tag(self.shard());
             let reply = self.send_locally(work.clone(), tag, mode).await;
             match reply {
                 // Elsewhere, the rest of the transaction would commit by itself.

@@ -10,8 +10,9 @@ use ringlite_replica::request::{Outcome, Reply, SessionOptions, Source, Work};
 use ringlite_replica::{Error, Result};
 
 use crate::connection_pool::lock;
+use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
-use crate::route::{Attempted, Failure, LEADER_TIMEOUT, Route, WriteId};
+use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::scope::Scope;
 use crate::session::Session;
 use crate::workers::Mode;
@@ -173,8 +174,7 @@ impl Transaction {
         } else if let Some(attempted) = self.attempt_on_this_thread(&work, route, mode) {
             attempted
         } else {
-            let tag = route.tag(session.shard());
-            session.attempt_locally(&work, tag, mode).await
+            session.attempt_locally(&work, route, mode).await
         };
         match attempted {
             Err(Failure::NotExecuted | Failure::Final(Error::NotLeader { .. })) => {

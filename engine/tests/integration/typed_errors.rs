@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use proptest::prelude::*;
 use ringlite::rusqlite::ffi;
@@ -43,7 +42,7 @@ fn examples() -> Vec<Error> {
         stale(20, 10),
         stale(u64::MAX, 0),
         Error::snapshot_too_old(),
-        Error::statement_timeout(Duration::from_secs(1)),
+        Error::statement_timeout(1),
         Error::NoDatabaseOpened,
         Error::AlreadyOpen,
         Error::database_dropped("app"),

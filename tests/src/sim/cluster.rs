@@ -514,7 +514,11 @@ impl Cluster {
     fn tell_replies(&mut self, at: usize) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let directory_name = self.directory.path().display().to_string();
-        for (id, reply) in std::mem::take(&mut self.nodes[at].replies) {
+        for (id, mut reply) in std::mem::take(&mut self.nodes[at].replies) {
+            if let Ok(Reply::Batch { answers, .. }) = &mut reply {
+                // The duration of a statement is measured with the real clock.
+                answers.iter_mut().for_each(|(_, time)| *time = 0);
+            }
             // Texts may name files, whose directory has another name in each run.
             let text = format!("{reply:?}").replace(&directory_name, "");
             self.note((id.session.0, id.serial, text));

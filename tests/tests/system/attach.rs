@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ringlite::client::ClientError;
 use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, ClientOptions, ReadLevel, Value};
-use ringlite_tests::progress::Progress;
+use ringlite_tests::progress::{Progress, StopOnDrop};
 use ringlite_tests::{process, scene};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -154,6 +154,7 @@ fn transfers_between_databases_are_whole_whatever_happens_to_leaders() {
     let (acknowledged, looks) = (Mutex::new(BTreeSet::new()), AtomicUsize::new(0));
     let (kills, load) = (process::size("KILLS", 3), Progress::default());
     thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
         for own in [0, 1, 0, 1] {
             let (addresses, control, results) =
                 (&addresses, (&stop, &next), (&acknowledged, &load));
@@ -192,7 +193,6 @@ fn transfers_between_databases_are_whole_whatever_happens_to_leaders() {
         while !is_load() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(5));
         }
-        stop.store(true, Ordering::Relaxed);
     });
     assert_whole_everywhere(&mut cluster);
     let mut client = connect(&addresses, 0).unwrap();

@@ -11,6 +11,7 @@ use futures_lite::future::block_on;
 use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::{Client, Database, Error, Node, Statements};
 use ringlite_tests::nodes::wait_until;
+use ringlite_tests::progress::StopOnDrop;
 use ringlite_tests::{process, scene};
 use rustix::process::Signal;
 use serde_json::json;
@@ -125,26 +126,17 @@ impl Load {
     }
 }
 
-/// Stops the load, also after a panic.
-struct StopOnDrop<'a>(&'a Load);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.stop.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Runs `disturb` during the load, and then compares the counters with the acknowledgements.
 fn check_counters(disturb: impl FnOnce(&mut LocalCluster, &Node, &Load)) {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (mut cluster, node) = start(&directory);
     let (load, address) = (Load::default(), cluster.addresses().remove(OWN - 1));
     thread::scope(|scope| {
-        let _stop = StopOnDrop(&load);
+        let _stop = StopOnDrop(&load.stop);
         for (writer, acknowledged) in load.acknowledged.iter().enumerate() {
             let (database, load, address) = (node.database(DATABASE).unwrap(), &load, &address);
             scope.spawn(move || {
-                let _stop = StopOnDrop(load);
+                let _stop = StopOnDrop(&load.stop);
                 while !load.stop.load(Ordering::Relaxed) {
                     let count = acknowledged.load(Ordering::Relaxed);
                     let added = increment(&database, address, writer, count);

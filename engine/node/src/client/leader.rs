@@ -97,7 +97,7 @@ fn follow(
     tried: &mut Vec<TriedAddress>,
 ) -> Result<Option<Connection>, ClientError> {
     let named = match ask(address, asks, way, deadline) {
-        Ok(LeaderAnswer::Leads(connection)) => return Ok(Some(connection)),
+        Ok(LeaderAnswer::Leads(connection)) => return Ok(Some(*connection)),
         Ok(LeaderAnswer::Names(named)) => named,
         Ok(LeaderAnswer::Unknown) => {
             note(tried, address, "knows no leader");
@@ -117,7 +117,7 @@ fn follow(
         return Ok(None);
     }
     match ask(&named, asks, way, deadline) {
-        Ok(LeaderAnswer::Leads(connection)) => return Ok(Some(connection)),
+        Ok(LeaderAnswer::Leads(connection)) => return Ok(Some(*connection)),
         Err(error) if is_final(&error) => return Err(error),
         Ok(LeaderAnswer::Names(other)) => note(tried, &named, &format!("names {other}")),
         Ok(LeaderAnswer::Unknown) => note(tried, &named, "knows no leader"),
@@ -136,7 +136,7 @@ fn is_final(error: &ClientError) -> bool {
 }
 
 enum LeaderAnswer {
-    Leads(Connection),
+    Leads(Box<Connection>),
     Names(String),
     Unknown,
 }
@@ -164,7 +164,7 @@ fn ask(
     }
     connection.send(|out| Request::Client { id: 0 }.encode(out))?;
     match success(connection.receive()?)? {
-        Response::Welcome { .. } => Ok(LeaderAnswer::Leads(connection)),
+        Response::Welcome { .. } => Ok(LeaderAnswer::Leads(Box::new(connection))),
         other => Err(unexpected(address, "WELCOME", &other)),
     }
 }

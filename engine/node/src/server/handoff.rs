@@ -22,7 +22,7 @@ pub(super) enum MovedConnection {
         place: Place,
     },
     /// The connection of a client, with a request for the shard there.
-    Client(dqlite::MovedClient),
+    Client(Box<dqlite::MovedClient>),
 }
 
 /// The doors of all shards of the node of this process, once it is known how many there are. Clones

@@ -20,6 +20,10 @@ use crate::wire::DatabaseEntry;
 use crate::wire::backup_head::BackupHead;
 
 /// What other threads ask of a shard's executor.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly every command is the large one"
+)]
 pub enum ShardCommand {
     Ask {
         id: RequestId,

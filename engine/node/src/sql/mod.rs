@@ -59,7 +59,7 @@ use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
 use session::SqlSession;
 pub use session::Wanted;
-pub use session::{ends_with_its_call, looks_like_lone_write};
+pub use session::ends_with_its_call;
 use settings::{ForeignKeysDefault, Settings};
 pub(crate) use verb::Verb;
 pub use watch::RunLimits;

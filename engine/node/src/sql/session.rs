@@ -43,7 +43,6 @@ use ringlite_replica::{
 };
 use ringlite_vfs::Database;
 use rusqlite::{Connection, ffi};
-pub use shared_writer::looks_like_lone_write;
 use slow_query_log::Asked;
 use statement_cache::{Home, Ready, StatementCache, TEXT_CACHE_STATEMENTS};
 

@@ -33,7 +33,7 @@ const REASONS: [StopReason; 5] = [
 fn error_of(reason: StopReason, statement_time: Duration) -> Error {
     match reason {
         StopReason::Interrupted => Error::interrupted(),
-        StopReason::StatementTime => Error::statement_timeout(statement_time),
+        StopReason::StatementTime => Error::statement_timeout(statement_time.as_millis()),
         // Not "busy", after which clients run the statement again: SQLite has rolled the
         // transaction back that it was to write in.
         StopReason::TooManyLong => Error::Sqlite {

@@ -14,8 +14,6 @@ use crate::payload::{DatabaseAct, RestoreId, encode_act};
 use crate::request::{Admin, Reply, RequestId, Until};
 use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
 
-/// How a database ended, in words.
-
 impl Replica {
     pub(crate) fn administer(&mut self, id: RequestId, request: Admin) {
         if self.raft.role() != Role::Leader {

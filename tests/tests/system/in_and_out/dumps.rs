@@ -202,7 +202,7 @@ fn a_dump_that_fails_or_is_cut_off_leaves_nothing() {
     let start = format!("BEGIN;\nCREATE TABLE t (id UNIQUE);\n{rows}");
     assert_told(&desk.script(&start), &["ends within a transaction"]);
     let damaged = format!("{start}ROLLBACK; -- due to errors\n");
-    assert_told(&desk.script(&corrupt), &["damaged"]);
+    assert_told(&desk.script(&damaged), &["corrupt"]);
     desk.write("cut.sql", &start);
     assert_told(&desk.run("$R restore $A cut cut.sql"), &["truncated"]);
     let twice = format!("{start}INSERT INTO t VALUES(77);\nINSERT INTO t VALUES(0);\nCOMMIT;");

@@ -189,7 +189,7 @@ fn estimate(response: &Response) -> usize {
             bytes += batch.rows.iter().flatten().map(value_bytes).sum::<usize>();
         }
         Response::Failure { message, .. } | Response::TypedFailure { message, .. } => {
-            bytes += message.len()
+            bytes += message.len();
         }
         Response::BackupChunk { bytes: chunk } => bytes += chunk.len(),
         _ => {}

@@ -43,8 +43,8 @@ fn protocol_error(message: &str) -> Rejection {
 }
 
 impl ClientConnection {
-    /// Serves a POOL request. A rejection closes the connection, because the client has already sent
-    /// the request that was meant for the session.
+    /// Serves a POOL request. A rejection closes the connection, because the client has already
+    /// sent the request that was meant for the session.
     pub(super) async fn serve_pool(
         &mut self,
         request: PoolRequest,
@@ -65,7 +65,8 @@ impl ClientConnection {
                 tag,
             } => self.borrow_session(pool, session).map(|()| {
                 self.apply_flags(flags);
-                // A request that is rejected before it runs must not report the transaction as over.
+                // A request that is rejected before it runs must not report the transaction as
+                // over.
                 if self.pool.in_transaction.take() == Some(self.session) {
                     self.told = Some(TransactionState::Open);
                 }

@@ -61,7 +61,7 @@ pub(crate) struct MovedClient {
 }
 
 /// Serves a client that comes from another shard.
-pub(crate) async fn go_on(moved: MovedClient, gateway: Rc<Gateway>) -> std::io::Result<()> {
+pub(crate) async fn go_on(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std::io::Result<()> {
     let mut stream = Stream::attach(moved.stream)?;
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
@@ -174,7 +174,7 @@ impl ClientConnection {
         request: Request,
         home: Option<HomeSession>,
     ) -> Result<(), Option<std::io::Error>> {
-        let moved = MovedConnection::Client(MovedClient {
+        let moved = MovedConnection::Client(Box::new(MovedClient {
             stream: self.stream.detach()?,
             request,
             unread: self.incoming.rest().to_vec(),
@@ -188,7 +188,7 @@ impl ClientConnection {
             restores: self.restores,
             place: self.place,
             caller: self.caller,
-        });
+        }));
         let sent = self.gateway.handoff.send(shard, moved);
         sent.map_err(|_| None)
     }

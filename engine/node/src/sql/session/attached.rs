@@ -142,8 +142,9 @@ impl SqlSession {
 fn require_plain_schema_name(attach: &str, parameters: &[Value]) -> Result<(), Error> {
     let mut rest = tokens(attach).skip_while(|token| !token.eq_ignore_ascii_case("AS"));
     let is_last = |next: &str| next == ";" || next.eq_ignore_ascii_case("KEY");
-    let is_one_token = rest.nth(2).is_none_or(is_last);
-    if is_one_token && !parameters.iter().any(|at| matches!(at, Value::Blob(_))) {
+    let is_blob = |name: &str| matches!(name.as_bytes(), [b'x' | b'X', b'\'', ..]);
+    let is_plain = !rest.nth(1).is_some_and(is_blob) && rest.next().is_none_or(is_last);
+    if is_plain && !parameters.iter().any(|at| matches!(at, Value::Blob(_))) {
         return Ok(());
     }
     let what = "the schema name of an ATTACH must be a name, a string or a TEXT parameter";

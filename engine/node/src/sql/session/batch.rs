@@ -11,6 +11,7 @@ use ringlite_replica::{
     },
     rows::{PackedRows, Value},
 };
+use ringlite_syntax::statement_text::reads_journal_mode;
 use rusqlite::ffi;
 
 use super::super::authorizer;
@@ -362,14 +363,10 @@ fn arrange<'a>(
 
 /// SQLite also counts the EXPLAIN of a write and a query of the journal mode as writes.
 fn only_reads(statement: &Statement) -> bool {
-    let reads_journal_mode = |text: Arc<str>| {
-        let words = text.split(|at: char| at.is_ascii_whitespace() || at == '.' || at == ';');
-        let words: Vec<_> = words.filter(|word| !word.is_empty()).take(4).collect();
-        !text.contains(['=', '('])
-            && matches!(words[..], [first, last] | [first, _, last]
-            if first.eq_ignore_ascii_case("pragma") && last.eq_ignore_ascii_case("journal_mode"))
-    };
     statement.is_readonly()
         || statement.explains()
-        || !statement.is_write_of_rows() && statement.text().is_some_and(reads_journal_mode)
+        || !statement.is_write_of_rows()
+            && statement
+                .text()
+                .is_some_and(|text| reads_journal_mode(&text))
 }

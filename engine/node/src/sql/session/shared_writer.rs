@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ringlite_replica::request::{Batch, BatchUse, Source, Work};
-pub use ringlite_syntax::statement_text::looks_like_lone_write;
+use ringlite_syntax::statement_text::looks_like_lone_write;
 use rusqlite::ffi;
 
 use super::super::authorizer;

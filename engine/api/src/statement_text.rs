@@ -138,7 +138,8 @@ fn verb(sql: &str) -> Option<&str> {
 
 /// Asserts that a statement writes and gives rows as its kind says, unless SQLite refuses it.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
+#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+pub fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     // The settings in any text are recorded without a panic.
     let settings = ringlite_session::RecordedSettings::default();
     settings.note_success(sql);

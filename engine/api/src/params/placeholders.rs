@@ -48,7 +48,8 @@ fn refused(message: String) -> Error {
 
 /// Asserts that SQLite finds the same parameters, unless it refuses the statement.
 #[cfg(any(test, fuzzing))]
-pub(crate) fn assert_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
+#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+pub fn assert_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     use rusqlite::fallible_iterator::FallibleIterator;
 
     // A text on the wire ends at its first NUL, and is refused before.

@@ -1,7 +1,7 @@
 //! The port of a node: it listens, learns from the first bytes who calls, and has the caller
 //! served.
 //!
-//! Clients of dqlite are served by [`dqlite`]. Other nodes are handed to the shard that they want.
+//! Clients of dqlite are served by `dqlite`. Other nodes are handed to the shard that they want.
 
 mod admission;
 mod denial_log;

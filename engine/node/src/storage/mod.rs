@@ -44,7 +44,7 @@ pub(crate) use directory::{DataDirectory, Owner};
 pub(crate) use identity::{Claim, Identity, KeptPledge, KnownMember, now};
 pub(crate) use log::Log;
 #[cfg(fuzzing)]
-pub(crate) use manifest::fuzz as fuzz_manifest;
+pub use manifest::fuzz as fuzz_manifest;
 pub(crate) use manifest::{LogStart, Manifest};
 pub(crate) use manifest_file::ManifestFile;
 pub(crate) use recovery::Recovered;

@@ -32,7 +32,7 @@ pub enum ReadLevel {
     /// Reads what this node has applied, even without a leader. The result can be stale.
     Local {
         /// Waits until this log index is applied; 0 does not wait. To read your own write, use
-        /// [`Status::commit`](crate::replica::Status::commit) from after the write.
+        /// [`Status::commit`](ringlite_replica::Status::commit) from after the write.
         index_min: u64,
         /// Rejects the read if this node has not been up to date with a leader for this long. A
         /// spare is never up to date. An idle leader sends a heartbeat every 50 ms by default.

@@ -159,6 +159,13 @@ async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queue
     }
     let is_text = queries::is_text(&request);
     let idempotency_key = request.parts.headers.get(queries::IDEMPOTENCY_KEY).cloned();
+    let shard = http.router.shard(database_of(parameters));
+    if idempotency_key.is_some() && !shard.is_some_and(|shard| shard.records_write_ids()) {
+        // The leader's rejection would come after the response, and lose the write.
+        let reason = "Idempotency-Key with queue needs a voter or standby of a cluster at format \
+                      level 6: use such a node, or omit queue";
+        return Err(plain(StatusCode::BAD_REQUEST, reason));
+    }
     Ok(Queued {
         principal: asked.principal.clone(),
         client: (asked.account, asked.address),

@@ -178,6 +178,7 @@ fn decode(file: &[u8]) -> Option<(Stamp, Manifest)> {
 /// Reads any bytes as a copy, as they are and with a right length and checksum: what is understood
 /// is understood in the same way when it is written again.
 #[cfg(any(fuzzing, test))]
+#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
 pub fn fuzz(bytes: &[u8]) {
     let _ = decode(bytes);
     // The configuration in a manifest carries these.

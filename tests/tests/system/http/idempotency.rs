@@ -42,7 +42,7 @@ fn a_key_that_cannot_take_effect_is_rejected() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "5"]);
     let address = &nodes.addresses()[0];
-    for path in ["/db/execute", "/db/load"] {
+    for path in ["/db/execute", "/db/execute?queue", "/db/load"] {
         let key = "Idempotency-Key: a\r\n";
         let answer = ask_with(address, "POST", path, key, r#"["CREATE TABLE t (a)"]"#);
         let text = answer.text().to_lowercase();

@@ -16,6 +16,7 @@ pub struct NodeStatus {
     pub first: ShardStatus,
     /// All shards, if there are several.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "list_or_null")]
     pub shards: Vec<ShardStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<StoredSettings>,
@@ -232,6 +233,11 @@ impl Voters {
     pub fn failures_tolerated(self) -> usize {
         self.reachable.saturating_sub(self.quorum())
     }
+}
+
+/// Version 0.2 sends `null` for the shards of a node that has only one.
+fn list_or_null<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<ShardStatus>, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 /// Skips the stages that a newer version has added.

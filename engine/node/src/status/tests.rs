@@ -69,3 +69,9 @@ fn fields_and_stages_of_a_newer_version_are_ignored() {
     newer["stages"].as_array_mut().unwrap().push(stage);
     assert_eq!(read(&newer), read(&first_release()));
 }
+
+#[test]
+fn a_released_node_with_one_shard_is_understood() {
+    let status: NodeStatus = serde_json::from_str(r#"{"id":1,"shards":null}"#).unwrap();
+    assert_eq!(status.shard(0).map(|shard| shard.id), Some(1));
+}

@@ -394,6 +394,7 @@ impl Replica {
                 && session.long_run().is_none()
                 && session.last_active_tick + self.config.write_idle_ticks <= now
                 && self.is_waited_for(&session.databases)
+                && !self.members.holds_back(id)
             {
                 idle.insert(id);
             }

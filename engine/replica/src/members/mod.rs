@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringlite_raft::{FormatLevel, NodeId};
 
-use crate::{ClusterNews, Replica};
+use crate::{ClusterNews, Replica, SessionId};
 use changes::Goal;
 pub use duplicate_cluster::{Caller, OwnCluster, gives_way, is_young};
 use leadership_transfer::{Handover, HeldBack};
@@ -50,6 +50,11 @@ impl Members {
     /// Whether requests were held back by a handover that is over.
     pub(crate) fn has_held_back(&self) -> bool {
         self.handover.is_none() && !self.held_back.is_empty()
+    }
+
+    /// Whether a request of this session waits for the end of a leadership transfer.
+    pub(crate) fn holds_back(&self, session: SessionId) -> bool {
+        self.held_back.iter().any(|(id, ..)| id.session == session)
     }
 }
 

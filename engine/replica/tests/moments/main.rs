@@ -242,6 +242,23 @@ fn a_stream_that_idled_too_long_is_not_said_to_be_rolled_back() {
 }
 
 #[test]
+fn a_session_is_not_idle_while_a_leadership_transfer_delays_its_request() {
+    let (mut lone, session) = Lone::leading(|config| config.write_idle_ticks = 3);
+    let other = lone.open(2);
+    stream(&mut lone, session);
+    lone.execute(other, INSERT);
+    // The other node never takes over.
+    lone.turn([Input::HandOver]);
+    let (id, asked) = lone.ask(session, Request::Sql(Work::Continue));
+    lone.turn([asked]);
+    while lone.replica().is_handing_over() {
+        lone.wait(1);
+    }
+    lone.commit_all();
+    assert!(matches!(lone.reply(id), Ok(Reply::Rows(_))));
+}
+
+#[test]
 fn that_a_transaction_was_rolled_back_is_told_to_a_request_that_is_heard() {
     let (mut lone, session) = Lone::leading(|config| config.write_idle_ticks = 3);
     let other = lone.open(2);

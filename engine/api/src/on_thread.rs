@@ -6,7 +6,7 @@ use ringlite_replica::Error;
 
 /// The system has no more threads. Nothing was done.
 #[derive(Debug, thiserror::Error)]
-#[error("no thread can be started for this call: {0}")]
+#[error("cannot start a thread for this call: {0}")]
 pub(super) struct NoThread(#[from] std::io::Error);
 
 impl From<NoThread> for Error {
@@ -23,6 +23,6 @@ pub(super) async fn on_thread<T: Send + 'static>(
     let (ends, ended) = flume::bounded(1);
     let thread = std::thread::Builder::new().name("ringlite-call".into());
     thread.spawn(move || drop(ends.send(catch_unwind(AssertUnwindSafe(call)))))?;
-    let ended = ended.recv_async().await.expect("the thread tells its end");
+    let ended = ended.recv_async().await.expect("the thread sends a result");
     Ok(ended.unwrap_or_else(|panic| resume_unwind(panic)))
 }

@@ -106,7 +106,7 @@ macro_rules! from_params {
             fn into_values(self) -> Vec<Value> {
                 match self.into_given() {
                     Ok(given) if given.named.is_empty() => given.positional,
-                    _ => panic!("these parameters need their statement: use Params::into_given"),
+                    _ => panic!("named or invalid parameters: use Params::into_given"),
                 }
             }
 

@@ -88,14 +88,14 @@ impl Given {
         let names: Vec<_> = (1..=count).map(called).collect();
         if let Some((name, _)) = named.iter().find(|(name, _)| !names.contains(name)) {
             return refused(format!(
-                "the statement has no parameter {name:?} (a name has its prefix, as in \":id\")"
+                "the statement has no parameter {name:?} (include the prefix, as in \":id\")"
             ));
         }
         let mut values = Vec::with_capacity(count);
         for name in names {
             match named.iter().position(|(known, _)| *known == name) {
                 Some(place) => values.push(named.swap_remove(place).1),
-                None => return refused(format!("the parameter {name} was given no value")),
+                None => return refused(format!("no value for the parameter {name}")),
             }
         }
         match named.first() {
@@ -112,9 +112,7 @@ fn stored(value: &(impl ToSql + ?Sized)) -> Result<Value> {
             .try_into()
             .map_err(|error: rusqlite::types::FromSqlError| refused(error.to_string())),
         ToSqlOutput::Owned(value) => Ok(value),
-        _ => Err(refused(
-            "a parameter is of a kind that cannot be stored".into(),
-        )),
+        _ => Err(refused("unsupported parameter type".into())),
     }
 }
 
@@ -282,11 +280,11 @@ mod tests {
             ),
             (
                 values("SELECT :a, :b", named_params! { ":a": 1 }),
-                "the parameter :b was given no value",
+                "no value for the parameter :b",
             ),
             (
                 values("SELECT :a", named_params! { "a": 1 }),
-                "the statement has no parameter \"a\" (a name has its prefix, as in \":id\")",
+                "the statement has no parameter \"a\" (include the prefix, as in \":id\")",
             ),
             (
                 values("SELECT :a", named_params! { ":a": 1, ":a": 2 }),

@@ -73,7 +73,7 @@ impl Visitor<'_> for Stored {
     type Value = Value;
 
     fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.write_str("a value of SQLite")
+        out.write_str("a SQLite value")
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {
@@ -135,7 +135,7 @@ impl serde::de::Error for Mismatch {
 
     fn duplicate_field(field: &'static str) -> Self {
         Self {
-            what: format!("two columns of the result are named {field:?}: name one of them by AS"),
+            what: format!("two columns of the result are named {field:?}: rename one with AS"),
             is_placed: true,
         }
     }

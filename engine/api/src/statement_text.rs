@@ -53,8 +53,8 @@ impl StatementText {
         let mut all = Self::all(sql);
         match (all.next(), all.next()) {
             (Some(only), None) => only,
-            (None, _) => refused("the text has no statement"),
-            _ => refused("the text has several statements: run each by itself, or all as a script"),
+            (None, _) => refused("the SQL has no statement"),
+            _ => refused("the SQL has several statements: run them separately or as a script"),
         }
     }
 

@@ -22,13 +22,13 @@ pub(crate) fn query(sql: &str, values: Vec<Value>) -> Work {
 pub(crate) fn executed(reply: Reply) -> Executed {
     match reply {
         Reply::Executed(executed) => executed,
-        other => unreachable!("statements have the reply {other:?}"),
+        other => unreachable!("unexpected reply to a statement: {other:?}"),
     }
 }
 
 pub(crate) fn rows(reply: Reply) -> Rows {
     match reply {
         Reply::Rows(batch) => Rows::new(batch),
-        other => unreachable!("a query has the reply {other:?}"),
+        other => unreachable!("unexpected reply to a query: {other:?}"),
     }
 }

@@ -49,7 +49,10 @@ impl<T> OfProcess<T> {
     /// Those of [`check_process`].
     pub fn get(&self) -> Result<&T> {
         check_process()?;
-        Ok(self.0.as_ref().expect("only a drop takes it"))
+        Ok(self
+            .0
+            .as_ref()
+            .expect("the value exists until it is dropped"))
     }
 }
 

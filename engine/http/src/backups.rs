@@ -67,7 +67,7 @@ fn conversion(parameters: &Parameters) -> Result<Conversion> {
     };
     if parameters.has("noleader") && parameters.has("freshness") {
         return Err(bad_request(
-            "freshness does not apply to backups: omit noleader for a current one",
+            "freshness does not apply to backups: omit noleader for a current backup",
         ));
     }
     let compresses = parameters.has("compress");

@@ -212,7 +212,7 @@ async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<P
         return Ok(own);
     };
     if !caller.is_protected && !http.node.shards.users().is_open() {
-        let reason = "passwords are taken over TLS only";
+        let reason = "password authentication requires TLS: use an https:// URL";
         return Err(deny(http, caller, StatusCode::UNAUTHORIZED, reason));
     }
     let login = Login {

@@ -142,7 +142,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             futures_lite::future::or(accept(&http, callers), shutdown::run(&http, steps)).await;
         };
         if let Err(error) = executor::run(cores, Spin::default(), serves) {
-            error!("HTTP is not served: {error}");
+            error!("the HTTP server failed: {error}");
         }
     })?;
     Ok(())
@@ -153,7 +153,7 @@ async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
         let served = connection::serve(Rc::clone(http), caller);
         let served = async {
             if let Err(error) = served.await {
-                debug!("a connection with HTTP ended: {error}");
+                debug!("HTTP connection closed: {error}");
             }
         };
         executor::spawn(served).detach();

@@ -95,7 +95,7 @@ async fn commit_to_reach(
     number: usize,
     allows_spare: bool,
 ) -> Result<u64, &'static str> {
-    const NO_LEADER: &str = "failed: the leader does not respond";
+    const NO_LEADER: &str = "failed: the leader is not responding";
     let own = http.node.shard_status(number).await.ok_or(NO_LEADER)?;
     let leader = own.leader.ok_or(NO_LEADER)?;
     if leader.id == own.id {
@@ -108,7 +108,7 @@ async fn commit_to_reach(
     let status = status.shard(number).filter(is_current).ok_or(NO_LEADER)?;
     let member = status.member(own.id);
     let member = member.filter(|it| it.silent_ms.is_some_and(|ms| ms <= SILENT_MS_MAX));
-    let member = member.ok_or("failed: the leader does not reach this node")?;
+    let member = member.ok_or("failed: the leader cannot reach this node")?;
     match (member.role, allows_spare) {
         (MemberRole::Spare, true) => Ok(0),
         (MemberRole::Spare, false) => {

@@ -378,7 +378,7 @@ async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::
         .await?;
     let runs = async {
         if let Err(error) = runs.await {
-            debug!("a connection with the leader ended: {error}");
+            debug!("HTTP connection to the leader closed: {error}");
         }
     };
     executor::spawn(runs).detach();

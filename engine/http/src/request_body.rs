@@ -114,7 +114,10 @@ impl RequestBody {
     /// Reads all of it into memory.
     pub(super) async fn read_all(&mut self) -> Result<Bytes, Answer> {
         let too_large = || {
-            let text = format!("a body may have {BODY_BYTES_MAX} bytes, after decompression");
+            let text = format!(
+                "the request body exceeds {BODY_BYTES_MAX} bytes after decompression: split the \
+                 request, or use /db/load"
+            );
             plain(StatusCode::PAYLOAD_TOO_LARGE, text)
         };
         if self.incoming.size_hint().lower() > BODY_BYTES_MAX as u64 {
@@ -131,7 +134,7 @@ impl RequestBody {
     }
 
     async fn receive(&mut self) -> Result<Option<Bytes>, Answer> {
-        let late = || plain(StatusCode::REQUEST_TIMEOUT, "the body arrives too slowly");
+        let late = || plain(StatusCode::REQUEST_TIMEOUT, "timed out reading the body");
         while !self.is_complete {
             if self.waited
                 > PAUSE_MAX + Duration::from_secs(self.received_bytes / BYTES_PER_SECOND_MIN)

@@ -61,7 +61,7 @@ pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> 
         Err(error @ (Error::Sqlite { .. } | Error::Misuse { .. })) => return Err(error),
         // A part of the script may be committed, so the status must not invite a retry.
         Err(error) if load.has_run => {
-            let text = format!("the load was aborted, and what it had committed remains: {error}");
+            let text = format!("the load was aborted and may be partly committed: {error}");
             return Ok(plain(StatusCode::CONFLICT, text));
         }
         Err(error) => return Err(error),
@@ -140,7 +140,7 @@ impl Load<'_> {
         let reply = self.session.send(Request::Sql(Work::Batch(batch))).await?;
         self.has_run = true;
         let Reply::Batch { mut answers, .. } = reply else {
-            unreachable!("a batch has the reply {reply:?}");
+            unreachable!("unexpected reply to a batch: {reply:?}");
         };
         match answers.pop() {
             Some((BatchAnswer::Failed(error), _)) => return Ok(Some(error)),
@@ -167,8 +167,8 @@ fn is_environmental(error: &Error) -> bool {
 
 fn truncated() -> Error {
     bad_request(
-        "the script ends within a statement or a transaction, as if it were truncated; that \
-         transaction was rolled back",
+        "the script ends inside a statement or a transaction, which was rolled back: check whether \
+         the file is truncated",
     )
 }
 

@@ -61,7 +61,7 @@ pub(super) fn read(body: &[u8]) -> Result<Parsed, Rejection> {
 
 /// One statement without parameters.
 pub(super) fn text(sql: &[u8]) -> Result<Parsed, Rejection> {
-    let sql = std::str::from_utf8(sql).map_err(|_| Rejection::Invalid("the text is not UTF-8"))?;
+    let sql = std::str::from_utf8(sql).map_err(|_| Rejection::Invalid("the SQL is not UTF-8"))?;
     let memory = Reservation::new(ITEM_BYTES + sql.len()).map_err(Rejection::Memory)?;
     let statement = BatchStatement {
         sql: sql.into(),
@@ -81,7 +81,7 @@ impl Parser {
     fn count(&mut self) -> Result<(), Rejection> {
         self.items += 1;
         if self.items > ITEMS_MAX {
-            let limit = "a body may have a million statements and parameters";
+            let limit = "more than 1000000 statements and parameters: split the request";
             return Err(Rejection::Invalid(limit));
         }
         self.reserve(ITEM_BYTES)
@@ -138,11 +138,11 @@ impl Parser {
             }),
             b'[' => {
                 self.reserve(text.len())?;
-                let wrong = Rejection::Invalid("unsupported type: an array is a BLOB of bytes");
+                let wrong = Rejection::Invalid("unsupported type: array items must be 0 to 255");
                 serde_json::from_str(text).map(Value::Blob).or(Err(wrong))
             }
             b'{' => Err(Rejection::Invalid(
-                "unsupported type: an object within an object",
+                "unsupported type: a named parameter cannot be an object",
             )),
             _ => match text.parse() {
                 // Go writes the negative zero without a point.
@@ -311,15 +311,15 @@ mod tests {
             (&"[".repeat(100_000), "invalid JSON body"),
             (
                 "[[\"a\", {\"b\": {}}]]",
-                "unsupported type: an object within an object",
+                "unsupported type: a named parameter cannot be an object",
             ),
             (
                 "[[\"a\", [256]]]",
-                "unsupported type: an array is a BLOB of bytes",
+                "unsupported type: array items must be 0 to 255",
             ),
             (
                 &format!("[[\"a\"{}]]", ",1".repeat(ITEMS_MAX)),
-                "a body may have a million statements and parameters",
+                "more than 1000000 statements and parameters: split the request",
             ),
         ] {
             let rejection = read(body.as_bytes()).unwrap_err();

@@ -219,7 +219,7 @@ fn check_file(file: &ScratchFile, node: &NodeHandle) -> Result<()> {
     });
     let corrupt = |what: String| {
         Err(rejected(&format!(
-            "it is corrupt ({}); `ringlite restore --no-check` takes it anyway",
+            "it is corrupt ({}); `ringlite restore --no-check` skips this check",
             what.replace('\n', " ")
         )))
     };

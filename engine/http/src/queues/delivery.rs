@@ -79,7 +79,7 @@ pub(super) async fn deliver(
     let unknown = |count: usize| {
         warn!(
             "the outcome of {count} queued writes to {database:?} is unknown, because the leader \
-             failed while it ran them. They are not repeated"
+             failed while it ran them. They will not be retried"
         );
     };
     if group[0].can_merge {

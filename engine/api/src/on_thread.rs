@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use ringlite_replica::Error;
 
-/// The system has no more threads. Nothing was done.
+/// A thread could not be started. The call had no effect.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start a thread for this call: {0}")]
 pub(super) struct NoThread(#[from] std::io::Error);
@@ -15,8 +15,8 @@ impl From<NoThread> for Error {
     }
 }
 
-/// Runs `call` on a thread of its own, which goes on if the future is dropped. A thread of a pool
-/// would not do: nodes keep those to some cores, and one that starts there would inherit that.
+/// Runs `call` on a new thread, which continues if the future is dropped. A pool thread would not
+/// work: nodes pin those to certain cores, and a node started there would inherit the affinity.
 pub(super) async fn on_thread<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NoThread> {

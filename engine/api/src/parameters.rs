@@ -1,4 +1,4 @@
-//! Values for the parameters of a statement.
+//! Converts Rust values to statement parameters: [`ToValue`] and the `params!` macro.
 
 use ringlite_replica::Result;
 use ringlite_replica::rows::Value;
@@ -99,7 +99,7 @@ pub trait Parameters {
     }
 }
 
-/// Implements [`Parameters`] for types of [`Params`], which need the statement to be put in order.
+/// Implements [`Parameters`] for types of [`Params`], whose order can depend on the statement.
 macro_rules! from_params {
     ($([$($generics:tt)*] $type:ty;)+) => {$(
         impl<$($generics)*> Parameters for $type {

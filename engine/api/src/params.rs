@@ -34,15 +34,14 @@ pub struct Given {
 }
 
 impl Given {
-    /// The values of the parameters of a statement that another node compiles, from the first to
-    /// the last.
+    /// Returns the values in parameter order, for a statement that another node compiles.
     ///
     /// # Errors
-    /// Those of [`Given::values_for`], and if the text is not of one statement.
+    /// Those of [`Given::values_for`]. Also fails unless `sql` is exactly one statement.
     pub(super) fn in_order_of(self, sql: &str) -> Result<Vec<Value>> {
         let mut script = Script::default();
         let complete = script.push(sql).len();
-        // In the words of a node that compiles it.
+        // The same messages as from a node that compiles the statement.
         let refused = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_ERROR, what));
         match complete + usize::from(script.finish().is_some()) {
             0 => return refused("empty statement"),
@@ -53,11 +52,11 @@ impl Given {
         self.values_for(names.len(), |number| names[number - 1])
     }
 
-    /// The values of the `count` parameters of a statement, from the first to the last. `name`
-    /// tells the name of each, as SQLite does: by its number, which begins with 1.
+    /// Returns the values for a statement's `count` parameters, in order. `name` maps a parameter's
+    /// number, counted from 1 as in SQLite, to its name.
     ///
     /// # Errors
-    /// If a parameter has no value, or a value no parameter.
+    /// Fails if a parameter has no value, or a value has no parameter.
     pub(super) fn values_for<N: AsRef<str>>(
         self,
         count: usize,
@@ -161,7 +160,7 @@ impl Params for [&(dyn ToSql + Send + Sync); 0] {
     }
 }
 
-/// As rusqlite has them: were there one for all lengths, `[]` would be of no type.
+/// One impl per length, as in rusqlite: with a generic one, the type of `[]` could not be inferred.
 macro_rules! array {
     ($($length:literal)+) => {$(
         impl<T: ToSql> Params for [T; $length] {

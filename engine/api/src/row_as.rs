@@ -66,7 +66,7 @@ pub fn from_sql<'de, D: Deserializer<'de>, T: FromSql>(column: D) -> Result<T, D
     T::column_result((&value).into()).map_err(D::Error::custom)
 }
 
-/// Takes a value as SQLite has it.
+/// Deserializes a SQLite value without conversion.
 struct Stored;
 
 impl Visitor<'_> for Stored {
@@ -97,12 +97,12 @@ impl Visitor<'_> for Stored {
     }
 }
 
-/// Why a row is not of a type.
+/// The reason why a row does not match a type.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
 struct Mismatch {
     what: String,
-    /// The text says of which column.
+    /// Whether the message already names the column.
     is_placed: bool,
 }
 
@@ -145,7 +145,7 @@ impl serde::de::Error for Mismatch {
 struct Columns<'de> {
     row: Row<'de>,
     next: usize,
-    /// Those of the struct that is wanted.
+    /// The field names of the target struct.
     fields: &'static [&'static str],
 }
 
@@ -169,7 +169,7 @@ impl<'de> Columns<'de> {
         }
     }
 
-    /// What the next column is called, as the struct has it: SQL knows no capitals in names.
+    /// The next column's name, as the struct spells it: SQL names are case-insensitive.
     fn name(&self) -> &'de str {
         let name = self.row.columns()[self.next].name.as_str();
         let in_any_case = |field: &&&str| field.eq_ignore_ascii_case(name);
@@ -222,7 +222,7 @@ impl<'de> SeqAccess<'de> for Columns<'de> {
     }
 }
 
-/// What a row does as its single value, if it has no more.
+/// Forwards these methods to the row's value if it has exactly one column.
 macro_rules! as_value {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
@@ -332,7 +332,7 @@ impl<'de> Deserializer<'de> for Cell<'de> {
         }
     }
 
-    /// serde would take a blob for a text as long as its bytes happen to be one.
+    /// Rejects BLOBs, which serde would accept as strings if they happen to be valid UTF-8.
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
         match self.0 {
             Value::Blob(blob) => Err(Mismatch::invalid_type(Unexpected::Bytes(blob), &visitor)),

@@ -61,7 +61,7 @@ impl StatementText {
     /// Splits a script into its statements.
     pub fn all(sql: &str) -> impl Iterator<Item = Result<Self>> {
         let mut script = Script::default();
-        // Piece by piece, so that the rest of a long script is not copied for each statement.
+        // Push it in chunks, so that the rest of a long script is not copied for each statement.
         let pieces = sql.split_inclusive(';').map(Some).chain([None]);
         let statements = pieces.flat_map(move |piece| match piece {
             Some(piece) => script.push(piece),
@@ -114,13 +114,13 @@ fn kind_of(sql: &str) -> StatementKind {
     }
 }
 
-/// For keywords that SQLite never takes as names.
+/// Only valid for keywords that SQLite never accepts as identifiers.
 fn has_keyword(sql: &str, keyword: &str) -> bool {
     tokens(sql).any(|token| token.eq_ignore_ascii_case(keyword))
 }
 
-/// The first word, or the first one behind the tables of a `WITH`. Each of those ends with a
-/// parenthesis, and so does a list of its columns, which `AS` follows.
+/// The first keyword, after any `WITH` clause. Each common table expression ends with a
+/// parenthesis. So does its column list, but that is followed by `AS`.
 fn verb(sql: &str) -> Option<&str> {
     let mut tokens = tokens(sql).skip_while(|token| *token == ";");
     let mut before = tokens.next()?;
@@ -136,11 +136,11 @@ fn verb(sql: &str) -> Option<&str> {
     })
 }
 
-/// Asserts that a statement writes and gives rows as its kind says, unless SQLite refuses it.
+/// Asserts that SQLite agrees on whether a statement writes and returns rows, if it compiles.
 #[cfg(any(test, fuzzing))]
 #[cfg_attr(not(fuzzing), allow(unreachable_pub))]
 pub fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
-    // The settings in any text are recorded without a panic.
+    // Recording settings must not panic on any input.
     let settings = ringlite_session::RecordedSettings::default();
     settings.note_success(sql);
     settings.note_failure(sql);

@@ -1,4 +1,4 @@
-//! A session in one database, used as a connection of SQLite is.
+//! A session in one database, with the semantics of a SQLite connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,9 +11,9 @@ use crate::{Error, ErrorKind, Node, Result, Waiting};
 
 /// A session that runs one statement at a time, in a transaction if it has begun one.
 ///
-/// A transaction can be lost at any moment, with its leader. Whoever overlooks that error must not
-/// commit the rest without the beginning. So all later statements fail too, up to a rollback or to
-/// a commit, which fails.
+/// A leader change can abort a transaction at any time. A caller that ignores the error must not
+/// commit only the remaining statements. So all later statements fail too, until a rollback or a
+/// commit, which also fails.
 #[derive(Debug)]
 pub struct Connection {
     /// Keeps the node running.
@@ -24,16 +24,16 @@ pub struct Connection {
     read_level: ReadLevel,
 }
 
-/// Stops what a connection runs, from any thread.
+/// Interrupts a connection's statements from any thread.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupter {
     statement: Arc<Mutex<Option<InterruptHandle>>>,
-    /// For a script that is between two statements.
+    /// Interrupts a script between two statements.
     was_asked: Arc<AtomicBool>,
 }
 
 impl Interrupter {
-    /// Stops the statement or the script that runs at this moment, if one does.
+    /// Interrupts the running statement or script, if any.
     pub fn interrupt(&self) {
         self.was_asked.store(true, Ordering::Relaxed);
         if let Some(statement) = &*self.statement() {
@@ -48,10 +48,10 @@ impl Interrupter {
 }
 
 impl Connection {
-    /// Opens the database of this name, which is created if there is none.
+    /// Opens a database, and creates it if it does not exist.
     ///
     /// # Errors
-    /// If the name is not allowed, or a leader is needed and not found within 10 s.
+    /// Fails if the name is invalid, or a leader is needed and not found within 10 s.
     pub fn open(node: &Node, name: &str) -> Result<Self> {
         let database = node.database(name)?;
         let interrupter = Interrupter::default();
@@ -65,7 +65,7 @@ impl Connection {
         })
     }
 
-    /// The handle of its session.
+    /// Returns the handle of the connection's session.
     pub fn database(&self) -> Database {
         self.database.clone()
     }
@@ -76,25 +76,25 @@ impl Connection {
         *self.interrupter.statement() = Some(self.database.interrupt_handle());
     }
 
-    /// What stops its statements.
+    /// Returns a handle that interrupts the connection's statements.
     pub fn interrupter(&self) -> Interrupter {
         self.interrupter.clone()
     }
 
-    /// How fresh a `SELECT` outside of a transaction has to be.
+    /// Sets the consistency level for `SELECT` statements outside a transaction.
     pub fn set_read_level(&mut self, level: ReadLevel) {
         self.read_level = level;
     }
 
-    /// Whether a transaction has begun that its caller has not ended yet.
+    /// Whether a transaction still needs a commit or rollback.
     pub fn in_transaction(&self) -> bool {
         self.is_transaction_lost || self.database.in_transaction()
     }
 
-    /// Runs a statement that gives no rows.
+    /// Runs a statement that returns no rows.
     ///
     /// # Errors
-    /// Those of [`Database::execute`], and if it is not given one value for each parameter.
+    /// Those of [`Database::execute`]. Also fails unless there is one value per parameter.
     pub fn execute(
         &mut self,
         text: &StatementText,
@@ -111,10 +111,10 @@ impl Connection {
         .map(Option::unwrap_or_default)
     }
 
-    /// Runs any statement, and gives all its rows. `None` stands for no columns and no rows.
+    /// Runs any statement, and returns all its rows. `None` means no columns and no rows.
     ///
     /// # Errors
-    /// Those of [`Database::query_with`], and if it is not given one value for each parameter.
+    /// Those of [`Database::query_with`]. Also fails unless there is one value per parameter.
     pub fn query(
         &mut self,
         text: &StatementText,
@@ -134,12 +134,12 @@ impl Connection {
         })
     }
 
-    /// Runs statements without parameters up to the first that fails, and drops their rows. A
-    /// script that fails leaves no transaction open that it has begun itself.
+    /// Runs statements without parameters until one fails, and discards their rows. If the script
+    /// fails, a transaction that it started is rolled back.
     ///
     /// # Errors
-    /// That of the statement. In place of one which says that nothing was done, the outcome is
-    /// unknown if an earlier statement may have been committed.
+    /// The error of the failed statement. A retryable error becomes "outcome unknown" if an earlier
+    /// statement may have been committed.
     pub fn execute_script(&mut self, sql: &str, waiting: &mut Waiting<'_>) -> Result<()> {
         self.interrupter.was_asked.store(false, Ordering::Relaxed);
         let mut is_callers_transaction = self.in_transaction();
@@ -170,10 +170,10 @@ impl Connection {
         })
     }
 
-    /// Begins a transaction, and waits for its turn to write.
+    /// Begins a transaction, and waits for the write lock.
     ///
     /// # Errors
-    /// Those of [`Database::execute`], and if one is open.
+    /// Those of [`Database::execute`]. Also fails if a transaction is already open.
     pub fn begin(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(
@@ -183,10 +183,10 @@ impl Connection {
         self.control("BEGIN IMMEDIATE", waiting)
     }
 
-    /// Commits the transaction. Unless a constraint is in the way, it has ended afterwards.
+    /// Commits the transaction. It stays open only after a constraint violation.
     ///
     /// # Errors
-    /// Those of [`Database::execute`], and if none is open.
+    /// Those of [`Database::execute`]. Also fails if no transaction is open.
     pub fn commit(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
         if !self.in_transaction() {
             return Err(Error::misuse("no transaction is open: begin one first"));
@@ -198,7 +198,7 @@ impl Connection {
         committed
     }
 
-    /// Rolls back the transaction, if there is one. Where that fails, it ends with its session.
+    /// Rolls back the transaction, if any. If that fails, the session is replaced, which ends it.
     pub fn rollback(&mut self, waiting: &mut Waiting<'_>) {
         if self.in_transaction()
             && self.control("ROLLBACK", waiting).is_err()
@@ -213,8 +213,8 @@ impl Connection {
         executed.map(drop)
     }
 
-    /// Has `ask` run a statement, and keeps track of the transaction. Gives `None` for the rollback
-    /// of one that is lost, which needs no node.
+    /// Runs a statement with `send`, and tracks the transaction state. Returns `None` for the
+    /// rollback of an aborted transaction, which needs no request.
     fn run<T>(
         &mut self,
         text: &StatementText,
@@ -231,7 +231,7 @@ impl Connection {
         let was_open = self.in_transaction();
         let answer = ask(&self.database);
         if answer.is_none() {
-            // Nobody knows what becomes of the session. With it ends all that is open there.
+            // The session's state is unknown. Closing it ends any open statement and transaction.
             self.replace_session();
         }
         let has_failed = !matches!(answer, Some(Ok(_)));

@@ -1,37 +1,37 @@
-//! Errors, sorted by what their caller does next.
+//! Errors, classified by how the caller should handle them.
 
 use ringlite::NodeError;
 use ringlite::rusqlite::ffi;
 
-/// What a caller does about an error.
+/// The category of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// The statement is wrong, or cannot be done.
+    /// The statement is invalid or failed.
     Sql,
-    /// A row breaks a constraint.
+    /// A constraint was violated.
     Constraint,
-    /// Nothing was done, and the same transaction may succeed later.
+    /// The call had no effect, and the transaction may succeed if it is retried.
     Retry,
-    /// It may be committed or not.
+    /// The write may or may not have been committed.
     OutcomeUnknown,
-    /// Somebody has stopped the statement.
+    /// The statement was interrupted.
     Interrupted,
-    /// The node serves no longer.
+    /// The node has stopped, or was removed from its cluster.
     Stopped,
-    /// The call itself is wrong.
+    /// Invalid use of the API.
     Misuse,
-    /// The node cannot start, or could not go on.
+    /// The node failed to start, or stopped after a fatal error.
     Node,
 }
 
-/// Why a call has failed.
+/// The error of a failed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// What to do about it.
+    /// The category.
     pub kind: ErrorKind,
     /// SQLite's extended result code.
     pub code: i32,
-    /// What has happened, in words.
+    /// A human-readable description.
     pub message: String,
 }
 
@@ -39,7 +39,7 @@ pub struct Error {
 pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
-    /// The call itself is wrong.
+    /// Creates an error for invalid use of the API.
     pub fn misuse(message: impl Into<String>) -> Self {
         Self {
             kind: ErrorKind::Misuse,
@@ -48,7 +48,7 @@ impl Error {
         }
     }
 
-    /// The node, or what it needs of the machine, has failed.
+    /// Creates an error for a failure of the node or of a system resource.
     pub fn of_node(message: impl Into<String>) -> Self {
         Self {
             kind: ErrorKind::Node,
@@ -70,7 +70,7 @@ impl From<ringlite::Error> for Error {
         };
         let code = error.code();
         let kind = match &error {
-            // Released programs know no other kind that warns against repeating a write.
+            // Released applications know no other kind that warns against retrying a write.
             ringlite::Error::OutcomeUnknown | ringlite::Error::ResultLost => {
                 ErrorKind::OutcomeUnknown
             }
@@ -82,7 +82,7 @@ impl From<ringlite::Error> for Error {
             _ => ErrorKind::Sql,
         };
         let message = match &error {
-            // These callers do not choose a node, so that "not leader" would tell them nothing.
+            // These callers do not choose a node, so "not leader" would not help them.
             ringlite::Error::NotLeader { .. } => {
                 "the leader has changed, or there is none, and nothing was committed: run the \
                  transaction again, and check that a majority of the nodes is running"

@@ -1,6 +1,6 @@
-//! What Ringlite's libraries for C and for Python have in common: a node that is set up by the
-//! names of its settings, connections with one transaction at a time, errors in a few kinds, and
-//! the lines of the log. Each library only translates these into its language.
+//! The shared core of the C and Python bindings: a node configured by setting names, connections
+//! with one transaction at a time, error categories, and logging. Each binding only adapts these to
+//! its language.
 
 #![forbid(unsafe_code)]
 

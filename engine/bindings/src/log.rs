@@ -1,4 +1,4 @@
-//! The lines that the nodes of this process log, for a program that does not know `tracing`.
+//! Forwards the nodes' log lines to a callback, for applications that do not use `tracing`.
 
 use std::io::{self, Write};
 use std::sync::{OnceLock, PoisonError, RwLock};
@@ -12,13 +12,13 @@ use tracing_subscriber::{Registry, reload};
 
 use crate::{Result, check_process};
 
-/// Takes a line, without its end, on whichever thread has logged it.
+/// Receives a line, without its newline, on the thread that logged it.
 pub type Sink = Box<dyn Fn(Level, &str) + Send + Sync>;
 
 static SINK: RwLock<Option<Sink>> = RwLock::new(None);
 
-/// From now on lines of this level and of graver ones go to `sink`, or nowhere. When this returns,
-/// the sink before it runs no longer.
+/// Sends lines of this level or more severe to `sink`, or discards them if it is `None`. On return
+/// the previous sink is no longer running.
 ///
 /// # Errors
 /// Those of [`check_process`].
@@ -32,7 +32,7 @@ pub fn set(level: Level, sink: Option<Sink>) -> Result<()> {
     Ok(())
 }
 
-/// Has to come before a node starts, which names itself in its lines only if somebody listens then.
+/// Must be called before a node starts: its lines carry its name only if a subscriber exists then.
 pub(crate) fn install() -> &'static reload::Handle<Targets, Registry> {
     static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
     FILTER.get_or_init(|| {
@@ -67,7 +67,7 @@ impl MakeWriter<'_> for Lines {
     }
 }
 
-/// Each event is written to one of these, at once.
+/// The writer for one event, which arrives in a single write.
 struct Line(Level);
 
 impl Write for Line {

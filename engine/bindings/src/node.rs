@@ -1,4 +1,4 @@
-//! A node that any thread may use or stop, at any time.
+//! A thread-safe node handle, which any thread may stop at any time.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::process::{OfProcess, claim_process};
 use crate::{Result, Settings, log};
 
-/// A node of this process. It stops with its last clone, of which each connection has one.
+/// An embedded node. It stops when its last clone is dropped; each connection holds one.
 #[derive(Clone, Debug)]
 pub struct Node {
     running: Arc<OfProcess<RwLock<Option<ringlite::Node>>>>,
@@ -20,10 +20,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts one. A node that is alone serves when this returns.
+    /// Starts a node. A standalone node is ready on return.
     ///
     /// # Errors
-    /// If the settings, the address or the data directory cannot be used.
+    /// Fails if the settings, the address or the data directory cannot be used.
     pub fn start(settings: &Settings) -> Result<Self> {
         claim_process()?;
         log::install();
@@ -34,13 +34,13 @@ impl Node {
         })
     }
 
-    /// Stops it and waits for that, unless it has stopped before.
+    /// Stops the node and waits for the shutdown. Does nothing if it was already stopped.
     ///
     /// # Errors
-    /// If it had stopped by itself, because it could not go on.
+    /// Returns the fatal error that stopped the node earlier, if any.
     pub fn stop(&self) -> Result<()> {
         let running = self.running.get()?;
-        // Those who wait for a leader hold the lock until the node ends their wait.
+        // Threads that wait for a leader hold the lock until the stop wakes them.
         if let Ok(stop) = self.with(|node| Ok(node.stopper())) {
             stop();
         }
@@ -48,15 +48,15 @@ impl Node {
         Ok(running.take().map_or(Ok(()), ringlite::Node::stop)?)
     }
 
-    /// Where it listens, if it does.
+    /// Returns the listen address, if any.
     pub fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Where it stands, as a JSON object.
+    /// Returns the node's status as a JSON object.
     ///
     /// # Errors
-    /// If it has stopped, or its cluster has not formed yet.
+    /// Fails if the node has stopped, or its cluster has not formed yet.
     pub fn status(&self) -> Result<String> {
         self.with(|node| match node.shard_statuses() {
             Ok(shards) => Ok(json!(NodeStatus::of_replicas(&shards)).to_string()),
@@ -65,10 +65,10 @@ impl Node {
         })
     }
 
-    /// Waits until a leader serves, and returns its id.
+    /// Waits until a leader serves requests, and returns its id.
     ///
     /// # Errors
-    /// If none does in time, or the node stops.
+    /// Fails on timeout, or if the node stops.
     pub fn wait_for_leader(&self, timeout: Duration) -> Result<u64> {
         self.with(|node| match node.wait_for_leader(timeout) {
             Ok(leader) => Ok(leader.id.0),

@@ -1,20 +1,20 @@
-//! Keeps the child of a `fork` away from nodes.
+//! Prevents the use of nodes in a forked child process.
 //!
-//! It has the memory of its parent's nodes and none of their threads, so that it would wait for
-//! ever for an answer or for a lock. That holds for a node of its own too, which would share
-//! SQLite's locks and a pool of threads with those.
+//! The child has the memory of its parent's nodes but none of their threads, so it would wait
+//! forever for a response or a lock. This also applies to a new node in the child, which would
+//! share SQLite's locks and a thread pool with the inherited ones.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::{Error, Result};
 
-/// The process that has started a node; 0 if none has.
+/// The id of the process that has started a node; 0 if none has.
 static OWNER: AtomicU32 = AtomicU32::new(0);
 
-/// Makes sure that this is no child of a process that has started a node.
+/// Checks that this process was not forked from one that had started a node.
 ///
 /// # Errors
-/// If it is one.
+/// Fails in such a child process.
 pub fn check_process() -> Result<()> {
     let owner = OWNER.load(Ordering::Relaxed);
     if owner == 0 || owner == std::process::id() {
@@ -26,24 +26,24 @@ pub fn check_process() -> Result<()> {
     ))
 }
 
-/// Takes note that this process starts a node.
+/// Records that this process starts a node.
 pub(crate) fn claim_process() -> Result<()> {
     check_process()?;
     OWNER.store(std::process::id(), Ordering::Relaxed);
     Ok(())
 }
 
-/// Something that the child of a `fork` neither uses nor drops.
+/// A value that a forked child can neither access nor drop.
 #[derive(Debug)]
 pub struct OfProcess<T>(Option<T>);
 
 impl<T> OfProcess<T> {
-    /// Takes it.
+    /// Wraps a value.
     pub fn new(value: T) -> Self {
         Self(Some(value))
     }
 
-    /// Lends it.
+    /// Returns a reference to the value.
     ///
     /// # Errors
     /// Those of [`check_process`].

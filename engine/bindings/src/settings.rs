@@ -1,4 +1,4 @@
-//! The settings of a node, by the names and in the notation of `ringlite serve`.
+//! Node settings, with the option names and value syntax of `ringlite serve`.
 
 use std::path::{Path, PathBuf};
 
@@ -30,8 +30,8 @@ impl Settings {
     /// file, which the other settings override regardless of their order.
     ///
     /// # Errors
-    /// If there is no such setting, the value is invalid, or the setting was already set under its
-    /// other name. Nothing is changed then.
+    /// Fails without effect if there is no such setting, the value is invalid, or the setting was
+    /// already set under its other name.
     pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
         if name == "config" {
             let mut builder = ringlite::Node::builder(&self.directory).config_file(value)?;

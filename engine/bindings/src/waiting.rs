@@ -1,4 +1,4 @@
-//! How a thread waits for a statement: blindly, or with a look now and then whether to stop it.
+//! Blocks a thread on a statement, optionally polling for cancellation.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long an interrupted statement is waited for. One that waits for a leader hears no interrupt.
+/// The timeout for an interrupted statement to end. One that waits for a leader ignores interrupts.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
 
-/// How the statements of one call are waited for.
+/// The wait strategy for the statements of one call.
 pub struct Waiting<'a> {
     wants_stop: Option<&'a mut dyn FnMut() -> bool>,
     looked_at: Instant,
@@ -18,7 +18,7 @@ pub struct Waiting<'a> {
 }
 
 impl<'a> Waiting<'a> {
-    /// Until they end. Reads then run on the thread itself where they can, which is fastest.
+    /// Waits without polling. Reads then run on the calling thread if possible, which is fastest.
     pub fn blindly() -> Self {
         Self {
             wants_stop: None,
@@ -27,7 +27,7 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    /// Until they end, or `wants_stop` says so, which the thread asks every 50 ms.
+    /// Waits until the statements end or `wants_stop` returns true. It is polled every 50 ms.
     pub fn unless(wants_stop: &'a mut dyn FnMut() -> bool) -> Self {
         Self {
             wants_stop: Some(wants_stop),
@@ -39,7 +39,7 @@ impl<'a> Waiting<'a> {
         self.wants_stop.is_none()
     }
 
-    /// Whether the call is to end. It looks if that is due.
+    /// Whether the call was cancelled. Polls `wants_stop` if the interval has elapsed.
     pub(crate) fn is_stopped(&mut self) -> bool {
         if let (Some(wants_stop), None) = (&mut self.wants_stop, self.stopped_at)
             && self.looked_at.elapsed() >= LOOK_EVERY
@@ -51,7 +51,7 @@ impl<'a> Waiting<'a> {
         self.stopped_at.is_some()
     }
 
-    /// Waits for an answer; `None` if it was given up, since `interrupt` brought none.
+    /// Waits for a result. Returns `None` if there is still none a while after `interrupt`.
     pub(crate) fn until<T>(
         &mut self,
         answer: impl Future<Output = T>,
@@ -64,7 +64,7 @@ impl<'a> Waiting<'a> {
                 return Some(answer);
             }
             if self.is_stopped() {
-                // Again and again, as a statement that has not begun yet hears nothing of it.
+                // Interrupt repeatedly: a statement that has not started yet misses the interrupt.
                 interrupt();
             }
             if self

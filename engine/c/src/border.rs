@@ -1,4 +1,4 @@
-//! What every call does on its way in and out: it looks at pointers, and lets no panic pass.
+//! The FFI boundary: validates pointers, and keeps panics from unwinding into C.
 
 use std::ffi::{CStr, OsStr, c_char, c_int};
 use std::mem::MaybeUninit;
@@ -10,7 +10,7 @@ use ringlite_bindings::{Error, Result};
 
 use crate::codes::{RINGLITE_BUG, RINGLITE_OK, failed};
 
-/// Does the work of a call, and returns its code.
+/// Runs the body of an API function, and returns its result code.
 pub(crate) fn call(work: impl FnOnce() -> Result<()>) -> c_int {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => RINGLITE_OK,
@@ -27,7 +27,7 @@ pub(crate) fn call(work: impl FnOnce() -> Result<()>) -> c_int {
     }
 }
 
-/// Does the work of a call that makes a handle, and puts that into `place`, or else NULL.
+/// Runs an API function that creates a handle. Stores the handle in `place`, or NULL on failure.
 pub(crate) fn make<T>(
     place: Option<&mut MaybeUninit<Option<Box<T>>>>,
     work: impl FnOnce() -> Result<T>,
@@ -47,23 +47,23 @@ pub(crate) fn free<T>(handle: T) {
     });
 }
 
-/// An argument that must not be NULL.
+/// Unwraps an argument that must not be NULL.
 pub(crate) fn given<T>(argument: Option<T>, name: &str) -> Result<T> {
     argument.ok_or_else(|| Error::misuse(format!("{name} is NULL: pass a valid pointer")))
 }
 
 /// # Safety
-/// `start` is NULL, or points to bytes that end with a NUL and stay for `'a`.
+/// `start` must be NULL, or point to a NUL-terminated string that is valid for `'a`.
 unsafe fn bytes<'a>(start: *const c_char, name: &str) -> Result<&'a [u8]> {
     given((!start.is_null()).then_some(()), name)?;
-    // SAFETY: it is not NULL, and the caller vouches for the rest.
+    // SAFETY: it is not NULL, and the caller guarantees the rest.
     Ok(unsafe { CStr::from_ptr(start) }.to_bytes())
 }
 
 /// # Safety
 /// As for [`bytes`].
 pub(crate) unsafe fn text<'a>(start: *const c_char, name: &str) -> Result<&'a str> {
-    // SAFETY: the caller vouches for the same.
+    // SAFETY: the caller guarantees the same conditions.
     let text = std::str::from_utf8(unsafe { bytes(start, name) }?);
     text.map_err(|error| Error::misuse(format!("{name} must be UTF-8: {error}")))
 }
@@ -71,7 +71,7 @@ pub(crate) unsafe fn text<'a>(start: *const c_char, name: &str) -> Result<&'a st
 /// # Safety
 /// As for [`bytes`].
 pub(crate) unsafe fn path<'a>(start: *const c_char, name: &str) -> Result<&'a Path> {
-    // SAFETY: the caller vouches for the same.
+    // SAFETY: the caller guarantees the same conditions.
     match unsafe { bytes(start, name) }? {
         [] => Err(Error::misuse(format!("{name} is empty: pass a path"))),
         path => Ok(OsStr::from_bytes(path).as_ref()),
@@ -79,7 +79,7 @@ pub(crate) unsafe fn path<'a>(start: *const c_char, name: &str) -> Result<&'a Pa
 }
 
 /// # Safety
-/// `start` is NULL, or points to `count` items that stay for `'a`.
+/// `start` must be NULL, or point to `count` items that are valid for `'a`.
 pub(crate) unsafe fn items<'a, T>(start: *const T, count: usize, name: &str) -> Result<&'a [T]> {
     if count == 0 {
         return Ok(&[]);
@@ -90,7 +90,7 @@ pub(crate) unsafe fn items<'a, T>(start: *const T, count: usize, name: &str) -> 
             "{name} has the invalid length {count}: pass its actual, non-negative length"
         )));
     }
-    // SAFETY: it is not NULL, its size is possible, and the caller vouches for the rest.
+    // SAFETY: it is not NULL, its size fits in `isize`, and the caller guarantees the rest.
     Ok(unsafe { std::slice::from_raw_parts(start, count) })
 }
 
@@ -104,9 +104,9 @@ mod tests {
         let mut place = MaybeUninit::new(None::<Box<u8>>);
         let code = make(Some(&mut place), || panic!("on {}", "purpose"));
         assert_eq!(code, RINGLITE_BUG);
-        // SAFETY: it was made with a value.
+        // SAFETY: it was initialised.
         assert_eq!(unsafe { place.assume_init() }, None);
-        // SAFETY: the message lasts until the next failure.
+        // SAFETY: the message is valid until the next error.
         let message = unsafe { text(ringlite_error_message(), "the message") }.unwrap();
         assert!(message.ends_with("report it: on purpose"), "{message}");
     }

@@ -28,14 +28,14 @@ pub const RINGLITE_NODE_FAILED: c_int = 8;
 pub const RINGLITE_BUG: c_int = 9;
 
 thread_local! {
-    /// SQLite's code and the words of the last failure.
+    /// The SQLite result code and the message of the last error.
     static LAST: RefCell<Option<(c_int, CString)>> = const { RefCell::new(None) };
 }
 
-/// Keeps an error for its thread to ask for, and returns its code.
+/// Stores an error as the thread's last error, and returns its result code.
 pub(crate) fn failed(error: &Error) -> c_int {
     let message = c_text(&error.message);
-    // A thread that is ending has no place for it any more.
+    // Thread-local storage is unavailable while a thread exits.
     let _ = LAST.try_with(|last| last.replace(Some((error.code, message))));
     match error.kind {
         ErrorKind::Sql => RINGLITE_ERROR,
@@ -49,7 +49,7 @@ pub(crate) fn failed(error: &Error) -> c_int {
     }
 }
 
-/// A text for C, in which a NUL would hide the rest.
+/// Converts to a C string. NUL characters are escaped, because they would truncate it.
 pub(crate) fn c_text(text: &str) -> CString {
     CString::new(text.replace('\0', "\\0")).unwrap_or_default()
 }

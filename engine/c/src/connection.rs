@@ -38,7 +38,7 @@ pub struct Changes {
     pub last_insert_rowid: i64,
 }
 
-/// What a connection shares with its statements, which may outlive it.
+/// The state that a connection shares with its statements, which may outlive it.
 #[derive(Debug)]
 pub(crate) struct Session(OfProcess<Mutex<Option<ringlite_bindings::Connection>>>);
 
@@ -86,13 +86,13 @@ fn session(connection: Option<&Connection>) -> Result<&Session> {
 }
 
 /// # Safety
-/// The pointers are NULL, or valid as the header asks.
+/// The pointers must be NULL, or valid as the header requires.
 unsafe fn read_statement(
     sql: *const c_char,
     values: *const Value,
     count: usize,
 ) -> Result<(StatementText, Vec<Stored>)> {
-    // SAFETY: the caller vouches for it.
+    // SAFETY: guaranteed by the caller.
     unsafe {
         let text = StatementText::new(text(sql, "sql")?)?;
         let values = items(values, count, "values")?.iter();
@@ -111,7 +111,7 @@ pub unsafe extern "C" fn ringlite_open(
     connection: Option<&mut MaybeUninit<Option<Box<Connection>>>>,
 ) -> c_int {
     make(connection, || {
-        // SAFETY: the header asks for a valid text.
+        // SAFETY: the header requires a valid string.
         let database = unsafe { text(database, "database") }?;
         let opened = ringlite_bindings::Connection::open(&given(node, "node")?.node, database)?;
         Ok(Connection {
@@ -145,7 +145,7 @@ pub unsafe extern "C" fn ringlite_execute(
     changes: Option<&mut MaybeUninit<Changes>>,
 ) -> c_int {
     call(|| {
-        // SAFETY: the header asks for valid pointers.
+        // SAFETY: the header requires valid pointers.
         let (text, values) = unsafe { read_statement(sql, values, count) }?;
         session(connection)?.execute(&text, values, changes)
     })
@@ -162,7 +162,7 @@ pub unsafe extern "C" fn ringlite_query(
     rows: Option<&mut MaybeUninit<Option<Box<Rows>>>>,
 ) -> c_int {
     make(rows, || {
-        // SAFETY: the header asks for valid pointers.
+        // SAFETY: the header requires valid pointers.
         let (text, values) = unsafe { read_statement(sql, values, count) }?;
         session(connection)?.query(&text, values)
     })
@@ -176,7 +176,7 @@ pub unsafe extern "C" fn ringlite_execute_script(
     sql: *const c_char,
 ) -> c_int {
     call(|| {
-        // SAFETY: the header asks for a valid text.
+        // SAFETY: the header requires a valid string.
         let sql = unsafe { text(sql, "sql") }?;
         session(connection)?.with(|session, waiting| session.execute_script(sql, waiting))
     })
@@ -258,7 +258,7 @@ pub unsafe extern "C" fn ringlite_backup(
     path: *const c_char,
 ) -> c_int {
     call(|| {
-        // SAFETY: the header asks for a valid path.
+        // SAFETY: the header requires a valid path.
         let path = unsafe { border::path(path, "path") }?;
         let database = session(connection)?.with(|session, _| Ok(session.database()))?;
         Ok(database.backup(path).map(drop)?)

@@ -1,16 +1,16 @@
-//! `libringlite`: a node of Ringlite in a C program. `docs/guides/c.md` is its manual.
+//! `libringlite`: embeds a Ringlite node in a C application. See `docs/guides/c.md`.
 //!
-//! The comments of what is public here become those of `include/ringlite.h`, and so speak of C. A
-//! pointer that may be NULL is an `Option` of a reference, or of a `Box` where it changes hands.
+//! The doc comments of public items are copied to `include/ringlite.h`, so they use C terms. A
+//! nullable pointer is an `Option` of a reference, or of a `Box` if ownership is transferred.
 
 #![allow(
     clippy::missing_safety_doc,
-    reason = "the top of the header says once what pointers have to be"
+    reason = "the requirements for pointers are stated once, at the top of the header"
 )]
 
 mod border;
 
-// The header has them in this order, which the empty lines keep.
+// The header follows this order. The empty lines keep rustfmt from sorting the modules.
 pub mod codes;
 pub mod node;
 

@@ -45,7 +45,7 @@ pub unsafe extern "C" fn ringlite_set_log(
             let known = LEVELS.iter().find(|(_, known)| *known == level);
             let level = known.map_or(RINGLITE_LOG_DEBUG, |(number, _)| *number);
             let context = std::ptr::with_exposed_provenance_mut(context);
-            // SAFETY: the program has given a function that any thread may call with its context.
+            // SAFETY: the application passed a function that any thread may call with its context.
             unsafe { function(context, level, c_text(line).as_ptr()) };
         })
     });

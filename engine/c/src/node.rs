@@ -26,7 +26,7 @@ pub unsafe extern "C" fn ringlite_settings_new(
     settings: Option<&mut MaybeUninit<Option<Box<Settings>>>>,
 ) -> c_int {
     make(settings, || {
-        // SAFETY: the header asks for a valid path.
+        // SAFETY: the header requires a valid path.
         let directory = unsafe { border::path(directory, "directory") }?;
         Ok(Settings(ringlite_bindings::Settings::new(directory)))
     })
@@ -44,7 +44,7 @@ pub unsafe extern "C" fn ringlite_settings_set(
     value: *const c_char,
 ) -> c_int {
     call(|| {
-        // SAFETY: the header asks for valid texts.
+        // SAFETY: the header requires valid strings.
         let (name, value) = unsafe { (text(name, "name")?, text(value, "value")?) };
         given(settings, "settings")?.0.set(name, value)
     })
@@ -115,7 +115,7 @@ pub extern "C" fn ringlite_node_status(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ringlite_text_free(text: *mut c_char) {
     if !text.is_null() {
-        // SAFETY: the header asks for a text that `into_raw` has given, at its length.
+        // SAFETY: the header requires a string from `into_raw`, with its length unchanged.
         drop(unsafe { CString::from_raw(text) });
     }
 }

@@ -16,7 +16,7 @@ use crate::value::{
 #[derive(Debug, Default)]
 pub struct Rows {
     names: Vec<CString>,
-    /// Each text has a NUL behind it.
+    /// Each TEXT value is NUL-terminated.
     values: Vec<Vec<Stored>>,
 }
 
@@ -83,7 +83,7 @@ pub extern "C" fn ringlite_rows_get(
                 r#type: RINGLITE_TEXT,
                 ..ringlite_blob(text.as_ptr().cast(), text.len() - 1)
             },
-            // `memcmp` and its like want a true pointer also for no bytes.
+            // `memcmp` and similar functions require a valid pointer even for zero bytes.
             Stored::Blob(blob) if blob.is_empty() => ringlite_blob(c"".as_ptr().cast(), 0),
             Stored::Blob(blob) => ringlite_blob(blob.as_ptr().cast(), blob.len()),
         };

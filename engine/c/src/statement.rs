@@ -41,10 +41,10 @@ pub unsafe extern "C" fn ringlite_prepare(
 ) -> c_int {
     make(statement, || {
         let session = Arc::clone(&given(connection, "connection")?.session);
-        // SAFETY: the header asks for a valid text.
+        // SAFETY: the header requires a valid string.
         let text = StatementText::new(unsafe { text(sql, "sql") }?)?;
         let count = text.parameters().len();
-        // To compile any other kind may be to run it, as with a PRAGMA.
+        // Compiling any other kind of statement may already run it, as with a PRAGMA.
         if let StatementKind::Select | StatementKind::Insert | StatementKind::Change = text.kind() {
             let plan = StatementText::new(&format!("EXPLAIN QUERY PLAN {}", text.sql()))?;
             session.query(&plan, vec![Stored::Null; count])?;
@@ -70,7 +70,7 @@ pub unsafe extern "C" fn ringlite_statement_parameter_number(
     statement: Option<&Statement>,
     name: *const c_char,
 ) -> usize {
-    // SAFETY: the header asks for a valid text.
+    // SAFETY: the header requires a valid string.
     let (Some(statement), Ok(name)) = (statement, unsafe { text(name, "name") }) else {
         return 0;
     };
@@ -95,9 +95,9 @@ pub unsafe extern "C" fn ringlite_statement_bind(
                 "there is no parameter {number}: the statement has {count}, counted from 1"
             )));
         };
-        // A run after a failure must not take the value before for this one.
+        // After a failed bind, the statement must not run with the previous value.
         *place = None;
-        // SAFETY: the header asks for valid bytes.
+        // SAFETY: the header requires valid bytes.
         *place = Some(unsafe { value.copy() }?);
         Ok(())
     })

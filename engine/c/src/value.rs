@@ -37,9 +37,9 @@ pub struct Value {
 
 impl Value {
     /// # Safety
-    /// The bytes of a text or a blob are NULL, or as many as it says.
+    /// For TEXT and BLOB values, `bytes` must be NULL or point to `size` bytes.
     pub(crate) unsafe fn copy(&self) -> Result<Stored> {
-        // SAFETY: the caller vouches for it.
+        // SAFETY: guaranteed by the caller.
         let bytes = || unsafe { items(self.bytes.cast::<u8>(), self.size, "a value's `bytes`") };
         match self.r#type {
             RINGLITE_NULL => Ok(Stored::Null),
@@ -98,7 +98,7 @@ pub unsafe extern "C" fn ringlite_text(text: *const c_char) -> Value {
     if text.is_null() {
         return ringlite_null();
     }
-    // SAFETY: the header asks for a valid text.
+    // SAFETY: the header requires a valid string.
     let size = unsafe { CStr::from_ptr(text) }.count_bytes();
     Value {
         r#type: RINGLITE_TEXT,

@@ -1,4 +1,4 @@
-//! The results of statements in rqlite's JSON forms.
+//! Serializes statement results in rqlite's JSON formats.
 
 mod writer;
 
@@ -16,14 +16,14 @@ pub(super) use writer::{JsonWriter, pretty, respond};
 
 use super::parameters::Parameters;
 
-/// Larger numbers of a time are milliseconds.
+/// Larger Unix timestamps are interpreted as milliseconds.
 const SECONDS_MAX: u64 = 1_000_000_000_000;
-/// No time is longer.
+/// Longer strings are never timestamps.
 const TIME_BYTES_MAX: usize = 64;
-/// From here on the shortest digits of a REAL, read as an integer, are a different number.
+/// From this magnitude on, the shortest decimal form of a REAL parses as a different integer.
 const EXACT_INTEGER_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
-/// How the client wants its results.
+/// The output options of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Form {
     is_associative: bool,
@@ -227,7 +227,7 @@ async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>, field: &Field<'_
     }
 }
 
-/// Whether a BLOB in a column of this type is given as a text.
+/// Whether a BLOB in a column of this type is returned as a string.
 fn is_text(declared: &str) -> bool {
     let kinds = [
         "varchar",
@@ -261,7 +261,7 @@ fn write_real(out: &mut JsonWriter, value: f64) {
     }
 }
 
-/// The time of a number of seconds, or of milliseconds, since 1970.
+/// Formats a Unix timestamp, in seconds or milliseconds, as RFC 3339.
 fn time_of(value: i64) -> Option<String> {
     let nanoseconds = match value.unsigned_abs() > SECONDS_MAX {
         true => i128::from(value) * 1_000_000,
@@ -271,7 +271,7 @@ fn time_of(value: i64) -> Option<String> {
     time.format(&Rfc3339).ok()
 }
 
-/// A text in a column for times, if it is a time.
+/// Converts a TEXT value to RFC 3339, if it is a valid timestamp.
 fn rfc3339(value: &[u8]) -> Option<String> {
     let value = Some(value).filter(|value| value.len() <= TIME_BYTES_MAX)?;
     let value = std::str::from_utf8(value).ok().filter(|at| is_time(at))?;

@@ -1,4 +1,4 @@
-//! Bodies in memory.
+//! In-memory HTTP bodies: buffering an incoming one, and sending an outgoing one in slices.
 
 use std::io;
 use std::pin::Pin;
@@ -7,13 +7,13 @@ use std::task::{Context, Poll};
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use ringlite_node::machine::memory::{Exhausted, Reservation};
 
-/// What arrives is kept in blocks of this size at the most.
+/// The maximum size of a block of received data.
 const BLOCK_BYTES: usize = 1 << 20;
-/// So much leaves at once: hyper copies what it sends, and keeps the room for it.
+/// The maximum size of an outgoing frame: hyper copies each into a buffer that never shrinks.
 const SLICE_BYTES: usize = 64 << 10;
 
-/// A body that arrives. It is put together only when all of it is there, so that it never takes
-/// much more than its own size.
+/// Buffers an incoming body. Its blocks are concatenated only when it is complete, so that memory
+/// use stays close to the body's size.
 #[derive(Default)]
 pub(super) struct Arriving {
     blocks: Vec<Vec<u8>>,
@@ -58,7 +58,7 @@ impl Arriving {
     }
 }
 
-/// A body that leaves in slices.
+/// An outgoing body that is sent in slices.
 pub(super) struct Leaving(pub(super) Bytes);
 
 impl Body for Leaving {

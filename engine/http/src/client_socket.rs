@@ -1,4 +1,4 @@
-//! The server's end of a connection: how it notices that a client is gone, and how it closes.
+//! The server side of a connection: detecting client disconnects, and closing gracefully.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -21,7 +21,7 @@ use super::io::Io;
 const RESPONSE_PREFIX: &[u8] = b"HTTP/1.";
 /// How often the connection is checked while a request runs.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Requests that are faster get their response in one piece.
+/// Requests that complete sooner are never probed.
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
 /// How long a rejected client may continue to send before the connection is reset.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
@@ -77,9 +77,8 @@ impl ClientSocket {
 
     /// Returns when the client no longer waits for the response to its request.
     ///
-    /// A client that has closed only its sending half looks like one that has left, until it is
-    /// sent something: then the latter answers with a reset. So a slow response is started early,
-    /// one byte at a time.
+    /// A half-closed connection looks like a closed one until data is sent: only the latter
+    /// responds with a reset. So a slow response is started early, one byte at a time.
     pub(super) async fn client_gone(&self) {
         let (started, mut probe_after) = (Instant::now(), FIRST_PROBE_AFTER);
         loop {

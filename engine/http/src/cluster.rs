@@ -52,7 +52,7 @@ fn node(http: &Http, member: &MemberStatus) -> NodeView {
     }
 }
 
-/// The members, each probed from this node: an object by their ids, or with `ver=2` a list.
+/// Probes each member from this node. Returns an object keyed by id, or a list with `ver=2`.
 pub(super) async fn nodes(http: &Rc<Http>, parameters: &Parameters) -> Value {
     let timeout = parameters.timeout().min(PROBE_TIME_MAX);
     let status = http.node.shard_status(0).await.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A caller's connection, and what holds for each of its requests.
+//! Serves one client connection: authentication, origin checks and common response headers.
 
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -31,27 +31,26 @@ use super::request_body::RequestBody;
 use super::requests::Asked;
 use super::{Http, origins, routes};
 
-/// How long a connection may be silent between two requests, and a caller may take for the head of
-/// one.
+/// The timeout for receiving a request's headers, including the idle time before it.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(120);
-/// The longest head.
+/// The maximum size of the request line and headers.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Who is at the other end.
+/// The client of a connection.
 pub(super) struct Caller {
     address: IpAddr,
-    /// Whom his certificate is of, if he shows one.
+    /// The subject of the client certificate, if any.
     subject: Option<Arc<Subject>>,
-    /// Whether nobody else can read what he says.
+    /// Whether the connection is encrypted.
     is_protected: bool,
 }
 
-/// Serves a caller until he leaves.
+/// Serves a connection until it closes.
 pub(super) async fn serve(
     http: Rc<Http>,
     caller: HttpCaller,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    // Counts for as long as the connection lives.
+    // Counts towards the connection limit until the connection closes.
     let _place = caller.place;
     let stream = Stream::attach(caller.stream)?;
     let first = caller.first;
@@ -134,7 +133,7 @@ fn deny(http: &Http, caller: &Caller, status: StatusCode, reason: &str) -> Answe
     plain(status, reason)
 }
 
-/// Who asks, and for what.
+/// Checks the origin, parses the query string and authenticates the client.
 async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Answer> {
     let (is_open, members) = (
         http.node.shards.users().is_open(),
@@ -156,7 +155,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
             http.logins.refusals.tell(&who, &reason);
             return Err(plain(StatusCode::UNAUTHORIZED, ""));
         }
-        // There may be users. Where there is no TLS, there are none.
+        // Users are not loaded yet, and may exist. A node without TLS has none.
         Err(Refused::Starting)
             if users.is_protected() && !routes::is_open_to_all(parts.uri.path()) =>
         {
@@ -230,13 +229,13 @@ async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<P
     }
 }
 
-/// It is not known yet who may do what.
+/// The response while users and permissions are not loaded yet.
 fn starting() -> Answer {
     let reason = "leader not found: this node is starting";
     plain(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// The user and the password of `Basic ...`.
+/// Parses the user and password of HTTP Basic authentication.
 fn credentials(value: &HeaderValue) -> Option<(String, String)> {
     let (kind, encoded) = value.to_str().ok()?.split_once(' ')?;
     let decoded = data_encoding::BASE64

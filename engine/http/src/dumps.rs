@@ -1,4 +1,4 @@
-//! Converts a backup on a thread of its own: SQL dump, `VACUUM`, gzip.
+//! Converts a backup on a dedicated thread: SQL dump, `VACUUM`, gzip.
 //!
 //! SQLite works on a copy on disk, so that no transaction stays open while a client reads.
 
@@ -28,7 +28,7 @@ const CHUNKS_IN_FLIGHT: usize = 4;
 /// SQLite instructions between two checks whether the client is gone.
 const CANCEL_CHECK_STEPS: i32 = 10_000;
 
-/// What a backup is to be converted to.
+/// The requested output of a backup.
 #[derive(Clone)]
 pub(super) struct Conversion {
     pub(super) format: Format,

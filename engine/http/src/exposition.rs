@@ -1,14 +1,14 @@
-//! Metrics, in the forms of those who read them.
+//! Metrics output: the Prometheus text format, and JSON.
 
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value, json};
 
-/// Metrics under their names, in the order in which they are told.
+/// A list of metrics, in output order.
 #[derive(Default)]
 pub(super) struct Metrics(Vec<Metric>);
 
-/// A metric: its values, which differ by their labels.
+/// A metric, with one sample for each set of labels.
 pub(super) struct Metric {
     name: &'static str,
     kind: Kind,
@@ -16,19 +16,19 @@ pub(super) struct Metric {
     values: Vec<Measured>,
 }
 
-/// What may become of the values of a metric.
+/// The Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// They go up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// They only grow, until the node starts anew.
+    /// A value that only increases, until the node restarts.
     Counter,
-    /// They tell how long something has taken.
+    /// Quantiles, sum and count of a latency.
     Summary,
 }
 
 struct Measured {
-    /// Of the name, for the parts of a summary.
+    /// The suffix of the metric name: `_sum` or `_count` in a summary, otherwise empty.
     ending: &'static str,
     labels: Vec<(&'static str, String)>,
     value: f64,
@@ -51,12 +51,12 @@ impl Metrics {
         &mut self.0[last]
     }
 
-    /// One that has a single value.
+    /// Adds a metric with a single, unlabelled sample.
     pub(super) fn one(&mut self, name: &'static str, kind: Kind, help: &'static str, value: f64) {
         self.begin(name, kind, help).put(&[], value);
     }
 
-    /// As Prometheus reads them.
+    /// Renders the Prometheus text format.
     pub(super) fn to_text(&self) -> String {
         let mut out = String::new();
         for Metric {
@@ -91,7 +91,7 @@ impl Metrics {
         out
     }
 
-    /// As an object: a value by its name, or a list of values with their labels.
+    /// Renders an object that maps each name to a value, or to a list of labelled values.
     pub(super) fn to_json(&self) -> Value {
         let mut all = Map::new();
         for metric in &self.0 {
@@ -115,7 +115,7 @@ impl Metric {
         self.put_part("", labels, value);
     }
 
-    /// A part of a summary.
+    /// Adds a sample with a name suffix, such as a summary's `_sum`.
     pub(super) fn put_part(
         &mut self,
         ending: &'static str,

@@ -1,4 +1,4 @@
-//! Percent-encodes the characters that people leave raw in a URL and that hyper would reject.
+//! Percent-encodes characters that clients leave unescaped in a URL and that hyper would reject.
 //!
 //! That requires knowing where each request of a connection starts. hyper remains the only parser:
 //! it is never given bytes past a point where a request may end, and it reports the length of each
@@ -98,7 +98,7 @@ fn encoding(byte: u8) -> Option<&'static [u8]> {
     }
 }
 
-/// Passes all of `input` in chunks of `chunk_bytes`, and checks the promises of [`Framing::pass`].
+/// Passes all of `input` in chunks of `chunk_bytes`, and checks the contract of [`Framing::pass`].
 #[cfg(any(test, fuzzing))]
 pub(super) fn pass_all(input: &[u8], chunk_bytes: usize, capacity: usize) -> Vec<u8> {
     let (mut framing, mut all) = (Framing::default(), Vec::new());

@@ -1,4 +1,4 @@
-//! A connection and a clock, as hyper needs them.
+//! Adapters from the executor's streams and timers to hyper's I/O traits.
 
 use std::cell::RefCell;
 use std::io::Result;
@@ -11,23 +11,23 @@ use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
 use ringlite_node::executor;
 use ringlite_node::tls::{AsyncStream, Stream};
 
-/// How long the other end may take nothing.
+/// How long a write may stall because the peer is not reading.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
-/// So much arrives at once at the most.
+/// The maximum size of one read.
 const READ_BYTES: usize = 16 << 10;
 
 thread_local! {
-    /// What arrives, on its way: hyper's own memory would have to be cleared before each read.
+    /// An intermediate read buffer: hyper's own would have to be zeroed before each read.
     static ARRIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// A connection.
+/// A stream that implements hyper's `Read` and `Write`.
 pub(super) struct Io {
     stream: AsyncStream,
 }
 
 impl Io {
-    /// Takes a connection of which somebody has read `first` already.
+    /// Wraps a stream from which the bytes in `first` have already been read.
     pub(super) fn new(stream: Stream, first: Vec<u8>) -> Self {
         stream.set_write_timeout(Some(WRITE_TIME_MAX));
         let stream = AsyncStream::new(stream, first);
@@ -86,7 +86,7 @@ impl Write for Io {
     }
 }
 
-/// The clock of the executor.
+/// hyper's timer, backed by the executor.
 #[derive(Clone, Copy)]
 pub(super) struct Clock;
 

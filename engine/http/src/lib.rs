@@ -2,31 +2,31 @@
 //!
 //! It runs on its own threads, and reaches the shards through the session layer.
 
-// | file | owns |
+// | file | purpose |
 // |---|---|
-// | `connection.rs` | a client's connection, and each request's deadline and identity |
+// | `connection.rs` | serving a connection; authentication |
 // | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
 // | `origins.rs` | accepted host names and origins, CORS |
 // | `request_body.rs` | reading and decompressing a request's body |
-// | `routes.rs` | routing |
+// | `routes.rs` | dispatch by path and method |
 // | `queries.rs` | the endpoints that run SQL statements |
-// | `requests.rs` | requests, and whether this node or the leader serves them |
-// | `replies.rs` | responses |
-// | `bodies.rs` | bodies in memory |
+// | `requests.rs` | the request context; routing to the leader; status codes of errors |
+// | `replies.rs` | response types and constructors |
+// | `bodies.rs` | in-memory bodies |
 // | `parameters.rs` | query string parsing |
-// | `statements.rs` | the statements of a body |
-// | `answers.rs` | their results as JSON, streamed |
+// | `statements.rs` | parsing the statements of a body |
+// | `answers.rs` | statement results as JSON, streamed |
 // | `queues.rs` | queued writes, their delivery and their losses |
-// | `merging.rs` | several of them in one transaction |
-// | `operations.rs` | what backups, loads and membership changes share |
+// | `merging.rs` | merging queued writes into one transaction |
+// | `operations.rs` | helpers for backups, loads and membership changes |
 // | `backups.rs`, `dumps.rs` | backups; converting them to SQL, vacuuming and compressing them |
 // | `uploads.rs`, `scripts.rs` | loading files; running SQL scripts |
 // | `scratch.rs`, `slots.rs` | temporary files for these; bounds on concurrent requests |
 // | `membership.rs` | removing members and transferring leadership |
-// | `readiness.rs`, `probes.rs` | `/readyz`; asking other nodes for their status |
+// | `readiness.rs`, `probes.rs` | `/readyz`; requesting the status of other nodes |
 // | `metrics.rs` | the node's metrics |
-// | `exposition.rs` | their output formats |
-// | `io.rs` | a connection and a clock, as hyper needs them |
+// | `exposition.rs` | Prometheus and JSON output of metrics |
+// | `io.rs` | stream and timer adapters for hyper |
 // | `relay.rs` | sending a request to the leader |
 // | `shutdown.rs` | draining queues and connections at a clean stop |
 // | `cluster.rs` | cluster status in rqlite's format |
@@ -88,7 +88,7 @@ const TRANSFERS_MAX: usize = 8;
 /// Concurrent requests for another node's status. Each blocks a thread.
 const PROBES_MAX: usize = 64;
 
-/// What all connections share.
+/// The state that all connections share.
 struct Http {
     node: NodeHandle,
     router: Arc<Router>,
@@ -99,7 +99,7 @@ struct Http {
     shutdown: Shutdown,
     transfers: Slots,
     probes: Slots,
-    /// How many answers had each status.
+    /// The number of responses by status code.
     answered: RefCell<BTreeMap<u16, u64>>,
 }
 
@@ -160,7 +160,7 @@ async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
     }
 }
 
-/// Reads what a caller asks: the parameters of its URL, or its statements.
+/// Fuzz entry point for the body, framing and query string parsers.
 #[cfg(fuzzing)]
 pub fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));

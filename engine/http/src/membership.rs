@@ -19,7 +19,7 @@ use super::relay::Forwardable;
 use super::replies::{Answer, plain};
 use super::requests::{Asked, LOOK_AGAIN_AFTER};
 
-/// How long a change may take to show on the other shards, or a new leader to be known.
+/// The timeout for a change to reach the other shards, or for a new leader to be known.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Removes the member that the body names. As in rqlite, an id that no member has is a success, so
@@ -74,7 +74,7 @@ pub(super) async fn step_down(
     };
     match at_leader(http, asked, &database, request, attempt).await {
         Ok(answer) if asked.is_forwarded || answer.status() != StatusCode::OK => return Ok(answer),
-        // The leader may also have lost its place in another way. Its successor shows the outcome.
+        // Leadership may also have been lost for another reason. The next leader shows the outcome.
         Ok(_) | Err(Error::OutcomeUnknown) => {}
         Err(error) => return Err(error),
     }
@@ -141,7 +141,7 @@ async fn all_shards_follow(http: &Http) -> Result<()> {
     Ok(())
 }
 
-/// A database name that belongs to the first shard, which decides about members.
+/// A database name that maps to the first shard, which manages membership.
 fn first_database(http: &Http) -> String {
     let shards = http.node.shards.all().map_or(1, |all| all.len() as u32);
     let mut names = (0..).map(|number: u32| number.to_string());

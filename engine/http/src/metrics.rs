@@ -14,7 +14,7 @@ use ringlite_replica::request::Account;
 use super::Http;
 use super::exposition::{Kind, Metrics};
 
-/// A metric of each shard: its name, its kind, its help text, and where it comes from.
+/// A per-shard metric: its name, type, help text and getter.
 type OfShard = (&'static str, Kind, &'static str, fn(&ShardStatus) -> f64);
 
 pub(super) async fn read(http: &Http, account: Account) -> Metrics {
@@ -173,7 +173,7 @@ fn put_members(metrics: &mut Metrics, status: Option<&ShardStatus>) {
     }
 }
 
-/// How many commits there were, and how long their stages have taken.
+/// The number of commits, and the latency of each commit stage.
 fn put_stages(metrics: &mut Metrics, shards: &[ShardStatus]) {
     let help = "Commits that this node has acknowledged, except for long-running statements.";
     let commits = metrics.begin("ringlite_commits_total", Kind::Counter, help);

@@ -1,4 +1,4 @@
-//! What backups, loads and membership changes share: a failure never has the status 200.
+//! Helpers for backups, loads and membership changes, whose failures never have the status 200.
 
 use std::rc::Rc;
 
@@ -31,7 +31,7 @@ pub(super) fn authorize(
         .check(asked.account, rights, database)?)
 }
 
-/// The response to an operation, whatever became of it.
+/// Converts the result of an operation to a response.
 pub(super) fn respond(http: &Http, asked: &Asked, result: Result<Answer>) -> Answer {
     result.unwrap_or_else(|error| {
         asked.report_denial(http, &error);
@@ -39,12 +39,12 @@ pub(super) fn respond(http: &Http, asked: &Asked, result: Result<Answer>) -> Ans
     })
 }
 
-/// An error for which the request is to blame.
+/// A client error.
 pub(super) fn bad_request(what: impl Into<String>) -> Error {
     Error::misuse(ffi::SQLITE_MISUSE, what.into())
 }
 
-/// An error for which the node is to blame.
+/// A server error.
 pub(super) fn internal(code: i32, message: impl Into<String>) -> Error {
     let message = message.into();
     Error::Sqlite { code, message }

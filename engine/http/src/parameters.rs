@@ -5,13 +5,13 @@ use std::time::Duration;
 use ringlite_replica::request::{BatchUse, Nanoseconds};
 use ringlite_session::BatchLevel;
 
-/// The parameters of a request. A flag is on if it is there, whatever its value.
+/// The query parameters of a request. A flag is set if it is present, regardless of its value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
     /// # Errors
-    /// What is wrong, for the caller.
+    /// A message for the client if a parameter is invalid.
     pub(super) fn of(query: &str) -> Result<Self, String> {
         let pairs = form_urlencoded::parse(query.as_bytes()).into_owned();
         let parameters = Self(pairs.collect());
@@ -47,13 +47,13 @@ impl Parameters {
         self.get(name).is_some()
     }
 
-    /// How long the statements may take.
+    /// The statement timeout, from `db_timeout`.
     pub(super) fn time_max(&self) -> Option<Nanoseconds> {
         let time = self.get("db_timeout").and_then(duration)?;
         u64::try_from(time.as_nanos()).ok().filter(|time| *time > 0)
     }
 
-    /// How long the caller wants to wait. JDBC sends a negative time for "not set".
+    /// The request timeout. JDBC sends a negative duration for "not set".
     pub(super) fn timeout(&self) -> Duration {
         const DEFAULT: Duration = Duration::from_secs(30);
         const MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -61,7 +61,7 @@ impl Parameters {
         time.unwrap_or(DEFAULT).min(MAX)
     }
 
-    /// How fresh the reads of a request have to be. Writes always go to the leader.
+    /// The read consistency level. Writes always go to the leader.
     pub(super) fn level(&self, usage: BatchUse) -> BatchLevel {
         let level = self.get("level").unwrap_or_default();
         // As in rqlite, zero means no limit, and no data is fresh enough for a negative one.
@@ -87,7 +87,7 @@ impl Parameters {
     }
 }
 
-/// A duration as Go writes it: `1m30s`, `1.5h`, `300ms`.
+/// Parses a duration in Go's syntax: `1m30s`, `1.5h`, `300ms`.
 fn duration(text: &str) -> Option<Duration> {
     const UNITS: [(&str, f64); 8] = [
         ("ns", 1e-9),

@@ -8,14 +8,14 @@ use ringlite_node::status::NodeStatus;
 
 use super::Http;
 
-/// How long another node may take, unless the request names a shorter time.
+/// The probe timeout, unless the request sets a shorter one.
 pub(super) const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The status of the node at `address`, or `None` if the node responds but withholds it, for
 /// example because it is starting.
 ///
 /// # Errors
-/// Why the node did not answer within `timeout`.
+/// The reason why the node did not respond within `timeout`.
 pub(super) async fn status_at(
     http: &Http,
     address: &str,

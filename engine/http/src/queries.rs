@@ -75,7 +75,7 @@ pub(super) async fn run(
     }
 }
 
-/// Whether the body is one SQL text rather than JSON.
+/// Whether the body is plain SQL rather than JSON.
 pub(super) fn is_text(request: &Forwardable) -> bool {
     let kind = request.parts.headers.get(header::CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"))
@@ -164,7 +164,7 @@ pub(super) async fn execute(
     let id = write_id(http, asked, usage, request).await;
     match route(http, asked, (database, id), request, attempt).await {
         Ok(answer) => answer,
-        // rqlite's clients know this form.
+        // rqlite's clients expect this format.
         Err(Error::TooStale { .. }) => {
             let json = r#"{"results":[],"error":"stale read"}"#;
             told(parameters, json.to_owned())

@@ -1,7 +1,7 @@
 //! Queued writes: one queue for each database, in the order of arrival.
 //!
-//! A write stays in the queue of the node that accepted it until the leader has answered for it. It
-//! runs exactly once. If its outcome stays unknown, it counts as lost, and `wait` reports that.
+//! A write stays in the queue of the node that accepted it until the leader has responded. It runs
+//! exactly once. If its outcome stays unknown, it counts as lost, and `wait` reports that.
 
 mod delivery;
 
@@ -185,7 +185,7 @@ async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queue
     })
 }
 
-/// Denies what this node can tell that the leader would deny. The leader checks again.
+/// Rejects a write early if the leader is known to deny it. The leader checks again.
 async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Result<(), Error> {
     let (users, database) = (http.node.shards.users(), database_of(&asked.parameters));
     let rights = users.rights(asked.account, Some(database));
@@ -306,7 +306,7 @@ impl Queues {
         Some(queue.drain(..count).collect())
     }
 
-    /// Releases the writes of a group, and answers their waiting clients in order.
+    /// Releases the writes of a group, and notifies their waiting clients in order.
     fn finish(&self, database: &Rc<str>, group: Vec<Queued>, outcomes: Vec<Option<Loss>>) {
         let mut unknown = None;
         for (write, loss) in group.into_iter().zip(outcomes) {

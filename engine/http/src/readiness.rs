@@ -14,7 +14,7 @@ use super::requests::LOOK_AGAIN_AFTER;
 
 /// How long `sync` waits for the node to catch up, unless the request has a `timeout`.
 const SYNC_TIME: Duration = Duration::from_millis(500);
-/// The leader reaches a member that it has heard from within this time.
+/// A member counts as reachable if the leader has received a message from it within this time.
 const SILENT_MS_MAX: u64 = 1_000;
 
 pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Answer {
@@ -51,7 +51,7 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Answer {
     )
 }
 
-/// Whether the node serves requests, by itself or by forwarding them.
+/// Whether the node serves requests, locally or by forwarding them.
 pub(super) fn is_ready(http: &Http, first_shard: &ShardStatus) -> bool {
     first_shard.leader.is_some() && !http.node.shards.users().is_starting()
 }

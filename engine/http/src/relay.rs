@@ -46,10 +46,10 @@ pub(super) const WRITE_TAG: &str = "x-ringlite-write";
 pub(super) const FORWARDED: &str = "x-ringlite-for";
 /// How often to check whether a silent node is still the leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a former leader gets to answer a write. After a leadership transfer it always does.
+/// How long a former leader gets to respond to a write. After a leadership transfer it always does.
 const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// Connections with one leader that are kept.
+/// The maximum number of idle connections per leader.
 const IDLE_MAX: usize = 64;
 /// Much less than the leader's own limit, so that it never closes one as a request is being sent.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -64,12 +64,12 @@ const STREAM_BYTES: usize = 3 * BUFFER_BYTES_MAX;
 /// The longest pause within a streamed response.
 const STALL_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// In the extensions of a write that is sent only to a leader that has just answered a probe. It
+/// A request extension: send the write only to a leader that has just responded to a probe. It
 /// costs a round trip, and a leader that is already frozen cannot make the outcome unknown.
 #[derive(Clone)]
 pub(super) struct ProbeFirst;
 
-/// In the extensions of a request whose body is in a file: reads it again for each attempt.
+/// A request extension for a body that is in a file: reads it again for each attempt.
 #[derive(Clone)]
 pub(super) struct StoredBody(pub(super) Arc<dyn Fn() -> Body + Send + Sync>);
 
@@ -96,7 +96,7 @@ pub(super) struct Relayed<'a> {
     pub(super) has_key: bool,
 }
 
-/// A connection with a leader.
+/// A connection to a leader.
 struct Connection {
     requests: SendRequest<Body>,
     socket: OwnedFd,
@@ -105,14 +105,14 @@ struct Connection {
 }
 
 impl Connection {
-    /// Whether the other end has said nothing since its last answer: else it has closed it.
+    /// Whether nothing has been received since the last response. Otherwise the peer has closed it.
     fn is_idle(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         let heard = rustix::net::recv(&self.socket, &mut [0], flags);
         heard.is_err_and(|error| error == Errno::AGAIN)
     }
 
-    /// Whether the node's HTTP thread answers. From then on a clean stop waits for this connection.
+    /// Whether the node's HTTP thread responds. If so, a clean stop waits for this connection.
     async fn probe(&mut self, address: &str) -> bool {
         let answered = async {
             let body = Leaving(Bytes::new()).boxed_unsync();
@@ -139,7 +139,7 @@ impl Drop for Connection {
     }
 }
 
-/// Connections with other nodes.
+/// The pool of connections to other nodes.
 pub(super) struct Leaders {
     tls: Option<Arc<Tls>>,
     /// By address, each with the time of its last use.
@@ -148,10 +148,10 @@ pub(super) struct Leaders {
     is_watched: Cell<bool>,
 }
 
-/// How much of a request has left this node. A leader runs none before it has the whole body.
+/// How much of a request has been sent. A leader runs none before it has the whole body.
 #[derive(Default)]
 struct Progress {
-    /// Whether the leader has got a write id that it understands.
+    /// Whether the leader was sent a write id that it understands.
     has_tag: Cell<bool>,
     is_started: Cell<bool>,
     unsent_bytes: Arc<AtomicUsize>,
@@ -343,7 +343,7 @@ async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> 
     Some(connection)
 }
 
-/// A request with the headers that every forwarded one has.
+/// Builds a request with the headers that all forwarded requests have.
 fn in_name_of(principal: &Principal, address: &str, body: Body) -> Attempted<Request<Body>> {
     let request = Request::builder()
         // The leader need not accept the name by which the client knows this node.

@@ -1,4 +1,4 @@
-//! Answers.
+//! Response types and constructors.
 
 use std::io;
 
@@ -12,11 +12,11 @@ use super::bodies::Leaving;
 
 pub(super) const JSON: &str = "application/json; charset=utf-8";
 
-/// The body of an answer, which may come piece by piece.
+/// A response body, which may be streamed.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub(super) type Answer = Response<Body>;
 
-/// An answer in plain text.
+/// A plain-text response.
 pub(super) fn plain(status: StatusCode, text: impl Into<String>) -> Answer {
     let mut text = text.into();
     if !text.is_empty() && status != StatusCode::OK {
@@ -25,13 +25,13 @@ pub(super) fn plain(status: StatusCode, text: impl Into<String>) -> Answer {
     answer(status, "text/plain; charset=utf-8", text)
 }
 
-/// An answer of some type.
+/// A response with the given content type.
 pub(super) fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Answer {
     let mut answer = Response::new(Leaving(body.into()).boxed_unsync());
     *answer.status_mut() = status;
     let headers = answer.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    // No browser takes what users have stored for a page.
+    // Prevents browsers from interpreting stored data as a web page.
     headers.insert(
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),

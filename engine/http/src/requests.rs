@@ -1,4 +1,4 @@
-//! A request, and its way to the node that serves it.
+//! The request context, routing to the leader, and the mapping of errors to status codes.
 
 use std::cell::Cell;
 use std::net::IpAddr;
@@ -21,17 +21,17 @@ use super::parameters::Parameters;
 use super::relay::{self, Forwardable, IN_DOUBT, NO_LEADER, Relayed};
 use super::replies::{Answer, JSON, answer, plain};
 
-/// The database of callers who name none.
+/// The database of requests without a `database` parameter.
 const DATABASE: &str = "main.db";
-/// The header that names the node which has answered.
+/// The header that names the node that served the request.
 pub(super) const SERVED_BY: &str = "x-rqlite-served-by";
-/// The time between two looks for a leader.
+/// The polling interval while waiting for a leader or another state change.
 pub(super) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
-/// Where copies of databases come from.
+/// The backup endpoint.
 pub(super) const COPIES: &str = "/db/backup";
 
-/// What is known of a request before its body is.
+/// The parameters and the identity of a request, which are known before its body is read.
 pub(super) struct Asked {
     pub(super) parameters: Parameters,
     pub(super) principal: Principal,
@@ -40,7 +40,7 @@ pub(super) struct Asked {
     pub(super) is_forwarded: bool,
     /// The write id that came with it from that node.
     pub(super) tag: Option<WriteTag>,
-    /// Where the connection comes from.
+    /// The client's IP address.
     pub(super) address: IpAddr,
     /// Whether the request has created its database.
     pub(super) has_created: Cell<bool>,
@@ -90,7 +90,7 @@ pub(super) async fn route(
         Ok(answer)
     };
     if asked.is_forwarded {
-        // The node that relayed it has the route.
+        // The relaying node handles routing and retries.
         return match attempt(asked.tag).await {
             Ok(answer) => Ok(answer),
             Err(Failure::NotExecuted | Failure::Final(Error::Stopped | Error::Removed)) => {
@@ -137,7 +137,7 @@ pub(super) async fn route(
     }
 }
 
-/// An answer in JSON.
+/// A 200 response with a JSON body, indented if `pretty` is set.
 pub(super) fn told(parameters: &Parameters, json: String) -> Answer {
     let json = match parameters.has("pretty") {
         true => answers::pretty(json.as_bytes()),
@@ -147,7 +147,7 @@ pub(super) fn told(parameters: &Parameters, json: String) -> Answer {
     answer(StatusCode::OK, JSON, json)
 }
 
-/// Sends a caller who wants that to the leader.
+/// Redirects a client that has set `redirect` to the leader.
 fn redirected(http: &Http, leader: &str, request: &Forwardable) -> Answer {
     let scheme = if http.node.tls.is_some() {
         "https"
@@ -163,7 +163,7 @@ fn redirected(http: &Http, leader: &str, request: &Forwardable) -> Answer {
     answer
 }
 
-/// The database that a request is about.
+/// The database that a request addresses.
 pub(super) fn database_of(parameters: &Parameters) -> &str {
     parameters.get("database").unwrap_or(DATABASE)
 }

@@ -1,4 +1,4 @@
-//! Which path does what.
+//! Dispatches requests to the endpoints by path and method.
 
 use std::rc::Rc;
 
@@ -15,10 +15,10 @@ use super::requests::{Asked, COPIES, told};
 use super::uploads::{self, Endpoint};
 use super::{Http, backups, cluster, membership, metrics, operations, queries, readiness};
 
-/// What Prometheus reads.
+/// The content type of the Prometheus text format.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Whether a path is for those too who are no users, as the tools that look after processes.
+/// Whether a path is a health check, which supervisors may call without authentication.
 pub(super) fn is_open_to_all(path: &str) -> bool {
     ["/livez", "/readyz"].contains(&path)
 }
@@ -58,11 +58,11 @@ pub(super) async fn serve(
     if is("/db/sql") {
         return Box::pin(queries::unchanged(&asked, &Forwardable { parts, body })).await;
     }
-    // In a box, so that requests that run statements have no room for it.
+    // Boxed, so that the future of a request that runs statements stays small.
     Box::pin(serve_other(http, asked, &path, Forwardable { parts, body })).await
 }
 
-/// Serves what runs no statements.
+/// Serves the endpoints that run no SQL statements.
 async fn serve_other(http: &Rc<Http>, asked: Asked, path: &str, request: Forwardable) -> Answer {
     let begins = [
         "/remove", "/readyz", "/nodes", "/status", "/db/load", COPIES,
@@ -88,7 +88,7 @@ async fn serve_other(http: &Rc<Http>, asked: Asked, path: &str, request: Forward
         (&Method::POST, "/leader") => {
             return respond(membership::step_down(http, &asked, &request).await);
         }
-        // The log is cut by itself.
+        // Log compaction is automatic.
         (&Method::POST, "/snapshot") => return plain(StatusCode::NO_CONTENT, ""),
         (&Method::GET | &Method::HEAD, place) => match place {
             "/livez" => return plain(StatusCode::OK, "ok"),
@@ -111,7 +111,7 @@ async fn serve_other(http: &Rc<Http>, asked: Asked, path: &str, request: Forward
     }
 }
 
-/// The metrics by their names, or one of them.
+/// `/debug/vars`: all metrics by name, or the one that `key` selects.
 async fn variables(http: &Http, asked: &Asked) -> Value {
     let all = metrics::read(http, asked.account).await.to_json();
     match asked.parameters.get("key") {

@@ -1,8 +1,8 @@
-//! The HTTP side of a clean stop.
+//! Graceful shutdown: drains the write queues and closes connections.
 //!
-//! A follower cannot tell a connection that was closed under its request from a leader that died
-//! after running the request. So a stopping node lets other nodes close their connections, which
-//! they do as soon as it no longer leads. Until then it answers 503, which means "not executed".
+//! A follower cannot distinguish a connection closed mid-request from a leader that died after
+//! running the request. So a stopping node lets other nodes close their connections, which they do
+//! as soon as it no longer leads. Until then it returns 503, which means "not executed".
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

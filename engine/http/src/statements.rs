@@ -13,7 +13,7 @@ use ringlite_replica::{request::BatchStatement, rows::Value};
 use serde::de::{self, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// A body may have so many statements and parameters. Each takes more memory than its letters.
+/// The limit on statements and parameters in a body. Each takes more memory than its JSON text.
 const ITEMS_MAX: usize = 1_000_000;
 /// The memory of a statement or parameter apart from its text. A statement's includes its result.
 const ITEM_BYTES: usize = 144;

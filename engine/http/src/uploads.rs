@@ -182,11 +182,11 @@ async fn restore(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<
     executor::unblock(move || check_file(&checked, &node)).await?;
     let session = http.batches.dedicated(asked.account, database)?;
     let send = async |request: Admin| {
-        // Back-pressure. It also lets the leader abort a restore that its disk does not take.
+        // Back-pressure. It also lets the leader abort a restore that its disk cannot store.
         shard.flush_restores().await?;
         let is_last = request == Admin::FinishRestore;
         match session.send(Request::Admin(request)).await {
-            // The next leader discards an unfinished restore, so it can be repeated there.
+            // The next leader discards an unfinished restore, so it can be retried there.
             Err(Error::OutcomeUnknown) if !is_last => Err(Error::NotLeader { leader: None }),
             result => result.map(drop),
         }

@@ -1,4 +1,4 @@
-//! How a call waits without the interpreter, hears of signals, and fails.
+//! Runs blocking calls with the GIL released, checks for signals, and converts errors.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use ringlite_bindings::{Error, Result, Waiting};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// The exception for an error, which `ringlite._errors` chooses.
+/// Converts an error to the exception that `ringlite._errors` selects.
 pub(crate) fn raised(py: Python<'_>, error: impl Into<Error>) -> PyErr {
     let error = error.into();
     let facts = (format!("{:?}", error.kind), error.code, error.message);
@@ -16,7 +16,7 @@ pub(crate) fn raised(py: Python<'_>, error: impl Into<Error>) -> PyErr {
     made.map_or_else(|failure| failure, PyErr::from_value)
 }
 
-/// Does something while other threads of Python run.
+/// Runs `work` with the GIL released.
 pub(crate) fn detached<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T> + Send,
@@ -24,8 +24,8 @@ pub(crate) fn detached<T: Send>(
     py.detach(work).map_err(|error| raised(py, error))
 }
 
-/// Runs statements while other threads of Python run. On the thread that `hears_signals`, a handler
-/// that raises an exception, as that of Ctrl-C does, stops them.
+/// Runs statements with the GIL released. On the thread that `hears_signals`, they are interrupted
+/// when a signal handler raises an exception, as on Ctrl-C.
 pub(crate) fn interruptible<T: Send>(
     py: Python<'_>,
     hears_signals: bool,
@@ -45,7 +45,7 @@ pub(crate) fn interruptible<T: Send>(
     worked.map_err(|error| raised(py, error))
 }
 
-/// Has a thread of its own do what cannot be stopped. After a signal it goes on unheard.
+/// Runs uninterruptible work on a new thread. After a signal it continues, and its result is lost.
 pub(crate) fn aside<T: Send + 'static>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -66,13 +66,13 @@ pub(crate) fn aside<T: Send + 'static>(
     }
 }
 
-/// Fails in the child of a process that has started a node.
+/// Fails in a process that was forked from one that had started a node.
 #[pyfunction]
 pub(crate) fn check_process(py: Python<'_>) -> PyResult<()> {
     ringlite_bindings::check_process().map_err(|error| raised(py, error))
 }
 
-/// The version of the SQLite within.
+/// The version of the bundled SQLite.
 #[pyfunction]
 pub(crate) fn sqlite_version() -> &'static str {
     ringlite::rusqlite::version()

@@ -1,7 +1,7 @@
-//! `ringlite._native`, on which the package `ringlite` for Python builds its DB-API. Its types are
-//! in `ringlite/_native.pyi`, and `docs/guides/python.md` is the manual of the package.
+//! `ringlite._native`, the extension module below the DB-API of the Python package `ringlite`. Its
+//! type stubs are in `ringlite/_native.pyi`. See `docs/guides/python.md` for the package.
 
-// `cargo test --lib` makes a program of it, which could not be linked without an interpreter.
+// `cargo test --lib` builds an executable, which cannot be linked without an interpreter.
 #![cfg(not(test))]
 #![forbid(unsafe_code)]
 

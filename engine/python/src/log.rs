@@ -1,5 +1,5 @@
-//! The lines of the log on their way to a thread of Python. No thread of a node ever waits for the
-//! interpreter, which would hold up commits and elections.
+//! Queues log lines for a Python thread. Node threads never wait for the GIL, because that would
+//! stall commits and elections.
 
 use std::sync::LazyLock;
 
@@ -9,16 +9,16 @@ use ringlite_bindings::log::{self, Level, Sink};
 
 use crate::calls::detached;
 
-/// So many lines wait at the most. Further ones are dropped.
+/// The capacity of the queue. Further lines are dropped.
 const WAITING_MAX: usize = 4096;
 
-/// A level of `logging` and a text; `None` behind the last one.
+/// A `logging` level and a message; `None` after the last line.
 type Line = Option<(u8, String)>;
 
 static LINES: LazyLock<(Sender<Line>, Receiver<Line>)> =
     LazyLock::new(|| flume::bounded(WAITING_MAX));
 
-/// Keeps lines for `next_log_line` from now on.
+/// Starts queueing lines for `next_log_line`.
 #[pyfunction]
 pub(crate) fn start_log(py: Python<'_>, debug: bool) -> PyResult<()> {
     let sink: Sink = Box::new(|level, line| {
@@ -40,12 +40,12 @@ pub(crate) fn next_log_line(py: Python<'_>) -> Line {
     py.detach(|| LINES.1.recv().ok().flatten())
 }
 
-/// Keeps no more lines, and has `next_log_line` give `None` behind those that wait.
+/// Stops queueing lines. `next_log_line` returns `None` after the queued ones.
 #[pyfunction]
 pub(crate) fn end_log(py: Python<'_>) -> PyResult<()> {
     detached(py, || {
         log::set(Level::ERROR, None)?;
-        // Lines that nobody takes make room for the end.
+        // Drop unread lines to make space for the end marker.
         while LINES.0.try_send(None).is_err() {
             drop(LINES.1.try_recv());
         }

@@ -1,4 +1,4 @@
-//! A node.
+//! The `Node` class: starting, inspecting and stopping an embedded node.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use ringlite_bindings::Settings;
 
 use crate::calls::{aside, detached};
 
-/// A node that runs on threads of its own.
+/// A node, which runs on its own threads.
 #[pyclass(frozen, module = "ringlite._native")]
 pub(crate) struct Node(pub(crate) ringlite_bindings::Node);
 
@@ -44,7 +44,7 @@ impl Node {
     }
 }
 
-/// Addresses of the loopback interface that nobody uses.
+/// Returns unused addresses on the loopback interface.
 #[pyfunction]
 pub(crate) fn free_addresses(count: usize) -> PyResult<Vec<String>> {
     Ok(ringlite::local_cluster::free_addresses(count)?)

@@ -1,4 +1,4 @@
-//! A session in a database, and the statements that it runs.
+//! The `Session` and `Statement` classes, on which connections and cursors are built.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, TryLockError};
@@ -12,7 +12,7 @@ use crate::calls::{aside, detached, interruptible, raised};
 use crate::node::Node;
 use crate::values::{listed, stored};
 
-/// What the text of one statement tells.
+/// One statement, classified from its text.
 #[pyclass(frozen, module = "ringlite._native")]
 pub(crate) struct Statement {
     text: StatementText,
@@ -25,7 +25,7 @@ pub(crate) struct Statement {
     /// Whether it is an INSERT or a REPLACE.
     #[pyo3(get)]
     inserts: bool,
-    /// Whether it may give rows.
+    /// Whether it may return rows.
     #[pyo3(get)]
     is_query: bool,
 }
@@ -47,7 +47,7 @@ impl Statement {
     }
 }
 
-/// A session. Its caller sees to it that one thread at a time uses it, except to interrupt.
+/// A session. The caller ensures that one thread uses it at a time, except for `interrupt`.
 #[pyclass(frozen, module = "ringlite._native")]
 pub(crate) struct Session {
     connection: OfProcess<Mutex<Option<Connection>>>,
@@ -95,7 +95,7 @@ impl Session {
         })
     }
 
-    /// Returns how many rows have changed, and the rowid that was inserted last.
+    /// Returns the number of changed rows, and the last inserted rowid.
     fn execute(
         &self,
         statement: &Statement,

@@ -1,11 +1,11 @@
-//! Values of SQLite as objects of Python, and back.
+//! Converts between SQLite values and Python objects.
 
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyFloat, PyList, PyString, PyTuple};
 use ringlite::Value;
 
-/// The value of `None`, a `str`, `bytes`, a `float` or an `int`.
+/// Converts `None`, a `str`, `bytes`, a `float` or an `int` to a SQLite value.
 pub(crate) fn stored(object: &Bound<'_, PyAny>) -> PyResult<Value> {
     Ok(if object.is_none() {
         Value::Null
@@ -20,7 +20,7 @@ pub(crate) fn stored(object: &Bound<'_, PyAny>) -> PyResult<Value> {
     })
 }
 
-/// Rows as a list of tuples.
+/// Converts rows to a list of tuples.
 pub(crate) fn listed(py: Python<'_>, rows: Vec<Vec<Value>>) -> PyResult<Bound<'_, PyList>> {
     let list = PyList::empty(py);
     for row in rows {

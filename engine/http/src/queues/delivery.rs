@@ -21,7 +21,7 @@ use super::super::{Http, merging, queries};
 use super::Queued;
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// So much of an error message is kept.
+/// Longer error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 400;
 
 /// Why a valid queued write may be missing from the database.
@@ -64,7 +64,7 @@ impl Loss {
 enum Outcome {
     Done,
     NotExecuted,
-    /// A statement is wrong. As in rqlite, that is only logged.
+    /// A statement is invalid. As in rqlite, that is only logged.
     Invalid(String),
     Lost(Loss),
 }
@@ -199,8 +199,8 @@ fn older_failure(message: String) -> Outcome {
     }
 }
 
-/// The start of the text after the first `marker` in a body of any size. `None` if the body is cut
-/// off before.
+/// The start of the text after the first `marker` in a body of any size. `None` if the body is
+/// truncated before it.
 async fn text_after(marker: &[u8], mut body: Body) -> Option<Option<String>> {
     let mut window = Vec::new();
     let mut is_found = marker.is_empty();

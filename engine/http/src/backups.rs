@@ -17,8 +17,8 @@ use super::dumps::{self, Conversion, Format};
 use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
 use super::parameters::Parameters;
 use super::relay::Forwardable;
-use super::replies::{Answer, Body, answer};
-use super::requests::{Asked, database_of};
+use super::requests::{RequestContext, database_of};
+use super::responses::{Body, Response, build_response};
 use super::{Http, scratch};
 
 /// Names the format of a backup. Older versions, which ignore most options, do not send it.
@@ -26,26 +26,26 @@ const FORMAT_HEADER: &str = "x-ringlite-backup-format";
 
 pub(super) async fn backup(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     request: &Forwardable,
-) -> Result<Answer> {
-    let database = database_of(&asked.parameters);
-    authorize(http, asked, Rights::BACKUP, Some(database))?;
-    let conversion = conversion(&asked.parameters)?;
-    if asked.parameters.has("noleader") {
-        return backup_here(http, asked, &conversion, true).await;
+) -> Result<Response> {
+    let database = database_of(&context.parameters);
+    authorize(http, context, Rights::BACKUP, Some(database))?;
+    let conversion = conversion(&context.parameters)?;
+    if context.parameters.has("noleader") {
+        return backup_here(http, context, &conversion, true).await;
     }
-    let attempt = async || backup_here(http, asked, &conversion, false).await;
-    let answer = at_leader(http, asked, database, request, attempt).await?;
-    let is_understood = answer.headers().contains_key(FORMAT_HEADER)
+    let attempt = async || backup_here(http, context, &conversion, false).await;
+    let response = at_leader(http, context, database, request, attempt).await?;
+    let is_understood = response.headers().contains_key(FORMAT_HEADER)
         || matches!(&conversion.format, Format::Binary)
         || matches!(&conversion.format, Format::Sql { tables } if tables.is_empty());
-    if answer.status() == StatusCode::OK && !is_understood {
+    if response.status() == StatusCode::OK && !is_understood {
         let what = "the leader runs an older version, which ignores `tables`, `vacuum` and \
                     `fmt=delete`: upgrade it, or add `noleader`";
         return Err(internal(ffi::SQLITE_ERROR, what));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn conversion(parameters: &Parameters) -> Result<Conversion> {
@@ -76,32 +76,32 @@ fn conversion(parameters: &Parameters) -> Result<Conversion> {
 
 async fn backup_here(
     http: &Http,
-    asked: &Asked,
+    context: &RequestContext,
     conversion: &Conversion,
     is_local: bool,
-) -> Result<Answer> {
-    let database = database_of(&asked.parameters);
+) -> Result<Response> {
+    let database = database_of(&context.parameters);
     let (name, kind) = match conversion.format {
         Format::Sql { .. } => ("sql", "application/sql"),
         Format::Binary => ("binary", "application/octet-stream"),
         Format::Delete | Format::Vacuumed => ("delete", "application/octet-stream"),
     };
-    let mut answer = answer(StatusCode::OK, kind, "");
-    answer
+    let mut response = build_response(StatusCode::OK, kind, "");
+    response
         .headers_mut()
         .insert(FORMAT_HEADER, HeaderValue::from_static(name));
     let is_plain = matches!(conversion.format, Format::Binary | Format::Delete);
     if is_plain && !conversion.compresses {
         let pages = Pages::request(http, database, is_local, &conversion.format).await?;
-        answer
+        response
             .headers_mut()
             .insert(header::CONTENT_LENGTH, pages.stream.head.bytes().into());
-        *answer.body_mut() = streamed(stream::try_unfold(pages, |mut pages| async {
+        *response.body_mut() = streamed(stream::try_unfold(pages, |mut pages| async {
             Ok(pages.next().await?.map(|chunk| (chunk.into(), pages)))
         }));
-        return Ok(answer);
+        return Ok(response);
     }
-    let slot = http.transfers.take(asked.parameters.timeout()).await?;
+    let slot = http.transfers.take(context.parameters.timeout()).await?;
     let pages = Pages::request(http, database, is_local, &conversion.format).await?;
     let output = dumps::convert(pages, conversion.clone(), http.node.clone(), slot)?;
     // Most failures come before the first chunk, while the status can still report them.
@@ -109,8 +109,8 @@ async fn backup_here(
     let rest = stream::try_unfold(output, |output| async {
         Ok(output.next().await?.map(|chunk| (chunk, output)))
     });
-    *answer.body_mut() = streamed(first.chain(rest));
-    Ok(answer)
+    *response.body_mut() = streamed(first.chain(rest));
+    Ok(response)
 }
 
 /// A body that aborts its connection after an error.

@@ -15,29 +15,29 @@ const SLICE_BYTES: usize = 64 << 10;
 /// Buffers an incoming body. Its blocks are concatenated only when it is complete, so that memory
 /// use stays close to the body's size.
 #[derive(Default)]
-pub(super) struct Arriving {
+pub(super) struct BodyBuffer {
     blocks: Vec<Vec<u8>>,
     memory: Reservation,
 }
 
-impl Arriving {
+impl BodyBuffer {
     pub(super) fn len(&self) -> usize {
         self.memory.bytes()
     }
 
-    pub(super) fn push(&mut self, mut piece: &[u8]) -> Result<(), Exhausted> {
+    pub(super) fn push(&mut self, mut chunk: &[u8]) -> Result<(), Exhausted> {
         let before = self.len();
-        self.memory.grow(piece.len())?;
-        while !piece.is_empty() {
-            let room = |block: &Vec<u8>| block.capacity() - block.len();
-            match self.blocks.last_mut().filter(|block| room(block) > 0) {
+        self.memory.grow(chunk.len())?;
+        while !chunk.is_empty() {
+            let spare = |block: &Vec<u8>| block.capacity() - block.len();
+            match self.blocks.last_mut().filter(|block| spare(block) > 0) {
                 Some(block) => {
-                    let (now, later) = piece.split_at(piece.len().min(room(block)));
+                    let (now, later) = chunk.split_at(chunk.len().min(spare(block)));
                     block.extend_from_slice(now);
-                    piece = later;
+                    chunk = later;
                 }
                 None => {
-                    let bytes = before.max(piece.len()).min(BLOCK_BYTES);
+                    let bytes = before.max(chunk.len()).min(BLOCK_BYTES);
                     self.blocks.push(Vec::with_capacity(bytes));
                 }
             }
@@ -59,9 +59,9 @@ impl Arriving {
 }
 
 /// An outgoing body that is sent in slices.
-pub(super) struct Leaving(pub(super) Bytes);
+pub(super) struct SlicedBody(pub(super) Bytes);
 
-impl Body for Leaving {
+impl Body for SlicedBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -93,13 +93,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_body_is_what_has_arrived(pieces in prop::collection::vec(
+        fn chunks_are_concatenated_in_order(chunks in prop::collection::vec(
             prop::collection::vec(any::<u8>(), 0..3_000), 0..20)) {
-            let mut arriving = Arriving::default();
-            for piece in &pieces {
-                prop_assert!(arriving.push(piece).is_ok());
+            let mut buffer = BodyBuffer::default();
+            for chunk in &chunks {
+                prop_assert!(buffer.push(chunk).is_ok());
             }
-            prop_assert_eq!(&arriving.into_bytes()[..], &pieces.concat()[..]);
+            prop_assert_eq!(&buffer.into_bytes()[..], &chunks.concat()[..]);
         }
     }
 }

@@ -26,9 +26,9 @@ use super::client_socket::ClientSocket;
 use super::io::{Clock, Io};
 use super::parameters::Parameters;
 use super::relay::{self, FORWARDED, WRITE_TAG};
-use super::replies::{Answer, plain};
 use super::request_body::RequestBody;
-use super::requests::Asked;
+use super::requests::RequestContext;
+use super::responses::{Response, plain};
 use super::{Http, origins, routes};
 
 /// The timeout for receiving a request's headers, including the idle time before it.
@@ -87,27 +87,27 @@ async fn respond(
     caller: &Caller,
     socket: &ClientSocket,
     request: Request<Incoming>,
-) -> Answer {
+) -> Response {
     let (parts, body) = request.into_parts();
     let mut body = RequestBody::new(body);
     let (version, origin) = (parts.version, parts.headers.get(header::ORIGIN).cloned());
     let is_relayed = parts.headers.contains_key(FORWARDED);
-    let mut answer = match admit(http, caller, &parts).await {
+    let mut response = match admit(http, caller, &parts).await {
         Ok(_) if !body.set_encoding(&parts.headers) => {
             let reason = "the only supported Content-Encoding is gzip";
             plain(StatusCode::UNSUPPORTED_MEDIA_TYPE, reason)
         }
-        Ok(asked) => routes::serve(http, asked, parts, &mut body).await,
+        Ok(context) => routes::serve(http, context, parts, &mut body).await,
         Err(rejection) => rejection,
     };
-    let status = answer.status().as_u16();
-    *http.answered.borrow_mut().entry(status).or_default() += 1;
-    let has_length = answer.body().size_hint().exact().is_some()
-        || answer.headers().contains_key(header::CONTENT_LENGTH);
+    let status = response.status().as_u16();
+    *http.status_counts.borrow_mut().entry(status).or_default() += 1;
+    let has_length = response.body().size_hint().exact().is_some()
+        || response.headers().contains_key(header::CONTENT_LENGTH);
     if version == Version::HTTP_10 && !has_length {
         socket.reset_unless_complete();
     }
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     if body.is_complete() {
         socket.end_body();
     } else {
@@ -123,18 +123,18 @@ async fn respond(
         let basic = HeaderValue::from_static("Basic realm=\"rqlite\"");
         headers.insert(header::WWW_AUTHENTICATE, basic);
     }
-    answer
+    response
 }
 
 /// Logs and counts a request that is denied before its user is known.
-fn deny(http: &Http, caller: &Caller, status: StatusCode, reason: &str) -> Answer {
+fn deny(http: &Http, caller: &Caller, status: StatusCode, reason: &str) -> Response {
     let who = format!("an HTTP request from {}", caller.address);
     http.logins.refusals.tell(&who, reason);
     plain(status, reason)
 }
 
 /// Checks the origin, parses the query string and authenticates the client.
-async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Answer> {
+async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestContext, Response> {
     let (is_open, members) = (
         http.node.shards.users().is_open(),
         http.node.shards.members(),
@@ -146,18 +146,18 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
     }
     let parameters = Parameters::of(parts.uri.query().unwrap_or_default());
     let parameters = parameters.map_err(|error| plain(StatusCode::BAD_REQUEST, error))?;
-    let principal = identify(http, caller, &parts.headers).await?;
+    let principal = authenticate(http, caller, &parts.headers).await?;
     let users = http.node.shards.users();
     let account = users.account(&principal);
     match users.check_known(account) {
-        Err(Refused::Because(reason)) if !routes::is_open_to_all(parts.uri.path()) => {
+        Err(Refused::Because(reason)) if !routes::is_health_check(parts.uri.path()) => {
             let who = format!("{} from {}", users.name(account), caller.address);
             http.logins.refusals.tell(&who, &reason);
             return Err(plain(StatusCode::UNAUTHORIZED, ""));
         }
         // Users are not loaded yet, and may exist. A node without TLS has none.
         Err(Refused::Starting)
-            if users.is_protected() && !routes::is_open_to_all(parts.uri.path()) =>
+            if users.is_protected() && !routes::is_health_check(parts.uri.path()) =>
         {
             return Err(starting());
         }
@@ -169,7 +169,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<Asked, Ans
         let reason = "only cluster members may send write ids: use Idempotency-Key";
         return Err(deny(http, caller, StatusCode::FORBIDDEN, reason));
     };
-    Ok(Asked {
+    Ok(RequestContext {
         tag,
         parameters,
         principal,
@@ -195,17 +195,21 @@ fn write_tag(http: &Http, caller: &Caller, value: &HeaderValue) -> Option<WriteT
 }
 
 /// Authenticates the caller.
-async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<Principal, Answer> {
+async fn authenticate(
+    http: &Http,
+    caller: &Caller,
+    headers: &HeaderMap,
+) -> Result<Principal, Response> {
     let own = match &caller.subject {
         None => Principal::Stranger,
         Some(subject) => Principal::Certificate {
             name: subject.name.clone(),
         },
     };
-    if let Some(vouched) = headers.get(FORWARDED)
+    if let Some(forwarded) = headers.get(FORWARDED)
         && is_member(http, caller)
     {
-        return Ok(relay::principal(vouched).unwrap_or(own));
+        return Ok(relay::principal(forwarded).unwrap_or(own));
     }
     let Some((user, password)) = headers.get(header::AUTHORIZATION).and_then(credentials) else {
         return Ok(own);
@@ -230,7 +234,7 @@ async fn identify(http: &Http, caller: &Caller, headers: &HeaderMap) -> Result<P
 }
 
 /// The response while users and permissions are not loaded yet.
-fn starting() -> Answer {
+fn starting() -> Response {
     let reason = "leader not found: this node is starting";
     plain(StatusCode::SERVICE_UNAVAILABLE, reason)
 }

@@ -13,7 +13,7 @@ pub(super) struct Metric {
     name: &'static str,
     kind: Kind,
     help: &'static str,
-    values: Vec<Measured>,
+    values: Vec<Sample>,
 }
 
 /// The Prometheus metric type.
@@ -27,9 +27,9 @@ pub(super) enum Kind {
     Summary,
 }
 
-struct Measured {
+struct Sample {
     /// The suffix of the metric name: `_sum` or `_count` in a summary, otherwise empty.
-    ending: &'static str,
+    suffix: &'static str,
     labels: Vec<(&'static str, String)>,
     value: f64,
 }
@@ -72,8 +72,8 @@ impl Metrics {
                 Kind::Summary => "summary",
             };
             let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-            for measured in values {
-                let labels = measured.labels.iter().map(|(label, value)| {
+            for sample in values {
+                let labels = sample.labels.iter().map(|(label, value)| {
                     let value = value
                         .replace('\\', "\\\\")
                         .replace('"', "\\\"")
@@ -81,10 +81,10 @@ impl Metrics {
                     format!("{label}=\"{value}\"")
                 });
                 let labels = labels.collect::<Vec<_>>().join(",");
-                let (ending, value) = (measured.ending, measured.value);
+                let (suffix, value) = (sample.suffix, sample.value);
                 let _ = match labels.is_empty() {
-                    true => writeln!(out, "{name}{ending} {value}"),
-                    false => writeln!(out, "{name}{ending}{{{labels}}} {value}"),
+                    true => writeln!(out, "{name}{suffix} {value}"),
+                    false => writeln!(out, "{name}{suffix}{{{labels}}} {value}"),
                 };
             }
         }
@@ -95,15 +95,15 @@ impl Metrics {
     pub(super) fn to_json(&self) -> Value {
         let mut all = Map::new();
         for metric in &self.0 {
-            for ending in ["", "_sum", "_count"] {
-                let values = metric.values.iter().filter(|at| at.ending == ending);
-                let told: Vec<_> = values.map(Measured::to_json).collect();
-                let told = match &told[..] {
+            for suffix in ["", "_sum", "_count"] {
+                let values = metric.values.iter().filter(|at| at.suffix == suffix);
+                let samples: Vec<_> = values.map(Sample::to_json).collect();
+                let samples = match &samples[..] {
                     [] => continue,
                     [Value::Number(one)] => Value::Number(one.clone()),
-                    _ => Value::Array(told),
+                    _ => Value::Array(samples),
                 };
-                all.insert(format!("{}{ending}", metric.name), told);
+                all.insert(format!("{}{suffix}", metric.name), samples);
             }
         }
         Value::Object(all)
@@ -118,22 +118,22 @@ impl Metric {
     /// Adds a sample with a name suffix, such as a summary's `_sum`.
     pub(super) fn put_part(
         &mut self,
-        ending: &'static str,
+        suffix: &'static str,
         labels: &[(&'static str, &str)],
         value: f64,
     ) {
         let labels = labels
             .iter()
             .map(|(label, value)| (*label, (*value).to_owned()));
-        self.values.push(Measured {
-            ending,
+        self.values.push(Sample {
+            suffix,
             labels: labels.collect(),
             value,
         });
     }
 }
 
-impl Measured {
+impl Sample {
     fn to_json(&self) -> Value {
         if self.labels.is_empty() {
             return json!(self.value);
@@ -151,7 +151,7 @@ impl Measured {
 mod tests {
     use super::*;
 
-    fn some() -> Metrics {
+    fn example() -> Metrics {
         let mut metrics = Metrics::default();
         metrics.one("a_bytes", Kind::Gauge, "Bytes.", 1e9);
         let times = metrics.begin("b_seconds", Kind::Summary, "Times.");
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_stays_one_whatever_its_text() {
+    fn label_values_are_escaped() {
         let expected = "\
 # HELP a_bytes Bytes.
 # TYPE a_bytes gauge
@@ -171,16 +171,16 @@ a_bytes 1000000000
 b_seconds{name=\"x\\\"} 1\\n# y\\\\\"} 0.5
 b_seconds_count 2
 ";
-        assert_eq!(some().to_text(), expected);
+        assert_eq!(example().to_text(), expected);
     }
 
     #[test]
-    fn values_have_their_names_in_json() {
+    fn json_is_keyed_by_metric_name() {
         let expected = json!({
             "a_bytes": 1e9,
             "b_seconds": [{"name": "x\"} 1\n# y\\", "value": 0.5}],
             "b_seconds_count": 2.0,
         });
-        assert_eq!(some().to_json(), expected);
+        assert_eq!(example().to_json(), expected);
     }
 }

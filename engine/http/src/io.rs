@@ -18,7 +18,7 @@ const READ_BYTES: usize = 16 << 10;
 
 thread_local! {
     /// An intermediate read buffer: hyper's own would have to be zeroed before each read.
-    static ARRIVED: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+    static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
 /// A stream that implements hyper's `Read` and `Write`.
@@ -49,10 +49,10 @@ impl Io {
         bytes_max: usize,
         take: impl FnOnce(&[u8]),
     ) -> Poll<Result<()>> {
-        ARRIVED.with_borrow_mut(|arrived| {
-            let arrived = &mut arrived[..bytes_max.min(READ_BYTES)];
-            let read = ready!(Pin::new(&mut self.stream).poll_read(context, arrived))?;
-            take(&arrived[..read]);
+        READ_BUFFER.with_borrow_mut(|buffer| {
+            let buffer = &mut buffer[..bytes_max.min(READ_BYTES)];
+            let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+            take(&buffer[..read]);
             Poll::Ready(Ok(()))
         })
     }
@@ -90,9 +90,9 @@ impl Write for Io {
 #[derive(Clone, Copy)]
 pub(super) struct Clock;
 
-struct Alarm(executor::Sleep);
+struct Timeout(executor::Sleep);
 
-impl Future for Alarm {
+impl Future for Timeout {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -100,11 +100,11 @@ impl Future for Alarm {
     }
 }
 
-impl Sleep for Alarm {}
+impl Sleep for Timeout {}
 
 impl Timer for Clock {
     fn sleep(&self, time: Duration) -> Pin<Box<dyn Sleep>> {
-        Box::pin(Alarm(executor::sleep(time)))
+        Box::pin(Timeout(executor::sleep(time)))
     }
 
     fn sleep_until(&self, end: Instant) -> Pin<Box<dyn Sleep>> {

@@ -11,11 +11,11 @@
 // | `routes.rs` | dispatch by path and method |
 // | `queries.rs` | the endpoints that run SQL statements |
 // | `requests.rs` | the request context; routing to the leader; status codes of errors |
-// | `replies.rs` | response types and constructors |
+// | `responses.rs` | response types and constructors |
 // | `bodies.rs` | in-memory bodies |
 // | `parameters.rs` | query string parsing |
 // | `statements.rs` | parsing the statements of a body |
-// | `answers.rs` | statement results as JSON, streamed |
+// | `results.rs` | statement results as JSON, streamed |
 // | `queues.rs` | queued writes, their delivery and their losses |
 // | `merging.rs` | merging queued writes into one transaction |
 // | `operations.rs` | helpers for backups, loads and membership changes |
@@ -34,7 +34,6 @@
 #[macro_use]
 extern crate ringlite_node;
 
-mod answers;
 mod backups;
 mod bodies;
 mod client_socket;
@@ -55,9 +54,10 @@ mod queries;
 mod queues;
 mod readiness;
 mod relay;
-mod replies;
 mod request_body;
 mod requests;
+mod responses;
+mod results;
 mod routes;
 mod scratch;
 mod scripts;
@@ -72,7 +72,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use queues::Queues;
-use relay::Leaders;
+use relay::ConnectionPool;
 use ringlite_api::Node;
 use ringlite_node::executor::{self, Spin};
 use ringlite_node::server::http::HttpCaller;
@@ -93,14 +93,14 @@ struct Http {
     node: NodeHandle,
     router: Arc<Router>,
     batches: BatchRunner,
-    leaders: Leaders,
+    pool: ConnectionPool,
     logins: Logins,
     queues: Queues,
     shutdown: Shutdown,
     transfers: Slots,
     probes: Slots,
     /// The number of responses by status code.
-    answered: RefCell<BTreeMap<u16, u64>>,
+    status_counts: RefCell<BTreeMap<u16, u64>>,
 }
 
 /// Starts serving the HTTP API on the node's ports, on its own thread, until the node stops. Call
@@ -127,21 +127,21 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
         let http = Rc::new(Http {
             batches: BatchRunner::new(Arc::clone(&router)),
             router,
-            leaders: Leaders::new(node.tls.clone()),
+            pool: ConnectionPool::new(node.tls.clone()),
             logins: Logins::new(Arc::clone(node.shards.users()), node.cores.clone()),
             queues: Queues::default(),
             shutdown: Shutdown::default(),
             transfers: Slots::new(TRANSFERS_MAX, BusyReason::Transfers),
             probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
-            answered: RefCell::default(),
+            status_counts: RefCell::default(),
             node,
         });
-        let serves = async move {
+        let server = async move {
             let sessions = Rc::clone(&http);
             executor::spawn(async move { sessions.batches.close_idle_sessions().await }).detach();
             futures_lite::future::or(accept(&http, callers), shutdown::run(&http, steps)).await;
         };
-        if let Err(error) = executor::run(cores, Spin::default(), serves) {
+        if let Err(error) = executor::run(cores, Spin::default(), server) {
             error!("the HTTP server failed: {error}");
         }
     })?;

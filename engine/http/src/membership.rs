@@ -16,8 +16,8 @@ use serde_json::{Map, Value};
 use super::Http;
 use super::operations::{at_leader, authorize, bad_request, internal, leading_shard};
 use super::relay::Forwardable;
-use super::replies::{Answer, plain};
-use super::requests::{Asked, LOOK_AGAIN_AFTER};
+use super::requests::{POLL_INTERVAL, RequestContext};
+use super::responses::{Response, plain};
 
 /// The timeout for a change to reach the other shards, or for a new leader to be known.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -26,10 +26,10 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// that the request can be retried.
 pub(super) async fn remove(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     request: &Forwardable,
-) -> Result<Answer> {
-    authorize(http, asked, Rights::OPERATE, None)?;
+) -> Result<Response> {
+    authorize(http, context, Rights::OPERATE, None)?;
     let id = id_in(&request.body)?.ok_or_else(invalid_body)?;
     let Ok(id) = id.parse().map(NodeId) else {
         return Ok(plain(StatusCode::OK, ""));
@@ -37,23 +37,23 @@ pub(super) async fn remove(
     let database = first_database(http);
     let attempt = async || {
         leading_shard(http, &database)?;
-        match change(http, asked, &database, MemberRequest::Remove { id }).await {
+        match change(http, context, &database, MemberRequest::Remove { id }).await {
             Err(Error::Misuse { .. }) if !member_ids(http).await?.contains(&id) => {}
             removed => removed?,
         }
         all_shards_follow(http).await?;
         Ok(plain(StatusCode::OK, ""))
     };
-    at_leader(http, asked, &database, request, attempt).await
+    at_leader(http, context, &database, request, attempt).await
 }
 
 /// Transfers leadership, to the member that the body names if it names one.
 pub(super) async fn step_down(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     request: &Forwardable,
-) -> Result<Answer> {
-    authorize(http, asked, Rights::OPERATE, None)?;
+) -> Result<Response> {
+    authorize(http, context, Rights::OPERATE, None)?;
     let unknown =
         |id: &dyn std::fmt::Display| bad_request(format!("no member has the id {id:.40}"));
     let to = id_in(&request.body)?.map(|id| id.parse().map(NodeId).map_err(|_| unknown(&id)));
@@ -69,11 +69,13 @@ pub(super) async fn step_down(
         {
             return Err(unknown(&id.0));
         }
-        change(http, asked, &database, MemberRequest::Transfer { to }).await?;
+        change(http, context, &database, MemberRequest::Transfer { to }).await?;
         Ok(plain(StatusCode::OK, ""))
     };
-    match at_leader(http, asked, &database, request, attempt).await {
-        Ok(answer) if asked.is_forwarded || answer.status() != StatusCode::OK => return Ok(answer),
+    match at_leader(http, context, &database, request, attempt).await {
+        Ok(response) if context.is_forwarded || response.status() != StatusCode::OK => {
+            return Ok(response);
+        }
         // Leadership may also have been lost for another reason. The next leader shows the outcome.
         Ok(_) | Err(Error::OutcomeUnknown) => {}
         Err(error) => return Err(error),
@@ -84,7 +86,7 @@ pub(super) async fn step_down(
             Some(now) if to.is_none_or(|to| to == now) => return Ok(plain(StatusCode::OK, "")),
             Some(now) => break format!("leadership moved to node {} instead", now.0),
             None if Instant::now() >= deadline => break "no other node has become leader".into(),
-            None => executor::sleep(LOOK_AGAIN_AFTER).await,
+            None => executor::sleep(POLL_INTERVAL).await,
         }
     };
     Err(internal(ffi::SQLITE_ERROR, message))
@@ -108,8 +110,13 @@ fn invalid_body() -> Error {
     bad_request("the body must be {\"id\":\"...\"}")
 }
 
-async fn change(http: &Http, asked: &Asked, database: &str, wanted: MemberRequest) -> Result<()> {
-    let session = http.batches.dedicated(asked.account, database)?;
+async fn change(
+    http: &Http,
+    context: &RequestContext,
+    database: &str,
+    wanted: MemberRequest,
+) -> Result<()> {
+    let session = http.batches.dedicated(context.account, database)?;
     session.send(Request::Members(wanted)).await.map(drop)
 }
 
@@ -135,7 +142,7 @@ async fn all_shards_follow(http: &Http) -> Result<()> {
             if Instant::now() >= deadline {
                 return Err(Error::busy(BusyReason::ShardsLagging));
             }
-            executor::sleep(LOOK_AGAIN_AFTER).await;
+            executor::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ use super::Http;
 use super::exposition::{Kind, Metrics};
 
 /// A per-shard metric: its name, type, help text and getter.
-type OfShard = (&'static str, Kind, &'static str, fn(&ShardStatus) -> f64);
+type ShardMetric = (&'static str, Kind, &'static str, fn(&ShardStatus) -> f64);
 
 pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     let mut metrics = Metrics::default();
@@ -27,12 +27,12 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     let stalls = metrics.begin("ringlite_core_held_seconds", Kind::Gauge, help);
     for (shard, status) in measured.shards.iter().enumerate() {
         let ms = status.core_held.as_ref().map_or(0, |stall| stall.ms);
-        stalls.put(&[("shard", &of(shard))], ms as f64 / 1e3);
+        stalls.put(&[("shard", &shard_label(shard))], ms as f64 / 1e3);
     }
     put_deltas(&mut metrics, &measured.deltas);
     put_databases(&mut metrics, http, account, &measured.databases);
     put_process(&mut metrics, http).await;
-    put_protection(&mut metrics, http).await;
+    put_security(&mut metrics, http).await;
     metrics
 }
 
@@ -40,7 +40,7 @@ fn put_deltas(metrics: &mut Metrics, shards: &[DeltaCounts]) {
     let mut put = |name, help, count: fn(&DeltaCounts) -> u64| {
         let counter = metrics.begin(name, Kind::Counter, help);
         for (shard, counts) in shards.iter().enumerate() {
-            counter.put(&[("shard", &of(shard))], count(counts) as f64);
+            counter.put(&[("shard", &shard_label(shard))], count(counts) as f64);
         }
     };
     let help = "Log entries that this node rebuilt from page deltas.";
@@ -74,7 +74,7 @@ fn put_databases(metrics: &mut Metrics, http: &Http, account: Account, all: &[Da
 }
 
 /// The label of a shard.
-fn of(shard: usize) -> String {
+fn shard_label(shard: usize) -> String {
     shard.to_string()
 }
 
@@ -83,7 +83,7 @@ fn number(is: bool) -> f64 {
 }
 
 fn put_shards(metrics: &mut Metrics, shards: &[ShardStatus]) {
-    let all: [OfShard; 7] = [
+    let all: [ShardMetric; 7] = [
         (
             "ringlite_has_leader",
             Kind::Gauge,
@@ -130,14 +130,14 @@ fn put_shards(metrics: &mut Metrics, shards: &[ShardStatus]) {
     for (name, kind, help, value) in all {
         let metric = metrics.begin(name, kind, help);
         for (shard, status) in shards.iter().enumerate() {
-            metric.put(&[("shard", &of(shard))], value(status));
+            metric.put(&[("shard", &shard_label(shard))], value(status));
         }
     }
     let led = shards
         .iter()
         .enumerate()
         .filter(|(_, at)| at.is_serving_leader());
-    let led = led.map(|(shard, at)| (of(shard), at.voters(|voter| !voter.is_silent())));
+    let led = led.map(|(shard, at)| (shard_label(shard), at.voters(|voter| !voter.is_silent())));
     let led: Vec<_> = led.collect();
     let help = "Number of voters, reported by the leader.";
     let voters = metrics.begin("ringlite_voters", Kind::Gauge, help);
@@ -145,9 +145,9 @@ fn put_shards(metrics: &mut Metrics, shards: &[ShardStatus]) {
         voters.put(&[("shard", shard)], count.total as f64);
     }
     let help = "How many more voters may fail, reported by the leader.";
-    let survived = metrics.begin("ringlite_losses_survived", Kind::Gauge, help);
+    let tolerated = metrics.begin("ringlite_losses_survived", Kind::Gauge, help);
     for (shard, count) in &led {
-        survived.put(&[("shard", shard)], count.failures_tolerated() as f64);
+        tolerated.put(&[("shard", shard)], count.failures_tolerated() as f64);
     }
 }
 
@@ -181,12 +181,12 @@ fn put_stages(metrics: &mut Metrics, shards: &[ShardStatus]) {
         let mut stages = status.stages.iter().flatten();
         let total = stages.find(|times| times.stage == Stage::Total);
         let count = total.map_or(0, |times| times.count);
-        commits.put(&[("shard", &of(shard))], count as f64);
+        commits.put(&[("shard", &shard_label(shard))], count as f64);
     }
     let help = "Latency of each commit stage since the node started.";
     let metric = metrics.begin("ringlite_commit_stage_seconds", Kind::Summary, help);
     for (shard, status) in shards.iter().enumerate() {
-        let shard = of(shard);
+        let shard = shard_label(shard);
         for times in status.stages.iter().flatten() {
             let stage = times.stage.to_string().replace(' ', "_");
             let labels = [("shard", shard.as_str()), ("stage", stage.as_str())];
@@ -220,9 +220,9 @@ async fn put_process(metrics: &mut Metrics, http: &Http) {
     let clients = http.node.admission.clients() as f64;
     metrics.one("ringlite_clients", Kind::Gauge, help, clients);
     let help = "HTTP responses by status code.";
-    let answers = metrics.begin("ringlite_http_answers_total", Kind::Counter, help);
-    for (status, count) in &*http.answered.borrow() {
-        answers.put(&[("status", &status.to_string())], *count as f64);
+    let responses = metrics.begin("ringlite_http_answers_total", Kind::Counter, help);
+    for (status, count) in &*http.status_counts.borrow() {
+        responses.put(&[("status", &status.to_string())], *count as f64);
     }
 }
 
@@ -235,7 +235,7 @@ fn memory() -> u64 {
 }
 
 /// Authentication and certificate expiry.
-async fn put_protection(metrics: &mut Metrics, http: &Http) {
+async fn put_security(metrics: &mut Metrics, http: &Http) {
     let users = http.node.shards.users();
     let help = "Whether the cluster requires authentication.";
     let has_users = number(users.has_any());

@@ -12,15 +12,15 @@ use rusqlite::ffi;
 use serde_json::Value;
 
 use super::Http;
-use super::bodies::Leaving;
+use super::bodies::SlicedBody;
 use super::relay::Forwardable;
-use super::replies::{Answer, JSON};
-use super::requests::{Asked, failed, route};
+use super::requests::{RequestContext, error_response, route};
+use super::responses::{JSON, Response};
 
 /// Checks a permission in a database, or in the cluster.
 pub(super) fn authorize(
     http: &Http,
-    asked: &Asked,
+    context: &RequestContext,
     rights: Rights,
     database: Option<&str>,
 ) -> Result<()> {
@@ -28,14 +28,14 @@ pub(super) fn authorize(
         .node
         .shards
         .users()
-        .check(asked.account, rights, database)?)
+        .check(context.account, rights, database)?)
 }
 
 /// Converts the result of an operation to a response.
-pub(super) fn respond(http: &Http, asked: &Asked, result: Result<Answer>) -> Answer {
+pub(super) fn respond(http: &Http, context: &RequestContext, result: Result<Response>) -> Response {
     result.unwrap_or_else(|error| {
-        asked.report_denial(http, &error);
-        failed(&error)
+        context.report_denial(http, &error);
+        error_response(&error)
     })
 }
 
@@ -60,22 +60,22 @@ pub(super) fn leading_shard<'a>(http: &'a Http, database: &str) -> Result<&'a Sh
 /// Runs an operation without SQL statements here if this node leads, else at the leader.
 pub(super) async fn at_leader(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     database: &str,
     request: &Forwardable,
-    attempt: impl AsyncFn() -> Result<Answer>,
-) -> Result<Answer> {
+    attempt: impl AsyncFn() -> Result<Response>,
+) -> Result<Response> {
     let attempt = async |_| Ok(attempt().await?);
-    let answer = route(http, asked, (database, WriteId::None), request, attempt).await?;
-    let is_json = answer
+    let response = route(http, context, (database, WriteId::None), request, attempt).await?;
+    let is_json = response
         .headers()
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind == JSON);
-    if answer.status() != StatusCode::OK || !is_json || answer.body().is_end_stream() {
-        return Ok(answer);
+    if response.status() != StatusCode::OK || !is_json || response.body().is_end_stream() {
+        return Ok(response);
     }
     // A leader of an older version reports a failure as a result with the status 200.
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let body = body
         .collect()
         .await
@@ -84,6 +84,6 @@ pub(super) async fn at_leader(
     let json: Value = serde_json::from_slice(&body).unwrap_or_default();
     match json["results"][0]["error"].as_str() {
         Some(error) => Err(internal(ffi::SQLITE_ERROR, error)),
-        None => Ok(Answer::from_parts(head, Leaving(body).boxed_unsync())),
+        None => Ok(Response::from_parts(head, SlicedBody(body).boxed_unsync())),
     }
 }

@@ -105,12 +105,12 @@ fn duration(text: &str) -> Option<Duration> {
     }
     let mut seconds = 0.0;
     while !rest.is_empty() || seconds == 0.0 {
-        let is_number = |letter: char| letter.is_ascii_digit() || letter == '.';
-        let (number, behind) = rest.split_at(rest.find(|letter| !is_number(letter))?);
-        let (unit, behind) = behind.split_at(behind.find(is_number).unwrap_or(behind.len()));
+        let is_number = |character: char| character.is_ascii_digit() || character == '.';
+        let (number, tail) = rest.split_at(rest.find(|character| !is_number(character))?);
+        let (unit, tail) = tail.split_at(tail.find(is_number).unwrap_or(tail.len()));
         let (_, factor) = UNITS.iter().find(|(known, _)| *known == unit)?;
         seconds += number.parse::<f64>().ok()? * factor;
-        rest = behind;
+        rest = tail;
         if rest.is_empty() {
             break;
         }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn durations_use_go_syntax() {
         for (text, expected) in [
             ("300ms", Some(300)),
             ("1.5s", Some(1_500)),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_on_whatever_their_value_and_the_first_of_several_counts() {
+    fn flag_values_are_ignored_and_the_first_duplicate_wins() {
         let parameters = Parameters::of("pretty=false&level=none&level=strong&q=a%20b+c").unwrap();
         assert!(parameters.has("pretty"));
         assert_eq!(parameters.get("q"), Some("a b c"));
@@ -180,12 +180,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_behind_a_question_mark_is_taken_or_refused(query in ".*") {
+        fn arbitrary_query_strings_do_not_panic(query in ".*") {
             drop(Parameters::of(&query));
         }
 
         #[test]
-        fn a_duration_is_read_as_it_is_written(seconds in 0u64..100_000, ms in 1u64..1_000) {
+        fn durations_round_trip(seconds in 0u64..100_000, ms in 1u64..1_000) {
             let expected = Duration::from_millis(seconds * 1_000 + ms);
             let found = duration(&format!("{seconds}s{ms}ms")).unwrap();
             prop_assert!(found.abs_diff(expected) < Duration::from_micros(1));

@@ -28,7 +28,7 @@ pub(super) async fn status_at(
         .await
         .map_err(|error| error.to_string())?;
     let (address, tls) = (address.to_owned(), http.node.tls.clone());
-    let asked = executor::unblock(move || {
+    let request = executor::unblock(move || {
         let _slot = slot;
         let options = ClientOptions {
             connect_timeout: PROBE_TIME_MAX,
@@ -43,6 +43,6 @@ pub(super) async fn status_at(
         }
     });
     let left = deadline.saturating_duration_since(Instant::now());
-    let answered = executor::in_time(left, async { Ok(asked.await) }).await;
-    answered.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
+    let result = executor::in_time(left, async { Ok(request.await) }).await;
+    result.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
 }

@@ -15,10 +15,12 @@ use ringlite_replica::{
 use ringlite_session::{BatchMemory, BatchResults, WriteId, errors, only_selects};
 use rusqlite::ffi;
 
-use super::answers::{self, Form};
 use super::relay::Forwardable;
-use super::replies::{Answer, plain};
-use super::requests::{Asked, database_of, failed, name_error, route, told};
+use super::requests::{
+    RequestContext, database_of, error_response, json_response, name_error, route,
+};
+use super::responses::{Response, plain};
+use super::results::{self, Form};
 use super::statements::{self, Parsed, Rejection};
 use super::{Http, cluster, queues};
 
@@ -30,17 +32,17 @@ pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const LARGE_BODY_BYTES: usize = 256 << 10;
 
 /// `/db/sql`: returns the statements as they would run, which is unchanged.
-pub(super) async fn unchanged(asked: &Asked, request: &Forwardable) -> Answer {
-    let parsed = match (&request.parts.method, asked.parameters.get("q")) {
+pub(super) async fn unchanged(context: &RequestContext, request: &Forwardable) -> Response {
+    let parsed = match (&request.parts.method, context.parameters.get("q")) {
         (&Method::GET, None) => Err(Rejection::Invalid("query not specified")),
-        (&Method::GET | &Method::POST, _) => parse(asked, BatchUse::Both, request).await,
+        (&Method::GET | &Method::POST, _) => parse(context, BatchUse::Both, request).await,
         _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
     };
     let parsed = match parsed {
         Ok(parsed) => parsed,
         Err(rejection) => return rejected(rejection),
     };
-    answers::respond(asked.parameters.has("pretty"), |mut out| async move {
+    results::respond(context.parameters.has("pretty"), |mut out| async move {
         out.raw("{\"results\":[");
         for (number, statement) in parsed.statements.iter().enumerate() {
             out.raw(if number == 0 { "{" } else { ",{" });
@@ -59,19 +61,19 @@ pub(super) async fn unchanged(asked: &Asked, request: &Forwardable) -> Answer {
 /// `/db/execute`, `/db/query` and `/db/request`.
 pub(super) async fn run(
     http: &Rc<Http>,
-    asked: Asked,
+    context: RequestContext,
     usage: BatchUse,
     parts: Parts,
     body: Bytes,
-) -> Answer {
+) -> Response {
     let is_get = parts.method == Method::GET && usage == BatchUse::Query;
     if !is_get && parts.method != Method::POST {
         return plain(StatusCode::METHOD_NOT_ALLOWED, "");
     }
     let request = Forwardable { parts, body };
-    match usage == BatchUse::Execute && asked.parameters.has("queue") {
-        true => Box::pin(queues::queue(http, asked, request)).await,
-        false => execute(http, &asked, usage, &request).await,
+    match usage == BatchUse::Execute && context.parameters.has("queue") {
+        true => Box::pin(queues::queue(http, context, request)).await,
+        false => execute(http, &context, usage, &request).await,
     }
 }
 
@@ -83,12 +85,12 @@ pub(super) fn is_text(request: &Forwardable) -> bool {
 
 /// The statements of a request.
 pub(super) async fn parse(
-    asked: &Asked,
+    context: &RequestContext,
     usage: BatchUse,
     request: &Forwardable,
 ) -> Result<Parsed, Rejection> {
     if request.parts.method == Method::GET {
-        let sql = asked.parameters.get("q").map(str::as_bytes);
+        let sql = context.parameters.get("q").map(str::as_bytes);
         return sql.map_or_else(|| Ok(Parsed::default()), statements::text);
     }
     let parse = match is_text(request) && usage != BatchUse::Both {
@@ -102,28 +104,33 @@ pub(super) async fn parse(
     executor::unblock(move || parse(&body)).await
 }
 
-pub(super) fn rejected(rejection: Rejection) -> Answer {
+pub(super) fn rejected(rejection: Rejection) -> Response {
     match rejection {
         Rejection::Invalid(message) => plain(StatusCode::BAD_REQUEST, message),
-        Rejection::Memory(exhausted) => failed(&exhausted.into()),
+        Rejection::Memory(exhausted) => error_response(&exhausted.into()),
     }
 }
 
 /// The write id of a request that runs statements.
-async fn write_id(http: &Http, asked: &Asked, usage: BatchUse, request: &Forwardable) -> WriteId {
+async fn write_id(
+    http: &Http,
+    context: &RequestContext,
+    usage: BatchUse,
+    request: &Forwardable,
+) -> WriteId {
     let key = match request.parts.headers.get(IDEMPOTENCY_KEY) {
         _ if usage == BatchUse::Query => return WriteId::None,
         None => return WriteId::Automatic,
         Some(key) => key.clone(),
     };
-    let user = http.node.shards.users().name(asked.account);
+    let user = http.node.shards.users().name(context.account);
     let (database, body) = (
-        database_of(&asked.parameters).to_owned(),
+        database_of(&context.parameters).to_owned(),
         request.body.clone(),
     );
     let form = [
         usage == BatchUse::Both,
-        asked.parameters.has("transaction"),
+        context.parameters.has("transaction"),
         is_text(request),
     ];
     let hash = move || {
@@ -139,12 +146,12 @@ async fn write_id(http: &Http, asked: &Asked, usage: BatchUse, request: &Forward
 /// Runs the statements of a request, here or at the leader.
 pub(super) async fn execute(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     usage: BatchUse,
     request: &Forwardable,
-) -> Answer {
-    let (begun, parameters) = (Instant::now(), &asked.parameters);
-    let Parsed { statements, memory } = match parse(asked, usage, request).await {
+) -> Response {
+    let (started, parameters) = (Instant::now(), &context.parameters);
+    let Parsed { statements, memory } = match parse(context, usage, request).await {
         Ok(parsed) => parsed,
         Err(rejection) => return rejected(rejection),
     };
@@ -156,28 +163,28 @@ pub(super) async fn execute(
         ..Batch::new(statements, usage)
     };
     let database = database_of(parameters);
-    let (owner, level) = ((asked.account, database), parameters.level(usage));
+    let (owner, level) = ((context.account, database), parameters.level(usage));
     let attempt = async |tag| {
-        let run = (http.batches).run(owner, &batch, level, tag, &asked.has_created);
-        Ok(respond(http, asked, &batch, run.await?, begun).await)
+        let run = (http.batches).run(owner, &batch, level, tag, &context.has_created);
+        Ok(respond(http, context, &batch, run.await?, started).await)
     };
-    let id = write_id(http, asked, usage, request).await;
-    match route(http, asked, (database, id), request, attempt).await {
-        Ok(answer) => answer,
+    let id = write_id(http, context, usage, request).await;
+    match route(http, context, (database, id), request, attempt).await {
+        Ok(response) => response,
         // rqlite's clients expect this format.
         Err(Error::TooStale { .. }) => {
             let json = r#"{"results":[],"error":"stale read"}"#;
-            told(parameters, json.to_owned())
+            json_response(parameters, json.to_owned())
         }
         // This is the error of a statement's commit. With any status but 200, gorqlite would send
         // the write again, to the next node.
         Err(error @ Error::OutcomeUnknown) => {
             let results = vec![(BatchAnswer::Failed(error), 0)];
-            respond(http, asked, &batch, results, begun).await
+            respond(http, context, &batch, results, started).await
         }
         Err(error) => {
-            asked.report_denial(http, &error);
-            failed(&error)
+            context.report_denial(http, &error);
+            error_response(&error)
         }
     }
 }
@@ -199,17 +206,17 @@ pub(super) fn is_invalid_statement(code: i32) -> bool {
 /// The 200 response with the results of a batch.
 async fn respond(
     http: &Http,
-    asked: &Asked,
+    context: &RequestContext,
     batch: &Batch,
     mut results: BatchResults,
-    begun: Instant,
-) -> Answer {
-    let parameters = &asked.parameters;
+    started: Instant,
+) -> Response {
+    let parameters = &context.parameters;
     name_timeout(batch, &mut results);
-    errors(&results).for_each(|error| asked.report_denial(http, error));
+    errors(&results).for_each(|error| context.report_denial(http, error));
     let worst = errors(&results).min_by_key(|error| is_invalid_statement(error.code()));
     let failure = worst.map(|error| (error.code(), error.kind()));
-    let time = parameters.has("timings").then(|| begun.elapsed());
+    let time = parameters.has("timings").then(|| started.elapsed());
     let is_strong = |level: &str| level.eq_ignore_ascii_case("strong");
     let mut index = None;
     if parameters.has("raft_index")
@@ -218,11 +225,11 @@ async fn respond(
         let status = cluster::status_of(http, database_of(parameters)).await;
         index = Some(status.map_or(0, |status| status.commit.0));
     }
-    let notice = asked.notice();
+    let notice = context.notice();
     let (form, meter) = (Form::of(parameters, batch.usage), batch.meter.clone());
-    let mut answer = answers::respond(parameters.has("pretty"), |mut out| async move {
+    let mut response = results::respond(parameters.has("pretty"), |mut out| async move {
         out.raw("{\"results\":");
-        answers::write_results(&mut out, results, form).await;
+        results::write_results(&mut out, results, form).await;
         drop(meter);
         if let Some(time) = time {
             out.display(format_args!(",\"time\":{}", time.as_secs_f64()));
@@ -238,10 +245,10 @@ async fn respond(
         out
     });
     if let Some((code, kind)) = failure {
-        answer.headers_mut().insert(ERROR_CODE, code.into());
-        name_error(&mut answer, kind);
+        response.headers_mut().insert(ERROR_CODE, code.into());
+        name_error(&mut response, kind);
     }
-    answer
+    response
 }
 
 /// Starts the error of an expired `db_timeout` with the words that rqlite's clients look for.

@@ -27,8 +27,8 @@ use ringlite_replica::{
 use rusqlite::ffi;
 
 use super::relay::Forwardable;
-use super::replies::{Answer, plain};
-use super::requests::{Asked, LOOK_AGAIN_AFTER, database_of, failed, told};
+use super::requests::{POLL_INTERVAL, RequestContext, database_of, error_response, json_response};
+use super::responses::{Response, plain};
 use super::statements::{NO_STATEMENTS, Parsed};
 use super::{Http, merging, queries};
 
@@ -90,7 +90,7 @@ struct Queued {
     idempotency_key: Option<HeaderValue>,
     can_merge: bool,
     /// Gets the response to a failed `wait`.
-    waiter: Option<flume::Sender<Result<(), Answer>>>,
+    waiter: Option<flume::Sender<Result<(), Response>>>,
     /// A loss that happened while this write was queued.
     earlier_loss: Option<Loss>,
 }
@@ -102,16 +102,20 @@ impl Queued {
     }
 
     /// Returns whether a client is still waiting.
-    fn notify(&self, result: Result<(), Answer>) -> bool {
+    fn notify(&self, result: Result<(), Response>) -> bool {
         let waiter = self.waiter.as_ref();
         waiter.is_some_and(|waiter| waiter.send(result).is_ok())
     }
 }
 
 /// Queues a write. With `wait`, the response comes when it has run.
-pub(super) async fn queue(http: &Rc<Http>, asked: Asked, request: Forwardable) -> Answer {
-    let (begun, parameters) = (Instant::now(), &asked.parameters);
-    let mut write = match admit(http, &asked, request).await {
+pub(super) async fn queue(
+    http: &Rc<Http>,
+    context: RequestContext,
+    request: Forwardable,
+) -> Response {
+    let (started, parameters) = (Instant::now(), &context.parameters);
+    let mut write = match admit(http, &context, request).await {
         Ok(write) => write,
         Err(rejection) => return rejection,
     };
@@ -133,29 +137,33 @@ pub(super) async fn queue(http: &Rc<Http>, asked: Asked, request: Forwardable) -
         return failure;
     }
     let time = match parameters.has("timings") {
-        true => format!("\"time\":{},", begun.elapsed().as_secs_f64()),
+        true => format!("\"time\":{},", started.elapsed().as_secs_f64()),
         false => String::new(),
     };
     let number = http.queues.next_number();
     let json = format!("{{\"results\":[],{time}\"sequence_number\":{number}}}");
-    told(parameters, json)
+    json_response(parameters, json)
 }
 
 /// Checks the body and the permissions of a write.
-async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queued, Answer> {
-    let parameters = &asked.parameters;
+async fn admit(
+    http: &Http,
+    context: &RequestContext,
+    request: Forwardable,
+) -> Result<Queued, Response> {
+    let parameters = &context.parameters;
     let parsed = match request.body.trim_ascii() {
         b"" | b"null" if parameters.has("wait") => Err(NO_STATEMENTS),
-        _ => queries::parse(asked, BatchUse::Execute, &request).await,
+        _ => queries::parse(context, BatchUse::Execute, &request).await,
     };
     let parsed = match parsed {
         Err(NO_STATEMENTS) if parameters.has("wait") => Ok(Parsed::default()),
         parsed => parsed,
     };
     let parsed = parsed.map_err(queries::rejected)?;
-    if let Err(error) = check_permissions(http, asked, &parsed).await {
-        asked.report_denial(http, &error);
-        return Err(failed(&error));
+    if let Err(error) = check_permissions(http, context, &parsed).await {
+        context.report_denial(http, &error);
+        return Err(error_response(&error));
     }
     let is_text = queries::is_text(&request);
     let idempotency_key = request.parts.headers.get(queries::IDEMPOTENCY_KEY).cloned();
@@ -167,8 +175,8 @@ async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queue
         return Err(plain(StatusCode::BAD_REQUEST, reason));
     }
     Ok(Queued {
-        principal: asked.principal.clone(),
-        client: (asked.account, asked.address),
+        principal: context.principal.clone(),
+        client: (context.account, context.address),
         options: parameters.without(&RESPONSE_PARAMETERS),
         body: match parsed.statements.is_empty() {
             true => Bytes::new(),
@@ -186,14 +194,18 @@ async fn admit(http: &Http, asked: &Asked, request: Forwardable) -> Result<Queue
 }
 
 /// Rejects a write early if the leader is known to deny it. The leader checks again.
-async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Result<(), Error> {
-    let (users, database) = (http.node.shards.users(), database_of(&asked.parameters));
-    let rights = users.rights(asked.account, Some(database));
+async fn check_permissions(
+    http: &Http,
+    context: &RequestContext,
+    parsed: &Parsed,
+) -> Result<(), Error> {
+    let (users, database) = (http.node.shards.users(), database_of(&context.parameters));
+    let rights = users.rights(context.account, Some(database));
     if users.is_starting() || rights.has(Rights::READ | Rights::WRITE | Rights::SCHEMA) {
         return Ok(());
     }
     if !rights.has(Rights::WRITE) && !rights.has(Rights::SCHEMA) {
-        return Ok(users.check(asked.account, Rights::WRITE, Some(database))?);
+        return Ok(users.check(context.account, Rights::WRITE, Some(database))?);
     }
     let denials = async |account| {
         let batch = Batch::new(parsed.statements.clone(), BatchUse::Check);
@@ -204,7 +216,7 @@ async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Resul
             _ => None,
         })
     };
-    let own: Vec<_> = denials(asked.account).await.collect();
+    let own: Vec<_> = denials(context.account).await.collect();
     if own.iter().all(Option::is_none) {
         return Ok(());
     }
@@ -215,7 +227,7 @@ async fn check_permissions(http: &Http, asked: &Asked, parsed: &Parsed) -> Resul
 }
 
 /// Appends a write as soon as there is space, and starts the queue's task if it has none.
-async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Answer> {
+async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Response> {
     let queues = &http.queues;
     loop {
         if queues.is_draining.get() && !write.body.is_empty() {
@@ -224,7 +236,7 @@ async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Answe
         if queues.reserve(database, write.bytes()) {
             break;
         }
-        executor::sleep(LOOK_AGAIN_AFTER).await;
+        executor::sleep(POLL_INTERVAL).await;
     }
     let mut writes = queues.writes.borrow_mut();
     if let Some(queue) = writes.get_mut(database) {
@@ -252,7 +264,7 @@ impl Queues {
             info!("running {unfinished} queued writes before the node stops");
         }
         while unfinished > 0 && progress_at.elapsed() < DRAIN_STALL_MAX {
-            executor::sleep(LOOK_AGAIN_AFTER).await;
+            executor::sleep(POLL_INTERVAL).await;
             if self.unfinished.get() < unfinished {
                 progress_at = Instant::now();
             }

@@ -9,15 +9,15 @@ use ringlite_node::status::{MemberRole, ShardStatus};
 use super::Http;
 use super::parameters::Parameters;
 use super::probes::{self, PROBE_TIME_MAX};
-use super::replies::{Answer, plain};
-use super::requests::LOOK_AGAIN_AFTER;
+use super::requests::POLL_INTERVAL;
+use super::responses::{Response, plain};
 
 /// How long `sync` waits for the node to catch up, unless the request has a `timeout`.
 const SYNC_TIME: Duration = Duration::from_millis(500);
 /// A member counts as reachable if the leader has received a message from it within this time.
 const SILENT_MS_MAX: u64 = 1_000;
 
-pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Answer {
+pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     let not_ready = |text: &str| {
         plain(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -82,7 +82,7 @@ async fn sync(http: &Http, parameters: &Parameters) -> Result<(), &'static str> 
             if Instant::now() >= deadline {
                 return Err("timeout: this node has not applied the leader's commit index yet");
             }
-            executor::sleep(LOOK_AGAIN_AFTER).await;
+            executor::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())

@@ -19,7 +19,7 @@ use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use ringlite_node::executor;
 use ringlite_node::machine::memory::Reservation;
 use ringlite_node::tls::{self, Tls};
@@ -31,9 +31,9 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
 
 use super::Http;
-use super::bodies::Leaving;
+use super::bodies::SlicedBody;
 use super::io::Io;
-use super::replies::{Answer, Body};
+use super::responses::{Body, Response};
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
 /// another node. All versions send it.
@@ -108,15 +108,15 @@ impl Connection {
     /// Whether nothing has been received since the last response. Otherwise the peer has closed it.
     fn is_idle(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        let heard = rustix::net::recv(&self.socket, &mut [0], flags);
-        heard.is_err_and(|error| error == Errno::AGAIN)
+        let received = rustix::net::recv(&self.socket, &mut [0], flags);
+        received.is_err_and(|error| error == Errno::AGAIN)
     }
 
     /// Whether the node's HTTP thread responds. If so, a clean stop waits for this connection.
     async fn probe(&mut self, address: &str) -> bool {
-        let answered = async {
-            let body = Leaving(Bytes::new()).boxed_unsync();
-            let mut probe = in_name_of(&Principal::Stranger, address, body).ok()?;
+        let responded = async {
+            let body = SlicedBody(Bytes::new()).boxed_unsync();
+            let mut probe = request_for(&Principal::Stranger, address, body).ok()?;
             *probe.method_mut() = Method::OPTIONS;
             self.requests.ready().await.ok()?;
             let response = self.requests.send_request(probe).await.ok()?;
@@ -128,7 +128,7 @@ impl Connection {
             executor::sleep(CONNECT_TIME_MAX).await;
             None
         };
-        answered.or(late).await.is_some()
+        responded.or(late).await.is_some()
     }
 }
 
@@ -140,7 +140,7 @@ impl Drop for Connection {
 }
 
 /// The pool of connections to other nodes.
-pub(super) struct Leaders {
+pub(super) struct ConnectionPool {
     tls: Option<Arc<Tls>>,
     /// By address, each with the time of its last use.
     idle: RefCell<HashMap<String, Vec<(Connection, Instant)>>>,
@@ -178,14 +178,14 @@ impl Progress {
         }
         let unsent = Arc::clone(&self.unsent_bytes);
         unsent.store(request.body.len(), Ordering::Relaxed);
-        let body = Leaving(request.body.clone()).inspect_frame(move |frame| {
+        let body = SlicedBody(request.body.clone()).inspect_frame(move |frame| {
             unsent.fetch_sub(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
         });
         body.boxed_unsync()
     }
 }
 
-impl Leaders {
+impl ConnectionPool {
     pub(super) fn new(tls: Option<Arc<Tls>>) -> Self {
         Self {
             tls,
@@ -202,13 +202,13 @@ impl Leaders {
     }
 }
 
-fn keep_idle(http: &Rc<Http>, address: &str, connection: Connection) {
-    let mut idle = http.leaders.idle.borrow_mut();
+fn release_to_pool(http: &Rc<Http>, address: &str, connection: Connection) {
+    let mut idle = http.pool.idle.borrow_mut();
     let idle = idle.entry(address.to_owned()).or_default();
     if idle.len() < IDLE_MAX {
         idle.push((connection, Instant::now()));
     }
-    if !http.leaders.is_watched.replace(true) {
+    if !http.pool.is_watched.replace(true) {
         executor::spawn(close_unneeded(Rc::clone(http))).detach();
     }
 }
@@ -221,14 +221,14 @@ async fn close_unneeded(http: Rc<Http>) {
             !leadership.is_stopped() && leadership.leader().is_some_and(|at| at.address == address)
         })
     };
-    while !http.leaders.idle.borrow().is_empty() {
+    while !http.pool.idle.borrow().is_empty() {
         executor::sleep(IDLE_CHECK_INTERVAL).await;
-        http.leaders.idle.borrow_mut().retain(|address, idle| {
+        http.pool.idle.borrow_mut().retain(|address, idle| {
             idle.retain(|(_, used_at)| used_at.elapsed() < IDLE_TIME_MAX);
             !idle.is_empty() && leads(address)
         });
     }
-    http.leaders.is_watched.set(false);
+    http.pool.is_watched.set(false);
 }
 
 /// Sends a request to the leader at `address`. Gives up if that node is silent and no longer leads.
@@ -237,7 +237,7 @@ pub(super) async fn send(
     shard: &ShardClient,
     address: &str,
     relayed: &Relayed<'_>,
-) -> Attempted<Answer> {
+) -> Attempted<Response> {
     let (progress, request) = (Progress::default(), relayed.request);
     let lost = async {
         let mut led_at = Instant::now();
@@ -255,14 +255,14 @@ pub(super) async fn send(
             }
         }
     };
-    let answer = exchange(http, address, relayed, &progress).or(lost).await?;
-    match answer.status() {
+    let response = exchange(http, address, relayed, &progress).or(lost).await?;
+    match response.status() {
         // A rejection of the retry says nothing about the earlier attempt.
         StatusCode::SERVICE_UNAVAILABLE if relayed.is_retry => Err(Failure::NotExecuted),
         status if relayed.is_retry && status != StatusCode::OK => {
             Err(Failure::Final(Error::OutcomeUnknown))
         }
-        _ => Ok(answer),
+        _ => Ok(response),
     }
 }
 
@@ -271,7 +271,7 @@ async fn exchange(
     address: &str,
     relayed: &Relayed<'_>,
     progress: &Progress,
-) -> Attempted<Answer> {
+) -> Attempted<Response> {
     let request = relayed.request;
     let connection = ready_connection(http, address, request).await;
     let mut connection = connection.ok_or(Failure::NotExecuted)?;
@@ -281,7 +281,7 @@ async fn exchange(
         let what = "the leader runs an older version, which ignores Idempotency-Key: upgrade it";
         return Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what).into());
     }
-    let mut forwarded = in_name_of(relayed.principal, address, progress.track(request))?;
+    let mut forwarded = request_for(relayed.principal, address, progress.track(request))?;
     *forwarded.method_mut() = request.parts.method.clone();
     *forwarded.uri_mut() = request.parts.uri.clone();
     let headers = forwarded.headers_mut();
@@ -311,7 +311,7 @@ async fn exchange(
     let body = body.collect().await;
     let body = body.map_err(|_| progress.failure(request))?.to_bytes();
     if progress.is_sent() {
-        keep_idle(http, address, connection);
+        release_to_pool(http, address, connection);
     }
     let is_unavailable = |reason: &str| {
         head.status == StatusCode::SERVICE_UNAVAILABLE && body.starts_with(reason.as_bytes())
@@ -321,7 +321,7 @@ async fn exchange(
     } else if is_unavailable(IN_DOUBT) {
         return Err(Error::OutcomeUnknown.into());
     }
-    Ok(Response::from_parts(head, Leaving(body).boxed_unsync()))
+    Ok(Response::from_parts(head, SlicedBody(body).boxed_unsync()))
 }
 
 /// The write id in a header.
@@ -331,7 +331,7 @@ pub(super) fn write_tag(value: &HeaderValue) -> Option<WriteTag> {
 
 /// An idle connection, or a new one.
 async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> Option<Connection> {
-    let (mut connection, needs_probe) = match http.leaders.take_idle(address) {
+    let (mut connection, needs_probe) = match http.pool.take_idle(address) {
         Some(idle) => (idle, request.parts.extensions.get::<ProbeFirst>().is_some()),
         // A stopping node resets the connections that it has not accepted yet.
         None => (connect(http, address).await.ok()?, !request.only_reads()),
@@ -344,7 +344,7 @@ async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> 
 }
 
 /// Builds a request with the headers that all forwarded requests have.
-fn in_name_of(principal: &Principal, address: &str, body: Body) -> Attempted<Request<Body>> {
+fn request_for(principal: &Principal, address: &str, body: Body) -> Attempted<Request<Body>> {
     let request = Request::builder()
         // The leader need not accept the name by which the client knows this node.
         .header(header::HOST, address)
@@ -368,20 +368,20 @@ fn streamed(connection: Connection, body: Incoming) -> Body {
 }
 
 async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::error::Error>> {
-    let tls = http.leaders.tls.as_ref();
+    let tls = http.pool.tls.as_ref();
     let stream = tls::connect(address, CONNECT_TIME_MAX, tls).await?;
     let socket = stream.as_fd().try_clone_to_owned()?;
     let io = Io::new(stream, Vec::new());
-    let (requests, runs) = http1::Builder::new()
+    let (requests, driver) = http1::Builder::new()
         .max_buf_size(BUFFER_BYTES_MAX)
         .handshake(io)
         .await?;
-    let runs = async {
-        if let Err(error) = runs.await {
+    let driver = async {
+        if let Err(error) = driver.await {
             debug!("HTTP connection to the leader closed: {error}");
         }
     };
-    executor::spawn(runs).detach();
+    executor::spawn(driver).detach();
     Ok(Connection {
         requests,
         socket,

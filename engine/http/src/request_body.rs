@@ -12,9 +12,9 @@ use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{self, HeaderMap};
 use ringlite_node::executor;
 
-use super::bodies::Arriving;
-use super::replies::{Answer, plain};
-use super::requests::failed;
+use super::bodies::BodyBuffer;
+use super::requests::error_response;
+use super::responses::{Response, plain};
 
 /// How long a client may pause within a body.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -69,7 +69,7 @@ impl RequestBody {
     }
 
     /// Decompresses a gzip file that was sent without `Content-Encoding`. Call it before reading.
-    pub(super) async fn detect_gzip(&mut self) -> Result<(), Answer> {
+    pub(super) async fn detect_gzip(&mut self) -> Result<(), Response> {
         while self.buffered.len() < GZIP_MAGIC.len()
             && let Some(more) = self.receive().await?
         {
@@ -86,7 +86,7 @@ impl RequestBody {
     }
 
     /// The next decoded chunk, which may be empty; `None` after the last.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Answer> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Response> {
         if self.buffered.is_empty() {
             match self.receive().await? {
                 Some(chunk) => self.buffered = chunk,
@@ -112,7 +112,7 @@ impl RequestBody {
     }
 
     /// Reads all of it into memory.
-    pub(super) async fn read_all(&mut self) -> Result<Bytes, Answer> {
+    pub(super) async fn read_all(&mut self) -> Result<Bytes, Response> {
         let too_large = || {
             let text = format!(
                 "the request body exceeds {BODY_BYTES_MAX} bytes after decompression: split the \
@@ -123,17 +123,18 @@ impl RequestBody {
         if self.incoming.size_hint().lower() > BODY_BYTES_MAX as u64 {
             return Err(too_large());
         }
-        let mut body = Arriving::default();
+        let mut body = BodyBuffer::default();
         while let Some(chunk) = self.next().await? {
             if body.len() + chunk.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
-            body.push(&chunk).map_err(|error| failed(&error.into()))?;
+            body.push(&chunk)
+                .map_err(|error| error_response(&error.into()))?;
         }
         Ok(body.into_bytes())
     }
 
-    async fn receive(&mut self) -> Result<Option<Bytes>, Answer> {
+    async fn receive(&mut self) -> Result<Option<Bytes>, Response> {
         let late = || plain(StatusCode::REQUEST_TIMEOUT, "timed out reading the body");
         while !self.is_complete {
             if self.waited
@@ -160,7 +161,7 @@ impl RequestBody {
     }
 }
 
-fn not_gzip(error: &std::io::Error) -> Answer {
+fn not_gzip(error: &std::io::Error) -> Response {
     let text = format!("the body is not a complete gzip stream: {error}");
     plain(StatusCode::BAD_REQUEST, text)
 }

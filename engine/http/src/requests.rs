@@ -16,23 +16,23 @@ use ringlite_session::{Attempted, Failure, Route, Step, WriteId};
 use rusqlite::ffi;
 
 use super::Http;
-use super::answers;
 use super::parameters::Parameters;
 use super::relay::{self, Forwardable, IN_DOUBT, NO_LEADER, Relayed};
-use super::replies::{Answer, JSON, answer, plain};
+use super::responses::{JSON, Response, build_response, plain};
+use super::results;
 
 /// The database of requests without a `database` parameter.
-const DATABASE: &str = "main.db";
+const DEFAULT_DATABASE: &str = "main.db";
 /// The header that names the node that served the request.
 pub(super) const SERVED_BY: &str = "x-rqlite-served-by";
 /// The polling interval while waiting for a leader or another state change.
-pub(super) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The backup endpoint.
-pub(super) const COPIES: &str = "/db/backup";
+pub(super) const BACKUP_PATH: &str = "/db/backup";
 
 /// The parameters and the identity of a request, which are known before its body is read.
-pub(super) struct Asked {
+pub(super) struct RequestContext {
     pub(super) parameters: Parameters,
     pub(super) principal: Principal,
     pub(super) account: Account,
@@ -46,12 +46,12 @@ pub(super) struct Asked {
     pub(super) has_created: Cell<bool>,
 }
 
-impl Asked {
+impl RequestContext {
     /// Reports a database that was created under a name which may be mistyped. rqlite's clients use
     /// the default database, and never get a notice.
     pub(super) fn notice(&self) -> Option<String> {
         let database = database_of(&self.parameters);
-        (self.has_created.get() && database != DATABASE)
+        (self.has_created.get() && database != DEFAULT_DATABASE)
             .then(|| format!("created the new database {database}"))
     }
 
@@ -68,40 +68,40 @@ impl Asked {
 /// Serves a request with `attempt` on this node, or relays it to the leader of a database's shard.
 pub(super) async fn route(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     (database, id): (&str, WriteId),
     request: &Forwardable,
-    attempt: impl AsyncFn(Option<WriteTag>) -> Attempted<Answer>,
-) -> Result<Answer, Error> {
+    attempt: impl AsyncFn(Option<WriteTag>) -> Attempted<Response>,
+) -> Result<Response, Error> {
     let attempt = async |tag| {
-        let mut answer = attempt(tag).await?;
+        let mut response = attempt(tag).await?;
         let shard = http.router.shard(database);
         let leadership = shard.map(|at| at.leadership()).filter(|at| at.is_serving());
         if let Some(leader) = leadership.and_then(|leadership| leadership.leader())
             && let Ok(address) = HeaderValue::from_str(&leader.address)
         {
-            answer.headers_mut().insert(SERVED_BY, address);
+            response.headers_mut().insert(SERVED_BY, address);
         }
-        Ok(answer)
+        Ok(response)
     };
     let unavailable = |reason| {
-        let mut answer = plain(StatusCode::SERVICE_UNAVAILABLE, reason);
-        name_error(&mut answer, ErrorKind::NotLeader);
-        Ok(answer)
+        let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, reason);
+        name_error(&mut response, ErrorKind::NotLeader);
+        Ok(response)
     };
-    if asked.is_forwarded {
+    if context.is_forwarded {
         // The relaying node handles routing and retries.
-        return match attempt(asked.tag).await {
-            Ok(answer) => Ok(answer),
+        return match attempt(context.tag).await {
+            Ok(response) => Ok(response),
             Err(Failure::NotExecuted | Failure::Final(Error::Stopped | Error::Removed)) => {
                 unavailable(NO_LEADER)
             }
-            Err(Failure::Unknown { .. }) if asked.tag.is_some() => unavailable(IN_DOUBT),
+            Err(Failure::Unknown { .. }) if context.tag.is_some() => unavailable(IN_DOUBT),
             Err(Failure::Unknown { .. }) => Err(Error::OutcomeUnknown),
             Err(Failure::Final(error)) => Err(error),
         };
     }
-    let mut route = Route::new(asked.parameters.timeout(), id);
+    let mut route = Route::new(context.parameters.timeout(), id);
     loop {
         let shard = http.router.shard(database).map(AsRef::as_ref);
         let leader = || shard?.leadership().leader();
@@ -109,13 +109,13 @@ pub(super) async fn route(
             Ok(Step::Local) => attempt(shard.and_then(|shard| route.tag(shard))).await,
             Ok(Step::Leader) => match shard.zip(leader()) {
                 None => continue,
-                Some((_, leader)) if asked.parameters.has("redirect") && !route.is_in_doubt() => {
+                Some((_, leader)) if context.parameters.has("redirect") && !route.is_in_doubt() => {
                     Ok(redirected(http, &leader.address, request))
                 }
                 Some((shard, leader)) => {
                     let relayed = Relayed {
                         request,
-                        principal: &asked.principal,
+                        principal: &context.principal,
                         tag: route.tag(shard),
                         is_retry: route.is_in_doubt(),
                         has_key: matches!(id, WriteId::Key(_)),
@@ -138,17 +138,17 @@ pub(super) async fn route(
 }
 
 /// A 200 response with a JSON body, indented if `pretty` is set.
-pub(super) fn told(parameters: &Parameters, json: String) -> Answer {
+pub(super) fn json_response(parameters: &Parameters, json: String) -> Response {
     let json = match parameters.has("pretty") {
-        true => answers::pretty(json.as_bytes()),
+        true => results::pretty(json.as_bytes()),
         false => json.into_bytes(),
     };
     let json = Reservation::unchecked(json.len()).attach(json);
-    answer(StatusCode::OK, JSON, json)
+    build_response(StatusCode::OK, JSON, json)
 }
 
 /// Redirects a client that has set `redirect` to the leader.
-fn redirected(http: &Http, leader: &str, request: &Forwardable) -> Answer {
+fn redirected(http: &Http, leader: &str, request: &Forwardable) -> Response {
     let scheme = if http.node.tls.is_some() {
         "https"
     } else {
@@ -156,21 +156,21 @@ fn redirected(http: &Http, leader: &str, request: &Forwardable) -> Answer {
     };
     let uri = &request.parts.uri;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let mut answer = plain(StatusCode::MOVED_PERMANENTLY, "");
+    let mut response = plain(StatusCode::MOVED_PERMANENTLY, "");
     if let Ok(location) = HeaderValue::from_str(&format!("{scheme}://{leader}{path}")) {
-        answer.headers_mut().insert(header::LOCATION, location);
+        response.headers_mut().insert(header::LOCATION, location);
     }
-    answer
+    response
 }
 
 /// The database that a request addresses.
 pub(super) fn database_of(parameters: &Parameters) -> &str {
-    parameters.get("database").unwrap_or(DATABASE)
+    parameters.get("database").unwrap_or(DEFAULT_DATABASE)
 }
 
 /// The response to a request that failed for another reason than an SQL statement. Clients retry
 /// 5xx statuses, so an unknown outcome has none of them.
-pub(super) fn failed(error: &Error) -> Answer {
+pub(super) fn error_response(error: &Error) -> Response {
     let status = match (error, error.code() & 0xff) {
         (Error::OutcomeUnknown, _) => StatusCode::CONFLICT,
         (Error::Sqlite { .. } | Error::Misuse { .. }, code) => match code {
@@ -184,13 +184,13 @@ pub(super) fn failed(error: &Error) -> Answer {
         // Nothing was executed.
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let mut answer = plain(status, error.to_string());
-    name_error(&mut answer, error.kind());
-    answer
+    let mut response = plain(status, error.to_string());
+    name_error(&mut response, error.kind());
+    response
 }
 
 /// Adds the header with the stable name of an error.
-pub(super) fn name_error(answer: &mut Answer, kind: ErrorKind) {
+pub(super) fn name_error(response: &mut Response, kind: ErrorKind) {
     let name = HeaderValue::from_static(kind.name());
-    answer.headers_mut().insert("x-ringlite-error", name);
+    response.headers_mut().insert("x-ringlite-error", name);
 }

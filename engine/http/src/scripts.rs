@@ -21,23 +21,27 @@ use serde_json::json;
 
 use super::Http;
 use super::operations::{bad_request, leading_shard};
-use super::replies::{Answer, plain};
-use super::requests::{Asked, database_of, told};
+use super::requests::{RequestContext, database_of, json_response};
+use super::responses::{Response, plain};
 use super::scratch::ScratchFile;
 
 /// How much of the script is read at a time, and so about the size of a batch.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Runs the script up to its first error, if this node leads.
-pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<Answer> {
-    let database = database_of(&asked.parameters);
+pub(super) async fn run(
+    http: &Http,
+    context: &RequestContext,
+    file: &Arc<ScratchFile>,
+) -> Result<Response> {
+    let database = database_of(&context.parameters);
     leading_shard(http, database)?;
     let _running = http.batches.begin_write(database)?;
     let file = Arc::clone(file);
     let reader = executor::unblock(move || Reader::open(&file)).await?;
     let mut load = Load {
-        session: http.batches.dedicated(asked.account, database)?,
-        time_max: asked.parameters.time_max(),
+        session: http.batches.dedicated(context.account, database)?,
+        time_max: context.parameters.time_max(),
         started: Instant::now(),
         has_run: false,
         counts: Executed::default(),
@@ -67,10 +71,10 @@ pub(super) async fn run(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> 
         Err(error) => return Err(error),
     };
     let mut response = json!({"results": [result]});
-    if asked.parameters.has("timings") {
+    if context.parameters.has("timings") {
         response["time"] = load.started.elapsed().as_secs_f64().into();
     }
-    Ok(told(&asked.parameters, response.to_string()))
+    Ok(json_response(&context.parameters, response.to_string()))
 }
 
 struct Load<'a> {

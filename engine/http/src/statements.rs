@@ -267,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_have_the_types_that_they_have_in_rqlite() {
+    fn parameter_types_match_rqlite() {
         let body = r#"["SELECT 1", "", ["INSERT INTO t VALUES (?, ?, ?, ?, ?, ?, ?)", 1, 1.5, true,
             null, "x'0A'", [1, 255], "x'0"], ["SELECT :a", {"a": 18446744073709551615}]]"#;
         let statements = read(body.as_bytes()).unwrap().statements;
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_body_is_refused_in_the_words_of_rqlite() {
+    fn invalid_bodies_get_rqlite_messages() {
         for (body, expected) in [
             ("", "invalid JSON body"),
             ("[\"a\"", "invalid JSON body"),
@@ -329,12 +329,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_body_is_taken_or_refused(body in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bodies_do_not_panic(body in prop::collection::vec(any::<u8>(), 0..200)) {
             drop(read(&body));
         }
 
         #[test]
-        fn any_text_stays_what_it_is(text in "[^xX].*") {
+        fn strings_round_trip(text in "[^xX].*") {
             let body = serde_json::json!([["SELECT ?", text]]).to_string();
             let statements = read(body.as_bytes()).unwrap().statements;
             prop_assert_eq!(&statements[0].parameters, &[Value::Text(text)]);

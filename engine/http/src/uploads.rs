@@ -25,9 +25,9 @@ use super::operations::{at_leader, authorize, bad_request, leading_shard};
 use super::queries::IDEMPOTENCY_KEY;
 use super::relay::Forwardable;
 use super::relay::StoredBody;
-use super::replies::{Answer, Body, plain};
 use super::request_body::RequestBody;
-use super::requests::{Asked, LOOK_AGAIN_AFTER, database_of, route, told};
+use super::requests::{POLL_INTERVAL, RequestContext, database_of, json_response, route};
+use super::responses::{Body, Response, plain};
 use super::scratch::{self, ScratchFile};
 use super::{Http, scripts};
 
@@ -46,18 +46,18 @@ pub(super) enum Endpoint {
 
 pub(super) async fn load(
     http: &Rc<Http>,
-    asked: &Asked,
+    context: &RequestContext,
     endpoint: Endpoint,
     mut parts: Parts,
     body: &mut RequestBody,
-) -> Result<Answer> {
-    let database = database_of(&asked.parameters);
+) -> Result<Response> {
+    let database = database_of(&context.parameters);
     if parts.headers.contains_key(IDEMPOTENCY_KEY) {
         let what = "Idempotency-Key applies only to /db/execute and /db/request: remove it";
         return Err(bad_request(what));
     }
-    admit(http, asked, endpoint).await?;
-    let _slot = http.transfers.take(asked.parameters.timeout()).await?;
+    admit(http, context, endpoint).await?;
+    let _slot = http.transfers.take(context.parameters.timeout()).await?;
     let start = async {
         body.detect_gzip().await?;
         next_chunk(body).await
@@ -68,7 +68,7 @@ pub(super) async fn load(
     };
     let is_file = start.starts_with(MAGIC);
     if is_file {
-        authorize(http, asked, Rights::OPERATE, Some(database))?;
+        authorize(http, context, Rights::OPERATE, Some(database))?;
         scratch::set_rollback_mode(&mut start);
     } else if endpoint == Endpoint::Boot && start.len() < HEADER_BYTES {
         return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, "EOF"));
@@ -77,7 +77,7 @@ pub(super) async fn load(
     } else if start.is_empty() {
         // A failed backup can leave an empty file.
         return Err(bad_request("the body is empty: send a SQLite file or SQL"));
-    } else if asked.parameters.has("transaction") {
+    } else if context.parameters.has("transaction") {
         return Err(bad_request(
             "transaction does not apply to /db/load: use BEGIN and COMMIT",
         ));
@@ -95,34 +95,34 @@ pub(super) async fn load(
         body: Bytes::new(),
     };
     if !is_file {
-        let attempt = async |_| Ok(scripts::run(http, asked, &file).await?);
-        return route(http, asked, (database, WriteId::None), &request, attempt).await;
+        let attempt = async |_| Ok(scripts::run(http, context, &file).await?);
+        return route(http, context, (database, WriteId::None), &request, attempt).await;
     }
     let attempt = async || {
-        restore(http, asked, &file).await?;
+        restore(http, context, &file).await?;
         Ok(match endpoint {
-            Endpoint::Load => told(&asked.parameters, "{\"results\":[]}".to_owned()),
+            Endpoint::Load => json_response(&context.parameters, "{\"results\":[]}".to_owned()),
             Endpoint::Boot => plain(StatusCode::OK, ""),
         })
     };
-    at_leader(http, asked, database, &request, attempt).await
+    at_leader(http, context, database, &request, attempt).await
 }
 
 /// Checks what can be checked before the body is read. A node that is starting gets until the
 /// timeout to learn its users and to create the directory for the upload.
-async fn admit(http: &Http, asked: &Asked, endpoint: Endpoint) -> Result<()> {
-    let (database, users) = (database_of(&asked.parameters), http.node.shards.users());
-    let deadline = Instant::now() + asked.parameters.timeout();
+async fn admit(http: &Http, context: &RequestContext, endpoint: Endpoint) -> Result<()> {
+    let (database, users) = (database_of(&context.parameters), http.node.shards.users());
+    let deadline = Instant::now() + context.parameters.timeout();
     while users.is_starting() || http.node.shards.of(database).is_none() {
         if Instant::now() >= deadline {
             return Err(Error::NotLeader { leader: None });
         }
-        executor::sleep(LOOK_AGAIN_AFTER).await;
+        executor::sleep(POLL_INTERVAL).await;
     }
-    match (endpoint, users.rights(asked.account, Some(database))) {
-        (Endpoint::Boot, _) => authorize(http, asked, Rights::OPERATE, Some(database)),
+    match (endpoint, users.rights(context.account, Some(database))) {
+        (Endpoint::Boot, _) => authorize(http, context, Rights::OPERATE, Some(database)),
         (Endpoint::Load, Rights::NONE) => Err(users
-            .refused(asked.account, Rights::NONE, Some(database))
+            .refused(context.account, Rights::NONE, Some(database))
             .into()),
         // The session checks each statement.
         (Endpoint::Load, _) => Ok(()),
@@ -130,7 +130,7 @@ async fn admit(http: &Http, asked: &Asked, endpoint: Endpoint) -> Result<()> {
 }
 
 /// The next bytes of a body; none at its end.
-async fn next_chunk(body: &mut RequestBody) -> std::result::Result<Vec<u8>, Answer> {
+async fn next_chunk(body: &mut RequestBody) -> std::result::Result<Vec<u8>, Response> {
     let mut chunk = Vec::new();
     while chunk.len() < CHUNK_BYTES
         && let Some(more) = body.next().await?
@@ -145,7 +145,7 @@ async fn store(
     node: &NodeHandle,
     mut chunk: Vec<u8>,
     body: &mut RequestBody,
-) -> Result<std::result::Result<ScratchFile, Answer>> {
+) -> Result<std::result::Result<ScratchFile, Response>> {
     let node = node.clone();
     let mut file = executor::unblock(move || ScratchFile::create(&node)).await?;
     while !chunk.is_empty() {
@@ -175,12 +175,12 @@ fn body_of(file: &Arc<ScratchFile>) -> Body {
 }
 
 /// Replaces the database with the file, if this node leads.
-async fn restore(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<()> {
-    let database = database_of(&asked.parameters);
+async fn restore(http: &Http, context: &RequestContext, file: &Arc<ScratchFile>) -> Result<()> {
+    let database = database_of(&context.parameters);
     let shard = leading_shard(http, database)?;
     let (checked, node) = (Arc::clone(file), http.node.clone());
     executor::unblock(move || check_file(&checked, &node)).await?;
-    let session = http.batches.dedicated(asked.account, database)?;
+    let session = http.batches.dedicated(context.account, database)?;
     let send = async |request: Admin| {
         // Back-pressure. It also lets the leader abort a restore that its disk cannot store.
         shard.flush_restores().await?;
@@ -203,7 +203,7 @@ async fn restore(http: &Http, asked: &Asked, file: &Arc<ScratchFile>) -> Result<
         send(Admin::RestoreChunk(chunk)).await?;
     }
     // The permission may have been revoked during a long upload.
-    authorize(http, asked, Rights::OPERATE, Some(database))?;
+    authorize(http, context, Rights::OPERATE, Some(database))?;
     send(Admin::FinishRestore).await
 }
 

@@ -15,8 +15,8 @@ use rusqlite::ffi;
 use super::super::parameters::Parameters;
 use super::super::relay::Forwardable;
 use super::super::relay::ProbeFirst;
-use super::super::replies::{Answer, Body, plain};
-use super::super::requests::{Asked, SERVED_BY};
+use super::super::requests::{RequestContext, SERVED_BY};
+use super::super::responses::{Body, Response, plain};
 use super::super::{Http, merging, queries};
 use super::Queued;
 
@@ -35,7 +35,7 @@ pub(super) enum Loss {
 
 impl Loss {
     /// The response to the `wait` of the lost write.
-    pub(super) fn of_own_write(&self) -> Answer {
+    pub(super) fn of_own_write(&self) -> Response {
         match self {
             Self::Unknown => plain(
                 StatusCode::CONFLICT,
@@ -47,7 +47,7 @@ impl Loss {
     }
 
     /// The response to a later `wait`. Clients do not retry its status automatically.
-    pub(super) fn of_earlier_write(&self) -> Answer {
+    pub(super) fn of_earlier_write(&self) -> Response {
         let reason = match self {
             Self::Unknown => "the outcome is unknown, because the leader failed while it ran them",
             Self::Failed(_, message) => message,
@@ -132,7 +132,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
         return Outcome::Lost(loss);
     };
     let is_transaction = parameters.has("transaction");
-    let asked = Asked {
+    let context = RequestContext {
         parameters,
         principal: write.principal.clone(),
         account: write.client.0,
@@ -147,7 +147,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
     let request = Forwardable { parts, body };
     loop {
-        let response = queries::execute(http, &asked, BatchUse::Execute, &request).await;
+        let response = queries::execute(http, &context, BatchUse::Execute, &request).await;
         match interpret(response, is_transaction).await {
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,
             outcome => return outcome,
@@ -155,7 +155,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
 }
 
-async fn interpret(response: Answer, is_transaction: bool) -> Outcome {
+async fn interpret(response: Response, is_transaction: bool) -> Outcome {
     let (head, body) = response.into_parts();
     match head.status {
         StatusCode::OK => {}
@@ -234,7 +234,7 @@ mod tests {
         let chunks = json.as_bytes().chunks(chunk_bytes);
         let frames = chunks.map(|chunk| Ok(Frame::data(Bytes::from_static(chunk))));
         let body = StreamBody::new(stream::iter(frames)).boxed_unsync();
-        block_on(interpret(Answer::new(body), false))
+        block_on(interpret(Response::new(body), false))
     }
 
     #[test]

@@ -4,37 +4,41 @@ use std::io;
 
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
+use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
-use hyper::{Response, StatusCode};
 
-use super::bodies::Leaving;
+use super::bodies::SlicedBody;
 
 pub(super) const JSON: &str = "application/json; charset=utf-8";
 
 /// A response body, which may be streamed.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
-pub(super) type Answer = Response<Body>;
+pub(super) type Response = hyper::Response<Body>;
 
 /// A plain-text response.
-pub(super) fn plain(status: StatusCode, text: impl Into<String>) -> Answer {
+pub(super) fn plain(status: StatusCode, text: impl Into<String>) -> Response {
     let mut text = text.into();
     if !text.is_empty() && status != StatusCode::OK {
         text.push('\n');
     }
-    answer(status, "text/plain; charset=utf-8", text)
+    build_response(status, "text/plain; charset=utf-8", text)
 }
 
 /// A response with the given content type.
-pub(super) fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Answer {
-    let mut answer = Response::new(Leaving(body.into()).boxed_unsync());
-    *answer.status_mut() = status;
-    let headers = answer.headers_mut();
+pub(super) fn build_response(
+    status: StatusCode,
+    kind: &'static str,
+    body: impl Into<Bytes>,
+) -> Response {
+    let mut response = Response::new(SlicedBody(body.into()).boxed_unsync());
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     // Prevents browsers from interpreting stored data as a web page.
     headers.insert(
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
-    answer
+    response
 }

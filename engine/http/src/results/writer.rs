@@ -15,7 +15,7 @@ use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame};
 use ringlite_node::machine::memory::Reservation;
 
-use super::super::replies::{Answer, JSON, answer};
+use super::super::responses::{JSON, Response, build_response};
 
 /// A response that is shorter than this has a `Content-Length`.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -131,7 +131,7 @@ impl std::fmt::Write for JsonWriter {
 }
 
 /// A 200 response with the JSON that `write` produces. `write` must await nothing but its writer.
-pub(in super::super) fn respond<F>(is_pretty: bool, write: impl FnOnce(JsonWriter) -> F) -> Answer
+pub(in super::super) fn respond<F>(is_pretty: bool, write: impl FnOnce(JsonWriter) -> F) -> Response
 where
     F: Future<Output = JsonWriter> + Send + 'static,
 {
@@ -143,14 +143,14 @@ where
     }));
     let mut context = Context::from_waker(Waker::noop());
     if let Poll::Ready(writer) = writing.as_mut().poll(&mut context) {
-        return answer(StatusCode::OK, JSON, writer.chunk);
+        return build_response(StatusCode::OK, JSON, writer.chunk);
     }
     let body = Streamed {
         writing: Some(writing),
         slot,
         _buffers: Reservation::unchecked(STREAM_BYTES),
     };
-    answer(StatusCode::OK, JSON, "").map(|_| body.boxed_unsync())
+    build_response(StatusCode::OK, JSON, "").map(|_| body.boxed_unsync())
 }
 
 struct Streamed {

@@ -20,9 +20,12 @@ impl From<NoThread> for Error {
 pub(super) async fn on_thread<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NoThread> {
-    let (ends, ended) = flume::bounded(1);
+    let (sender, receiver) = flume::bounded(1);
     let thread = std::thread::Builder::new().name("ringlite-call".into());
-    thread.spawn(move || drop(ends.send(catch_unwind(AssertUnwindSafe(call)))))?;
-    let ended = ended.recv_async().await.expect("the thread sends a result");
-    Ok(ended.unwrap_or_else(|panic| resume_unwind(panic)))
+    thread.spawn(move || drop(sender.send(catch_unwind(AssertUnwindSafe(call)))))?;
+    let result = receiver
+        .recv_async()
+        .await
+        .expect("the thread sends a result");
+    Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
 }

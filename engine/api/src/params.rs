@@ -42,11 +42,11 @@ impl Given {
         let mut script = Script::default();
         let complete = script.push(sql).len();
         // The same messages as from a node that compiles the statement.
-        let refused = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_ERROR, what));
+        let rejected = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_ERROR, what));
         match complete + usize::from(script.finish().is_some()) {
-            0 => return refused("empty statement"),
+            0 => return rejected("empty statement"),
             1 => {}
-            _ => return refused("nonempty statement tail"),
+            _ => return rejected("nonempty statement tail"),
         }
         let names = placeholders::names(sql)?;
         self.values_for(names.len(), |number| names[number - 1])
@@ -62,8 +62,8 @@ impl Given {
         count: usize,
         name: impl Fn(usize) -> Option<N>,
     ) -> Result<Vec<Value>> {
-        let refused = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_RANGE, what));
-        let called = |number| match name(number) {
+        let rejected = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_RANGE, what));
+        let name_of = |number| match name(number) {
             Some(name) => name.as_ref().to_owned(),
             None => format!("?{number}"),
         };
@@ -75,48 +75,51 @@ impl Given {
         if named.is_empty() {
             return match given.cmp(&count) {
                 Ordering::Equal => Ok(positional),
-                Ordering::Less => refused(format!(
+                Ordering::Less => rejected(format!(
                     "the statement takes {count} parameters, and none was given for {}",
-                    called(given + 1)
+                    name_of(given + 1)
                 )),
-                Ordering::Greater => refused(format!(
+                Ordering::Greater => rejected(format!(
                     "the statement takes {count} parameters, and {given} were given"
                 )),
             };
         }
-        let names: Vec<_> = (1..=count).map(called).collect();
+        let names: Vec<_> = (1..=count).map(name_of).collect();
         if let Some((name, _)) = named.iter().find(|(name, _)| !names.contains(name)) {
-            return refused(format!(
+            return rejected(format!(
                 "the statement has no parameter {name:?} (include the prefix, as in \":id\")"
             ));
         }
         let mut values = Vec::with_capacity(count);
         for name in names {
             match named.iter().position(|(known, _)| *known == name) {
-                Some(place) => values.push(named.swap_remove(place).1),
-                None => return refused(format!("no value for the parameter {name}")),
+                Some(index) => values.push(named.swap_remove(index).1),
+                None => return rejected(format!("no value for the parameter {name}")),
             }
         }
         match named.first() {
-            Some((name, _)) => refused(format!("the parameter {name} was given two values")),
+            Some((name, _)) => rejected(format!("the parameter {name} was given two values")),
             None => Ok(values),
         }
     }
 }
 
-fn stored(value: &(impl ToSql + ?Sized)) -> Result<Value> {
-    let refused = |what: String| Error::misuse(rusqlite::ffi::SQLITE_MISMATCH, what);
-    match value.to_sql().map_err(|error| refused(error.to_string()))? {
+fn to_value(value: &(impl ToSql + ?Sized)) -> Result<Value> {
+    let rejected = |what: String| Error::misuse(rusqlite::ffi::SQLITE_MISMATCH, what);
+    match value
+        .to_sql()
+        .map_err(|error| rejected(error.to_string()))?
+    {
         ToSqlOutput::Borrowed(value) => value
             .try_into()
-            .map_err(|error: rusqlite::types::FromSqlError| refused(error.to_string())),
+            .map_err(|error: rusqlite::types::FromSqlError| rejected(error.to_string())),
         ToSqlOutput::Owned(value) => Ok(value),
-        _ => Err(refused("unsupported parameter type".into())),
+        _ => Err(rejected("unsupported parameter type".into())),
     }
 }
 
 fn in_order<T: ToSql>(values: impl IntoIterator<Item = T>) -> Result<Given> {
-    let values = values.into_iter().map(|value| stored(&value));
+    let values = values.into_iter().map(|value| to_value(&value));
     Ok(Given {
         positional: values.collect::<Result<_>>()?,
         named: Vec::new(),
@@ -126,7 +129,7 @@ fn in_order<T: ToSql>(values: impl IntoIterator<Item = T>) -> Result<Given> {
 fn by_name<T: ToSql>(values: &[(&str, T)]) -> Result<Given> {
     let named = values
         .iter()
-        .map(|(name, value)| Ok(((*name).to_owned(), stored(value)?)));
+        .map(|(name, value)| Ok(((*name).to_owned(), to_value(value)?)));
     Ok(Given {
         positional: Vec::new(),
         named: named.collect::<Result<_>>()?,
@@ -211,7 +214,7 @@ macro_rules! tuple {
                 #[allow(non_snake_case, reason = "each is named as its type")]
                 let ($($name,)+) = self;
                 Ok(Given {
-                    positional: vec![$(stored(&$name)?),+],
+                    positional: vec![$(to_value(&$name)?),+],
                     named: Vec::new(),
                 })
             }
@@ -263,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_too_few_or_too_many_is_named() {
+    fn errors_name_the_missing_or_extra_value() {
         let cases = [
             (
                 values("SELECT :a, :b", [1]),
@@ -292,8 +295,8 @@ mod tests {
             (values("SELECT ?; SELECT 2", [1]), "nonempty statement tail"),
             (values("/* ? */ ;", ()), "empty statement"),
         ];
-        for (refused, expected) in cases {
-            assert_eq!(refused, Err(expected.into()));
+        for (rejected, expected) in cases {
+            assert_eq!(rejected, Err(expected.into()));
         }
     }
 }

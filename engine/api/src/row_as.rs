@@ -62,14 +62,14 @@ impl<'a> Row<'a> {
 /// # Errors
 /// Fails if the value does not match the type.
 pub fn from_sql<'de, D: Deserializer<'de>, T: FromSql>(column: D) -> Result<T, D::Error> {
-    let value = column.deserialize_any(Stored)?;
+    let value = column.deserialize_any(ValueVisitor)?;
     T::column_result((&value).into()).map_err(D::Error::custom)
 }
 
 /// Deserializes a SQLite value without conversion.
-struct Stored;
+struct ValueVisitor;
 
-impl Visitor<'_> for Stored {
+impl Visitor<'_> for ValueVisitor {
     type Value = Value;
 
     fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -103,16 +103,16 @@ impl Visitor<'_> for Stored {
 struct Mismatch {
     what: String,
     /// Whether the message already names the column.
-    is_placed: bool,
+    has_location: bool,
 }
 
 impl Mismatch {
     fn within(self, place: std::fmt::Arguments<'_>) -> Self {
-        match self.is_placed {
+        match self.has_location {
             true => self,
             false => Self {
                 what: format!("{place}: {}", self.what),
-                is_placed: true,
+                has_location: true,
             },
         }
     }
@@ -122,21 +122,21 @@ impl serde::de::Error for Mismatch {
     fn custom<T: std::fmt::Display>(what: T) -> Self {
         Self {
             what: what.to_string(),
-            is_placed: false,
+            has_location: false,
         }
     }
 
     fn missing_field(field: &'static str) -> Self {
         Self {
             what: format!("there is no column {field:?} in the result"),
-            is_placed: true,
+            has_location: true,
         }
     }
 
     fn duplicate_field(field: &'static str) -> Self {
         Self {
             what: format!("two columns of the result are named {field:?}: rename one with AS"),
-            is_placed: true,
+            has_location: true,
         }
     }
 }

@@ -49,12 +49,12 @@ impl StatementText {
     /// # Errors
     /// Fails if `sql` has no statement or several, or more parameters than SQLite allows.
     pub fn new(sql: &str) -> Result<Self> {
-        let refused = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what));
+        let rejected = |what| Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what));
         let mut all = Self::all(sql);
         match (all.next(), all.next()) {
             (Some(only), None) => only,
-            (None, _) => refused("the SQL has no statement"),
-            _ => refused("the SQL has several statements: run them separately or as a script"),
+            (None, _) => rejected("the SQL has no statement"),
+            _ => rejected("the SQL has several statements: run them separately or as a script"),
         }
     }
 
@@ -62,9 +62,9 @@ impl StatementText {
     pub fn all(sql: &str) -> impl Iterator<Item = Result<Self>> {
         let mut script = Script::default();
         // Push it in chunks, so that the rest of a long script is not copied for each statement.
-        let pieces = sql.split_inclusive(';').map(Some).chain([None]);
-        let statements = pieces.flat_map(move |piece| match piece {
-            Some(piece) => script.push(piece),
+        let chunks = sql.split_inclusive(';').map(Some).chain([None]);
+        let statements = chunks.flat_map(move |chunk| match chunk {
+            Some(chunk) => script.push(chunk),
             None => script.finish().into_iter().collect(),
         });
         statements.map(Self::of_one)
@@ -129,10 +129,10 @@ fn verb(sql: &str) -> Option<&str> {
     }
     let mut depth = 0_isize;
     tokens.find(|token| {
-        let is_behind = depth == 0 && before == ")";
+        let is_after_group = depth == 0 && before == ")";
         depth += isize::from(*token == "(") - isize::from(*token == ")");
         before = token;
-        is_behind && *token != "," && !token.eq_ignore_ascii_case("AS")
+        is_after_group && *token != "," && !token.eq_ignore_ascii_case("AS")
     })
 }
 

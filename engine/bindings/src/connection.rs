@@ -29,13 +29,13 @@ pub struct Connection {
 pub struct Interrupter {
     statement: Arc<Mutex<Option<InterruptHandle>>>,
     /// Interrupts a script between two statements.
-    was_asked: Arc<AtomicBool>,
+    is_set: Arc<AtomicBool>,
 }
 
 impl Interrupter {
     /// Interrupts the running statement or script, if any.
     pub fn interrupt(&self) {
-        self.was_asked.store(true, Ordering::Relaxed);
+        self.is_set.store(true, Ordering::Relaxed);
         if let Some(statement) = &*self.statement() {
             statement.interrupt();
         }
@@ -102,7 +102,7 @@ impl Connection {
         waiting: &mut Waiting<'_>,
     ) -> Result<Executed> {
         check_count(text, &values)?;
-        self.run(text, |database| match waiting.is_blind() {
+        self.run(text, |database| match waiting.skips_polling() {
             true => Some(database.execute(text.sql(), values)),
             false => waiting.until(database.execute_async(text.sql(), values), || {
                 database.interrupt_handle().interrupt();
@@ -126,7 +126,7 @@ impl Connection {
             true => self.read_level,
             false => ReadLevel::Linearizable,
         };
-        self.run(text, |database| match waiting.is_blind() {
+        self.run(text, |database| match waiting.skips_polling() {
             true => Some(database.query_with(level, text.sql(), values)),
             false => waiting.until(database.query_with_async(level, text.sql(), values), || {
                 database.interrupt_handle().interrupt();
@@ -141,11 +141,11 @@ impl Connection {
     /// The error of the failed statement. A retryable error becomes "outcome unknown" if an earlier
     /// statement may have been committed.
     pub fn execute_script(&mut self, sql: &str, waiting: &mut Waiting<'_>) -> Result<()> {
-        self.interrupter.was_asked.store(false, Ordering::Relaxed);
+        self.interrupter.is_set.store(false, Ordering::Relaxed);
         let mut is_callers_transaction = self.in_transaction();
         let mut may_have_committed = false;
         let ran = StatementText::all(sql).try_for_each(|text| {
-            if waiting.is_stopped() || self.interrupter.was_asked.load(Ordering::Relaxed) {
+            if waiting.is_stopped() || self.interrupter.is_set.load(Ordering::Relaxed) {
                 return Err(interrupted());
             }
             let text = text?;
@@ -218,7 +218,7 @@ impl Connection {
     fn run<T>(
         &mut self,
         text: &StatementText,
-        ask: impl FnOnce(&Database) -> Option<ringlite::Result<T>>,
+        send: impl FnOnce(&Database) -> Option<ringlite::Result<T>>,
     ) -> Result<Option<T>> {
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
         if self.is_transaction_lost {
@@ -229,14 +229,14 @@ impl Connection {
             };
         }
         let was_open = self.in_transaction();
-        let answer = ask(&self.database);
-        if answer.is_none() {
+        let result = send(&self.database);
+        if result.is_none() {
             // The session's state is unknown. Closing it ends any open statement and transaction.
             self.replace_session();
         }
-        let has_failed = !matches!(answer, Some(Ok(_)));
+        let has_failed = !matches!(result, Some(Ok(_)));
         self.is_transaction_lost = has_failed && was_open && !ends && !self.in_transaction();
-        Ok(Some(answer.ok_or(ringlite::Error::OutcomeUnknown)??))
+        Ok(Some(result.ok_or(ringlite::Error::OutcomeUnknown)??))
     }
 }
 

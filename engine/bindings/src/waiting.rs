@@ -6,14 +6,14 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for an interrupted statement to end. One that waits for a leader ignores interrupts.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
 
 /// The wait strategy for the statements of one call.
 pub struct Waiting<'a> {
     wants_stop: Option<&'a mut dyn FnMut() -> bool>,
-    looked_at: Instant,
+    polled_at: Instant,
     stopped_at: Option<Instant>,
 }
 
@@ -22,7 +22,7 @@ impl<'a> Waiting<'a> {
     pub fn blindly() -> Self {
         Self {
             wants_stop: None,
-            looked_at: Instant::now(),
+            polled_at: Instant::now(),
             stopped_at: None,
         }
     }
@@ -35,18 +35,18 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    pub(crate) fn is_blind(&self) -> bool {
+    pub(crate) fn skips_polling(&self) -> bool {
         self.wants_stop.is_none()
     }
 
     /// Whether the call was cancelled. Polls `wants_stop` if the interval has elapsed.
     pub(crate) fn is_stopped(&mut self) -> bool {
         if let (Some(wants_stop), None) = (&mut self.wants_stop, self.stopped_at)
-            && self.looked_at.elapsed() >= LOOK_EVERY
+            && self.polled_at.elapsed() >= POLL_INTERVAL
         {
             let is_stopped = wants_stop();
-            self.looked_at = Instant::now();
-            self.stopped_at = is_stopped.then_some(self.looked_at);
+            self.polled_at = Instant::now();
+            self.stopped_at = is_stopped.then_some(self.polled_at);
         }
         self.stopped_at.is_some()
     }
@@ -54,14 +54,14 @@ impl<'a> Waiting<'a> {
     /// Waits for a result. Returns `None` if there is still none a while after `interrupt`.
     pub(crate) fn until<T>(
         &mut self,
-        answer: impl Future<Output = T>,
+        result: impl Future<Output = T>,
         interrupt: impl Fn(),
     ) -> Option<T> {
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
-        let mut answer = pin!(answer);
+        let mut result = pin!(result);
         loop {
-            if let Poll::Ready(answer) = answer.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return Some(answer);
+            if let Poll::Ready(result) = result.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return Some(result);
             }
             if self.is_stopped() {
                 // Interrupt repeatedly: a statement that has not started yet misses the interrupt.
@@ -73,7 +73,7 @@ impl<'a> Waiting<'a> {
             {
                 return None;
             }
-            std::thread::park_timeout(LOOK_EVERY);
+            std::thread::park_timeout(POLL_INTERVAL);
         }
     }
 }

@@ -34,7 +34,7 @@ thread_local! {
 
 /// Stores an error as the thread's last error, and returns its result code.
 pub(crate) fn failed(error: &Error) -> c_int {
-    let message = c_text(&error.message);
+    let message = c_string(&error.message);
     // Thread-local storage is unavailable while a thread exits.
     let _ = LAST.try_with(|last| last.replace(Some((error.code, message))));
     match error.kind {
@@ -50,7 +50,7 @@ pub(crate) fn failed(error: &Error) -> c_int {
 }
 
 /// Converts to a C string. NUL characters are escaped, because they would truncate it.
-pub(crate) fn c_text(text: &str) -> CString {
+pub(crate) fn c_string(text: &str) -> CString {
     CString::new(text.replace('\0', "\\0")).unwrap_or_default()
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ringlite::{ReadLevel, StatementText, Value as Stored};
 use ringlite_bindings::{Error, Interrupter, OfProcess, Result, Waiting};
 
-use crate::border::{self, call, given, items, make, text};
+use crate::boundary::{self, call, items, make, non_null, text};
 use crate::node::Node;
 use crate::rows::Rows;
 use crate::value::Value;
@@ -82,7 +82,7 @@ impl Session {
 }
 
 fn session(connection: Option<&Connection>) -> Result<&Session> {
-    Ok(&given(connection, "connection")?.session)
+    Ok(&non_null(connection, "connection")?.session)
 }
 
 /// # Safety
@@ -113,7 +113,7 @@ pub unsafe extern "C" fn ringlite_open(
     make(connection, || {
         // SAFETY: the header requires a valid string.
         let database = unsafe { text(database, "database") }?;
-        let opened = ringlite_bindings::Connection::open(&given(node, "node")?.node, database)?;
+        let opened = ringlite_bindings::Connection::open(&non_null(node, "node")?.node, database)?;
         Ok(Connection {
             interrupter: OfProcess::new(opened.interrupter()),
             session: Arc::new(Session(OfProcess::new(Mutex::new(Some(opened))))),
@@ -245,7 +245,7 @@ pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_interrupt(connection: Option<&Connection>) -> c_int {
     call(|| {
-        let connection = given(connection, "connection")?;
+        let connection = non_null(connection, "connection")?;
         connection.interrupter.get().map(Interrupter::interrupt)
     })
 }
@@ -259,7 +259,7 @@ pub unsafe extern "C" fn ringlite_backup(
 ) -> c_int {
     call(|| {
         // SAFETY: the header requires a valid path.
-        let path = unsafe { border::path(path, "path") }?;
+        let path = unsafe { boundary::path(path, "path") }?;
         let database = session(connection)?.with(|session, _| Ok(session.database()))?;
         Ok(database.backup(path).map(drop)?)
     })

@@ -8,7 +8,7 @@
     reason = "the requirements for pointers are stated once, at the top of the header"
 )]
 
-mod border;
+mod boundary;
 
 // The header follows this order. The empty lines keep rustfmt from sorting the modules.
 pub mod codes;

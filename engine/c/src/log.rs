@@ -5,8 +5,8 @@ use std::ffi::{c_char, c_int, c_void};
 use ringlite_bindings::Error;
 use ringlite_bindings::log::{self, Level, Sink};
 
-use crate::border::call;
-use crate::codes::c_text;
+use crate::boundary::call;
+use crate::codes::c_string;
 
 /// Log level: a required operation failed.
 pub const RINGLITE_LOG_ERROR: c_int = 1;
@@ -46,7 +46,7 @@ pub unsafe extern "C" fn ringlite_set_log(
             let level = known.map_or(RINGLITE_LOG_DEBUG, |(number, _)| *number);
             let context = std::ptr::with_exposed_provenance_mut(context);
             // SAFETY: the application passed a function that any thread may call with its context.
-            unsafe { function(context, level, c_text(line).as_ptr()) };
+            unsafe { function(context, level, c_string(line).as_ptr()) };
         })
     });
     call(|| match LEVELS.iter().find(|(known, _)| *known == level) {

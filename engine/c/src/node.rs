@@ -4,8 +4,8 @@ use std::ffi::{CString, c_char, c_int};
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
-use crate::border::{self, call, free, given, make, text};
-use crate::codes::c_text;
+use crate::boundary::{self, call, free, make, non_null, text};
+use crate::codes::c_string;
 
 /// The settings for starting a node.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub unsafe extern "C" fn ringlite_settings_new(
 ) -> c_int {
     make(settings, || {
         // SAFETY: the header requires a valid path.
-        let directory = unsafe { border::path(directory, "directory") }?;
+        let directory = unsafe { boundary::path(directory, "directory") }?;
         Ok(Settings(ringlite_bindings::Settings::new(directory)))
     })
 }
@@ -46,7 +46,7 @@ pub unsafe extern "C" fn ringlite_settings_set(
     call(|| {
         // SAFETY: the header requires valid strings.
         let (name, value) = unsafe { (text(name, "name")?, text(value, "value")?) };
-        given(settings, "settings")?.0.set(name, value)
+        non_null(settings, "settings")?.0.set(name, value)
     })
 }
 
@@ -64,8 +64,8 @@ pub extern "C" fn ringlite_node_start(
     node: Option<&mut MaybeUninit<Option<Box<Node>>>>,
 ) -> c_int {
     make(node, || {
-        let node = ringlite_bindings::Node::start(&given(settings, "settings")?.0)?;
-        let address = node.address().map(|address| c_text(&address.to_string()));
+        let node = ringlite_bindings::Node::start(&non_null(settings, "settings")?.0)?;
+        let address = node.address().map(|address| c_string(&address.to_string()));
         Ok(Node { node, address })
     })
 }
@@ -88,7 +88,7 @@ pub extern "C" fn ringlite_node_wait_for_leader(
 ) -> c_int {
     call(|| {
         let timeout = Duration::from_millis(timeout_ms.into());
-        let id = given(node, "node")?.node.wait_for_leader(timeout)?;
+        let id = non_null(node, "node")?.node.wait_for_leader(timeout)?;
         if let Some(leader) = leader {
             leader.write(id);
         }
@@ -105,8 +105,8 @@ pub extern "C" fn ringlite_node_status(
     json: Option<&mut MaybeUninit<*mut c_char>>,
 ) -> c_int {
     call(|| {
-        let json = given(json, "json")?.write(std::ptr::null_mut());
-        *json = c_text(&given(node, "node")?.node.status()?).into_raw();
+        let json = non_null(json, "json")?.write(std::ptr::null_mut());
+        *json = c_string(&non_null(node, "node")?.node.status()?).into_raw();
         Ok(())
     })
 }
@@ -125,7 +125,7 @@ pub unsafe extern "C" fn ringlite_text_free(text: *mut c_char) {
 /// that error. A second call does nothing.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_stop(node: Option<&Node>) -> c_int {
-    call(|| given(node, "node")?.node.stop())
+    call(|| non_null(node, "node")?.node.stop())
 }
 
 /// Stops the node if it is running, and frees it. Its connections must still be closed.

@@ -6,8 +6,8 @@ use std::mem::MaybeUninit;
 use ringlite::Value as Stored;
 use ringlite_bindings::Error;
 
-use crate::border::{call, free, given};
-use crate::codes::c_text;
+use crate::boundary::{call, free, non_null};
+use crate::codes::c_string;
 use crate::value::{
     RINGLITE_TEXT, Value, ringlite_blob, ringlite_integer, ringlite_null, ringlite_real,
 };
@@ -23,7 +23,7 @@ pub struct Rows {
 impl From<ringlite::Rows> for Rows {
     fn from(rows: ringlite::Rows) -> Self {
         let columns = rows.columns().iter();
-        let names = columns.map(|column| c_text(&column.name)).collect();
+        let names = columns.map(|column| c_string(&column.name)).collect();
         let mut values = rows.into_values();
         for value in values.iter_mut().flatten() {
             if let Stored::Text(text) = value {
@@ -65,8 +65,8 @@ pub extern "C" fn ringlite_rows_get(
     value: Option<&mut MaybeUninit<Value>>,
 ) -> c_int {
     call(|| {
-        let value = given(value, "value")?.write(ringlite_null());
-        let Rows { names, values } = given(rows, "rows")?;
+        let value = non_null(value, "value")?.write(ringlite_null());
+        let Rows { names, values } = non_null(rows, "rows")?;
         let Some(stored) = values.get(row).and_then(|values| values.get(column)) else {
             return Err(Error::misuse(format!(
                 "row {row}, column {column} is out of range: there are {} rows of {} columns, \

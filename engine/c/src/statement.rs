@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ringlite::{StatementKind, StatementText, Value as Stored};
 use ringlite_bindings::{Error, Result};
 
-use crate::border::{call, free, given, make, text};
+use crate::boundary::{call, free, make, non_null, text};
 use crate::connection::{Changes, Connection, Session};
 use crate::rows::Rows;
 use crate::value::Value;
@@ -40,7 +40,7 @@ pub unsafe extern "C" fn ringlite_prepare(
     statement: Option<&mut MaybeUninit<Option<Box<Statement>>>>,
 ) -> c_int {
     make(statement, || {
-        let session = Arc::clone(&given(connection, "connection")?.session);
+        let session = Arc::clone(&non_null(connection, "connection")?.session);
         // SAFETY: the header requires a valid string.
         let text = StatementText::new(unsafe { text(sql, "sql") }?)?;
         let count = text.parameters().len();
@@ -75,8 +75,8 @@ pub unsafe extern "C" fn ringlite_statement_parameter_number(
         return 0;
     };
     let mut names = statement.text.parameters().iter();
-    let place = names.position(|known| known.as_deref() == Some(name));
-    place.map_or(0, |place| place + 1)
+    let index = names.position(|known| known.as_deref() == Some(name));
+    index.map_or(0, |index| index + 1)
 }
 
 /// Binds a copy of `value` to a parameter, counted from 1. It stays bound until it is replaced. No
@@ -88,17 +88,17 @@ pub unsafe extern "C" fn ringlite_statement_bind(
     value: Value,
 ) -> c_int {
     call(|| {
-        let values = &mut given(statement, "statement")?.values;
+        let values = &mut non_null(statement, "statement")?.values;
         let count = values.len();
-        let Some(place) = values.get_mut(number.wrapping_sub(1)) else {
+        let Some(slot) = values.get_mut(number.wrapping_sub(1)) else {
             return Err(Error::misuse(format!(
                 "there is no parameter {number}: the statement has {count}, counted from 1"
             )));
         };
         // After a failed bind, the statement must not run with the previous value.
-        *place = None;
+        *slot = None;
         // SAFETY: the header requires valid bytes.
-        *place = Some(unsafe { value.copy() }?);
+        *slot = Some(unsafe { value.copy() }?);
         Ok(())
     })
 }
@@ -110,7 +110,7 @@ pub extern "C" fn ringlite_statement_execute(
     changes: Option<&mut MaybeUninit<Changes>>,
 ) -> c_int {
     call(|| {
-        let statement = given(statement, "statement")?;
+        let statement = non_null(statement, "statement")?;
         let values = statement.values()?;
         statement.session.execute(&statement.text, values, changes)
     })
@@ -124,7 +124,7 @@ pub extern "C" fn ringlite_statement_query(
     rows: Option<&mut MaybeUninit<Option<Box<Rows>>>>,
 ) -> c_int {
     make(rows, || {
-        let statement = given(statement, "statement")?;
+        let statement = non_null(statement, "statement")?;
         let values = statement.values()?;
         statement.session.query(&statement.text, values)
     })

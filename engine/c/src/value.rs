@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use ringlite::Value as Stored;
 use ringlite_bindings::{Error, Result};
 
-use crate::border::items;
+use crate::boundary::items;
 
 /// Value type: NULL. A zero-initialised value has this type.
 pub const RINGLITE_NULL: c_int = 0;

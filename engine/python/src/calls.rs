@@ -5,15 +5,15 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use ringlite_bindings::{Error, Result, Waiting};
 
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Converts an error to the exception that `ringlite._errors` selects.
-pub(crate) fn raised(py: Python<'_>, error: impl Into<Error>) -> PyErr {
+pub(crate) fn to_exception(py: Python<'_>, error: impl Into<Error>) -> PyErr {
     let error = error.into();
-    let facts = (format!("{:?}", error.kind), error.code, error.message);
+    let arguments = (format!("{:?}", error.kind), error.code, error.message);
     let errors = py.import("ringlite._errors");
-    let made = errors.and_then(|errors| errors.call_method1("exception_for", facts));
-    made.map_or_else(|failure| failure, PyErr::from_value)
+    let exception = errors.and_then(|errors| errors.call_method1("exception_for", arguments));
+    exception.map_or_else(|failure| failure, PyErr::from_value)
 }
 
 /// Runs `work` with the GIL released.
@@ -21,7 +21,7 @@ pub(crate) fn detached<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T> + Send,
 ) -> PyResult<T> {
-    py.detach(work).map_err(|error| raised(py, error))
+    py.detach(work).map_err(|error| to_exception(py, error))
 }
 
 /// Runs statements with the GIL released. On the thread that `hears_signals`, they are interrupted
@@ -35,28 +35,28 @@ pub(crate) fn interruptible<T: Send>(
         return detached(py, || work(&mut Waiting::blindly()));
     }
     let mut signalled = Ok(());
-    let worked = py.detach(|| {
+    let result = py.detach(|| {
         work(&mut Waiting::unless(&mut || {
             signalled = Python::attach(|py| py.check_signals());
             signalled.is_err()
         }))
     });
     signalled?;
-    worked.map_err(|error| raised(py, error))
+    result.map_err(|error| to_exception(py, error))
 }
 
 /// Runs uninterruptible work on a new thread. After a signal it continues, and its result is lost.
-pub(crate) fn aside<T: Send + 'static>(
+pub(crate) fn on_thread<T: Send + 'static>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> PyResult<T> {
     check_process(py)?;
-    let (answer, answered) = flume::bounded(1);
+    let (sender, receiver) = flume::bounded(1);
     let thread = std::thread::Builder::new().name("ringlite-python".into());
-    let thread = thread.spawn(move || drop(answer.send(work())))?;
+    let thread = thread.spawn(move || drop(sender.send(work())))?;
     loop {
-        match py.detach(|| answered.recv_timeout(LOOK_EVERY)) {
-            Ok(worked) => return worked.map_err(|error| raised(py, error)),
+        match py.detach(|| receiver.recv_timeout(POLL_INTERVAL)) {
+            Ok(result) => return result.map_err(|error| to_exception(py, error)),
             Err(flume::RecvTimeoutError::Timeout) => py.check_signals()?,
             Err(flume::RecvTimeoutError::Disconnected) => {
                 let panic = thread.join().expect_err("the call ended without a result");
@@ -69,7 +69,7 @@ pub(crate) fn aside<T: Send + 'static>(
 /// Fails in a process that was forked from one that had started a node.
 #[pyfunction]
 pub(crate) fn check_process(py: Python<'_>) -> PyResult<()> {
-    ringlite_bindings::check_process().map_err(|error| raised(py, error))
+    ringlite_bindings::check_process().map_err(|error| to_exception(py, error))
 }
 
 /// The version of the bundled SQLite.

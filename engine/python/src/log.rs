@@ -10,13 +10,13 @@ use ringlite_bindings::log::{self, Level, Sink};
 use crate::calls::detached;
 
 /// The capacity of the queue. Further lines are dropped.
-const WAITING_MAX: usize = 4096;
+const QUEUED_MAX: usize = 4096;
 
 /// A `logging` level and a message; `None` after the last line.
 type Line = Option<(u8, String)>;
 
 static LINES: LazyLock<(Sender<Line>, Receiver<Line>)> =
-    LazyLock::new(|| flume::bounded(WAITING_MAX));
+    LazyLock::new(|| flume::bounded(QUEUED_MAX));
 
 /// Starts queueing lines for `next_log_line`.
 #[pyfunction]

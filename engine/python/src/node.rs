@@ -6,7 +6,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use ringlite_bindings::Settings;
 
-use crate::calls::{aside, detached};
+use crate::calls::{detached, on_thread};
 
 /// A node, which runs on its own threads.
 #[pyclass(frozen, module = "ringlite._native")]
@@ -36,7 +36,7 @@ impl Node {
     fn wait_for_leader(&self, py: Python<'_>, seconds: f64) -> PyResult<u64> {
         let timeout = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX);
         let node = self.0.clone();
-        aside(py, move || node.wait_for_leader(timeout))
+        on_thread(py, move || node.wait_for_leader(timeout))
     }
 
     fn stop(&self, py: Python<'_>) -> PyResult<()> {

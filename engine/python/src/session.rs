@@ -8,9 +8,9 @@ use pyo3::types::PyList;
 use ringlite::{ReadLevel, StatementKind, StatementText};
 use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result};
 
-use crate::calls::{aside, detached, interruptible, raised};
+use crate::calls::{detached, interruptible, on_thread, to_exception};
 use crate::node::Node;
-use crate::values::{listed, stored};
+use crate::values::{to_list, to_value};
 
 /// One statement, classified from its text.
 #[pyclass(frozen, module = "ringlite._native")]
@@ -34,7 +34,7 @@ pub(crate) struct Statement {
 impl Statement {
     #[new]
     fn new(py: Python<'_>, sql: &str) -> PyResult<Self> {
-        let text = StatementText::new(sql).map_err(|error| raised(py, error))?;
+        let text = StatementText::new(sql).map_err(|error| to_exception(py, error))?;
         let inserts = text.kind() == StatementKind::Insert;
         let changes_rows = inserts || text.kind() == StatementKind::Change;
         Ok(Self {
@@ -55,9 +55,9 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    fn with_place<T>(&self, work: impl FnOnce(&mut Option<Connection>) -> Result<T>) -> Result<T> {
+    fn with_slot<T>(&self, work: impl FnOnce(&mut Option<Connection>) -> Result<T>) -> Result<T> {
         match self.connection.get()?.try_lock() {
-            Ok(mut place) => work(&mut place),
+            Ok(mut slot) => work(&mut slot),
             Err(TryLockError::Poisoned(poisoned)) => work(&mut poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => Err(Error::misuse(
                 "this connection is running the statement that the signal interrupted: a handler \
@@ -68,7 +68,7 @@ impl Session {
 
     fn with<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let closed = || Error::misuse("the connection is closed: open another one");
-        self.with_place(|place| work(place.as_mut().ok_or_else(closed)?))
+        self.with_slot(|slot| work(slot.as_mut().ok_or_else(closed)?))
     }
 }
 
@@ -83,11 +83,11 @@ impl Session {
             other => {
                 let known = r#""linearizable", "leader" or "local""#;
                 let what = format!("{other:?} is not a read level: choose {known}");
-                return Err(raised(py, Error::misuse(what)));
+                return Err(to_exception(py, Error::misuse(what)));
             }
         };
         let node = node.0.clone();
-        let mut connection = aside(py, move || Connection::open(&node, &database))?;
+        let mut connection = on_thread(py, move || Connection::open(&node, &database))?;
         connection.set_read_level(level);
         Ok(Self {
             interrupter: OfProcess::new(connection.interrupter()),
@@ -103,7 +103,7 @@ impl Session {
         hears_signals: bool,
     ) -> PyResult<(u64, i64)> {
         let py = values.py();
-        let values = values.iter().map(|value| stored(&value));
+        let values = values.iter().map(|value| to_value(&value));
         let values = values.collect::<PyResult<_>>()?;
         let executed = interruptible(py, hears_signals, |waiting| {
             self.with(|connection| connection.execute(&statement.text, values, waiting))
@@ -119,7 +119,7 @@ impl Session {
         hears_signals: bool,
     ) -> PyResult<(Vec<String>, Bound<'py, PyList>)> {
         let py = values.py();
-        let values = values.iter().map(|value| stored(&value));
+        let values = values.iter().map(|value| to_value(&value));
         let values = values.collect::<PyResult<_>>()?;
         let rows = interruptible(py, hears_signals, |waiting| {
             self.with(|connection| connection.query(&statement.text, values, waiting))
@@ -128,7 +128,7 @@ impl Session {
             return Ok((Vec::new(), PyList::empty(py)));
         };
         let names = rows.columns().iter().map(|column| column.name.clone());
-        Ok((names.collect(), listed(py, rows.into_values())?))
+        Ok((names.collect(), to_list(py, rows.into_values())?))
     }
 
     fn execute_script(&self, py: Python<'_>, sql: &str, hears_signals: bool) -> PyResult<()> {
@@ -160,12 +160,12 @@ impl Session {
 
     fn in_transaction(&self, py: Python<'_>) -> PyResult<bool> {
         let is_open = self.with(|connection| Ok(connection.in_transaction()));
-        is_open.map_err(|error| raised(py, error))
+        is_open.map_err(|error| to_exception(py, error))
     }
 
     fn backup(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
         let database = detached(py, || self.with(|connection| Ok(connection.database())))?;
-        aside(py, move || Ok(database.backup(path).map(drop)?))
+        on_thread(py, move || Ok(database.backup(path).map(drop)?))
     }
 
     fn interrupt(&self, py: Python<'_>) -> PyResult<()> {
@@ -173,6 +173,6 @@ impl Session {
     }
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {
-        detached(py, || self.with_place(|place| Ok(place.take())).map(drop))
+        detached(py, || self.with_slot(|slot| Ok(slot.take())).map(drop))
     }
 }

@@ -6,7 +6,7 @@ use pyo3::types::{PyBytes, PyFloat, PyList, PyString, PyTuple};
 use ringlite::Value;
 
 /// Converts `None`, a `str`, `bytes`, a `float` or an `int` to a SQLite value.
-pub(crate) fn stored(object: &Bound<'_, PyAny>) -> PyResult<Value> {
+pub(crate) fn to_value(object: &Bound<'_, PyAny>) -> PyResult<Value> {
     Ok(if object.is_none() {
         Value::Null
     } else if let Ok(text) = object.cast::<PyString>() {
@@ -21,7 +21,7 @@ pub(crate) fn stored(object: &Bound<'_, PyAny>) -> PyResult<Value> {
 }
 
 /// Converts rows to a list of tuples.
-pub(crate) fn listed(py: Python<'_>, rows: Vec<Vec<Value>>) -> PyResult<Bound<'_, PyList>> {
+pub(crate) fn to_list(py: Python<'_>, rows: Vec<Vec<Value>>) -> PyResult<Bound<'_, PyList>> {
     let list = PyList::empty(py);
     for row in rows {
         let objects = row.into_iter().map(|value| match value {

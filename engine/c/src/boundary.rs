@@ -16,11 +16,11 @@ pub(crate) fn call(work: impl FnOnce() -> Result<()>) -> c_int {
         Ok(Ok(())) => RINGLITE_OK,
         Ok(Err(error)) => failed(&error),
         Err(panic) => {
-            let words = panic.downcast_ref::<String>().map(String::as_str);
-            let words = words.or(panic.downcast_ref::<&str>().copied());
+            let message = panic.downcast_ref::<String>().map(String::as_str);
+            let message = message.or(panic.downcast_ref::<&str>().copied());
             failed(&Error::of_node(format!(
                 "internal error in Ringlite, please report it: {}",
-                words.unwrap_or("no message")
+                message.unwrap_or("no message")
             )));
             RINGLITE_BUG
         }
@@ -33,7 +33,7 @@ pub(crate) fn make<T>(
     work: impl FnOnce() -> Result<T>,
 ) -> c_int {
     call(|| {
-        let place = given(place, "the output pointer for the handle")?.write(None);
+        let place = non_null(place, "the output pointer for the handle")?.write(None);
         *place = Some(Box::new(work()?));
         Ok(())
     })
@@ -48,14 +48,14 @@ pub(crate) fn free<T>(handle: T) {
 }
 
 /// Unwraps an argument that must not be NULL.
-pub(crate) fn given<T>(argument: Option<T>, name: &str) -> Result<T> {
+pub(crate) fn non_null<T>(argument: Option<T>, name: &str) -> Result<T> {
     argument.ok_or_else(|| Error::misuse(format!("{name} is NULL: pass a valid pointer")))
 }
 
 /// # Safety
 /// `start` must be NULL, or point to a NUL-terminated string that is valid for `'a`.
 unsafe fn bytes<'a>(start: *const c_char, name: &str) -> Result<&'a [u8]> {
-    given((!start.is_null()).then_some(()), name)?;
+    non_null((!start.is_null()).then_some(()), name)?;
     // SAFETY: it is not NULL, and the caller guarantees the rest.
     Ok(unsafe { CStr::from_ptr(start) }.to_bytes())
 }
@@ -84,7 +84,7 @@ pub(crate) unsafe fn items<'a, T>(start: *const T, count: usize, name: &str) -> 
     if count == 0 {
         return Ok(&[]);
     }
-    given((!start.is_null()).then_some(()), name)?;
+    non_null((!start.is_null()).then_some(()), name)?;
     if std::alloc::Layout::array::<T>(count).is_err() {
         return Err(Error::misuse(format!(
             "{name} has the invalid length {count}: pass its actual, non-negative length"

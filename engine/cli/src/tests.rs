@@ -99,7 +99,6 @@ fn an_option_overrides_a_variable_which_overrides_the_file() {
         ("RINGLITE_CONFIG", path),
         ("RINGLITE_ID", "2"),
         ("RINGLITE_WEIGHT", "2"),
-        ("RINGLITE_SHARDS", ""),
         ("RINGLITE_JOIN", "b:1"),
         ("RINGLITE_CORES", "2,3"),
         ("RINGLITE_TLS_CA", "variable"),

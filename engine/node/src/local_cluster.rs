@@ -127,8 +127,8 @@ impl LocalCluster {
         let mut command = Command::new(program);
         // The caller's variables are meant for another node, or for its clients.
         command.env_remove(CONFIG_VARIABLE);
-        for setting in SETTINGS {
-            command.env_remove(setting.variable());
+        for variable in SETTINGS.iter().flat_map(|setting| setting.variables()) {
+            command.env_remove(variable);
         }
         let child = command
             .args(first)

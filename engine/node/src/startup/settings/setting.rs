@@ -55,10 +55,20 @@ pub struct Setting {
     pub(super) default: Option<&'static str>,
 }
 
+fn variable_of(name: &str) -> String {
+    format!("RINGLITE_{}", name.to_uppercase().replace('-', "_"))
+}
+
 impl Setting {
     /// The name of its environment variable.
     pub fn variable(&self) -> String {
-        format!("RINGLITE_{}", self.name.to_uppercase().replace('-', "_"))
+        variable_of(self.name)
+    }
+
+    /// That name, and those of its former names.
+    pub fn variables(&self) -> impl Iterator<Item = String> {
+        let names = std::iter::once(self.name).chain(self.former_names.iter().copied());
+        names.map(variable_of)
     }
 
     /// The paragraphs of its help. The first one is a summary.

@@ -61,8 +61,8 @@ impl NodeSettings {
         self.store(setting, name, value.as_ref()).map_err(invalid)
     }
 
-    /// Applies the variables of `wanted` that `lookup` finds. An empty variable counts as unset.
-    /// Other variables are never read: Kubernetes defines some for each service.
+    /// Applies the variables of `wanted` that `lookup` finds. Other variables are never read:
+    /// Kubernetes defines some for each service.
     pub fn load_variables(
         &mut self,
         wanted: impl IntoIterator<Item = &'static Setting>,
@@ -70,14 +70,32 @@ impl NodeSettings {
     ) -> Result<(), NodeError> {
         let mut result = Ok(());
         for setting in wanted {
-            let variable = setting.variable();
-            if let Some(value) = lookup(&variable).filter(|value| !value.is_empty()) {
-                setting.clear(self);
-                // Continues after an error, so that the log format applies to its report.
-                result = result.and(self.store(setting, &variable, &value));
-            }
+            // Continues after an error, so that the log format applies to its report.
+            result = result.and(self.load_variable(setting, &lookup));
         }
         result.map_err(invalid)
+    }
+
+    fn load_variable(
+        &mut self,
+        setting: &Setting,
+        lookup: impl Fn(&str) -> Option<OsString>,
+    ) -> Parsed<()> {
+        let mut found = (setting.variables()).filter_map(|name| Some((lookup(&name)?, name)));
+        match (found.next(), found.next()) {
+            (None, _) => Ok(()),
+            (Some((_, name)), Some((_, former))) => Err(format!(
+                "{former} is the former name of {name}: set only one"
+            )),
+            // A template with a missing value must not start a node without TLS, or a new cluster.
+            (Some((value, name)), None) if value.is_empty() => {
+                Err(format!("{name} is empty: give it a value, or unset it"))
+            }
+            (Some((value, name)), None) => {
+                setting.clear(self);
+                self.store(setting, &name, &value)
+            }
+        }
     }
 
     /// Applies a configuration file.
@@ -173,6 +191,9 @@ fn text_of(value: &Value<'_>, setting: &Setting, directory: &Path) -> Parsed<OsS
                 return Err("starts with ~, which is not expanded: write the full path".into());
             }
             directory.join(&**path).into()
+        }
+        ValueInner::String(text) if setting.is_list() && text.trim().is_empty() => {
+            return Err("is empty: give it a value, or remove the line".into());
         }
         ValueInner::String(text) => (**text).into(),
         ValueInner::Array(_) | ValueInner::Table(_) if setting.is_list() => {

@@ -73,7 +73,9 @@ fn every_setting_has_its_own_effect_and_the_same_from_each_source() {
 fn a_default_that_is_shown_as_a_value_is_the_default() {
     let has_value = |setting: &&Setting| setting.default.is_none();
     for setting in SETTINGS.iter().filter(has_value) {
-        let text = setting.default_text().unwrap_or_default();
+        let Some(text) = setting.default_text().filter(|text| !text.is_empty()) else {
+            continue;
+        };
         let loaded = from_variables(&[(&setting.variable(), &text)]);
         assert_eq!(loaded, from_variables(&[]), "{}", setting.name);
     }
@@ -93,9 +95,21 @@ fn a_default_that_is_shown_as_a_value_is_the_default() {
 }
 
 #[test]
+fn no_variable_is_ignored() {
+    for name in ["RINGLITE_TLS_CA", "RINGLITE_JOIN"] {
+        let error = from_variables(&[(name, "")]).unwrap_err();
+        assert!(error.contains(&format!("{name} is empty")), "{error}");
+    }
+    let current = ("RINGLITE_TLS_REQUIRE_CLIENT_CERT", "true");
+    let former = ("RINGLITE_TLS_ASK_CLIENTS", "true");
+    assert_eq!(from_variables(&[former]), from_variables(&[current]));
+    let both = from_variables(&[former, current]).unwrap_err();
+    assert!(both.contains("set only one"), "{both}");
+}
+
+#[test]
 fn no_variable_collides_with_one_that_has_another_purpose() {
-    for setting in SETTINGS {
-        let variable = setting.variable();
+    for variable in SETTINGS.iter().flat_map(|setting| setting.variables()) {
         // Kubernetes defines these for a service whose name starts with `ringlite`.
         for suffix in ["_PORT", "_SERVICE_HOST", "_TCP", "_UDP", "_PROTO", "_ADDR"] {
             assert!(!variable.ends_with(suffix), "{variable}");
@@ -138,6 +152,7 @@ fn an_error_in_a_file_names_the_line_and_the_remedy() {
     for (line, remedy) in [
         ("wal-sise = 1", "the closest is \"wal-size\""),
         ("RINGLITE_WAL_SIZE = 1", "the closest is \"wal-size\""),
+        ("join = \"\"", "join is empty"),
         ("--lease = true", "the closest is \"lease\""),
         ("wal-size = 64", "from 16.0 KiB to 64.0 GiB, not 64 B"),
         ("page-cache = -1", "expected a size"),

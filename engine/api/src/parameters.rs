@@ -84,7 +84,7 @@ impl<T: ToValue + ?Sized> ToValue for &T {
     }
 }
 
-/// The bound of `execute` and `query` since the first release. It covers the types of [`Params`].
+/// The bound of `execute` and `query` since the first release. It covers most types of [`Params`].
 #[doc(hidden)]
 pub trait Parameters {
     /// Returns the values in parameter order.
@@ -117,10 +117,9 @@ macro_rules! from_params {
     )+};
 }
 
+// No slices: released programs rely on `&[Value]` being the only one, to infer its element type.
 from_params! {
     [] Given;
-    [] &[&dyn ToSql];
-    [T: ToSql] &[(&str, T)];
     [T: ToSql + ?Sized, const N: usize] &[&T; N];
     [T: ToSql + ?Sized, const N: usize] &[(&str, &T); N];
 }

@@ -55,14 +55,25 @@ pub(super) fn init(settings: &NodeSettings) {
 /// Ringlite's own events are logged at `level`.
 fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Display + use<>> {
     let directives = directives.split(',').map(str::trim);
-    let mut directives: Vec<_> = directives.filter(|it| !it.is_empty()).collect();
-    let default = format!("ringlite={level}");
+    let directives = directives.filter(|it| !it.is_empty());
+    let mut directives: Vec<_> = directives.map(with_current_target).collect();
     if directives.is_empty() {
-        directives.push(&default);
+        directives.push(format!("ringlite={level}"));
     }
     let filter = directives.join(",").parse::<Targets>();
     // All lines come from one node, so the span that names it is omitted.
     filter.map(|filter| filter.with_target("ringlite::node", LevelFilter::OFF))
+}
+
+/// In version 0.2, all modules belonged to the crate `ringlite`.
+fn with_current_target(directive: &str) -> String {
+    match directive.strip_prefix("ringlite::") {
+        Some(path) if ["api", "cli", "http"].iter().any(|it| path.starts_with(it)) => {
+            format!("ringlite_{path}")
+        }
+        Some(path) => format!("ringlite_node::{path}"),
+        None => directive.to_owned(),
+    }
 }
 
 /// Reports the error that ends the process.
@@ -127,6 +138,7 @@ mod tests {
             ("ringlite", true, true),
             ("ringlite=info", false, true),
             ("warn, ringlite=debug,", true, true),
+            ("ringlite::shard,ringlite::http,ringlite::cli", true, true),
         ] {
             let filter = parse_filter(directives, "info").ok().unwrap();
             for target in ["ringlite_node::shard", "ringlite_http", "ringlite_cli"] {

@@ -4,7 +4,7 @@
 //! Nodes of different versions read each other's status, so unknown fields are ignored and missing
 //! ones take their default. Fields that an older version omits are optional.
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::stages::StageTimes;
 
@@ -14,9 +14,8 @@ pub struct NodeStatus {
     /// The first shard, which decides the membership.
     #[serde(flatten)]
     pub first: ShardStatus,
-    /// All shards, if there are several.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[serde(deserialize_with = "list_or_null")]
+    /// All shards, if there are several. Otherwise the field is null.
+    #[serde(serialize_with = "null_if_empty", deserialize_with = "list_or_null")]
     pub shards: Vec<ShardStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<StoredSettings>,
@@ -236,6 +235,10 @@ impl Voters {
 }
 
 /// Version 0.2 sends `null` for the shards of a node that has only one.
+fn null_if_empty<S: Serializer>(shards: &[ShardStatus], output: S) -> Result<S::Ok, S::Error> {
+    (!shards.is_empty()).then_some(shards).serialize(output)
+}
+
 fn list_or_null<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<ShardStatus>, D::Error> {
     Option::deserialize(input).map(Option::unwrap_or_default)
 }

@@ -1,7 +1,6 @@
 //! The methods of `Database` itself, and closures with their own errors and several databases.
 
 use futures_lite::future::block_on;
-use ringlite::rusqlite::named_params;
 use ringlite::{Client, ClientOptions, Error, ReadLevel, Statements};
 
 use crate::embedded_cluster::Cluster;
@@ -30,9 +29,8 @@ fn a_database_takes_the_parameters_and_methods_of_a_transaction() {
         database
             .execute("INSERT INTO t VALUES (?), (?)", (1, "two"))
             .unwrap();
-        let named = named_params! { ":x": 3.5 };
         database
-            .execute("INSERT INTO t VALUES (:x)", named)
+            .execute("INSERT INTO t VALUES (:x)", &[(":x", &3.5)])
             .unwrap();
         assert!(
             database

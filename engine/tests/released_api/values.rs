@@ -131,3 +131,14 @@ fn a_batch_consists_of_columns_and_rows() {
     assert_eq!("A".position(&batch.columns), Some(0));
     assert_eq!(batch.columns[0].kind, ColumnKind::Plain);
 }
+
+#[test]
+fn the_element_type_of_a_slice_of_parameters_is_inferred() {
+    fn count(parameters: impl Parameters) -> usize {
+        parameters.into_values().len()
+    }
+    let collected: Vec<_> = [1_i64, 2].into_iter().map(Into::into).collect();
+    assert_eq!(count(collected.as_slice()), 2);
+    assert_eq!(count(&[1_i64.into(), 2.5.into()][..]), 2);
+    assert_eq!(count(&[][..]), 0);
+}

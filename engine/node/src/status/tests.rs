@@ -38,6 +38,7 @@ fn read(json: &Value) -> NodeStatus {
 fn the_status_of_the_first_release_gains_no_values() {
     let mut expected = first_release();
     expected["members"][0]["format_level_max"] = Value::Null;
+    expected["shards"] = Value::Null;
     assert_eq!(json!(read(&first_release())), expected);
 }
 
@@ -74,4 +75,5 @@ fn fields_and_stages_of_a_newer_version_are_ignored() {
 fn a_released_node_with_one_shard_is_understood() {
     let status: NodeStatus = serde_json::from_str(r#"{"id":1,"shards":null}"#).unwrap();
     assert_eq!(status.shard(0).map(|shard| shard.id), Some(1));
+    assert_eq!(json!(status).get("shards"), Some(&json!(null)));
 }

@@ -127,7 +127,7 @@ const CONTAINER: &str = r#"
     cp "$PROGRAM" ".$COPY"
     chroot . sh -ec "$RUN"
     mount -o remount,ro .
-    inside="$CONFINED $PROFILE chroot --userspec=$USER . env -i PATH=/usr/local/bin:/usr/bin
+    inside="$CONFINED $PROFILE chroot --userspec=$USER . env -i PATH=/usr/local/bin:/usr/bin $ENV
       taskset 1 prlimit --memlock=65536 setpriv --bounding-set=-all"
     eval $inside $ENTRYPOINT $CMD '&'
     node=$!
@@ -182,11 +182,25 @@ fn in_a_container() {
         ("COPY", told("COPY ").rsplit(' ').next().unwrap()),
         ("RUN", told("RUN ")),
         ("USER", told("USER ")),
+        ("ENV", told("ENV ")),
         ("ENTRYPOINT", &command(told("ENTRYPOINT "))),
         ("CMD", &command(told("CMD "))),
         ("HEALTHCHECK", &command(checks)),
     ]);
     assert!(run(&mut unshare).contains("42"));
+}
+
+/// Cargo loads the manifests of all members, also of those that it does not build.
+#[test]
+fn the_containerfile_copies_every_workspace_member() {
+    let file = std::fs::read_to_string(packages().join("Containerfile")).unwrap();
+    let manifest = std::fs::read_to_string(packages().join("../../Cargo.toml")).unwrap();
+    let (_, members) = manifest.split_once("members = [").unwrap();
+    let (members, _) = members.split_once(']').unwrap();
+    for member in members.split('"').skip(1).step_by(2) {
+        let top = member.split('/').next().unwrap();
+        assert!(file.contains(&format!("COPY {top} {top}\n")), "{member}");
+    }
 }
 
 #[test]

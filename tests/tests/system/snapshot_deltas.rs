@@ -62,10 +62,13 @@ fn catch_up(megabytes: usize, levels: [&str; 2]) -> u64 {
         scene::integer(&mut client, "SELECT changes()"),
         changed as i64
     );
-    // The leader's restart compacts its log, and ends a snapshot that would retain it.
-    nodes.stop(LEADER);
+    // The leader's first stop ends any snapshot that retains its log, and the second compacts it.
     nodes.set_arguments(&arguments[0]);
-    nodes.restart(LEADER);
+    for _ in 0..2 {
+        nodes.stop(LEADER);
+        nodes.restart(LEADER);
+        nodes.leader();
+    }
     nodes.set_arguments(&arguments[1]);
 
     let (bytes_before, log_before) = (proxy.received_bytes(), nodes.words(member).len());

@@ -11,7 +11,7 @@ use ringlite_replica::{
     },
     rows::{PackedRows, Value},
 };
-use ringlite_syntax::statement_text::reads_journal_mode;
+use ringlite_syntax::statement_text::{reads_journal_mode, statement_starts};
 use rusqlite::ffi;
 
 use super::super::authorizer;
@@ -167,7 +167,6 @@ impl SqlSession {
         while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
             // Only the last statement of a text has a result.
             drop(answer);
-            self.record_batch(batch);
             let given = &all.parameters[batch.progress.parameters_used..];
             let ran = match batch.usage {
                 BatchUse::Check => self.check_one(&ready.statement).map_err(Stop::Failed),
@@ -182,6 +181,11 @@ impl SqlSession {
             self.put_back(ready.statement, ready.home);
             (answer, answer_bytes) = ran?;
             batch.progress.from = ready.end;
+            // Before the next compile, which may move the run to a worker thread: a commit in
+            // several databases must be captured on the event loop, and needs its record for that.
+            if statement_starts(&all.sql[ready.end..]).next().is_some() {
+                self.record_batch(batch);
+            }
         }
         batch.progress.answer_bytes += answer_bytes;
         Ok(answer)

@@ -30,6 +30,8 @@ pub(super) struct PoolState {
     controls: Option<PoolId>,
     /// The session of the current request, and the connection's own.
     borrowed: Option<(Rc<PooledSession>, SessionId)>,
+    /// The pool and number of that session, if the current request has created it.
+    created: Option<(PoolId, u64)>,
     /// The session in which the last request left a transaction open.
     in_transaction: Option<SessionId>,
     /// The tag of the current request.
@@ -108,10 +110,12 @@ impl ClientConnection {
         };
         let session = match sessions.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Rc::new(PooledSession {
-                _place: (self.place.for_proxy()).map_err(|why| (FailureCode::Busy, why))?,
-                id: self.shard.new_session(),
-            })),
+            Entry::Vacant(entry) => {
+                let _place = (self.place.for_proxy()).map_err(|why| (FailureCode::Busy, why))?;
+                let id = self.shard.new_session();
+                self.pool.created = Some((pool, number));
+                entry.insert(Rc::new(PooledSession { id, _place }))
+            }
         };
         if self.pool.borrowed.is_some() || Rc::strong_count(session) > 1 {
             return Err(protocol_error("the session has a request in flight"));
@@ -124,6 +128,12 @@ impl ClientConnection {
     /// Gives the borrowed session back. It is called before the last response of a request is sent,
     /// since the next one may arrive on another connection.
     pub(super) fn return_session(&mut self) {
+        // A request can arrive after its session was closed. No other close would follow.
+        if let Some((pool, number)) = self.pool.created.take().filter(|_| !self.is_open)
+            && let Some(sessions) = self.gateway.pools.0.borrow_mut().get_mut(&pool)
+        {
+            sessions.remove(&number);
+        }
         if let Some((session, own)) = self.pool.borrowed.take() {
             let is_open = self.told.is_some_and(|at| at != TransactionState::None);
             self.pool.in_transaction = is_open.then_some(session.id);

@@ -8,13 +8,12 @@ use futures_lite::future::block_on;
 use ringlite_node::wire::backup_head::BackupHead;
 use ringlite_node::wire::read_level::ReadLevel;
 use ringlite_replica::Result;
-use ringlite_replica::request::Executed;
+use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{InterruptHandle, Mode, Session};
 
 use crate::on_thread::on_thread;
 use crate::parameters::Parameters;
 use crate::rows::Rows;
-use crate::work::{execute, executed};
 
 /// A handle to a database, obtained from [`Node::database`](crate::Node::database).
 ///
@@ -68,8 +67,7 @@ impl Database {
     }
 
     /// Like [`Database::new_session`], with the databases `others` attached under their names, as
-    /// in
-    /// `INSERT INTO other.t`. Its transactions commit atomically in all of them.
+    /// in `INSERT INTO other.t`. Its transactions commit atomically in all of them.
     ///
     /// ```no_run
     /// use ringlite::Statements;
@@ -109,9 +107,10 @@ impl Database {
     /// opened a transaction, which may span several calls. A call that fails rolls back any
     /// transaction that it opened.
     ///
-    /// It takes the [parameters](crate::Params) that transactions take. With `()`, an array or a
-    /// list of values, they are spread over all statements, a missing one is NULL, and surplus ones
-    /// are ignored.
+    /// It takes the [parameters](crate::Params) that transactions take; for rusqlite's macros, call
+    /// [`Params::into_given`](crate::Params::into_given) first. With `()`, an array or a list of
+    /// values, they are spread over all statements, a missing one is NULL, and surplus ones are
+    /// ignored.
     ///
     /// # Errors
     /// - SQLite's errors.
@@ -119,8 +118,8 @@ impl Database {
     /// - `Error::OutcomeUnknown` if the leader failed, and no other was elected in time. The
     ///   statement may or may not have been committed.
     pub fn execute(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        let work = execute(sql, parameters.bind_to(sql)?);
-        block_on(self.session.run(work, Mode::Blocking)).map(executed)
+        let work = Work::execute(sql, parameters.bind_to(sql)?);
+        block_on(self.session.run(work, Mode::Blocking)).map(Reply::into_executed)
     }
 
     /// Async version of [`Database::execute`].
@@ -132,8 +131,11 @@ impl Database {
     /// # Errors
     /// See [`Database::execute`].
     pub async fn execute_async(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        let work = execute(sql, parameters.bind_to(sql)?);
-        self.session.run(work, Mode::Async).await.map(executed)
+        let work = Work::execute(sql, parameters.bind_to(sql)?);
+        self.session
+            .run(work, Mode::Async)
+            .await
+            .map(Reply::into_executed)
     }
 
     /// Runs one statement and returns its rows, up to 64 MiB. Parameters are as for

@@ -7,13 +7,12 @@ use std::fmt;
 
 use futures_lite::future::block_on;
 use ringlite_replica::Result;
-use ringlite_replica::request::Executed;
+use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{InterruptHandle, Mode};
 
 use crate::database::Database;
 use crate::parameters::Parameters;
 use crate::rows::Rows;
-use crate::work::{execute, executed, query, rows};
 
 #[doc(hidden)]
 pub struct Transaction(ringlite_session::Transaction);
@@ -43,23 +42,26 @@ impl Transaction {
     }
 
     pub fn execute(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        let work = execute(sql, parameters.bind_to(sql)?);
-        block_on(self.0.run(work, Mode::Blocking)).map(executed)
+        let work = Work::execute(sql, parameters.bind_to(sql)?);
+        block_on(self.0.run(work, Mode::Blocking)).map(Reply::into_executed)
     }
 
     pub async fn execute_async(&self, sql: &str, parameters: impl Parameters) -> Result<Executed> {
-        let work = execute(sql, parameters.bind_to(sql)?);
-        self.0.run(work, Mode::Async).await.map(executed)
+        let work = Work::execute(sql, parameters.bind_to(sql)?);
+        self.0
+            .run(work, Mode::Async)
+            .await
+            .map(Reply::into_executed)
     }
 
     pub fn query(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
-        let work = query(sql, parameters.bind_to(sql)?);
-        block_on(self.0.run(work, Mode::Blocking)).map(rows)
+        let work = Work::query(sql, parameters.bind_to(sql)?);
+        block_on(self.0.run(work, Mode::Blocking)).map(Rows::of_reply)
     }
 
     pub async fn query_async(&self, sql: &str, parameters: impl Parameters) -> Result<Rows> {
-        let work = query(sql, parameters.bind_to(sql)?);
-        self.0.run(work, Mode::Async).await.map(rows)
+        let work = Work::query(sql, parameters.bind_to(sql)?);
+        self.0.run(work, Mode::Async).await.map(Rows::of_reply)
     }
 
     pub fn commit(self) -> Result<()> {

@@ -14,7 +14,6 @@ mod rows;
 mod statement_text;
 mod statements;
 mod tx;
-mod work;
 
 pub use database::Database;
 pub use legacy::Transaction;

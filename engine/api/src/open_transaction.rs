@@ -2,7 +2,7 @@
 
 use futures_lite::future::block_on;
 use ringlite_replica::Result;
-use ringlite_replica::request::Executed;
+use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{Connection, InterruptHandle, Mode, Transaction};
 use serde::de::DeserializeOwned;
 
@@ -11,7 +11,6 @@ use crate::params::Params;
 use crate::rows::{Row, Rows};
 use crate::statements::{Prepared, Statements};
 use crate::tx::Tx;
-use crate::work;
 
 /// A write transaction that can span calls and awaits, from [`Database::begin`]. Dropping it rolls
 /// it back.
@@ -96,8 +95,8 @@ impl OpenTransaction {
     /// See [`Statements::execute`].
     pub async fn execute_async(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
         let values = parameters.into_given()?.in_order_of(sql)?;
-        let reply = self.0.run(work::execute(sql, values), Mode::Async);
-        reply.await.map(work::executed)
+        let reply = self.0.run(Work::execute(sql, values), Mode::Async);
+        reply.await.map(Reply::into_executed)
     }
 
     /// Async version of [`Statements::execute_batch`].
@@ -105,14 +104,14 @@ impl OpenTransaction {
     /// # Errors
     /// See [`Statements::execute_batch`].
     pub async fn execute_batch_async(&self, sql: &str) -> Result<()> {
-        let reply = self.0.run(work::execute(sql, Vec::new()), Mode::Async);
+        let reply = self.0.run(Work::execute(sql, Vec::new()), Mode::Async);
         reply.await.map(drop)
     }
 
     async fn all_rows(&self, sql: &str, parameters: impl Params) -> Result<Rows> {
         let values = parameters.into_given()?.in_order_of(sql)?;
-        let reply = self.0.run(work::query(sql, values), Mode::Async);
-        reply.await.map(work::rows)
+        let reply = self.0.run(Work::query(sql, values), Mode::Async);
+        reply.await.map(Rows::of_reply)
     }
 
     /// Async version of [`Statements::query_map`].

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ringlite_replica::{
     Error, Result,
+    request::Reply,
     rows::{Column, RowBatch, Value},
 };
 
@@ -29,6 +30,10 @@ pub struct Rows {
 impl Rows {
     pub(crate) fn new(RowBatch { columns, rows, .. }: RowBatch) -> Self {
         Self { columns, rows }
+    }
+
+    pub(crate) fn of_reply(reply: Reply) -> Self {
+        Self::new(reply.into_rows())
     }
 
     /// The columns.

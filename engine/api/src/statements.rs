@@ -45,6 +45,10 @@ pub trait Statements {
 
     /// Runs one statement and calls `each` for every row, stopping at the first error.
     ///
+    /// In [`Database::read`](crate::Database::read) the rows are streamed, on any node, so the
+    /// result may be larger than memory. Beyond 64 MiB, a slow `each` can exceed the [read
+    /// timeout](crate::NodeBuilder::read_timeout).
+    ///
     /// # Errors
     /// Those of SQLite and of `each`.
     fn query_each(

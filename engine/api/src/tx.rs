@@ -3,10 +3,10 @@
 use std::fmt;
 
 use futures_lite::future::block_on;
-use ringlite_node::sql::direct::{Direct, DirectRows, only_reads};
+use ringlite_node::sql::direct::{Direct, DirectRows};
 use ringlite_node::sql::{Wanted, ends_with_its_call};
 use ringlite_replica::Result;
-use ringlite_replica::request::{Executed, Reply, Work};
+use ringlite_replica::request::{Executed, Reply, Source, Work};
 use ringlite_replica::rows::Value;
 use ringlite_session::{Connection, Mode};
 use ringlite_syntax::statement_text::ends_transaction;
@@ -14,7 +14,6 @@ use ringlite_syntax::statement_text::ends_transaction;
 use crate::params::{Given, Params};
 use crate::rows::{Row, Rows};
 use crate::statements::{Prepared, Statements};
-use crate::work;
 
 /// The transaction that [`Database::write`](crate::Database::write) and
 /// [`Database::read`](crate::Database::read) pass to their closure. Its methods are those of
@@ -37,28 +36,30 @@ pub struct Tx<'a>(pub(crate) Connection<'a>);
 impl Tx<'_> {
     /// Sends statements to the transaction's shard, unless they would end the transaction.
     fn send(&self, sql: &str, work: Work) -> Result<Reply> {
-        let (Connection::Write(transaction) | Connection::Read(transaction)) = self.0 else {
-            unreachable!("a direct connection runs its statements itself");
-        };
-        if ends_transaction(sql) {
-            return Err(ends_with_its_call());
+        check_keeps_transaction(sql)?;
+        match self.0 {
+            Connection::Write(transaction) => block_on(transaction.run(work, Mode::Blocking)),
+            Connection::Read(transaction) => transaction.run(work),
+            Connection::Direct(_) => unreachable!("a direct connection runs its statements itself"),
         }
-        let is_read = matches!(self.0, Connection::Read(_));
-        block_on(transaction.run(work, Mode::Blocking)).map_err(|error| match error.code() {
-            rusqlite::ffi::SQLITE_READONLY if is_read => only_reads(),
-            _ => error,
-        })
     }
 
     fn send_query(&self, sql: &str, parameters: impl Params) -> Result<Rows> {
         let values = parameters.into_given()?.in_order_of(sql)?;
-        self.send(sql, work::query(sql, values)).map(work::rows)
+        self.send(sql, Work::query(sql, values)).map(Rows::of_reply)
     }
 }
 
 impl fmt::Debug for Tx<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Tx").finish_non_exhaustive()
+    }
+}
+
+fn check_keeps_transaction(sql: &str) -> Result<()> {
+    match ends_transaction(sql) {
+        true => Err(ends_with_its_call()),
+        false => Ok(()),
     }
 }
 
@@ -77,14 +78,15 @@ impl Statements for Tx<'_> {
         let given = parameters.into_given()?;
         match self.0 {
             Connection::Direct(direct) => direct.execute(sql, |wanted| values_for(given, &wanted)),
-            _ => (self.send(sql, work::execute(sql, given.in_order_of(sql)?))).map(work::executed),
+            _ => (self.send(sql, Work::execute(sql, given.in_order_of(sql)?)))
+                .map(Reply::into_executed),
         }
     }
 
     fn execute_batch(&self, sql: &str) -> Result<()> {
         match self.0 {
             Connection::Direct(direct) => direct.execute_batch(sql),
-            _ => self.send(sql, work::execute(sql, Vec::new())).map(drop),
+            _ => self.send(sql, Work::execute(sql, Vec::new())).map(drop),
         }
     }
 
@@ -104,15 +106,22 @@ impl Statements for Tx<'_> {
         parameters: impl Params,
         mut each: impl FnMut(&Row<'_>) -> Result<()>,
     ) -> Result<()> {
-        let Connection::Direct(direct) = self.0 else {
-            let rows = self.send_query(sql, parameters)?;
-            return rows.iter().try_for_each(|row| each(&row));
-        };
-        let mut rows = begin(direct, sql, parameters)?;
-        while let Some(values) = rows.next_row()? {
-            each(&Row::new(&rows.columns, &values))?;
+        let mut each_of = |rows: Rows| rows.iter().try_for_each(|row| each(&row));
+        match self.0 {
+            Connection::Write(_) => each_of(self.send_query(sql, parameters)?),
+            Connection::Read(transaction) => {
+                let values = parameters.into_given()?.in_order_of(sql)?;
+                check_keeps_transaction(sql)?;
+                transaction.query_each(Source::text(sql, values), |rows| each_of(Rows::new(rows)))
+            }
+            Connection::Direct(direct) => {
+                let mut rows = begin(direct, sql, parameters)?;
+                while let Some(values) = rows.next_row()? {
+                    each(&Row::new(&rows.columns, &values))?;
+                }
+                rows.end().map(drop)
+            }
         }
-        rows.end().map(drop)
     }
 
     fn query_row<T>(

@@ -64,10 +64,8 @@ pub(super) fn change(nodes: &Nodes, change: &Change) -> Result<(), ClusterError>
                 return Ok(());
             }
             // Or has added it.
-            Err(ClusterError::Client(ClientError::Failure { message, .. }))
-                if attempt > 1
-                    && matches!(change, Change::Add { .. })
-                    && message.ends_with("is a member already") =>
+            Err(ClusterError::Client(ClientError::Failure { .. }))
+                if attempt > 1 && is_added(&mut client, change) =>
             {
                 return Ok(());
             }
@@ -75,6 +73,10 @@ pub(super) fn change(nodes: &Nodes, change: &Change) -> Result<(), ClusterError>
         }
     }
     Ok(())
+}
+
+fn is_added(client: &mut Client, change: &Change) -> bool {
+    matches!(change, Change::Add { address, .. } if find(client, address).is_ok())
 }
 
 fn change_once(client: &mut Client, change: &Change) -> Result<(), ClusterError> {

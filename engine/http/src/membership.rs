@@ -9,7 +9,7 @@ use ringlite_node::executor;
 use ringlite_node::users::Rights;
 use ringlite_raft::NodeId;
 use ringlite_replica::request::{MemberRequest, Request};
-use ringlite_replica::{BusyReason, Error, Result, Status, follows};
+use ringlite_replica::{Error, Result, Status};
 use rusqlite::ffi;
 use serde_json::{Map, Value};
 
@@ -19,7 +19,7 @@ use super::relay::Forwardable;
 use super::requests::{POLL_INTERVAL, RequestContext};
 use super::responses::{Response, plain};
 
-/// The timeout for a change to reach the other shards, or for a new leader to be known.
+/// The timeout for a new leader to be known.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Removes the member that the body names. As in rqlite, an id that no member has is a success, so
@@ -41,7 +41,7 @@ pub(super) async fn remove(
             Err(Error::Misuse { .. }) if !member_ids(http).await?.contains(&id) => {}
             removed => removed?,
         }
-        all_shards_follow(http).await?;
+        http.node.shards.wait_until_aligned().await?;
         Ok(plain(StatusCode::OK, ""))
     };
     at_leader(http, context, &database, request, attempt).await
@@ -128,24 +128,6 @@ async fn first_status(http: &Http) -> Result<Status> {
 async fn member_ids(http: &Http) -> Result<Vec<NodeId>> {
     let status = first_status(http).await?;
     Ok(status.members.iter().map(|at| at.member.id).collect())
-}
-
-/// Waits until all shards have the members of the first: only then may a removed node be stopped.
-async fn all_shards_follow(http: &Http) -> Result<()> {
-    let deadline = Instant::now() + SETTLE_TIME_MAX;
-    for shard in http.router.shards().iter().skip(1) {
-        loop {
-            let statuses = (shard.status().await.ok()).zip(first_status(http).await.ok());
-            if statuses.is_some_and(|(shard, first)| follows(&shard, &first)) {
-                break;
-            }
-            if Instant::now() >= deadline {
-                return Err(Error::busy(BusyReason::ShardsLagging));
-            }
-            executor::sleep(POLL_INTERVAL).await;
-        }
-    }
-    Ok(())
 }
 
 /// A database name that maps to the first shard, which manages membership.

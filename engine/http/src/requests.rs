@@ -84,22 +84,8 @@ pub(super) async fn route(
         }
         Ok(response)
     };
-    let unavailable = |reason| {
-        let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, reason);
-        name_error(&mut response, ErrorKind::NotLeader);
-        Ok(response)
-    };
     if context.is_forwarded {
-        // The relaying node handles routing and retries.
-        return match attempt(context.tag).await {
-            Ok(response) => Ok(response),
-            Err(Failure::NotExecuted | Failure::Final(Error::Stopped | Error::Removed)) => {
-                unavailable(NO_LEADER)
-            }
-            Err(Failure::Unknown { .. }) if context.tag.is_some() => unavailable(IN_DOUBT),
-            Err(Failure::Unknown { .. }) => Err(Error::OutcomeUnknown),
-            Err(Failure::Final(error)) => Err(error),
-        };
+        return respond_to_relay(attempt(context.tag).await, context.tag);
     }
     let mut route = Route::new(context.parameters.timeout(), id);
     loop {
@@ -128,13 +114,38 @@ pub(super) async fn route(
                 executor::sleep(time).await;
                 continue;
             }
-            Err(Error::NotLeader { .. }) => return unavailable(NO_LEADER),
+            Err(Error::NotLeader { .. }) => return Ok(unavailable(NO_LEADER)),
             Err(error) => return Err(error),
         };
         if let Some(result) = route.settle(attempted) {
             return result;
         }
     }
+}
+
+/// Reports the only attempt of a relayed request. The relaying node handles routing and retries.
+fn respond_to_relay(
+    attempted: Attempted<Response>,
+    tag: Option<WriteTag>,
+) -> Result<Response, Error> {
+    use Failure::{Final, NotExecuted, Rejected, Unknown};
+    match attempted {
+        Ok(response) => Ok(response),
+        Err(NotExecuted | Rejected(Error::Stopped | Error::Removed))
+        | Err(Final(Error::Stopped | Error::Removed)) => Ok(unavailable(NO_LEADER)),
+        Err(failure @ Rejected(_)) if tag.is_some_and(|tag| tag.is_retry()) => {
+            respond_to_relay(Err(failure.of_retry()), tag)
+        }
+        Err(Unknown { .. }) if tag.is_some() => Ok(unavailable(IN_DOUBT)),
+        Err(Unknown { .. }) => Err(Error::OutcomeUnknown),
+        Err(Rejected(error) | Final(error)) => Err(error),
+    }
+}
+
+fn unavailable(reason: &str) -> Response {
+    let mut response = plain(StatusCode::SERVICE_UNAVAILABLE, reason);
+    name_error(&mut response, ErrorKind::NotLeader);
+    response
 }
 
 /// A 200 response with a JSON body, indented if `pretty` is set.

@@ -8,7 +8,7 @@ use hyper::{Method, StatusCode};
 use ringlite_replica::request::BatchUse;
 use serde_json::{Value, json};
 
-use super::relay::Forwardable;
+use super::relay::{Forwardable, NO_LEADER};
 use super::request_body::RequestBody;
 use super::requests::{BACKUP_PATH, RequestContext, json_response};
 use super::responses::{Response, build_response, plain};
@@ -126,7 +126,7 @@ async fn serve_other(
     };
     match json {
         Some(json) => json_response(&context.parameters, json.to_string()),
-        None => plain(StatusCode::SERVICE_UNAVAILABLE, "leader not found"),
+        None => plain(StatusCode::SERVICE_UNAVAILABLE, NO_LEADER),
     }
 }
 

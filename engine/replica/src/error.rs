@@ -215,11 +215,6 @@ impl Error {
         }
     }
 
-    /// The request was committed, but its result is no longer available.
-    pub fn result_lost() -> Self {
-        Self::ResultLost
-    }
-
     /// The session's database was dropped.
     pub fn database_dropped(name: &str) -> Self {
         let (name, how) = (name.to_owned(), DROPPED);
@@ -367,7 +362,7 @@ mod tests {
         }
         for error in [
             Error::OutcomeUnknown,
-            Error::result_lost(),
+            Error::ResultLost,
             Error::Stopped,
             Error::Removed,
             Error::result_too_large(),

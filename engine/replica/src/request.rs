@@ -259,6 +259,21 @@ pub struct RecordedWork {
 }
 
 impl Work {
+    /// Statements that return no rows.
+    pub fn execute(sql: &str, parameters: Vec<Value>) -> Self {
+        Self::Execute(Source::text(sql, parameters))
+    }
+
+    /// A query whose result is bounded only by memory.
+    pub fn query(sql: &str, parameters: Vec<Value>) -> Self {
+        Self::Query {
+            source: Source::text(sql, parameters),
+            limit: RowLimit::Whole {
+                bytes_max: usize::MAX,
+            },
+        }
+    }
+
     /// The work without its recording.
     pub(crate) fn unrecorded(&self) -> &Self {
         match self {
@@ -494,6 +509,24 @@ pub enum Reply {
     Expired,
     /// Done, and nothing to tell.
     Done,
+}
+
+impl Reply {
+    /// The reply to [`Work::Execute`].
+    pub fn into_executed(self) -> Executed {
+        match self {
+            Self::Executed(executed) => executed,
+            other => unreachable!("statements have the reply {other:?}"),
+        }
+    }
+
+    /// The reply to [`Work::Query`] or [`Work::Continue`].
+    pub fn into_rows(self) -> RowBatch {
+        match self {
+            Self::Rows(batch) => batch,
+            other => unreachable!("a query has the reply {other:?}"),
+        }
+    }
 }
 
 /// The counters that SQLite reports after a statement.

@@ -311,7 +311,10 @@ impl BatchRunner {
             let is_new = idle.is_none();
             let session = match idle {
                 Some(session) => session,
-                None => Box::pin(self.grow(&pool, (account, database), has_created)).await?,
+                None => {
+                    let grown = Box::pin(self.grow(&pool, (account, database), has_created));
+                    grown.await.map_err(Failure::of_open)?
+                }
             };
             self.shard(database)?;
             let request = sql_request(Work::Batch(batch.clone()), tag);
@@ -325,8 +328,8 @@ impl BatchRunner {
                     }
                     return Ok(answers);
                 }
-                Ok(Reply::Expired) => return Err(Failure::Final(Error::OutcomeUnknown)),
-                Ok(other) => unreachable!("a batch has the reply {other:?}"),
+                // The id has expired, or a relayed tag is not that of a batch.
+                Ok(_) => return Err(Failure::Final(Error::OutcomeUnknown)),
                 Err(error) => return Ok(as_result(error)?),
             }
         }
@@ -347,15 +350,10 @@ impl BatchRunner {
             }
             Ok((session, count))
         };
-        opened.await.map_err(|error| {
+        opened.await.inspect_err(|_| {
             // Requests for databases that do not exist must leave nothing behind.
             let mut pools = self.pools.borrow_mut();
             pools.retain(|_, pool| pool.open_count() > 0);
-            match error {
-                // Only the creation of the database is in doubt, and that can be repeated.
-                Error::OutcomeUnknown => Error::NotLeader { leader: None },
-                error => error,
-            }
         })
     }
 

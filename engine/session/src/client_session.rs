@@ -76,7 +76,7 @@ impl ClientSession {
         let not_connected = |client: &Client| ClientError::NotConnected {
             address: client.address().to_owned(),
         };
-        if !client.is_connected() {
+        if !client.has_unread_rows() && !client.is_connected() {
             return Err(not_connected(client));
         }
         if !self.is_set_up {

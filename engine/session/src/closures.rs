@@ -14,6 +14,7 @@ use ringlite_replica::Error;
 
 use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
+use crate::read_transaction::ReadTransaction;
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::session::Session;
 use crate::transaction::Transaction;
@@ -28,7 +29,7 @@ pub enum Connection<'a> {
     /// In a write transaction on a shard.
     Write(&'a Transaction),
     /// In a read-only transaction on a shard.
-    Read(&'a Transaction),
+    Read(&'a ReadTransaction),
 }
 
 /// A closure that has run on a borrowed connection. What it read or wrote may not be committed yet.
@@ -111,8 +112,9 @@ impl Session {
         self.retry(|| {
             if self.needs_leader(level) && !self.runs_closures_locally() {
                 let transaction = block_on(self.begin_read()).map_err(Failure::Final)?;
-                return match work(Connection::Read(&transaction)) {
-                    _ if transaction.is_lost() => Err(Failure::NotExecuted),
+                let read = ReadTransaction::new(transaction);
+                return match work(Connection::Read(&read)) {
+                    _ if read.is_lost() => Err(Failure::NotExecuted),
                     result => Ok(result),
                 };
             }

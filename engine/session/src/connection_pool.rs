@@ -148,7 +148,8 @@ impl ConnectionPool {
 impl Link {
     pub(crate) fn put_back(&self, connection: PooledConnection) {
         let mut idle = lock(&self.idle);
-        if self.pool.is_some() && idle.len() < IDLE_CONNECTIONS_MAX {
+        let is_reusable = self.pool.is_some() && !connection.client.has_unread_rows();
+        if is_reusable && idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push(connection);
         }
     }

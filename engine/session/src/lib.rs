@@ -8,6 +8,7 @@
 //! | [`Router`] | the entry point of a node: finds a database's shard |
 //! | [`Route`] | the rule for where a request goes next, and for unknown outcomes |
 //! | [`Session`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
+//! | [`ReadTransaction`] | queries that stream their rows from the leader |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
 //! | [`ClientSession`] | a session over a network connection, for followers and the shell |
 //!
@@ -22,6 +23,7 @@ mod closures;
 mod connection_pool;
 mod failure;
 mod local_session;
+mod read_transaction;
 mod reads;
 mod recorded_settings;
 mod remote_session;
@@ -40,6 +42,7 @@ pub use batches::{
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use failure::{Attempted, Failure};
+pub use read_transaction::ReadTransaction;
 pub use recorded_settings::{Probe, RecordedSettings};
 pub use route::{Route, Step, WriteId};
 pub use router::Router;

@@ -101,10 +101,7 @@ impl Session {
                 bytes_max: RESULT_BYTES_MAX,
             },
         };
-        match self.run(work, mode).await? {
-            Reply::Rows(rows) => Ok(rows),
-            other => unreachable!("a query has the reply {other:?}"),
-        }
+        self.run(work, mode).await.map(Reply::into_rows)
     }
 
     /// Runs a linearizable read on this thread, if this node leads and the result cannot depend on

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use ringlite_replica::request::{Attempt, WriteTag};
 use ringlite_replica::writes::PendingWrite;
 use ringlite_replica::{Error, Result};
-use rusqlite::ffi;
 
 use crate::failure::{Attempted, Failure};
 use crate::shard_client::ShardClient;
@@ -134,6 +133,10 @@ impl Route {
     /// Takes the outcome of an attempt. Returns the result of the request, or `None` if it
     /// continues.
     pub fn settle<T>(&mut self, attempted: Attempted<T>) -> Option<Result<T>> {
+        let attempted = match self.is_in_doubt() {
+            true => attempted.map_err(Failure::of_retry),
+            false => attempted,
+        };
         let result = match attempted {
             Ok(value) => Ok(value),
             Err(Failure::NotExecuted) => return None,
@@ -148,12 +151,7 @@ impl Route {
                 }
                 return None;
             }
-            Err(Failure::Final(error)) if self.is_in_doubt() => match error {
-                Error::Busy { .. } if error.is_retryable() => return None,
-                error if precedes_lookup(&error) => Err(Error::OutcomeUnknown),
-                error => Err(error),
-            },
-            Err(Failure::Final(error)) => Err(error),
+            Err(Failure::Rejected(error) | Failure::Final(error)) => Err(error),
         };
         if !matches!(result, Err(Error::OutcomeUnknown))
             && let Some(write) = self.write.take()
@@ -164,18 +162,10 @@ impl Route {
     }
 }
 
-/// Whether an error can reject a retry before its write id is looked up. It then says nothing about
-/// the earlier attempt.
-fn precedes_lookup(error: &Error) -> bool {
-    let is_of_statement = matches!(
-        error,
-        Error::Sqlite { .. } | Error::Misuse { .. } | Error::ResultLost
-    );
-    !is_of_statement || matches!(error.code(), ffi::SQLITE_AUTH | ffi::SQLITE_NOTFOUND)
-}
-
 #[cfg(test)]
 mod tests {
+    use rusqlite::ffi;
+
     use super::*;
 
     fn in_doubt() -> Route {
@@ -215,6 +205,11 @@ mod tests {
             assert_eq!(settle(error), Some(Err(Error::OutcomeUnknown)));
         }
         assert_eq!(settle(Error::write_lock_held()), None);
+        let too_many_clients = Error::from_released_text(Some(ffi::SQLITE_BUSY), "full".into());
+        assert_eq!(settle(too_many_clients), None);
+        let setup = Failure::of_open(Error::misuse(ffi::SQLITE_CANTOPEN, "cannot ATTACH"));
+        let settled = in_doubt().settle::<()>(Err(setup));
+        assert_eq!(settled, Some(Err(Error::OutcomeUnknown)));
         let constraint = Error::misuse(ffi::SQLITE_CONSTRAINT, "constraint failed");
         assert_eq!(settle(constraint.clone()), Some(Err(constraint)));
     }

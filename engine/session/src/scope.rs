@@ -1,7 +1,7 @@
 //! The state of a session that is restored wherever it is opened.
 
 use ringlite_node::sql::settings::Settings;
-use ringlite_replica::request::{RowLimit, SessionOptions, Source, Work};
+use ringlite_replica::request::{SessionOptions, Source, Work};
 use ringlite_syntax::literal::quoted;
 
 use crate::recorded_settings::RecordedSettings;
@@ -36,16 +36,6 @@ impl Scope {
     }
 }
 
-/// A statement of the session layer's own, which may or may not return rows.
-pub(crate) fn internal_query(sql: &str) -> Work {
-    Work::Query {
-        source: Source::text(sql, Vec::new()),
-        limit: RowLimit::Whole {
-            bytes_max: usize::MAX,
-        },
-    }
-}
-
 /// The SQL text of work that a [`Session`](crate::Session) runs.
 pub(crate) fn sql_of(work: &Work) -> &str {
     match work {
@@ -54,6 +44,7 @@ pub(crate) fn sql_of(work: &Work) -> &str {
             source: Source::Text { sql, .. },
             ..
         } => sql,
+        Work::Continue | Work::Interrupt => "",
         other => unreachable!("a session runs SQL text, not {other:?}"),
     }
 }

@@ -15,7 +15,7 @@ use crate::failure::{Attempted, Failure};
 use crate::local_session::{LocalSession, PendingReply, sql_request};
 use crate::remote_session::{RemoteCall, RemoteSession};
 use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
-use crate::scope::{Scope, internal_query, sql_of};
+use crate::scope::{Scope, sql_of};
 use crate::shard_client::ShardClient;
 use crate::workers::Mode;
 use crate::write_queue::WriteQueue;
@@ -163,7 +163,7 @@ impl Session {
             // The recorded reply of a script with PRAGMAs was returned without running them.
             for setting in self.scope.settings.get().iter() {
                 let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
-                let pragma = internal_query(&setting.statement());
+                let pragma = Work::query(&setting.statement(), Vec::new());
                 drop(self.follow(&pragma, &mut route, mode).await);
             }
         }
@@ -192,7 +192,7 @@ impl Session {
     pub(crate) async fn open(&self, create: bool, route: &mut Route, mode: Mode) -> Result<()> {
         loop {
             let attempted = match self.next_step(route, mode).await? {
-                Step::Local => self.open_locally(create).await.map_err(open_failure),
+                Step::Local => self.open_locally(create).await.map_err(Failure::of_open),
                 _ => self.remote.open(create, mode).await,
             };
             if let Some(opened) = route.settle(attempted) {
@@ -223,7 +223,10 @@ impl Session {
         let (opened, setup): (_, Vec<PendingReply>) = {
             let _exclusive = self.opening.write().unwrap_or_else(PoisonError::into_inner);
             let opened = self.local.open(self.database(), create);
-            let run = |sql: &String| self.local.send(sql_request(internal_query(sql), None));
+            let run = |sql: &String| {
+                self.local
+                    .send(sql_request(Work::query(sql, Vec::new()), None))
+            };
             (opened, self.scope.setup().iter().map(run).collect())
         };
         match opened.wait().await {
@@ -248,7 +251,7 @@ impl Session {
         let in_transaction = is_transaction || self.local.in_transaction();
         if route.is_in_doubt() && !in_transaction {
             // To the retry of a committed write, the shard reports a missing session as unknown.
-            self.open_locally(false).await.map_err(open_failure)?;
+            self.open_locally(false).await.map_err(Failure::of_open)?;
         }
         loop {
             let tag = route.tag(self.shard());
@@ -263,7 +266,7 @@ impl Session {
                 }
                 // The session is new, or this node has lost and regained leadership.
                 Err(Error::NoDatabaseOpened) => {
-                    self.open_locally(false).await.map_err(open_failure)?;
+                    self.open_locally(false).await.map_err(Failure::of_open)?;
                 }
                 Err(Error::OutcomeUnknown) => return Err(Failure::Unknown { in_transaction }),
                 reply => {
@@ -297,7 +300,7 @@ impl Session {
             Err(_) => {
                 if let Some(probe) = settings.note_failure(sql)
                     && let Ok(Reply::Rows(batch)) =
-                        (self.send_locally(internal_query(&probe.sql), None, mode)).await
+                        (self.send_locally(Work::query(&probe.sql, Vec::new()), None, mode)).await
                 {
                     settings.note_probed(&probe, &batch.rows);
                 }
@@ -327,14 +330,6 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.remote.cancel();
-    }
-}
-
-/// Opening is idempotent, so it is retried whatever its outcome was.
-fn open_failure(error: Error) -> Failure {
-    match error {
-        Error::OutcomeUnknown | Error::NoDatabaseOpened => Failure::NotExecuted,
-        error => error.into(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringlite_node::machine::cores::WorkerCores;
-use ringlite_node::shard::commands::{BackupPiece, ShardCommand};
+use ringlite_node::shard::commands::{BackupPiece, ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::shard::leadership::Leadership;
 use ringlite_node::shard::readers::{ReadDatabase, Readers};
@@ -63,12 +63,6 @@ impl ShardClient {
         drop(self.handle.commands.send(command));
     }
 
-    async fn query<T>(&self, command: impl FnOnce(flume::Sender<T>) -> ShardCommand) -> Result<T> {
-        let (reply, response) = flume::bounded(1);
-        self.notify(command(reply));
-        response.recv_async().await.map_err(|_| Error::Stopped)
-    }
-
     /// The shard's status.
     ///
     /// # Errors
@@ -82,7 +76,7 @@ impl ShardClient {
     /// # Errors
     /// [`Error::Stopped`].
     pub async fn flush_restores(&self) -> Result<()> {
-        self.query(ShardCommand::AwaitRestoreWrites).await
+        query(&self.handle.commands, ShardCommand::AwaitRestoreWrites).await
     }
 
     /// This node's copy of a database, for reads outside the event loop.
@@ -91,8 +85,8 @@ impl ShardClient {
             return Ok(database);
         }
         let name = name.to_owned();
-        self.query(|reply| ShardCommand::Read { name, reply })
-            .await?
+        let read = |reply| ShardCommand::Read { name, reply };
+        query(&self.handle.commands, read).await?
     }
 
     /// Starts a backup of a database: of what this node has applied if `is_local`, and otherwise of

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringlite_node::sql::borrowed_connection::Lent;
 use ringlite_node::sql::settings::Settings;
-use ringlite_replica::request::{Outcome, Reply, SessionOptions, Source, Work};
+use ringlite_replica::request::{Outcome, Reply, SessionOptions, Work};
 use ringlite_replica::{Error, Result};
 
 use crate::connection_pool::lock;
@@ -39,7 +39,7 @@ impl fmt::Debug for Transaction {
 }
 
 fn execute(sql: &str) -> Work {
-    Work::Execute(Source::text(sql, Vec::new()))
+    Work::execute(sql, Vec::new())
 }
 
 impl Session {

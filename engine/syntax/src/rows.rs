@@ -55,6 +55,19 @@ pub struct RowBatch {
     pub complete: bool,
 }
 
+impl RowBatch {
+    /// The size of its values, as limits on results count it.
+    #[doc(hidden)]
+    pub fn value_bytes(&self) -> usize {
+        let bytes = self.rows.iter().flatten().map(|value| match value {
+            Value::Text(text) => text.len(),
+            Value::Blob(bytes) => bytes.len(),
+            Value::Null | Value::Integer(_) | Value::Real(_) => 8,
+        });
+        bytes.sum()
+    }
+}
+
 /// Chunks grow to this size, so that no large buffer is ever reallocated.
 const CHUNK_BYTES: usize = 256 << 10;
 /// A tag and a number of eight bytes.

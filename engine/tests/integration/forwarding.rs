@@ -504,6 +504,50 @@ fn a_handle_knows_whether_its_transaction_is_open_wherever_it_runs() {
     }
 }
 
+/// A follower that gathered the rows of the endless query would never call back.
+#[test]
+fn a_read_streams_its_rows_from_the_leader() {
+    let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT ?) \
+                   SELECT i, zeroblob(100000) FROM n";
+    let cluster = start();
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    leader.database("other").unwrap();
+    let handles = [
+        follower.database("app").unwrap(),
+        leader.database("app").unwrap().with_attached(&["other"]),
+    ];
+    let take = |tx: &ringlite::Tx<'_>, rows: i64| {
+        let mut seen = 0;
+        let stopped = tx.query_each(numbers, [-1], |row| {
+            seen += 1;
+            assert_eq!(row.get::<i64>(0)?, seen);
+            (seen < rows).then_some(()).ok_or(Error::AlreadyOpen)
+        });
+        assert_eq!((stopped, seen), (Err(Error::AlreadyOpen), rows));
+    };
+    for database in &handles {
+        let read = database.read(ReadLevel::Linearizable, |tx| {
+            take(tx, 1_500);
+            // Another statement, in the middle of the rows, loses none of them.
+            let mut sum = 0;
+            tx.query_each(numbers, [1_000], |row| {
+                let number: i64 = row.get(0)?;
+                if number == 200 {
+                    take(tx, 100);
+                    assert_eq!(tx.query_as::<i64>("SELECT 7", ())?, [7]);
+                }
+                sum += number;
+                Ok(())
+            })?;
+            // The transaction ends with unread rows, which the next call must not get.
+            take(tx, 1);
+            Ok(sum)
+        });
+        assert_eq!(read, Ok(500_500));
+        assert_eq!(integer(database, "SELECT 42"), 42);
+    }
+}
+
 /// The sockets that are connected to `address`.
 fn connections_to(address: std::net::SocketAddr) -> usize {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();

@@ -38,7 +38,7 @@ fn examples() -> Vec<Error> {
         Error::Removed,
         Error::Stopped,
         Error::OutcomeUnknown,
-        Error::result_lost(),
+        Error::ResultLost,
         stale(20, 10),
         stale(u64::MAX, 0),
         Error::snapshot_too_old(),

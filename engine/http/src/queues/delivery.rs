@@ -192,7 +192,7 @@ async fn interpret(response: Response, is_transaction: bool) -> Outcome {
 fn older_failure(message: String) -> Outcome {
     use ErrorKind::{Busy, NotLeader, OutcomeUnknown, Removed, Stopped, WriteLockTimeout};
     match Error::from_released_text(None, message.clone()).kind() {
-        _ if message.starts_with("this was done") => Outcome::Done,
+        ErrorKind::ResultLost => Outcome::Done,
         OutcomeUnknown => Outcome::Lost(Loss::Unknown),
         Busy | WriteLockTimeout | Stopped | NotLeader | Removed => Outcome::NotExecuted,
         _ => Outcome::Invalid(message),

@@ -8,8 +8,8 @@ use ringlite_replica::request::Reply;
 use ringlite_replica::rows::{RowBatch, Value};
 
 use super::interrupter::Interrupter;
-use super::{Client, ClientError, ClientOptions, DATABASE_ID};
-use crate::wire::{self, Response};
+use super::{Client, ClientError, ClientOptions};
+use crate::wire::Response;
 
 /// How long a silent server is waited for before it is asked whether it is there, and how long it
 /// may take to say so: longer than anything holds up its core.
@@ -147,10 +147,7 @@ impl Client {
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
         self.until(interrupter, |client| {
-            let database = u64::from(DATABASE_ID);
-            let first = client.exchange_with(parameters, |out| {
-                wire::encode_query_sql(out, database, sql, parameters)
-            })?;
+            let first = client.send_query(sql, parameters)?;
             client.each_batch(first, each)
         })
     }
@@ -199,46 +196,26 @@ impl Client {
         parameters: &[Value],
         bytes_max: usize,
     ) -> Result<QueryEnd<Reply>, ClientError> {
-        let mut response = self.exchange_with(parameters, |out| {
-            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
-        })?;
-        let mut whole: Option<RowBatch> = None;
-        let mut bytes = 0;
-        loop {
-            let batch = match response {
-                Response::Rows(batch) => batch,
-                Response::Empty => return Ok(QueryEnd::Interrupted),
-                other => return Err(self.unexpected("ROWS", &other)),
-            };
-            let is_complete = batch.complete;
-            bytes += batch.rows.iter().flatten().map(value_bytes).sum::<usize>();
+        let first = self.send_query(sql, parameters)?;
+        let (mut whole, mut bytes): (Option<RowBatch>, _) = (None, 0);
+        let ended = self.each_batch(first, |batch| {
+            bytes += batch.value_bytes();
             match &mut whole {
                 Some(whole) => whole.rows.extend(batch.rows),
                 None => whole = Some(batch),
             }
-            if is_complete {
-                break;
+            match bytes > bytes_max {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
             }
-            if bytes > bytes_max {
-                self.interrupt()?;
-                return Ok(QueryEnd::TooLarge);
-            }
-            response = self.receive_success()?;
-        }
+        })?;
         Ok(match whole {
+            _ if matches!(ended, QueryEnd::Interrupted) => QueryEnd::Interrupted,
             Some(batch) if bytes <= bytes_max => QueryEnd::Whole(Reply::Rows(RowBatch {
                 complete: true,
                 ..batch
             })),
             _ => QueryEnd::TooLarge,
         })
-    }
-}
-
-fn value_bytes(value: &Value) -> usize {
-    match value {
-        Value::Text(text) => text.len(),
-        Value::Blob(bytes) => bytes.len(),
-        Value::Null | Value::Integer(_) | Value::Real(_) => 8,
     }
 }

@@ -112,6 +112,8 @@ pub struct Client {
     last_failure: Option<TypedFailure>,
     /// Precedes each request, if the connection serves a session of a pool.
     pooled: Option<PoolRequest>,
+    /// Whether the server is still sending the rows of a query.
+    has_unread_rows: bool,
 }
 
 impl Client {
@@ -176,6 +178,7 @@ impl Client {
             told: None,
             last_failure: None,
             pooled: None,
+            has_unread_rows: false,
         };
         client.reconnect()?;
         Ok(client)
@@ -301,9 +304,7 @@ impl Client {
     /// # Errors
     /// See [`Client::execute`].
     pub fn query(&mut self, sql: &str, parameters: &[Value]) -> Result<RowBatch, ClientError> {
-        let response = self.exchange_with(parameters, |out| {
-            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
-        })?;
+        let response = self.send_query(sql, parameters)?;
         self.collect(response)
     }
 
@@ -319,9 +320,7 @@ impl Client {
         parameters: &[Value],
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
-        let response = self.exchange_with(parameters, |out| {
-            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
-        })?;
+        let response = self.send_query(sql, parameters)?;
         match self.each_batch(response, each)? {
             QueryEnd::Interrupted => Err(self.unexpected("ROWS", &Response::Empty)),
             QueryEnd::Whole(()) | QueryEnd::TooLarge => Ok(()),
@@ -556,6 +555,13 @@ impl Client {
             }),
             other => Err(self.unexpected("RESULT", &other)),
         }
+    }
+
+    /// Returns the first response to a query.
+    fn send_query(&mut self, sql: &str, parameters: &[Value]) -> Result<Response, ClientError> {
+        self.exchange_with(parameters, |out| {
+            wire::encode_query_sql(out, u64::from(DATABASE_ID), sql, parameters)
+        })
     }
 
     fn collect(&mut self, first: Response) -> Result<RowBatch, ClientError> {

@@ -6,7 +6,7 @@ use ringlite_replica::request::{
 
 use super::interrupter::Interrupter;
 use super::{Client, ClientError, QueryEnd};
-use crate::wire::{OPEN_EXISTING, PoolId, PoolRequest, Request, flags_of};
+use crate::wire::{OPEN_EXISTING, PoolId, PoolRequest, Request, Response, flags_of};
 
 #[doc(hidden)]
 impl Client {
@@ -71,6 +71,9 @@ impl Client {
     }
 
     /// Runs SQL text, which `interrupter` can cancel. Only a pooled session sends the tag.
+    ///
+    /// After an incomplete batch of rows, the next work must be [`Work::Continue`] or
+    /// [`Work::Interrupt`].
     pub fn run_work(
         &mut self,
         work: &Work,
@@ -83,8 +86,15 @@ impl Client {
                 source: Source::Text {
                     sql, parameters, ..
                 },
-                limit: RowLimit::Whole { bytes_max },
-            } => self.query_within(sql, parameters, *bytes_max),
+                limit,
+            } => match limit {
+                RowLimit::Whole { bytes_max } => self.query_within(sql, parameters, *bytes_max),
+                RowLimit::Batches { .. } => {
+                    (self.send_query(sql, parameters)).and_then(|first| self.batch_of(first))
+                }
+            },
+            Work::Continue => self.receive_success().and_then(|next| self.batch_of(next)),
+            Work::Interrupt => self.interrupt().map(|()| QueryEnd::Whole(Reply::Done)),
             Work::Execute(Source::Text {
                 sql, parameters, ..
             }) => {
@@ -94,11 +104,27 @@ impl Client {
             other => unreachable!("a follower forwards SQL text, not {other:?}"),
         };
         self.set_tag(None);
-        if interrupter.end() && !matches!(ended, Ok(QueryEnd::Interrupted)) {
+        self.has_unread_rows =
+            matches!(&ended, Ok(QueryEnd::Whole(Reply::Rows(batch))) if !batch.complete);
+        if !self.has_unread_rows && interrupter.end() && !matches!(ended, Ok(QueryEnd::Interrupted))
+        {
             // If this fails, the connection is lost, which the next request finds out.
             let _ = self.finish_interrupt();
         }
         ended
+    }
+
+    /// Whether [`Client::run_work`] has returned only a part of a query's rows.
+    pub fn has_unread_rows(&self) -> bool {
+        self.has_unread_rows
+    }
+
+    fn batch_of(&mut self, response: Response) -> Result<QueryEnd<Reply>, ClientError> {
+        match response {
+            Response::Rows(batch) => Ok(QueryEnd::Whole(Reply::Rows(batch))),
+            Response::Empty => Ok(QueryEnd::Interrupted),
+            other => Err(self.unexpected("ROWS", &other)),
+        }
     }
 
     fn set_tag(&mut self, new: Option<WriteTag>) {

@@ -16,7 +16,7 @@ use rustix::event::PollFlags;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use super::ring::{Transfer, Watched};
-use super::timer::{Sleep, sleep};
+use super::timer::{Sleep, in_time, sleep};
 use super::{current, current_if_any, take_turns};
 
 /// So much is sent by one operation at the most. The kernel gives one that has to wait for room
@@ -139,12 +139,7 @@ impl TcpStream {
             sockopt::socket_error(&socket)??;
             Ok(())
         };
-        let late = async {
-            sleep(time).await;
-            Err(ErrorKind::TimedOut.into())
-        };
-        let done: io::Result<()> = futures_lite::future::or(is_done, late).await;
-        done?;
+        in_time(time, is_done).await?;
         Self::new(socket)
     }
 

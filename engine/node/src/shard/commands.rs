@@ -79,6 +79,19 @@ pub enum BackupPiece {
 /// Hands commands to a shard.
 pub type Commands = Sender<ShardCommand>;
 
+/// Sends a command, and waits for its response.
+///
+/// # Errors
+/// [`Error::Stopped`].
+pub async fn query<T>(
+    shard: &Commands,
+    command: impl FnOnce(flume::Sender<T>) -> ShardCommand,
+) -> Result<T> {
+    let (reply, response) = flume::bounded(1);
+    shard.send(command(reply)).map_err(|_| Error::Stopped)?;
+    response.recv_async().await.map_err(|_| Error::Stopped)
+}
+
 /// Refuses commands while there is no shard, until it is told to stop.
 pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
     while let Some(command) = commands.recv().await {

@@ -1,28 +1,28 @@
 //! Collects the status of shards, from any thread.
 
-use ringlite_raft::{NodeId, Role};
-use ringlite_replica::{ClusterSettings, FormatLevels, Status, follows};
+use std::time::{Duration, Instant};
 
-use super::commands::ShardCommand;
+use ringlite_raft::{NodeId, Role};
+use ringlite_replica::{BusyReason, ClusterSettings, Error, FormatLevels, Status, follows};
+
+use super::commands::{ShardCommand, query};
 use super::handles::{ShardHandle, Shards};
 use super::ticks_to_ms;
-use crate::executor::Hold;
+use crate::executor::{self, Hold};
 use crate::stages::StageTimes;
 use crate::status::{
     Leader, LogEntry, MemberRole, MemberStatus, NodeStatus, RaftState, ShardStatus, Stall,
     StoredSettings,
 };
 
+/// How long the other shards may take to follow a membership change.
+const FOLLOW_TIME_MAX: Duration = Duration::from_secs(10);
+const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 impl ShardHandle {
     /// Returns `None` if the shard is not running.
     pub async fn status(&self) -> Option<Status> {
-        self.query(ShardCommand::Status).await
-    }
-
-    async fn query<T>(&self, command: impl Fn(flume::Sender<T>) -> ShardCommand) -> Option<T> {
-        let (reply, response) = flume::bounded(1);
-        self.commands.send(command(reply)).ok()?;
-        response.recv_async().await.ok()
+        query(&self.commands, ShardCommand::Status).await.ok()
     }
 }
 
@@ -35,12 +35,32 @@ impl Shards {
     ) -> Vec<T> {
         let mut responses = Vec::new();
         for shard in self.all().unwrap_or_default() {
-            match shard.query(&command).await {
-                Some(response) => responses.push(response),
-                None => break,
+            match query(&shard.commands, &command).await {
+                Ok(response) => responses.push(response),
+                Err(_) => break,
             }
         }
         responses
+    }
+
+    /// Waits until all shards have committed the first one's members and roles. Only then may a
+    /// removed node be stopped.
+    ///
+    /// # Errors
+    /// A shard has not followed in time.
+    pub async fn wait_until_aligned(&self) -> Result<(), Error> {
+        let deadline = Instant::now() + FOLLOW_TIME_MAX;
+        let count = self.all().map_or(0, <[_]>::len);
+        loop {
+            let shards = self.query(ShardCommand::Status).await;
+            if shards.len() == count && shards.iter().all(|shard| follows(shard, &shards[0])) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(Error::busy(BusyReason::ShardsLagging));
+            }
+            executor::sleep(FOLLOW_POLL_INTERVAL).await;
+        }
     }
 
     /// The complete status of each running shard.

@@ -156,8 +156,7 @@ impl BatchEncoder {
     }
 
     fn add(&mut self, answer: &BatchAnswer) {
-        let is_lost =
-            matches!(answer, BatchAnswer::Failed(error) if *error == Error::result_lost());
+        let is_lost = matches!(answer, BatchAnswer::Failed(error) if *error == Error::ResultLost);
         if self.bytes.len() >= ANSWERS_BYTES_MAX {
             self.omitted += 1;
             self.omits_failure |= matches!(answer, BatchAnswer::Failed(_)) && !is_lost;
@@ -218,7 +217,7 @@ pub(super) fn decode(mut bytes: &[u8], answers_max: usize) -> Option<(Executed, 
         EXECUTED => Progress::Executed,
         ROWS => Progress::Rows(take_row_batch(from)?),
         FAILED => Progress::Failed(take_error(from)?),
-        LOST => Progress::Failed(Error::result_lost()),
+        LOST => Progress::Failed(Error::ResultLost),
         SCRIPT => Progress::Script(take_point(from)?),
         BATCH_OF_ONE => Progress::Batch(vec![(BatchAnswer::Executed(counts), 0)]),
         BATCH => Progress::Batch(take_answers(from, answers_max)?),
@@ -247,7 +246,7 @@ fn take_answers(from: &mut &[u8], answers_max: usize) -> Option<Answers> {
             REPEATED => (None, number),
             ROWS => (Some(BatchAnswer::Rows(Box::new(take_rows(from)?))), 1),
             FAILED => (Some(BatchAnswer::Failed(take_error(from)?)), 1),
-            LOST => (Some(BatchAnswer::Failed(Error::result_lost())), number),
+            LOST => (Some(BatchAnswer::Failed(Error::ResultLost)), number),
             UNKNOWN => (Some(BatchAnswer::Failed(Error::OutcomeUnknown)), number),
             _ => return None,
         };

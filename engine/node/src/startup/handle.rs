@@ -13,7 +13,7 @@ use crate::deadline;
 use crate::machine::cores::WorkerCores;
 use crate::server::Admission;
 use crate::server::http::HttpAccess;
-use crate::shard::commands::{Commands, ShardCommand};
+use crate::shard::commands::{Commands, ShardCommand, query};
 use crate::shard::handles::Shards;
 use crate::tls::Tls;
 
@@ -48,7 +48,7 @@ impl NodeHandle {
     }
 
     pub async fn status_async(&self) -> Option<Status> {
-        ask(&self.commands, ShardCommand::Status).await.ok()
+        query(&self.commands, ShardCommand::Status).await.ok()
     }
 
     pub(super) fn shard_statuses(&self) -> Result<Vec<Status>> {
@@ -83,7 +83,7 @@ impl NodeHandle {
     ) -> Result<Vec<T>> {
         let mut answers = Vec::new();
         for shard in self.shards.all().ok_or(Error::Stopped)? {
-            answers.push(ask(&shard.commands, question).await?);
+            answers.push(query(&shard.commands, question).await?);
         }
         Ok(answers)
     }
@@ -108,11 +108,4 @@ impl NodeHandle {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
-}
-
-/// Asks a shard.
-async fn ask<T>(shard: &Commands, question: fn(flume::Sender<T>) -> ShardCommand) -> Result<T> {
-    let (reply, answer) = flume::bounded(1);
-    shard.send(question(reply)).map_err(|_| Error::Stopped)?;
-    answer.recv_async().await.map_err(|_| Error::Stopped)
 }

@@ -118,7 +118,7 @@ impl Replica {
         if raft.role != Role::Leader || (tag.term != raft.term && !mutation!(TagOfAnyTermRuns)) {
             return self.refuse(request, Error::NotLeader { leader: None });
         }
-        let is_retry = tag.attempt != Attempt::First;
+        let is_retry = tag.is_retry();
         if self.format_level() < FormatLevel::WRITE_IDS {
             return match (is_retry, tag.key) {
                 (true, _) => self.answer(request, Ok(Reply::Expired), Until::Now),

@@ -101,6 +101,8 @@ fn parse(message: &str) -> Option<Error> {
         Some(Error::NotLeader { leader })
     } else if after("the outcome is unknown").is_some() {
         Some(Error::OutcomeUnknown)
+    } else if after("this was done, but").is_some() {
+        Some(Error::ResultLost)
     } else if let Some(rest) = after("this node has not ") {
         let mut numbers = rest.rsplit(' ').filter_map(|word| word.parse().ok());
         let (limit_ms, age_ms) = (numbers.next()?, numbers.next().unwrap_or(u64::MAX));

@@ -73,6 +73,11 @@ impl WriteTag {
         }
     }
 
+    /// Whether an earlier attempt may have committed.
+    pub fn is_retry(&self) -> bool {
+        self.attempt != Attempt::First
+    }
+
     /// Encodes the tag.
     pub fn to_bytes(&self) -> [u8; Self::BYTES] {
         let kind = match self.attempt {

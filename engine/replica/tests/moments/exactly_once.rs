@@ -236,7 +236,7 @@ fn small_results_are_replayed_and_large_ones_are_lost() {
             Ok(Reply::Rows(batch)) if rows == 1 && batch.complete => {
                 assert_eq!(batch.rows, [[Value::Blob(vec![0; bytes])]]);
             }
-            other => assert_eq!((other, rows > 1), (Err(Error::result_lost()), true)),
+            other => assert_eq!((other, rows > 1), (Err(Error::ResultLost), true)),
         }
         assert_eq!(scene.lone.rows(), rows);
     }

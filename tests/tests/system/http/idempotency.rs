@@ -37,6 +37,27 @@ fn a_retry_returns_the_first_result_on_any_node_and_after_a_failover() {
     assert_eq!(other[0]["error"], "no such table: t");
 }
 
+/// Without users, any client can pose as a relaying node.
+#[test]
+fn a_write_tag_that_no_node_would_send_is_answered() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let address = &nodes.addresses()[0];
+    results(address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
+    let term = nodes.leader().node_status().unwrap().first.term;
+    // A retry that may only be resumed, of a write that does not exist.
+    let (writer, resume_only, after) = (7, 2 << 32, u64::MAX);
+    let words = [writer, resume_only, term, after, 0, 0];
+    let tag = words
+        .map(|word| format!("{:016x}", word.swap_bytes()))
+        .concat();
+    let headers =
+        format!("x-ringlite-for: kind=stranger&id=0&name=\r\nx-ringlite-write: {tag}\r\n");
+    let answer = ask_with(address, "POST", "/db/execute", &headers, INSERT);
+    assert!(answer.text().contains("unknown"), "{answer:?}");
+    assert_eq!(values(address, "SELECT count(*) FROM t")[0][0], 0);
+}
+
 #[test]
 fn a_key_that_cannot_take_effect_is_rejected() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();

@@ -144,7 +144,7 @@ impl Epoll {
         let mut events = Vec::with_capacity(EVENTS_MAX);
         match epoll::wait(&self.epoll, spare_capacity(&mut events), time.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
-            Err(error) => panic!("epoll has failed, so that nothing goes on: {error}"),
+            Err(error) => panic!("epoll has failed: {error}"),
         }
         for event in events {
             self.happened(event.data.u64(), event.flags);

@@ -291,6 +291,6 @@ fn enter(ring: &IoUring, completions: usize) {
             .iter()
             .any(|passing| Some(passing.raw_os_error()) == error.raw_os_error())
     {
-        panic!("io_uring has failed, so that nothing goes on: {error}");
+        panic!("io_uring has failed: {error}");
     }
 }

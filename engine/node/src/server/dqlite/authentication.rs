@@ -255,7 +255,7 @@ impl ClientConnection {
 
     async fn log_in(&mut self, user: String, password: String) -> Response {
         if !self.stream.is_protected() {
-            let reason = "passwords are taken over TLS only (--tls-ca)".to_owned();
+            let reason = "password authentication requires TLS (--tls-ca)".to_owned();
             return self.refuse_caller(Refused::Because(reason));
         }
         let gateway = Rc::clone(&self.gateway);

@@ -1,7 +1,7 @@
 //! Compatibility with the conventions of dqlite's client libraries.
 
 use ringlite_replica::Input;
-use ringlite_replica::request::{RowLimit, Source, Work};
+use ringlite_replica::request::{Source, Work};
 use ringlite_syntax::statement_text::is_single_commit;
 
 use super::{Ask, ClientConnection, response_to};
@@ -81,12 +81,7 @@ impl ClientConnection {
             if answer.reply.is_err() {
                 break;
             }
-            let query = Work::Query {
-                source: Source::text(setting.statement(), Vec::new()),
-                limit: RowLimit::Whole {
-                    bytes_max: usize::MAX,
-                },
-            };
+            let query = Work::query(&setting.statement(), Vec::new());
             let applied = self.ask(Ask::Sql(query)).await?;
             answer.is_interrupted |= applied.is_interrupted;
             if applied.reply.is_err() {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use ringlite_raft::{FormatLevel, MemberRole, NodeId, Role as RaftRole};
 use ringlite_replica::{
-    BusyReason, ClusterSettings, Error, Replica, follows,
+    ClusterSettings, Error, Replica,
     request::{MemberRequest, Reply},
 };
 
@@ -21,11 +21,7 @@ use crate::wire::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry
 /// How long a node that is elected and does not serve yet lets a client wait that asks who leads:
 /// it takes a commit.
 const ELECTED_TIMEOUT: Duration = Duration::from_millis(100);
-/// How long the other shards may take to follow a change of the members, which its asker waits for.
-const FOLLOWED_TIMEOUT: Duration = Duration::from_secs(10);
 const DAY_SECONDS: u64 = 24 * 3_600;
-/// The time between two looks whether the other shards have followed.
-const FOLLOWED_POLL: Duration = Duration::from_millis(10);
 
 impl ClientConnection {
     /// Answers a request about the cluster, and hands any other back.
@@ -178,7 +174,8 @@ impl ClientConnection {
             has_to_follow = false;
         }
         if has_to_follow && answer.reply.is_ok() && self.shard.place().count > 1 {
-            answer.reply = self.all_shards_follow().await.map(|()| Reply::Done);
+            let aligned = self.gateway.shards.wait_until_aligned().await;
+            answer.reply = aligned.map(|()| Reply::Done);
         }
         self.write(response_to(answer.reply)).await?;
         if answer.is_interrupted {
@@ -223,24 +220,6 @@ impl ClientConnection {
             Response::LegacyServer { address }
         } else {
             Response::Server { id, address }
-        }
-    }
-
-    /// Waits until all shards have committed the members, and their roles, of the first one:
-    /// whoever has removed a member may then take its node away.
-    async fn all_shards_follow(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + FOLLOWED_TIMEOUT;
-        let count = self.shard.place().count as usize;
-        loop {
-            let shards = self.gateway.shards.query(ShardCommand::Status).await;
-            // A shard that has stopped follows nobody, and is not among them.
-            if shards.len() == count && shards.iter().all(|shard| follows(shard, &shards[0])) {
-                return Ok(());
-            }
-            if Instant::now() >= deadline {
-                return Err(Error::busy(BusyReason::ShardsLagging));
-            }
-            executor::sleep(FOLLOWED_POLL).await;
         }
     }
 

@@ -76,7 +76,7 @@ fn progress_is_laid_out_as_documented() {
 fn rows_beyond_the_limit_are_lost_and_counters_survive() {
     let rows = || packed(&[Value::Blob(vec![1; ROWS_BYTES_MAX * 2 / 3])]);
     let (_, answers) = replayed(&timed([rows(), rows(), inserted(7, 1)]));
-    let lost = BatchAnswer::Failed(Error::result_lost());
+    let lost = BatchAnswer::Failed(Error::ResultLost);
     assert_eq!(answers, timed([rows(), lost, inserted(7, 1)]));
 }
 
@@ -92,10 +92,7 @@ fn the_progress_of_a_huge_batch_is_bounded() {
         answers.pop().unwrap().0
     };
     let all_committed = scattered.clone();
-    assert_eq!(
-        last(&all_committed),
-        BatchAnswer::Failed(Error::result_lost())
-    );
+    assert_eq!(last(&all_committed), BatchAnswer::Failed(Error::ResultLost));
     scattered[19_000].0 = BatchAnswer::Failed(Error::misuse(1, "e"));
     assert_eq!(last(&scattered), BatchAnswer::Failed(Error::OutcomeUnknown));
 }
@@ -114,7 +111,7 @@ fn answer() -> impl Strategy<Value = BatchAnswer> {
         1 => any::<(i64, u32)>().prop_map(|(rowid, changes)| inserted(rowid, changes.into())),
         1 => prop::collection::vec(value, 0..4).prop_map(|values| packed(&values)),
         1 => (any::<i32>(), ".{0,9}").prop_map(error),
-        1 => Just(BatchAnswer::Failed(Error::result_lost())),
+        1 => Just(BatchAnswer::Failed(Error::ResultLost)),
     ]
 }
 

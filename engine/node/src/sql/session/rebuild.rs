@@ -16,6 +16,7 @@
 use std::collections::BTreeSet;
 
 use ringlite_replica::Error;
+use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{tokens, unquoted};
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
@@ -565,10 +566,6 @@ fn new_name(alter: &str) -> Option<String> {
 fn innermost(savepoints: &[String], name: &str) -> Option<usize> {
     let mut savepoints = savepoints.iter();
     savepoints.rposition(|known| known.eq_ignore_ascii_case(name))
-}
-
-fn quoted(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 fn literal(text: &str) -> String {

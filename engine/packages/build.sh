@@ -6,6 +6,5 @@
 set -euo pipefail
 target=${1:-$(uname --machine)}-unknown-linux-gnu
 cd "$(dirname "$0")/../.."
-cargo zigbuild --release --locked --package ringlite --target "$target.2.28" \
-  --config 'profile.release.strip = "debuginfo"' >&2
+cargo zigbuild --release --locked --package ringlite --target "$target.2.28" >&2
 echo "$(realpath "${CARGO_TARGET_DIR:-target}")/$target/release/ringlite"

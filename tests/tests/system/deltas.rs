@@ -18,9 +18,11 @@ fn cluster(directory: &std::path::Path) -> (Nodes, Client, usize) {
     nodes.wait_for_roles([3, 0, 0]);
     let mut client = nodes.leader();
     client.open("main").unwrap();
-    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT UNIQUE, n INTEGER);
+    // An insert changes more pages than are sent whole over loopback.
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT UNIQUE, n INTEGER,
+            a UNIQUE DEFAULT (random()), b UNIQUE DEFAULT (random()), c UNIQUE DEFAULT (random()));
         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000)
-        INSERT INTO t SELECT i, hex(randomblob(20)), 0 FROM n";
+        INSERT INTO t (id, key, n) SELECT i, hex(randomblob(20)), 0 FROM n";
     client.execute(schema, &[]).unwrap();
     nodes.assert_identical("main");
     let follower = (nodes.at(client.address()) + 1) % 3;
@@ -75,11 +77,11 @@ fn followers_rebuild_indexed_inserts_from_bases_in_memory_and_on_disk() {
 }
 
 #[test]
-fn a_single_page_goes_whole_over_loopback() {
+fn a_few_pages_go_whole_over_loopback() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (nodes, mut client, follower) = cluster(directory.path());
     let before = metric(&nodes, follower, "ringlite_deltas_expanded_total");
-    let update = "UPDATE t SET n = 1 WHERE id = 7";
+    let update = "UPDATE t SET n = 1 WHERE id IN (7, 2500)";
     client.execute(update, &[]).unwrap();
     nodes.assert_identical("main");
     let after = metric(&nodes, follower, "ringlite_deltas_expanded_total");
@@ -102,7 +104,7 @@ fn a_corrupt_base_in_a_follower_file_is_replaced_by_the_whole_page() {
         file.write_all_at(b"0", at.unwrap() as u64).unwrap();
     });
     client
-        .execute("UPDATE t SET n = 3 WHERE id IN (1, 2500)", &[])
+        .execute("UPDATE t SET n = 3 WHERE id % 500 = 0", &[])
         .unwrap();
     wait_until("a failed delta", || {
         let failed = metric(&nodes, follower, "ringlite_deltas_failed_total");

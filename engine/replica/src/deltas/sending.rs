@@ -14,7 +14,7 @@ use crate::{Effect, Replica};
 const PAUSE_TICKS_MAX: u64 = 100;
 
 /// Over loopback, copying so many bytes of pages is faster than encoding and expanding them.
-const LOOPBACK_WHOLE_BYTES_MAX: usize = 4 << 10;
+const LOOPBACK_WHOLE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sending {

@@ -3,6 +3,7 @@
 //! It is a function of the committed log, and so the same on all nodes.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fmt;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ pub(super) const RECORD_BYTES: usize = 24;
 /// The entry of a record, and its ordinal in that entry.
 type Position = (LogIndex, u32);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct Stored {
     position: Position,
     sequence: u32,
@@ -40,20 +41,21 @@ struct Partition {
 
 impl Partition {
     fn insert(&mut self, id: WriteId, position: Position, progress: &[u8]) {
-        let previous = self.records.get(&id.owner);
-        if previous.is_some_and(|previous| previous.sequence > id.sequence) {
-            return;
-        }
-        let stored = Stored {
-            position,
-            sequence: id.sequence,
-            progress: progress.to_vec(),
+        let stored = match self.records.entry(id.owner) {
+            Entry::Occupied(previous) if previous.get().sequence > id.sequence => return,
+            Entry::Occupied(previous) => {
+                let previous = previous.into_mut();
+                self.by_age.remove(&previous.position);
+                self.bytes -= RECORD_BYTES + previous.progress.len();
+                previous
+            }
+            Entry::Vacant(vacant) => vacant.insert(Stored::default()),
         };
+        (stored.position, stored.sequence) = (position, id.sequence);
+        progress.clone_into(&mut stored.progress);
+        // A long result must not keep its memory, which `bytes` no longer counts.
+        stored.progress.shrink_to(RECORD_BYTES);
         self.bytes += RECORD_BYTES + progress.len();
-        if let Some(replaced) = self.records.insert(id.owner, stored) {
-            self.by_age.remove(&replaced.position);
-            self.bytes -= RECORD_BYTES + replaced.progress.len();
-        }
         self.by_age.insert(position, id.owner);
     }
 

@@ -160,7 +160,7 @@ impl Sql {
             return Err(ended(Outcome::NeedsWriteLock(Work::Lend), standing));
         }
         let lone = session.is_as_new() && !self.has_extensions;
-        let writer = lone.then(|| self.writer_of(session.databases()[0].id));
+        let writer = lone.then(|| self.writer_of(session.database_id));
         let session = match writer.flatten() {
             Some(mut writer) => {
                 writer.run_for(session.access.clone());
@@ -170,6 +170,7 @@ impl Sql {
             None => session,
         };
         let mut session = session;
+        session.end_delegation();
         session.was_lent = true;
         self.runs += 1;
         let databases = session.databases();

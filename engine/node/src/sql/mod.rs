@@ -270,6 +270,7 @@ impl Sql {
                 true => self.choose_connection(request.session, session, work),
                 false => (session, work),
             };
+        session.end_delegation();
         if let Some(recorded) = recorded {
             work = session.record(RecordedWork { work, ..recorded });
         }
@@ -290,7 +291,7 @@ impl Sql {
         });
         match connected {
             Ok(mut session) => {
-                session.user = Some(self.writers.join(session.databases()[0].id));
+                session.user = Some(self.writers.join(database));
                 session.run_for(Access::of(&self.users, options.account));
                 session.follow(self.foreign_keys.clone());
                 self.sessions.insert(id, Some(Box::new(session)));
@@ -327,7 +328,7 @@ impl Sql {
         let Some((sql, compiled_bytes)) = session.leaves(&work) else {
             return (session, work);
         };
-        let database = session.databases()[0].id;
+        let database = session.database_id;
         let Some(mut writer) = self.writer_of(database) else {
             return (session, work);
         };
@@ -348,7 +349,7 @@ impl Sql {
             self.writers.put_back(database, writer);
             return (session, work);
         }
-        writer.take_counts(&session);
+        writer.set_counts(session.session_counts());
         let work = match work {
             Work::Execute(
                 Source::Prepared { parameters, .. } | Source::Text { parameters, .. },
@@ -474,7 +475,7 @@ impl Sql {
         let is_left_behind = std::mem::take(&mut session.was_lent) && !session.is_shareable();
         if session.is_writer {
             if let Some(Some(asked)) = place {
-                asked.take_counts(&session);
+                asked.note_delegated(session.session_counts());
             }
             // What a transaction of the program has made there would be in the way of others.
             if !is_left_behind {

@@ -106,6 +106,9 @@ pub(super) struct SqlSession {
     /// What begins and ends a transaction that only reads.
     holds: [Option<Statement>; 2],
     counts: Arc<Counts>,
+    /// Its counts, while it runs everything on the shared writer. Its own connection is then as
+    /// new, and is not touched: with many sessions, each access would be a cache miss.
+    delegated: Option<shared_writer::SessionCounts>,
     /// Whether it writes for all sessions; else there is one that does as long as this is held.
     pub(super) is_writer: bool,
     /// Whether a thread of the program has had it last.
@@ -121,6 +124,7 @@ pub(super) struct SqlSession {
     connection: Rc<Connection>,
     joint: Arc<JointCommits>,
     pub(super) database: Database,
+    pub(super) database_id: DatabaseId,
     options: SessionOptions,
 }
 
@@ -175,17 +179,15 @@ impl SqlSession {
             .and_then(|()| counts.install(&connection))
             .map_err(|error| failed(&error))?;
         ringlite_vfs::accompany(&connection, "main", watch.clone());
-        watch
-            .watch_progress(&connection, look_steps)
-            .map_err(|error| failed(&error))?;
         let own = SessionDatabase {
             schema: c"main".into(),
             id,
             database: database.clone(),
         };
         let joint = Arc::new(JointCommits::new(Arc::clone(&watch), own));
-        joint
-            .install(&mut connection)
+        watch
+            .watch_progress(&connection, look_steps)
+            .and_then(|()| joint.install(&mut connection))
             .map_err(|error| failed(&error))?;
         Ok(Self {
             cursor: None,
@@ -203,6 +205,7 @@ impl SqlSession {
             texts: StatementCache::new(TEXT_CACHE_STATEMENTS),
             holds: [None, None],
             counts,
+            delegated: None,
             is_writer: false,
             was_lent: false,
             user: None,
@@ -216,6 +219,7 @@ impl SqlSession {
             connection: Rc::new(connection),
             joint,
             database: database.clone(),
+            database_id: id,
             options,
         })
     }

@@ -4,11 +4,11 @@ use ringlite_replica::{
     request::{Batch, Executed, Outcome, RecordedWork, Reply, RowLimit, Source, Work},
     writes::WriteId,
 };
-use rusqlite::ffi;
 
 use super::super::progress::{self, BatchEncoder, Progress, ResumePoint};
 use super::super::statement::Statement;
 use super::SqlSession;
+use super::shared_writer::SessionCounts;
 
 /// The first batch of a tagged write's rows may be this large, so that every result that is small
 /// enough to be recorded is complete in it.
@@ -171,13 +171,10 @@ impl SqlSession {
     }
 
     fn restore_counts(&self, counts: Executed, total_changes: i64) {
-        let changes = counts.changes.cast_signed();
-        // SAFETY: the connection is open, and the counts are its own.
-        unsafe {
-            let connection = self.connection.handle();
-            ffi::sqlite3_set_last_insert_rowid(connection, counts.last_insert_rowid);
-            self.counts.set(connection, (changes, total_changes));
-        }
+        self.set_counts(SessionCounts {
+            last_insert_rowid: counts.last_insert_rowid,
+            changes: (counts.changes.cast_signed(), total_changes),
+        });
     }
 }
 

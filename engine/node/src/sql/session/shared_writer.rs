@@ -14,6 +14,14 @@ use super::statement_cache::{SHARED_CACHE_STATEMENTS, StatementCache};
 /// reusable statements from the cache.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
+/// What SQLite counts for a connection.
+#[derive(Clone, Copy)]
+pub(in super::super) struct SessionCounts {
+    pub(super) last_insert_rowid: i64,
+    /// `changes()` and `total_changes()`.
+    pub(super) changes: (i64, i64),
+}
+
 /// The length is checked first, so that a long text is not scanned on the event loop.
 fn is_candidate(sql: &str) -> bool {
     sql.len() <= TEXT_BYTES_MAX && looks_like_lone_write(sql)
@@ -31,7 +39,7 @@ fn lone_write(batch: &Batch) -> Option<&Arc<str>> {
 impl SqlSession {
     /// Whether whoever has the connection next finds nothing of those before.
     pub(in super::super) fn is_as_new(&self) -> bool {
-        self.is_shareable() && self.has_initial_settings()
+        self.delegated.is_some() || (self.is_shareable() && self.has_initial_settings())
     }
 
     /// Whether another session can use the connection after adopting its own settings.
@@ -100,14 +108,39 @@ impl SqlSession {
         takes && self.texts.has(sql)
     }
 
-    /// Goes on from what SQLite has counted for the session of `other`.
-    pub(in super::super) fn take_counts(&self, other: &Self) {
-        let newest = other.connection.last_insert_rowid();
-        // SAFETY: both connections are open, and the counts are theirs.
+    /// The counts of the session, wherever its last statement ran.
+    pub(in super::super) fn session_counts(&self) -> SessionCounts {
+        self.delegated.unwrap_or_else(|| SessionCounts {
+            last_insert_rowid: self.connection.last_insert_rowid(),
+            // SAFETY: the connection is open, and the counts are its own.
+            changes: unsafe { self.counts.get(self.connection.handle()) },
+        })
+    }
+
+    /// Makes this connection continue from the counts of another one.
+    pub(in super::super) fn set_counts(&self, counts: SessionCounts) {
+        // SAFETY: the connection is open, and the counts are its own.
         unsafe {
-            let (here, there) = (self.connection.handle(), other.connection.handle());
-            ffi::sqlite3_set_last_insert_rowid(here, newest);
-            self.counts.set(here, other.counts.get(there));
+            let connection = self.connection.handle();
+            ffi::sqlite3_set_last_insert_rowid(connection, counts.last_insert_rowid);
+            self.counts.set(connection, counts.changes);
+        }
+    }
+
+    /// The shared writer has run a statement of this session, and left these counts.
+    pub(in super::super) fn note_delegated(&mut self, counts: SessionCounts) {
+        // Whether a setting has its initial value can change with the cluster's default.
+        let stays_new = || !self.in_transaction() && !authorizer::has_state(&self.connection);
+        match self.delegated.is_some() || stays_new() {
+            true => self.delegated = Some(counts),
+            false => self.set_counts(counts),
+        }
+    }
+
+    /// Must be called before the session's own connection runs anything.
+    pub(in super::super) fn end_delegation(&mut self) {
+        if let Some(counts) = self.delegated.take() {
+            self.set_counts(counts);
         }
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::poll_once;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use ringlite_node::executor;
+use ringlite_node::executor::{self, Sleep};
 use ringlite_node::server::http::discard_input;
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::sockopt;
@@ -35,6 +35,8 @@ struct State {
     /// Received, and not yet passed to hyper from `unread_from` on.
     unread: Vec<u8>,
     unread_from: usize,
+    /// It outlives a request, so that a series of short ones shares one timer.
+    next_check: Option<Sleep>,
     /// How many bytes of the next response were sent as probes.
     probe_bytes: usize,
     /// Whether hyper has sent everything that it has written.
@@ -51,6 +53,7 @@ impl ClientSocket {
             framing: Framing::default(),
             unread: Vec::new(),
             unread_from: 0,
+            next_check: None,
             probe_bytes: 0,
             is_flushed: true,
             resets_on_close: false,
@@ -82,7 +85,7 @@ impl ClientSocket {
     pub(super) async fn client_gone(&self) {
         let (started, mut probe_after) = (Instant::now(), FIRST_PROBE_AFTER);
         loop {
-            executor::sleep(CHECK_INTERVAL).await;
+            poll_fn(|context| self.0.borrow_mut().poll_next_check(context)).await;
             let events = self.0.borrow().events();
             if events.intersects(PollFlags::ERR | PollFlags::HUP) {
                 return;
@@ -109,6 +112,13 @@ impl ClientSocket {
 }
 
 impl State {
+    fn poll_next_check(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let timer = (self.next_check).get_or_insert_with(|| executor::sleep(CHECK_INTERVAL));
+        ready!(Pin::new(timer).poll(context));
+        self.next_check = None;
+        Poll::Ready(())
+    }
+
     fn events(&self) -> PollFlags {
         let mut sockets = [PollFd::new(&**self.io.stream(), PollFlags::RDHUP)];
         let polled = rustix::event::poll(&mut sockets, Some(&Timespec::default()));

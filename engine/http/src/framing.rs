@@ -43,8 +43,20 @@ impl Framing {
             output(&input[..count as usize]);
             return count as usize;
         }
-        let (mut passed, mut count) = (0, 0);
-        for &byte in input {
+        let (mut passed, mut count) = (0, 0_usize);
+        loop {
+            if let Self::Lines {
+                is_line_empty: false,
+            } = self
+            {
+                // Nothing changes before the end of this line.
+                let rest = &input[count..input.len().min(count.saturating_add(capacity))];
+                let skipped = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
+                (count, capacity) = (count + skipped, capacity - skipped);
+            }
+            let Some(&byte) = input.get(count) else {
+                break;
+            };
             let encoded = encoding(byte).filter(|_| matches!(self, Self::RequestLine));
             match encoded {
                 _ if capacity == 0 => break,

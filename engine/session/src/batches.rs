@@ -29,7 +29,7 @@ use crate::router::Router;
 use crate::shard_client::ShardClient;
 
 /// Sessions of one account on one database that are opened without delay. Each takes about 150 KB.
-const POOL_SIZE: usize = 32;
+const POOL_SIZE: usize = 64;
 /// A further one is opened for a request that has waited for this long.
 const POOL_WAIT_MAX: Duration = Duration::from_millis(5);
 /// How many idle sessions a pool keeps, and for how long.

@@ -19,6 +19,8 @@ type Alarm = (Instant, u64);
 pub(super) struct Timers {
     sleepers: RefCell<BTreeMap<Alarm, Waker>>,
     slept: Cell<u64>,
+    /// All sleepers up to this time have been woken.
+    expired_until: Cell<Option<Instant>>,
     /// When the ring's timer fires that fires first.
     armed: Cell<Option<Instant>>,
 }
@@ -31,6 +33,7 @@ impl Timers {
             return;
         }
         let now = Instant::now();
+        self.expired_until.set(Some(now));
         while let Some(first) = sleepers.first_entry()
             && first.key().0 <= now
         {
@@ -59,6 +62,8 @@ pub struct Sleep {
     end: Instant,
     /// Its number, once it is waited for.
     number: Option<u64>,
+    /// The waker that it has registered.
+    waker: Option<Waker>,
 }
 
 /// Sleeps for `time`.
@@ -66,6 +71,15 @@ pub fn sleep(time: Duration) -> Sleep {
     Sleep {
         end: deadline::after(time),
         number: None,
+        waker: None,
+    }
+}
+
+impl Sleep {
+    /// Whether the executor has yet to wake `waker` for it.
+    fn is_registered(&self, waker: &Waker) -> bool {
+        self.waker.as_ref().is_some_and(|own| own.will_wake(waker))
+            && current().timers.expired_until.get() < Some(self.end)
     }
 }
 
@@ -73,6 +87,10 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        // A timeout is polled whenever the future that it guards is.
+        if self.is_registered(context.waker()) {
+            return Poll::Pending;
+        }
         if Instant::now() >= self.end {
             return Poll::Ready(());
         }
@@ -82,7 +100,7 @@ impl Future for Sleep {
             timers.slept.set(timers.slept.get() + 1);
             timers.slept.get()
         });
-        let waker = context.waker().clone();
+        let waker = self.waker.insert(context.waker().clone()).clone();
         timers
             .sleepers
             .borrow_mut()

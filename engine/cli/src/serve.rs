@@ -38,9 +38,14 @@ impl ServeArgs {
         settings: &mut NodeSettings,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> Result<(), NodeError> {
-        let named = variable(CONFIG_VARIABLE).filter(|path| !path.is_empty());
-        let config = self.config.clone().or(named.map(PathBuf::from));
-        let file = config.map_or(Ok(()), |path| settings.load_file(&path));
+        let named = || variable(CONFIG_VARIABLE).map(PathBuf::from);
+        let file = match self.config.clone().or_else(named) {
+            None => Ok(()),
+            Some(path) if path.as_os_str().is_empty() => Err(NodeError::Settings {
+                what: format!("{CONFIG_VARIABLE} is empty: give it a value, or unset it"),
+            }),
+            Some(path) => settings.load_file(&path),
+        };
         file.and(self.options.apply(settings, variable))
     }
 }

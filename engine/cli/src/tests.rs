@@ -120,6 +120,16 @@ fn an_option_overrides_a_variable_which_overrides_the_file() {
 }
 
 #[test]
+fn an_empty_config_variable_is_an_error() {
+    let Command::Serve(args) = Arguments::parse_from(["ringlite", "serve"]).command else {
+        panic!("another command");
+    };
+    let lookup = |name: &str| (name == "RINGLITE_CONFIG").then(Default::default);
+    let loaded = args.load(&mut NodeSettings::new(Path::new("")), lookup);
+    assert!(loaded.unwrap_err().to_string().contains("is empty"));
+}
+
+#[test]
 fn only_listen_and_lists_may_be_repeated_and_no_value_may_be_empty() {
     let it = settings_of("serve --listen a:1 --listen b:1 --foreign-keys off", &[]);
     assert_eq!(it.listen.unwrap(), "b:1");

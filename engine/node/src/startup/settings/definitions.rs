@@ -40,7 +40,7 @@ macro_rules! settings {
 /// All settings, in the order of the help text.
 pub static SETTINGS: &[Setting] = settings! {
     ["Node"]
-    /// The data directory; created if missing
+    /// The data directory, which `serve` takes as its argument; created if missing
     "data": "DIR" = Path(|it, path| it.data = path), default DATA_DEFAULT;
     /// Address to listen on for clients and other nodes
     ///

@@ -65,7 +65,7 @@ impl Setting {
         variable_of(self.name)
     }
 
-    /// That name, and those of its former names.
+    /// The current and former names of its environment variable.
     pub fn variables(&self) -> impl Iterator<Item = String> {
         let names = std::iter::once(self.name).chain(self.former_names.iter().copied());
         names.map(variable_of)

@@ -88,7 +88,7 @@ impl NodeSettings {
                 "{former} is the former name of {name}: set only one"
             )),
             // A template with a missing value must not start a node without TLS, or a new cluster.
-            (Some((value, name)), None) if value.is_empty() => {
+            (Some((value, name)), None) if value.as_encoded_bytes().trim_ascii().is_empty() => {
                 Err(format!("{name} is empty: give it a value, or unset it"))
             }
             (Some((value, name)), None) => {

@@ -96,8 +96,8 @@ fn a_default_that_is_shown_as_a_value_is_the_default() {
 
 #[test]
 fn no_variable_is_ignored() {
-    for name in ["RINGLITE_TLS_CA", "RINGLITE_JOIN"] {
-        let error = from_variables(&[(name, "")]).unwrap_err();
+    for (name, blank) in [("RINGLITE_TLS_CA", ""), ("RINGLITE_JOIN", " ")] {
+        let error = from_variables(&[(name, blank)]).unwrap_err();
         assert!(error.contains(&format!("{name} is empty")), "{error}");
     }
     let current = ("RINGLITE_TLS_REQUIRE_CLIENT_CERT", "true");

@@ -63,7 +63,7 @@ pub(super) fn change(nodes: &Nodes, change: &Change) -> Result<(), ClusterError>
             {
                 return Ok(());
             }
-            // Or has added it.
+            // The previous leader has added it.
             Err(ClusterError::Client(ClientError::Failure { .. }))
                 if attempt > 1 && is_added(&mut client, change) =>
             {
@@ -76,7 +76,10 @@ pub(super) fn change(nodes: &Nodes, change: &Change) -> Result<(), ClusterError>
 }
 
 fn is_added(client: &mut Client, change: &Change) -> bool {
-    matches!(change, Change::Add { address, .. } if find(client, address).is_ok())
+    let Change::Add { address, id } = change else {
+        return false;
+    };
+    find(client, address).is_ok_and(|member| *id == 0 || member.id == *id)
 }
 
 fn change_once(client: &mut Client, change: &Change) -> Result<(), ClusterError> {

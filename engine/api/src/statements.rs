@@ -46,7 +46,8 @@ pub trait Statements {
     /// Runs one statement and calls `each` for every row, stopping at the first error.
     ///
     /// In [`Database::read`](crate::Database::read) the rows are streamed, on any node, so the
-    /// result may be larger than memory. Beyond 64 MiB, a slow `each` can exceed the [read
+    /// result may be larger than memory. On a follower, a statement within `each` buffers all
+    /// remaining rows. A slow `each` can exceed the [read
     /// timeout](crate::NodeBuilder::read_timeout).
     ///
     /// # Errors

@@ -25,6 +25,7 @@ use ringlite_replica::request::WriteTag;
 use super::client_socket::ClientSocket;
 use super::io::{Clock, Io};
 use super::parameters::Parameters;
+use super::queries::IDEMPOTENCY_KEY;
 use super::relay::{self, FORWARDED, WRITE_TAG};
 use super::request_body::RequestBody;
 use super::requests::RequestContext;
@@ -162,6 +163,11 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
             return Err(starting());
         }
         _ => {}
+    }
+    // A client that has failed to set its keys would lose all repeated writes.
+    if (parts.headers.get(IDEMPOTENCY_KEY)).is_some_and(HeaderValue::is_empty) {
+        let reason = "Idempotency-Key is empty: send a unique value, or omit the header";
+        return Err(plain(StatusCode::BAD_REQUEST, reason));
     }
     let tag = parts.headers.get(WRITE_TAG);
     let tag = tag.map(|value| write_tag(http, caller, value).ok_or(()));

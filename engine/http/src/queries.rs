@@ -172,9 +172,11 @@ pub(super) async fn execute(
     match route(http, context, (database, id), request, attempt).await {
         Ok(response) => response,
         // rqlite's clients expect this format.
-        Err(Error::TooStale { .. }) => {
+        Err(error @ Error::TooStale { .. }) => {
             let json = r#"{"results":[],"error":"stale read"}"#;
-            json_response(parameters, json.to_owned())
+            let mut response = json_response(parameters, json.to_owned());
+            describe_error(&mut response, (error.code(), error.kind()));
+            response
         }
         // This is the error of a statement's commit. With any status but 200, gorqlite would send
         // the write again, to the next node.
@@ -212,10 +214,10 @@ async fn respond(
     started: Instant,
 ) -> Response {
     let parameters = &context.parameters;
-    name_timeout(batch, &mut results);
     errors(&results).for_each(|error| context.report_denial(http, error));
     let worst = errors(&results).min_by_key(|error| is_invalid_statement(error.code()));
     let failure = worst.map(|error| (error.code(), error.kind()));
+    name_timeout(batch, &mut results);
     let time = parameters.has("timings").then(|| started.elapsed());
     let is_strong = |level: &str| level.eq_ignore_ascii_case("strong");
     let mut index = None;
@@ -244,11 +246,16 @@ async fn respond(
         out.raw("}");
         out
     });
-    if let Some((code, kind)) = failure {
-        response.headers_mut().insert(ERROR_CODE, code.into());
-        name_error(&mut response, kind);
+    if let Some(failure) = failure {
+        describe_error(&mut response, failure);
     }
     response
+}
+
+/// Adds the headers with the code and kind of an error that has status 200.
+fn describe_error(response: &mut Response, (code, kind): (i32, ErrorKind)) {
+    response.headers_mut().insert(ERROR_CODE, code.into());
+    name_error(response, kind);
 }
 
 /// Starts the error of an expired `db_timeout` with the words that rqlite's clients look for.

@@ -128,17 +128,17 @@ fn respond_to_relay(
     attempted: Attempted<Response>,
     tag: Option<WriteTag>,
 ) -> Result<Response, Error> {
-    use Failure::{Final, NotExecuted, Rejected, Unknown};
+    use Failure::{Final, NotExecuted, OpenFailed, Unknown};
     match attempted {
         Ok(response) => Ok(response),
-        Err(NotExecuted | Rejected(Error::Stopped | Error::Removed))
+        Err(NotExecuted | OpenFailed(Error::Stopped | Error::Removed))
         | Err(Final(Error::Stopped | Error::Removed)) => Ok(unavailable(NO_LEADER)),
-        Err(failure @ Rejected(_)) if tag.is_some_and(|tag| tag.is_retry()) => {
+        Err(failure @ OpenFailed(_)) if tag.is_some_and(|tag| tag.is_retry()) => {
             respond_to_relay(Err(failure.of_retry()), tag)
         }
         Err(Unknown { .. }) if tag.is_some() => Ok(unavailable(IN_DOUBT)),
         Err(Unknown { .. }) => Err(Error::OutcomeUnknown),
-        Err(Rejected(error) | Final(error)) => Err(error),
+        Err(OpenFailed(error) | Final(error)) => Err(error),
     }
 }
 

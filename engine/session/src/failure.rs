@@ -14,7 +14,7 @@ pub enum Failure {
         in_transaction: bool,
     },
     /// The request was not sent, because its session could not be opened.
-    Rejected(Error),
+    OpenFailed(Error),
     /// The request ends with this error.
     Final(Error),
 }
@@ -30,7 +30,7 @@ impl Failure {
             Error::NotLeader { .. } | Error::OutcomeUnknown | Error::NoDatabaseOpened => {
                 Self::NotExecuted
             }
-            error => Self::Rejected(error),
+            error => Self::OpenFailed(error),
         }
     }
 
@@ -40,9 +40,9 @@ impl Failure {
     #[must_use]
     pub fn of_retry(self) -> Self {
         match self {
-            Self::Rejected(error) | Self::Final(error) if is_busy(&error) => Self::NotExecuted,
+            Self::OpenFailed(error) | Self::Final(error) if is_busy(&error) => Self::NotExecuted,
             Self::Final(error) if is_result_of_statement(&error) => Self::Final(error),
-            Self::Rejected(_) | Self::Final(_) => Self::Final(Error::OutcomeUnknown),
+            Self::OpenFailed(_) | Self::Final(_) => Self::Final(Error::OutcomeUnknown),
             Self::NotExecuted | Self::Unknown { .. } => self,
         }
     }
@@ -61,7 +61,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// By its code, because a node with too many clients refuses a connection without a typed error.
+/// Checks the code, because a node with too many clients refuses a connection without a typed error.
 fn is_busy(error: &Error) -> bool {
     error.is_retryable() && error.code() & 0xff == ffi::SQLITE_BUSY
 }

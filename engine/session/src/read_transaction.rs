@@ -10,7 +10,7 @@ use std::time::Instant;
 use futures_lite::future::block_on;
 use ringlite_node::sql::direct::only_reads;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
-use ringlite_replica::rows::RowBatch;
+use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_replica::{Error, Result};
 
 use crate::connection_pool::lock;
@@ -18,14 +18,14 @@ use crate::transaction::Transaction;
 use crate::workers::Mode;
 
 const BATCH_BYTES: usize = 64 << 10;
-/// Rows are fetched this far ahead of their consumer. The leader closes the connection of a slow
-/// one after the read timeout, so results of ordinary size must not depend on its speed.
+/// Rows are fetched this far ahead of their consumer. The leader closes a connection that is read
+/// too slowly, so results of ordinary size must not depend on the consumer's speed.
 const PREFETCH_BYTES: usize = 64 << 20;
 
 /// Where the batches of the open query go, if there is one.
 type OpenQuery = Option<flume::Sender<Result<RowBatch>>>;
 
-/// Its methods block. Dropping it ends the transaction.
+/// A read-only transaction with blocking methods. Dropping it ends the transaction.
 pub struct ReadTransaction {
     transaction: Transaction,
     begun_at: Instant,
@@ -89,7 +89,7 @@ impl ReadTransaction {
         Ok(())
     }
 
-    /// Requests one batch of the open query. Returns its size.
+    /// Requests one batch of the open query. Returns its size in memory.
     fn fetch(&self, open: &mut OpenQuery, work: Work) -> usize {
         let is_continued = work == Work::Continue;
         let batch = match self.send(work) {
@@ -99,7 +99,7 @@ impl ReadTransaction {
             }
             reply => reply.map(Reply::into_rows),
         };
-        let bytes = batch.as_ref().map_or(0, RowBatch::value_bytes);
+        let bytes = batch.as_ref().map_or(0, memory_bytes);
         let has_more = batch.as_ref().is_ok_and(|batch| !batch.complete);
         if let Some(sender) = open.as_ref() {
             // If the consumer has left, the next statement cancels the rest.
@@ -135,4 +135,9 @@ impl ReadTransaction {
             _ => error,
         })
     }
+}
+
+fn memory_bytes(batch: &RowBatch) -> usize {
+    let row_bytes = size_of::<Vec<Value>>() + batch.columns.len() * size_of::<Value>();
+    batch.rows.len() * row_bytes + batch.value_bytes()
 }

@@ -200,7 +200,7 @@ impl RemoteSession {
                 client.disconnect();
                 return Err(Failure::NotExecuted);
             }
-            Err(error) => return Err(Failure::Rejected(client.typed_error(error))),
+            Err(error) => return Err(Failure::OpenFailed(client.typed_error(error))),
         }
         Ok(open)
     }

@@ -151,7 +151,7 @@ impl Route {
                 }
                 return None;
             }
-            Err(Failure::Rejected(error) | Failure::Final(error)) => Err(error),
+            Err(Failure::OpenFailed(error) | Failure::Final(error)) => Err(error),
         };
         if !matches!(result, Err(Error::OutcomeUnknown))
             && let Some(write) = self.write.take()

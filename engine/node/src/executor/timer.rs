@@ -76,7 +76,7 @@ pub fn sleep(time: Duration) -> Sleep {
 }
 
 impl Sleep {
-    /// Whether the executor has yet to wake `waker` for it.
+    /// Whether `waker` is registered, and the timer has not expired.
     fn is_registered(&self, waker: &Waker) -> bool {
         self.waker.as_ref().is_some_and(|own| own.will_wake(waker))
             && current().timers.expired_until.get() < Some(self.end)
@@ -87,7 +87,7 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        // A timeout is polled whenever the future that it guards is.
+        // A timeout is polled with the future that it guards, so avoid the clock and the map.
         if self.is_registered(context.waker()) {
             return Poll::Pending;
         }

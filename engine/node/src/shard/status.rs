@@ -15,9 +15,9 @@ use crate::status::{
     StoredSettings,
 };
 
-/// How long the other shards may take to follow a membership change.
-const FOLLOW_TIME_MAX: Duration = Duration::from_secs(10);
-const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long the other shards may take to adopt a membership change.
+const ALIGN_TIME_MAX: Duration = Duration::from_secs(10);
+const ALIGN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl ShardHandle {
     /// Returns `None` if the shard is not running.
@@ -47,9 +47,9 @@ impl Shards {
     /// removed node be stopped.
     ///
     /// # Errors
-    /// A shard has not followed in time.
+    /// A shard has not done so in time.
     pub async fn wait_until_aligned(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + FOLLOW_TIME_MAX;
+        let deadline = Instant::now() + ALIGN_TIME_MAX;
         let count = self.all().map_or(0, <[_]>::len);
         loop {
             let shards = self.query(ShardCommand::Status).await;
@@ -59,7 +59,7 @@ impl Shards {
             if Instant::now() >= deadline {
                 return Err(Error::busy(BusyReason::ShardsLagging));
             }
-            executor::sleep(FOLLOW_POLL_INTERVAL).await;
+            executor::sleep(ALIGN_POLL_INTERVAL).await;
         }
     }
 

@@ -106,8 +106,8 @@ pub(super) struct SqlSession {
     /// What begins and ends a transaction that only reads.
     holds: [Option<Statement>; 2],
     counts: Arc<Counts>,
-    /// Its counts, while it runs everything on the shared writer. Its own connection is then as
-    /// new, and is not touched: with many sessions, each access would be a cache miss.
+    /// The session's counts while the shared writer runs its statements. Its own connection then
+    /// has no state, and is not touched: with many sessions, each access would be a cache miss.
     delegated: Option<shared_writer::SessionCounts>,
     /// Whether it writes for all sessions; else there is one that does as long as this is held.
     pub(super) is_writer: bool,

@@ -32,6 +32,14 @@ fn a_retry_returns_the_first_result_on_any_node_and_after_a_failover() {
     // Another key, body or database is another request.
     send(&follower, "/db/execute", "b", INSERT);
     send(&follower, "/db/execute", "a", &format!("{INSERT} "));
+    let empty = ask_with(
+        &follower,
+        "POST",
+        "/db/execute",
+        "Idempotency-Key:\r\n",
+        INSERT,
+    );
+    assert_eq!(empty.status, 400);
     assert_eq!(count(), 3);
     let other = send(&follower, "/db/execute?database=other", "a", INSERT);
     assert_eq!(other[0]["error"], "no such table: t");

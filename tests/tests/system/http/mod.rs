@@ -321,7 +321,9 @@ fn parameters_change_what_is_told_and_how_long_it_may_take() {
         ("/db/query?db_timeout=50ms&level=none", Instant::now()),
         ("/db/request?db_timeout=50ms", Instant::now()),
     ] {
-        let stopped = ask(path, json!([endless])).json();
+        let stopped = ask(path, json!([endless]));
+        assert!(stopped.head.contains(": statement_timeout"), "{stopped:?}");
+        let stopped = stopped.json();
         let error = stopped["results"][0]["error"].as_str().unwrap().to_owned();
         assert!(error.contains("50 ms"), "{path}: {error}");
         assert!(begun.elapsed() < TIMEOUT / 4, "{path}");

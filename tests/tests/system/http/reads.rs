@@ -46,8 +46,10 @@ fn a_spare_gives_fresh_data_or_an_error() {
     wait_for_value(&spare, "/db/query", "new");
     wait_for_value(&spare, "/db/query?level=none", "old");
     for path in ["/db/query", "/db/request"] {
-        let stale = read(&spare, &format!("{path}?level=none&freshness=1h"));
-        assert_eq!(stale, json!({"results": [], "error": "stale read"}));
+        let bounded = format!("{path}?level=none&freshness=1h");
+        let stale = ask(&spare, "POST", &bounded, "[\"SELECT v FROM s\"]");
+        assert!(stale.head.contains(": too_stale"), "{stale:?}");
+        assert_eq!(stale.json(), json!({"results": [], "error": "stale read"}));
         let fresh = read(&spare, &format!("{path}?level=auto"));
         assert_eq!(fresh["results"][0]["values"], json!([["new"]]));
     }

@@ -128,7 +128,7 @@ impl ClientConnection {
     /// Gives the borrowed session back. It is called before the last response of a request is sent,
     /// since the next one may arrive on another connection.
     pub(super) fn return_session(&mut self) {
-        // A request can arrive after its session was closed. No other close would follow.
+        // A statement that arrives after its session was closed must not create it again.
         if let Some((pool, number)) = self.pool.created.take().filter(|_| !self.is_open)
             && let Some(sessions) = self.gateway.pools.0.borrow_mut().get_mut(&pool)
         {

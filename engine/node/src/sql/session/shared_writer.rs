@@ -129,9 +129,9 @@ impl SqlSession {
 
     /// The shared writer has run a statement of this session, and left these counts.
     pub(in super::super) fn note_delegated(&mut self, counts: SessionCounts) {
-        // Whether a setting has its initial value can change with the cluster's default.
-        let stays_new = || !self.in_transaction() && !authorizer::has_state(&self.connection);
-        match self.delegated.is_some() || stays_new() {
+        // Not `is_as_new`, which depends on the cluster's default and so cannot be cached.
+        let is_stateless = || !self.in_transaction() && !authorizer::has_state(&self.connection);
+        match self.delegated.is_some() || is_stateless() {
             true => self.delegated = Some(counts),
             false => self.set_counts(counts),
         }

@@ -61,7 +61,7 @@ impl From<Error> for Failure {
     }
 }
 
-/// Checks the code, because a node with too many clients refuses a connection without a typed error.
+/// Checks the code, because the refusal of a node with too many clients is not a typed error.
 fn is_busy(error: &Error) -> bool {
     error.is_retryable() && error.code() & 0xff == ffi::SQLITE_BUSY
 }

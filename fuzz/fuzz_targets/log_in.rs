@@ -18,13 +18,11 @@ fuzz_target!(|data: &[u8]| {
         request,
         Request::LogIn { .. } | Request::ActFor { .. }
     ));
-    if let Request::LogIn { password, .. } = &request
-        && password.0.len() > 8
-    {
-        assert!(
-            !format!("{request:?}").contains(&password.0),
-            "a log could show it"
-        );
+    let mut other = request.clone();
+    if let Request::LogIn { password, .. } = &mut other {
+        password.0.push('x');
+        let (shown, other) = (format!("{request:?}"), format!("{other:?}"));
+        assert_eq!(shown, other, "a log would show the password");
     }
     let mut message = Vec::new();
     if request.encode(&mut message).is_ok() {

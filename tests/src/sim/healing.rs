@@ -355,7 +355,9 @@ impl Cluster {
             let first = status(cluster, sound[0]).commit;
             sound.iter().all(|at| {
                 let status = status(cluster, *at);
-                (status.commit, status.applied, status.last) == (first, first, first)
+                // The commit of a client that has given up may still be in flight.
+                cluster.nodes[*at].running().pending.is_empty()
+                    && (status.commit, status.applied, status.last) == (first, first, first)
             })
         });
         let applied = status(self, sound[0]).applied;

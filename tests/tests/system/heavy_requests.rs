@@ -261,13 +261,19 @@ fn databases_are_created_restored_and_dropped_without_a_sync_on_the_core() {
     plain.execute_batch("CREATE TABLE t (a)").unwrap();
     drop(plain);
     let process = nodes.process_of(0);
-    let tracer = Tracer::attach(process, &directory.path().join("trace")).unwrap();
+    let output = directory.path().join("trace");
+    let tracer = Tracer::attach(process, &output).unwrap();
     drop(open(nodes, "created"));
     let mut file = SourceFile::open(&path, false).unwrap();
     client
         .send_restore("restored", &mut file, false, |_, _| ())
         .unwrap();
     client.drop_database("created").unwrap();
+    // The responses wait only for the log, so the files may be synced later.
+    wait_until("a sync", || {
+        let has_sync = std::fs::read_to_string(&output).unwrap().contains("sync(");
+        has_sync.then_some(()).ok_or_else(|| "none".to_owned())
+    });
     let threads = trace::threads(process);
     let core = threads.iter().find(|(_, name)| name == "ringlite-s0");
     let core = core.unwrap().0;

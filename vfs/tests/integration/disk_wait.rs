@@ -88,11 +88,16 @@ fn a_read_that_would_wait_says_so_and_one_from_the_cache_does_not() {
     let cached = (6_000_000, 0);
     assert_eq!(sum(&database, false), cached, "what was just written");
     for fetches in [false, true] {
-        evict(&path);
-        evict(&node.path().join(format!("{}.sum", database.name())));
-        let (cold, waits) = sum(&database, fetches);
-        assert_eq!(cold, 6_000_000);
-        assert!(waits > 0, "nobody was told");
+        // Eviction is only advice, and readahead can stay ahead of a thread that is preempted.
+        let mut cold_reads = (0..20).map(|_| {
+            evict(&path);
+            evict(&node.path().join(format!("{}.sum", database.name())));
+            let (cold, waits) = sum(&database, fetches);
+            assert_eq!(cold, 6_000_000);
+            waits
+        });
+        let waits = cold_reads.find(|waits| *waits > 0);
+        let waits = waits.expect("no read reported a wait");
         let pages = end.page_count() as usize;
         assert!(
             waits <= pages + 2,

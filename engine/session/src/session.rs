@@ -257,7 +257,7 @@ impl Session {
             let tag = route.tag(self.shard());
             let reply = self.send_locally(work.clone(), tag, mode).await;
             match reply {
-                // Elsewhere, the rest of the transaction would commit by itself.
+                // Elsewhere, the rest of the transaction would autocommit.
                 Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
                     if (self.local.notes.in_transaction).swap(false, Ordering::Relaxed)
                         || is_transaction =>

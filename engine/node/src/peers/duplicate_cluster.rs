@@ -2,7 +2,7 @@
 //!
 //! A node is *recognised* if its data directory is young, and a member of another cluster calls it
 //! as one of its own, having known a node in the same directory of the same machine. One such node
-//! proves little: its machine may have been reused. A cluster of several gives way only if all of
+//! proves little: its machine may have been reused. A cluster of several stops only if all of
 //! its members are recognised. Each recognised member tells the others, and the answer says whether
 //! they are too. So no member stops before all others know about it.
 

@@ -3,17 +3,17 @@
 //!
 //! This happens to the first node of a cluster if its disk is replaced or not mounted: its service
 //! starts it without `--join`, and its clients would write to an empty cluster. When the old
-//! members connect and address it as its former self, it *gives way*: it stops immediately, and
-//! does not bootstrap again.
+//! members connect and address it as its former self, it stops immediately, and does not bootstrap
+//! again.
 //!
 //! An address may also have been reassigned, and members of an old cluster must not stop a healthy
-//! node. So a node gives way only if it is alone and has just bootstrapped.
+//! node. So a node stops only if it is alone and has just bootstrapped.
 //!
-//! Other nodes that lost their directories may join the new cluster first. Such a cluster gives way
+//! Other nodes that lost their directories may join the new cluster first. Such a cluster stops
 //! on stronger evidence, which its nodes exchange (`peers/duplicate_cluster.rs` in
 //! `ringlite-node`).
 
-/// How long after the beginning of its cluster a node gives way, in seconds.
+/// How long after its bootstrap a node can be stopped as a duplicate, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;
 
 /// What a node knows of its own cluster.
@@ -37,7 +37,7 @@ pub struct Caller {
     pub means_member: bool,
 }
 
-/// Whether something that began at `since` is young enough to give way at the time `now`.
+/// Whether something that began at `since` is young enough to be stopped at the time `now`.
 pub fn is_young(since: u64, now: u64) -> bool {
     since != 0 && (since..since.saturating_add(YOUNG_SECONDS)).contains(&now)
 }

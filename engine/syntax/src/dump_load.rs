@@ -26,6 +26,9 @@ pub const SQL_BYTES_MAX: usize = 16 << 20;
 /// Shorter literals stay in the statement.
 const PARAMETER_BYTES_MIN: usize = 1 << 10;
 
+/// More rows in a statement compile no faster.
+const MERGED_ROWS_MAX: usize = 200;
+
 /// What to do with a statement.
 #[derive(Debug, PartialEq)]
 pub enum Step<'a> {
@@ -148,6 +151,46 @@ impl Transaction {
     }
 }
 
+/// Joins statements into a script, in which consecutive INSERTs of literals into one table share a
+/// statement, which compiles much faster. One that `changes()` could report stays as it is.
+///
+/// Foreign keys must be off, because SQLite checks them at the end of each statement.
+pub fn merge_inserts<'a>(statements: impl IntoIterator<Item = &'a str>) -> String {
+    let statements = statements.into_iter();
+    let mut statements = (statements.map(|sql| (sql, split_literal_insert(sql)))).peekable();
+    let (mut script, mut open, mut rows) = (String::new(), None, 0);
+    while let Some((sql, parts)) = statements.next() {
+        match parts.filter(|_| matches!(statements.peek(), Some((_, Some(_))))) {
+            Some((head, row)) if open == Some(head) && rows < MERGED_ROWS_MAX => {
+                script.pop();
+                script.extend([",", row]);
+                rows += 1;
+            }
+            parts => {
+                script.push_str(sql);
+                (open, rows) = (parts.map(|(head, _)| head), 1);
+            }
+        }
+    }
+    script
+}
+
+/// Splits `INSERT INTO table VALUES(literals);` before its parenthesis.
+fn split_literal_insert(sql: &str) -> Option<(&str, &str)> {
+    let rest = sql.strip_prefix("INSERT INTO ")?;
+    let row = rest[all_tokens(rest).next()?.len()..].strip_prefix(" VALUES")?;
+    let mut values = all_tokens(row.strip_prefix('(')?);
+    let is_literal = |token: &str| {
+        token == "NULL"
+            || matches!(
+                token.as_bytes(),
+                [b',' | b'-'] | [b'0'..=b'9' | b'\'', ..] | [b'x' | b'X', b'\'', ..]
+            )
+    };
+    let ends = values.find(|token| !is_literal(token)) == Some(")") && values.eq([";"]);
+    ends.then(|| sql.split_at(sql.len() - row.len()))
+}
+
 /// The virtual table that an INSERT writes into the schema table.
 fn inserted_virtual_table(sql: &str) -> Option<VirtualTable> {
     if !matches!(tokens(sql).nth(2)?, "sqlite_schema" | "sqlite_master") {
@@ -198,6 +241,7 @@ fn literal_value(token: &str) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -227,7 +271,50 @@ mod tests {
         );
     }
 
+    #[test]
+    fn only_inserts_of_literals_into_one_table_are_merged() {
+        let insert = |rest| format!("INSERT INTO {rest};");
+        let merged = |rests: &[&'static str]| {
+            let statements = Vec::from_iter(rests.iter().copied().map(insert));
+            merge_inserts(statements.iter().map(String::as_str))
+        };
+        let (one, two) = ("t VALUES(1,'a);')", "t VALUES(-2.5,X'00',NULL)");
+        let both = insert("t VALUES(1,'a);'),(-2.5,X'00',NULL)");
+        assert_eq!(merged(&[one, two, one]), both + &insert(one));
+        for other in [
+            "u VALUES(1)",
+            "t VALUES(changes())",
+            "t VALUES(1) ON CONFLICT DO NOTHING",
+            "t VALUES(1--)\n)",
+            "t(a) VALUES(1)",
+        ] {
+            let statements = [one, other, one, one];
+            assert_eq!(merged(&statements), statements.map(insert).concat());
+        }
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+        #[test]
+        fn merged_inserts_have_the_same_effect(
+            rows in prop::collection::vec(
+                r"[tu] VALUES\((-?[0-9]\.?|NULL|'[a);,]{0,3}'|x'0a'|changes\(\))\)",
+                1..12,
+            )
+        ) {
+            let statements = Vec::from_iter(rows.iter().map(|row| format!("INSERT INTO {row};")));
+            let merged = merge_inserts(statements.iter().map(String::as_str));
+            let [expected, found] = [statements.concat(), merged].map(|script| {
+                let connection = rusqlite::Connection::open_in_memory().unwrap();
+                connection.execute_batch("CREATE TABLE t (a); CREATE TABLE u (a TEXT)").unwrap();
+                connection.execute_batch(&script).unwrap();
+                let state = "SELECT changes() || ' ' || group_concat(quote(a)) \
+                             FROM (SELECT a FROM t UNION ALL SELECT a FROM u)";
+                connection.query_row(state, [], |row| row.get::<_, String>(0)).unwrap()
+            });
+            prop_assert_eq!(found, expected);
+        }
+
         #[test]
         fn parameters_have_the_values_of_their_literals(
             text in "[xX'a;?ä]{0,8}",

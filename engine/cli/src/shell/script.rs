@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
 use ringlite_replica::rows::Value;
-use ringlite_syntax::dump_load::{DumpLoader, SQL_BYTES_MAX, Step};
+use ringlite_syntax::dump_load::{DumpLoader, SQL_BYTES_MAX, Step, merge_inserts};
 use ringlite_syntax::script_file::{Piece, Statement};
 use ringlite_syntax::statement_text::may_return_written;
 use ringlite_syntax::tokens::tokens;
@@ -50,6 +50,7 @@ pub(super) fn run(
         inserts_bytes: 0,
         loader: DumpLoader::default(),
         is_dump: false,
+        are_keys_off: false,
         quiet_since: Instant::now(),
         progress: None,
     };
@@ -68,6 +69,8 @@ struct Run<'a> {
     loader: DumpLoader,
     /// Whether it has begun as sqlite3's dumps do.
     is_dump: bool,
+    /// Whether foreign keys are known to be off.
+    are_keys_off: bool,
     /// Since then nothing may have been printed.
     quiet_since: Instant,
     progress: Option<Progress>,
@@ -87,6 +90,7 @@ impl Run<'_> {
                     Piece::Command(line) => {
                         self.send_inserts()?;
                         self.may_print();
+                        self.are_keys_off = false;
                         let next = command::run(self.shell, &line).map_err(ShellError::Command)?;
                         if next == Next::Quit {
                             return Ok(next);
@@ -150,7 +154,10 @@ impl Run<'_> {
             };
         }
         self.send_inserts()?;
-        self.is_dump |= sql.ends_with("PRAGMA foreign_keys=OFF;");
+        if first == "PRAGMA" && sql.to_ascii_lowercase().contains("foreign_keys") {
+            self.are_keys_off = sql.ends_with("PRAGMA foreign_keys=OFF;");
+            self.is_dump |= self.are_keys_off;
+        }
         if !matches!(first.as_str(), "CREATE" | "COMMIT") || self.shell.has_timer == Some(true) {
             self.may_print();
         }
@@ -178,7 +185,11 @@ impl Run<'_> {
         let inserts = std::mem::take(&mut self.inserts);
         self.inserts_bytes = 0;
         if let [(line, first), _, ..] = inserts.as_slice() {
-            let all: String = inserts.iter().map(|(_, sql)| sql.as_str()).collect();
+            let statements = inserts.iter().map(|(_, sql)| sql.as_str());
+            let all = match self.are_keys_off {
+                true => merge_inserts(statements),
+                false => statements.collect(),
+            };
             let all = format!("SAVEPOINT {SAVEPOINT};{all}\nRELEASE {SAVEPOINT}");
             let session = &mut self.shell.session;
             let Err(error) = session

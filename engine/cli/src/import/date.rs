@@ -56,7 +56,9 @@ pub(super) fn is_iso(cell: &str) -> bool {
 impl<'a> Written<'a> {
     /// Three parts with the same sign between them, or with the name of a month; then a time.
     pub(super) fn read(cell: &'a str) -> Option<Self> {
-        if cell.len() > BYTES_MAX {
+        // Most cells that are tried are numbers.
+        let separators = cell.bytes().filter(|byte| b"/.-, ".contains(byte));
+        if cell.len() > BYTES_MAX || separators.count() < 2 {
             return None;
         }
         let (date, time) = match cell.find(':') {

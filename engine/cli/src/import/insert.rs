@@ -15,6 +15,7 @@ use crate::shell::{Session, StatementError};
 const VALUES: usize = 4096;
 const BYTES: usize = 512 << 10;
 
+const ROW_SEPARATOR: &str = ", ";
 const SAVEPOINT: &str = "ringlite_import";
 const ROWS_SAVEPOINT: &str = "ringlite_rows";
 
@@ -198,19 +199,19 @@ impl Writer<'_> {
             std::mem::take(&mut self.lines),
         );
         self.bytes = 0;
-        let places: Vec<_> = values.chunks_mut(self.width).map(places).collect();
-        if places.is_empty() {
+        if values.is_empty() {
             return Ok(());
         }
+        let places = places(&mut values, self.width);
         // With ON CONFLICT FAIL, a statement that fails keeps the rows before the rejected one.
         self.session
             .execute(&format!("SAVEPOINT {ROWS_SAVEPOINT}"))?;
-        match self.execute(places.join(","), &values) {
+        match self.execute(&places, &values) {
             Err(error) if error.is_of_statement() => {
                 self.session
                     .execute(&format!("ROLLBACK TO {ROWS_SAVEPOINT}"))?;
-                let rows = lines.into_iter().zip(places).zip(values.chunks(self.width));
-                for ((line, places), row) in rows {
+                let rows = places.split(ROW_SEPARATOR).zip(values.chunks(self.width));
+                for (line, (places, row)) in lines.into_iter().zip(rows) {
                     self.execute(places, row)
                         .map_err(|source| ImportError::Row { line, source })?;
                 }
@@ -222,15 +223,16 @@ impl Writer<'_> {
 
     fn execute(
         &mut self,
-        places: String,
+        places: &str,
         values: &[Value],
     ) -> std::result::Result<(), StatementError> {
-        let statement = match self.prepared.take_if(|(known, _)| *known == places) {
-            Some((_, statement)) => statement,
+        let (places, statement) = match self.prepared.take_if(|(known, _)| known == places) {
+            Some(prepared) => prepared,
             None => {
                 self.forget_statement();
                 let sql = format!("{}{places}", self.insert);
-                self.session.ask_once(|client| client.prepare(&sql))?
+                let statement = self.session.ask_once(|client| client.prepare(&sql))?;
+                (places.to_owned(), statement)
             }
         };
         let done = self
@@ -249,18 +251,24 @@ impl Writer<'_> {
     }
 }
 
-/// The parameters of a row. A NUL goes as an escape, which older nodes accept too.
-fn places(row: &mut [Value]) -> String {
-    let mut places = String::new();
-    for value in row {
-        places.push(if places.is_empty() { '(' } else { ',' });
-        places.push_str(match value {
-            Value::Text(text) if text.contains('\0') => {
-                *text = text.replace('\\', "\\\\").replace('\0', "\\0000");
-                "unistr(?)"
+/// The parameters of rows with `width` values. A NUL goes as an escape, which older nodes accept.
+fn places(values: &mut [Value], width: usize) -> String {
+    let mut places = String::with_capacity(4 * values.len());
+    for row in values.chunks_mut(width) {
+        if !places.is_empty() {
+            places.push_str(ROW_SEPARATOR);
+        }
+        for (column, value) in row.iter_mut().enumerate() {
+            places.push(if column == 0 { '(' } else { ',' });
+            match value {
+                Value::Text(text) if text.contains('\0') => {
+                    *text = text.replace('\\', "\\\\").replace('\0', "\\0000");
+                    places.push_str("unistr(?)");
+                }
+                _ => places.push('?'),
             }
-            _ => "?",
-        });
+        }
+        places.push(')');
     }
-    places + ")"
+    places
 }

@@ -13,6 +13,9 @@ const TELEPHONE_DIGITS_MIN: usize = 7;
 /// A real with more digits before its point has lost some.
 const WHOLE_DIGITS_MAX: usize = 16;
 
+/// The number with the most letters.
+const INFINITY: &str = "infinity";
+
 const CURRENCIES: [char; 5] = ['$', '€', '£', '¥', '₹'];
 
 /// What stands between the whole part of a number and its fraction.
@@ -43,10 +46,43 @@ pub(super) enum Form {
 
 /// The number that a cell without blanks around it is, if it is one.
 pub(super) fn read(cell: &str, mark: Mark) -> Option<Number> {
-    let may_begin = |c: char| !c.is_alphabetic() || matches!(c, 'i' | 'I');
-    if !cell.starts_with(may_begin) || cell.len() > 400 {
+    if cell.len() > 400 {
         return None;
     }
+    read_common(cell, mark).unwrap_or_else(|| read_any(cell, mark))
+}
+
+/// What [`read_any`] gives for the cells that most files have, in a fraction of its time.
+fn read_common(cell: &str, mark: Mark) -> Option<Option<Number>> {
+    let unsigned = cell.strip_prefix('-').unwrap_or(cell).as_bytes();
+    let digits = unsigned.iter().take_while(|byte| byte.is_ascii_digit());
+    let (whole, rest) = unsigned.split_at(digits.count());
+    let is_plain = matches!(whole, [b'1'..=b'9', ..] | [b'0']) && whole.len() <= WHOLE_DIGITS_MAX;
+    let value = match rest {
+        [] if is_plain => Value::Integer(cell.parse().ok()?),
+        [b'.', fraction @ ..] if is_plain && fraction.iter().all(u8::is_ascii_digit) => {
+            match (mark, fraction.len()) {
+                (Mark::Point, 1..) => Value::Real(cell.parse().ok()?),
+                // The point may separate thousands.
+                (Mark::Comma, 3) => return None,
+                _ => return Some(None),
+            }
+        }
+        _ => {
+            let mut letters = rest.iter().filter(|byte| byte.is_ascii_alphabetic());
+            let is_word = cell.starts_with(char::is_alphabetic) && !is_infinity(cell);
+            return (is_word || letters.nth(INFINITY.len()).is_some()).then_some(None);
+        }
+    };
+    let form = Form::Plain;
+    Some(Some(Number { value, form }))
+}
+
+fn is_infinity(text: &str) -> bool {
+    text.eq_ignore_ascii_case("inf") || text.eq_ignore_ascii_case(INFINITY)
+}
+
+fn read_any(cell: &str, mark: Mark) -> Option<Number> {
     let cell = narrow(cell);
     let bracketed = cell
         .strip_prefix('(')
@@ -64,10 +100,10 @@ pub(super) fn read(cell: &str, mark: Mark) -> Option<Number> {
     };
     let signs = [bracketed.map_or("", |_| "-"), sign, inner_sign, last_sign].concat();
     if digits.is_empty() {
-        let is_infinite = ["inf", "infinity"]
-            .iter()
-            .any(|word| rest.eq_ignore_ascii_case(word));
-        let value = format!("{signs}inf").parse().ok().filter(|_| is_infinite)?;
+        let value = format!("{signs}inf")
+            .parse()
+            .ok()
+            .filter(|_| is_infinity(rest))?;
         return Some(Number {
             value: Value::Real(value),
             form: Form::Plain,
@@ -181,6 +217,7 @@ fn without_groups(digits: &str, mark: Mark) -> Option<(Cow<'_, str>, bool)> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -235,6 +272,20 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 5_000,
+            rng_seed: RngSeed::Fixed(1),
+            ..Default::default()
+        })]
+        #[test]
+        fn the_shortcut_changes_nothing(
+            cell in "-?([0-9]{0,4}|[0-9]{15,18})([.,][0-9]{0,4})?(e1)?([a-z ]{0,10}|inf|Infinity)"
+        ) {
+            for mark in [Mark::Point, Mark::Comma] {
+                prop_assert_eq!(read(&cell, mark), read_any(&cell, mark));
+            }
+        }
+
         #[test]
         fn what_we_print_is_read_again(integer: i64, real in prop::num::f64::NORMAL) {
             let value = |cell: String, mark| read(&cell, mark).map(|number| number.value);

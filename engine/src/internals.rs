@@ -1,8 +1,9 @@
-//! What the tests, the benchmarks and the fuzz targets of this repository reach beside the public
+//! What the bindings, tests, benchmarks and fuzz targets of this repository use besides the public
 //! API. It changes with every version, and nobody else should use it.
 
 pub use ringlite_node::startup::settings;
 pub use ringlite_node::storage::shard_directory;
+pub use ringlite_session::BorrowedTransaction;
 
 pub mod sql {
     pub use ringlite_node::sql::borrowed_connection::Lent;
@@ -11,6 +12,7 @@ pub mod sql {
     pub use ringlite_node::sql::workers::Back;
     pub use ringlite_node::sql::{
         Paused, Resumed, Returned, RunLimits, Sql, Started, TRANSACTION_BYTES_DEFAULT, Wanted,
+        with_cancellation,
     };
 }
 

@@ -25,7 +25,7 @@
 //! | run a node in this process | [`Node`], configured with [`NodeBuilder`] |
 //! | run SQL on it | [`Database`], with [`Params`] and [`Row`] |
 //! | run a transaction | [`Database::write`], [`Database::read`], [`Database::begin`] |
-//! | choose the consistency of a read | [`ReadLevel`] |
+//! | choose the consistency of a read | [`ReadLevel`], [`Position`] |
 //! | handle errors and retries | [`Error`] |
 //! | connect to a cluster over the network | [`Client`] |
 //! | enable TLS and authentication | [`TlsFiles`] |
@@ -51,6 +51,7 @@ pub use ringlite_node::startup::NodeError;
 pub use ringlite_node::storage::StorageError;
 pub use ringlite_node::tls::{TlsError, TlsFiles};
 pub use ringlite_node::wire::backup_head::BackupHead;
+pub use ringlite_node::wire::position::Position;
 pub use ringlite_node::wire::read_level::ReadLevel;
 pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{

@@ -55,7 +55,8 @@ pub struct Config {
     /// voter of a new cluster has another one, no two of them stand at once. Of no effect with
     /// leases.
     pub first_timeout_ticks: Option<u32>,
-    /// The seed of the election timeouts. Give each node and each start a different one.
+    /// The seed of election timeouts and of the numbers of read index requests. Each node and each
+    /// start must have a different one.
     pub seed: u64,
 }
 

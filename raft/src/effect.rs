@@ -161,6 +161,14 @@ pub enum Effect {
         /// At least every index whose commit was acknowledged before the request.
         index: LogIndex,
     },
+    /// The leader has responded to [`Raft::request_read_index`](crate::Raft::request_read_index).
+    /// Reads that arrived before the request may run as soon as `index` is applied.
+    LeaderIndex {
+        /// The request. The index holds for all earlier ones too.
+        request: u64,
+        /// At least every index whose commit was acknowledged before the request.
+        index: LogIndex,
+    },
     /// A peer needs entries that memory does not hold any more: read them from the log, answer with
     /// [`Input::EntriesRead`]. At most one request per peer is outstanding.
     ReadEntries {

@@ -33,13 +33,15 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version understands. Each has a line in `docs/FORMAT.md`.
-    pub const NEWEST: FormatLevel = FormatLevel(6);
+    pub const NEWEST: FormatLevel = FormatLevel(7);
     /// The level from which on a configuration may have [settings](Configuration::settings).
     pub const SETTINGS: FormatLevel = FormatLevel(4);
     /// The level that adds page deltas, compression and incremental snapshots.
     pub const COMPRESSION: FormatLevel = FormatLevel(5);
     /// The level that records the ids of writes.
     pub const WRITE_IDS: FormatLevel = FormatLevel(6);
+    /// The level that adds linearizable reads on followers, and read replicas.
+    pub const FOLLOWER_READS: FormatLevel = FormatLevel(7);
 }
 
 impl std::fmt::Display for FormatLevel {

@@ -107,6 +107,23 @@ pub enum Message {
         /// Opaque to Raft.
         body: Bytes,
     },
+    /// A follower's request for the index that its linearizable reads must see (thesis, 6.4). From
+    /// [`FormatLevel::FOLLOWER_READS`](crate::FormatLevel).
+    ReadIndex {
+        /// The term of the follower.
+        term: Term,
+        /// Identifies the request, also across restarts of the follower.
+        request: u64,
+    },
+    /// The response to a [`Message::ReadIndex`], once the leadership is confirmed.
+    ReadIndexReply {
+        /// The term of the leader, and of the entry at `commit`.
+        term: Term,
+        /// The request.
+        request: u64,
+        /// The commit index at some moment after the request arrived.
+        commit: LogIndex,
+    },
 }
 
 impl Message {
@@ -123,7 +140,9 @@ impl Message {
             | Message::HeartbeatReply { term, .. }
             | Message::TimeoutNow { term }
             | Message::Removed { term, .. }
-            | Message::Application { term, .. } => *term,
+            | Message::Application { term, .. }
+            | Message::ReadIndex { term, .. }
+            | Message::ReadIndexReply { term, .. } => *term,
         }
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! The protocol is implemented in the submodules: [`election`] (terms, votes, timers), [`follower`]
 //! (incoming entries and heartbeats), [`leader`] (responses, commit, reads), [`replication`]
-//! (outgoing messages), [`membership`], [`transfer`] (of leadership), [`snapshots`], [`lease`] and
-//! [`debt`] (after log corruption).
+//! (outgoing messages), [`membership`], [`transfer`] (of leadership), [`snapshots`], [`lease`],
+//! [`follower_reads`] and [`debt`] (after log corruption).
 
 mod debt;
 mod election;
 mod follower;
+mod follower_reads;
 mod invariants;
 mod leader;
 mod lease;
@@ -26,12 +27,13 @@ use crate::log::Log;
 use crate::message::{AppendResult, Message};
 use crate::progress::Progress;
 use crate::random::SplitMix64;
-use crate::reads::Reads;
+use crate::reads::{Reader, Reads};
 use crate::refusal::{NotLeader, ProposeError};
 use crate::status::{Role, Status};
 use crate::types::{EntryId, IoId, LogIndex, NodeId, Term};
 use bytes::Bytes;
 use election::Timers;
+use follower_reads::FollowerReads;
 use lease::Lease;
 use std::collections::{BTreeMap, BTreeSet};
 use transfer::Transfer;
@@ -62,6 +64,7 @@ pub struct Raft {
     peers: BTreeMap<NodeId, Progress>,
     /// Outstanding reads; empty unless leading.
     reads: Reads,
+    follower_reads: FollowerReads,
     /// The newest heartbeat round. It only grows, so no round is ever used twice.
     round: u64,
     /// All voters and standbys are known to hold the log durably up to here. A hint, for what may
@@ -134,6 +137,7 @@ impl Raft {
             votes: BTreeSet::new(),
             peers: BTreeMap::new(),
             reads: Reads::default(),
+            follower_reads: FollowerReads::new(config.seed),
             round: 0,
             matched_by_all: LogIndex::ZERO,
             was_member: log.had_member(config.id),
@@ -185,7 +189,7 @@ impl Raft {
             Input::Persisted { io } => self.persisted(io),
             Input::ReadIndex { id } => {
                 if self.role == Role::Leader {
-                    self.reads.push(id);
+                    self.reads.push(Reader::Own(id));
                 }
             }
             Input::PeerLost { peer } => self.peer_lost(peer),
@@ -377,6 +381,10 @@ impl Raft {
         self.log.cut(up_to);
     }
 
+    fn takes_entries(&self) -> bool {
+        self.installing.is_none() || mutation!(EntriesWhileInstalling)
+    }
+
     /// Whoever speaks need not be a member by this node's log: the log may be behind (thesis, 4.1).
     /// Votes and acknowledgements count by the configuration of the one who counts.
     fn receive(&mut self, from: NodeId, message: Message) {
@@ -407,8 +415,7 @@ impl Raft {
                 matched_by_all,
                 entries,
             } => {
-                let takes = self.installing.is_none() || mutation!(EntriesWhileInstalling);
-                if self.follow(from, term) && takes {
+                if self.follow(from, term) && self.takes_entries() {
                     self.append_offered(from, prev, commit, entries);
                     self.matched_by_all_heard(matched_by_all);
                 }
@@ -442,6 +449,12 @@ impl Raft {
             Message::TimeoutNow { term } => self.told_to_stand(from, term),
             Message::Removed { commit, .. } => self.removal_heard(commit),
             Message::Application { .. } => self.dropped += 1,
+            Message::ReadIndex { term, request } => self.read_index_requested(from, term, request),
+            Message::ReadIndexReply {
+                term,
+                request,
+                commit: index,
+            } => self.read_index_received(request, EntryId { term, index }),
         }
     }
 

@@ -1,30 +1,39 @@
 //! Linearizable reads that wait for a confirmation of leadership (ReadIndex; thesis, 6.4).
 //!
-//! Each iteration with reads has its own heartbeat round, and a leader never reuses a round number
-//! (etcd #20418 reused one for a retry and served stale data). A follower's response to a round
-//! proves that it still followed this leader after all reads of earlier rounds had arrived.
+//! Reads that arrive while a heartbeat round is in flight share the next one. A leader never reuses
+//! a round number (etcd #20418 reused one for a retry and served stale data). A follower's response
+//! to a round proves that it still followed this leader after that round's reads had arrived.
 
-use crate::types::{LogIndex, ReadId};
+use crate::types::{LogIndex, NodeId, ReadId};
 use std::collections::VecDeque;
+
+/// Who waits for a read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    Own(ReadId),
+    Follower { from: NodeId, request: u64 },
+}
 
 #[derive(Clone, Debug)]
 struct Batch {
     round: u64,
     index: LogIndex,
-    ids: Vec<ReadId>,
+    ids: Vec<Reader>,
 }
 
 /// The outstanding reads of a leader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
     /// Arrived in this turn, or before the leader's no-op was committed.
-    arrived: Vec<ReadId>,
+    arrived: Vec<Reader>,
     /// Waiting for their round, in order of rounds.
     batches: VecDeque<Batch>,
+    /// Whether a tick has passed since the newest round began.
+    is_round_slow: bool,
 }
 
 impl Reads {
-    pub(crate) fn push(&mut self, id: ReadId) {
+    pub(crate) fn push(&mut self, id: Reader) {
         self.arrived.push(id);
     }
 
@@ -32,8 +41,18 @@ impl Reads {
         !self.arrived.is_empty()
     }
 
+    /// Whether the reads that have arrived should get a round now. They wait for the one in flight,
+    /// but only until the next tick, so that a distant quorum does not double their latency.
+    pub(crate) fn need_round(&self) -> bool {
+        self.has_arrivals() && (self.batches.is_empty() || self.is_round_slow)
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.is_round_slow = true;
+    }
+
     /// Those that arrived, for who can answer them at once.
-    pub(crate) fn take_arrivals(&mut self) -> Vec<ReadId> {
+    pub(crate) fn take_arrivals(&mut self) -> Vec<Reader> {
         std::mem::take(&mut self.arrived)
     }
 
@@ -44,11 +63,12 @@ impl Reads {
             let is_new = |batch: &Batch| batch.round < round || mutation!(ReadRoundReused);
             assert!(self.batches.back().is_none_or(is_new));
             self.batches.push_back(Batch { round, index, ids });
+            self.is_round_slow = false;
         }
     }
 
     /// A quorum has echoed `round`: takes the reads that it answers.
-    pub(crate) fn confirm(&mut self, round: u64) -> Vec<(ReadId, LogIndex)> {
+    pub(crate) fn confirm(&mut self, round: u64) -> Vec<(Reader, LogIndex)> {
         let mut ready = Vec::new();
         while self
             .batches
@@ -77,19 +97,20 @@ mod tests {
 
     #[test]
     fn a_round_answers_the_reads_that_came_before_it_and_no_others() {
+        let own = |id| Reader::Own(ReadId(id));
         let mut reads = Reads::default();
-        reads.push(ReadId(1));
-        reads.push(ReadId(2));
+        reads.push(own(1));
+        reads.push(own(2));
         reads.start_round(5, LogIndex(7));
-        reads.push(ReadId(3));
+        reads.push(own(3));
         reads.start_round(6, LogIndex(8));
-        reads.push(ReadId(4));
+        reads.push(own(4));
         assert_eq!(reads.confirm(4), []);
         assert_eq!(
             reads.confirm(5),
-            [(ReadId(1), LogIndex(7)), (ReadId(2), LogIndex(7))]
+            [(own(1), LogIndex(7)), (own(2), LogIndex(7))]
         );
-        assert_eq!(reads.confirm(9), [(ReadId(3), LogIndex(8))]);
+        assert_eq!(reads.confirm(9), [(own(3), LogIndex(8))]);
         assert!(reads.has_arrivals());
     }
 }

@@ -8,6 +8,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 const HELLO_BYTES: usize = 352;
 const MAGIC: &[u8] = b"RNGLPEER";
@@ -44,16 +45,19 @@ pub struct Proxy {
     pub address: String,
     state: Arc<Mutex<State>>,
     received_bytes: Arc<AtomicU64>,
+    delay_ms: Arc<AtomicU64>,
 }
 
-/// A connection to the node that counts the bytes written to it.
+/// A connection to the node that counts and delays the bytes written to it.
 struct Counted {
     stream: TcpStream,
     bytes: Arc<AtomicU64>,
+    delay_ms: Arc<AtomicU64>,
 }
 
 impl Write for Counted {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        thread::sleep(Duration::from_millis(self.delay_ms.load(Ordering::Relaxed)));
         let written = self.stream.write(bytes)?;
         self.bytes.fetch_add(written as u64, Ordering::Relaxed);
         Ok(written)
@@ -76,6 +80,7 @@ impl Proxy {
             address: own.to_string(),
             state: Arc::default(),
             received_bytes: Arc::default(),
+            delay_ms: Arc::default(),
         };
         let (to, shared) = (address.to_owned(), proxy.clone());
         thread::spawn(move || {
@@ -94,6 +99,12 @@ impl Proxy {
             flip: Some(flip),
             ..State::default()
         };
+    }
+
+    /// Delays everything on its way to the node, from now on.
+    pub fn delay(&self, time: Duration) {
+        self.delay_ms
+            .store(time.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// The bytes passed to the node so far, on all connections.
@@ -132,6 +143,7 @@ fn pass_on(mut caller: TcpStream, to: &str, proxy: &Proxy) -> io::Result<()> {
     let mut node = Counted {
         stream: TcpStream::connect(to)?,
         bytes: Arc::clone(&proxy.received_bytes),
+        delay_ms: Arc::clone(&proxy.delay_ms),
     };
     caller.set_nodelay(true)?;
     node.stream.set_nodelay(true)?;

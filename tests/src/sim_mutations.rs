@@ -153,6 +153,24 @@ const MISTAKES: &[Mistake] = &[
         ],
     },
     Mistake {
+        what: "a linearizable read on a follower is stale",
+        made_by: "",
+        bugs: &[
+            (
+                "FollowerReadBeforeApply",
+                "a follower reads before it has applied the read index",
+            ),
+            (
+                "ReadJoinsEarlierRequest",
+                "a read uses a read index that was requested before it arrived",
+            ),
+            (
+                "ReadIndexWithoutQuorum",
+                "a leader gives out its read index without a quorum",
+            ),
+        ],
+    },
+    Mistake {
         what: "a thread of the program reads while the core stands still, and another node leads",
         made_by: "",
         bugs: &[

@@ -78,8 +78,8 @@ impl Database {
     /// see the same snapshot.
     ///
     /// `work` runs on the calling thread, concurrently with other reads and writes, subject to the
-    /// [read timeout](crate::NodeBuilder::read_timeout). On a follower, all levels except `local`
-    /// go to the leader. `work` may be retried on newer data.
+    /// [read timeout](crate::NodeBuilder::read_timeout). A follower that lags forwards the
+    /// statements to the leader, except at the level `local`. `work` may be retried on newer data.
     ///
     /// # Errors
     /// Those of `work` and of [`Database::query_with`].

@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use futures_lite::future::block_on;
 use ringlite_node::wire::backup_head::BackupHead;
+use ringlite_node::wire::position::Position;
 use ringlite_node::wire::read_level::ReadLevel;
 use ringlite_replica::Result;
 use ringlite_replica::request::{Executed, Reply, Work};
-use ringlite_session::{InterruptHandle, Mode, Session};
+use ringlite_replica::rows::Value;
+use ringlite_session::{BorrowedTransaction, InterruptHandle, Mode, Session};
 
 use crate::on_thread::on_thread;
 use crate::parameters::Parameters;
@@ -42,9 +44,9 @@ use crate::rows::Rows;
 ///
 /// # Failover
 ///
-/// On a follower, calls are forwarded to the leader, and return the same errors as on the leader.
-/// Without a leader they wait for up to 10 s. A write whose leader fails is completed by the next
-/// one, exactly once.
+/// A follower serves reads from its own copy, once it has caught up with the leader. It forwards
+/// other calls, which return the same errors as on the leader. Without a leader they wait for up to
+/// 10 s. A write whose leader fails is completed by the next one, exactly once.
 ///
 /// When the leader changes, the handle opens a new session. A transaction that was started with
 /// `BEGIN` is then rolled back, and one call returns `Error::NotLeader`.
@@ -96,6 +98,15 @@ impl Database {
     /// session. If the transaction has been lost since, the next call reports that.
     pub fn in_transaction(&self) -> bool {
         self.session.in_transaction()
+    }
+
+    /// A position that includes every write and transaction that has returned on this node, in this
+    /// database. Pass it to a read on any node with [`ReadLevel::After`].
+    ///
+    /// # Errors
+    /// Fails if the leader runs Ringlite 0.2.
+    pub fn position(&self) -> Result<Position> {
+        self.session.position()
     }
 
     /// Returns a handle that interrupts statements of this handle and its clones.
@@ -161,7 +172,7 @@ impl Database {
     /// At the levels `leader` and `local`, the statement runs on the calling thread, concurrently
     /// with other reads and writes, subject to the [read
     /// timeout](crate::NodeBuilder::read_timeout). On a follower, a read at the level `leader` is
-    /// forwarded as a linearizable read.
+    /// linearizable.
     ///
     /// # Errors
     /// - Those of [`Database::query`].
@@ -191,6 +202,31 @@ impl Database {
     ) -> Result<Rows> {
         let values = parameters.bind_to(sql)?;
         (self.session.query_async(level, sql, values).await).map(Rows::new)
+    }
+
+    /// [`Database::query_with`], if the calling thread can run it.
+    #[doc(hidden)]
+    pub fn query_on_this_thread(
+        &self,
+        level: ReadLevel,
+        sql: &str,
+        values: &[Value],
+    ) -> Option<Result<Rows>> {
+        let rows = self.session.query_on_this_thread(level, sql, values)?;
+        Some(rows.map(Rows::new))
+    }
+
+    /// Runs what [`Database::query_on_this_thread`] could not.
+    #[doc(hidden)]
+    pub async fn query_on_leader(&self, sql: &str, values: Vec<Value>) -> Result<Rows> {
+        let rows = self.session.query_leader(sql, values, Mode::Async).await;
+        rows.map(Rows::new)
+    }
+
+    /// See [`Session::borrow_transaction`].
+    #[doc(hidden)]
+    pub fn borrow_transaction(&self) -> Result<Option<BorrowedTransaction>> {
+        self.session.borrow_transaction()
     }
 
     /// Writes a backup to `path` as a SQLite file, without blocking writers.

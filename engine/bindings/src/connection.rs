@@ -3,11 +3,17 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use ringlite::internals::BorrowedTransaction;
 use ringlite::replica::request::Executed;
 use ringlite::rusqlite::ffi;
-use ringlite::{Database, InterruptHandle, ReadLevel, Rows, StatementKind, StatementText, Value};
+use ringlite::{
+    Database, InterruptHandle, Position, ReadLevel, Rows, StatementKind, StatementText, Value,
+};
 
 use crate::{Error, ErrorKind, Node, Result, Waiting};
+
+/// Borrowing the connection costs as much as two statements on the shard.
+const RUNS_BEFORE_BORROWING: u32 = 2;
 
 /// A session that runs one statement at a time, in a transaction if it has begun one.
 ///
@@ -16,6 +22,10 @@ use crate::{Error, ErrorKind, Node, Result, Waiting};
 /// commit, which also fails.
 #[derive(Debug)]
 pub struct Connection {
+    /// The connection of a series of runs, which the calling thread has borrowed.
+    borrowed: Option<BorrowedTransaction>,
+    /// How many runs of a series have followed each other, with no other statement between them.
+    series_runs: u32,
     /// Keeps the node running.
     _node: Node,
     database: Database,
@@ -57,6 +67,8 @@ impl Connection {
         let interrupter = Interrupter::default();
         *interrupter.statement() = Some(database.interrupt_handle());
         Ok(Self {
+            borrowed: None,
+            series_runs: 0,
             _node: node.clone(),
             database,
             interrupter,
@@ -86,6 +98,28 @@ impl Connection {
         self.read_level = level;
     }
 
+    /// A position that includes everything that the connection has committed.
+    ///
+    /// # Errors
+    /// Those of [`Database::position`].
+    pub fn position(&self) -> Result<Position> {
+        Ok(self.database.position()?)
+    }
+
+    /// A read after a position also sees what the connection has written since.
+    fn level_with_own_writes(&self) -> ReadLevel {
+        let ReadLevel::After(given) = self.read_level else {
+            return self.read_level;
+        };
+        let log = |position: Position| (position.cluster(), position.shard());
+        match self.database.position() {
+            Ok(own) if log(own) == log(given) && own.index() > given.index() => {
+                ReadLevel::After(own)
+            }
+            _ => self.read_level,
+        }
+    }
+
     /// Whether a transaction still needs a commit or rollback.
     pub fn in_transaction(&self) -> bool {
         self.is_transaction_lost || self.database.in_transaction()
@@ -99,7 +133,7 @@ impl Connection {
         &mut self,
         text: &StatementText,
         values: Vec<Value>,
-        waiting: &mut Waiting<'_>,
+        waiting: &mut Waiting,
     ) -> Result<Executed> {
         check_count(text, &values)?;
         self.run(text, |database| match waiting.skips_polling() {
@@ -111,6 +145,50 @@ impl Connection {
         .map(Option::unwrap_or_default)
     }
 
+    /// Runs an INSERT, UPDATE or DELETE as one of a series, which [`Connection::end_series`] ends.
+    /// In a transaction on the leader, the series continues on the calling thread.
+    ///
+    /// # Errors
+    /// Those of [`Connection::execute`].
+    pub fn execute_next(
+        &mut self,
+        text: &StatementText,
+        values: Vec<Value>,
+        waiting: &mut Waiting,
+    ) -> Result<Executed> {
+        if let Some(borrowed) = &self.borrowed {
+            check_count(text, &values)?;
+            let executed = waiting.on_this_thread(|| borrowed.execute(text.sql(), values));
+            if executed.is_err() {
+                self.end_series()?;
+                self.is_transaction_lost = !self.in_transaction();
+            }
+            return Ok(executed?);
+        }
+        let runs = self.series_runs.saturating_add(1);
+        let executed = self.execute(text, values, waiting)?;
+        if runs == RUNS_BEFORE_BORROWING {
+            let borrowed = self.run(text, |database| Some(database.borrow_transaction()))?;
+            self.borrowed = borrowed.flatten();
+        }
+        self.series_runs = runs;
+        Ok(executed)
+    }
+
+    /// Ends a series. Any other statement does so too.
+    ///
+    /// # Errors
+    /// The transaction was rolled back meanwhile.
+    pub fn end_series(&mut self) -> Result<()> {
+        self.series_runs = 0;
+        let Some(borrowed) = self.borrowed.take() else {
+            return Ok(());
+        };
+        let finished = borrowed.finish();
+        self.is_transaction_lost = finished.is_err() && !self.in_transaction();
+        Ok(finished?)
+    }
+
     /// Runs any statement, and returns all its rows. `None` means no columns and no rows.
     ///
     /// # Errors
@@ -119,18 +197,24 @@ impl Connection {
         &mut self,
         text: &StatementText,
         values: Vec<Value>,
-        waiting: &mut Waiting<'_>,
+        waiting: &mut Waiting,
     ) -> Result<Option<Rows>> {
         check_count(text, &values)?;
         let level = match text.kind() == StatementKind::Select && !self.in_transaction() {
-            true => self.read_level,
+            true => self.level_with_own_writes(),
             false => ReadLevel::Linearizable,
         };
-        self.run(text, |database| match waiting.skips_polling() {
-            true => Some(database.query_with(level, text.sql(), values)),
-            false => waiting.until(database.query_with_async(level, text.sql(), values), || {
-                database.interrupt_handle().interrupt();
-            }),
+        let sql = text.sql();
+        self.run(text, |database| {
+            if waiting.skips_polling() {
+                return Some(database.query_with(level, sql, values));
+            }
+            let read =
+                waiting.on_this_thread(|| database.query_on_this_thread(level, sql, &values));
+            read.or_else(|| {
+                let interrupt = || database.interrupt_handle().interrupt();
+                waiting.until(database.query_on_leader(sql, values), interrupt)
+            })
         })
     }
 
@@ -140,7 +224,7 @@ impl Connection {
     /// # Errors
     /// The error of the failed statement. A retryable error becomes "outcome unknown" if an earlier
     /// statement may have been committed.
-    pub fn execute_script(&mut self, sql: &str, waiting: &mut Waiting<'_>) -> Result<()> {
+    pub fn execute_script(&mut self, sql: &str, waiting: &mut Waiting) -> Result<()> {
         self.interrupter.is_set.store(false, Ordering::Relaxed);
         let mut is_callers_transaction = self.in_transaction();
         let mut may_have_committed = false;
@@ -174,7 +258,7 @@ impl Connection {
     ///
     /// # Errors
     /// Those of [`Database::execute`]. Also fails if a transaction is already open.
-    pub fn begin(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
+    pub fn begin(&mut self, waiting: &mut Waiting) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(
                 "a transaction is already open: commit it or roll it back first",
@@ -187,7 +271,7 @@ impl Connection {
     ///
     /// # Errors
     /// Those of [`Database::execute`]. Also fails if no transaction is open.
-    pub fn commit(&mut self, waiting: &mut Waiting<'_>) -> Result<()> {
+    pub fn commit(&mut self, waiting: &mut Waiting) -> Result<()> {
         if !self.in_transaction() {
             return Err(Error::misuse("no transaction is open: begin one first"));
         }
@@ -199,7 +283,9 @@ impl Connection {
     }
 
     /// Rolls back the transaction, if any. If that fails, the session is replaced, which ends it.
-    pub fn rollback(&mut self, waiting: &mut Waiting<'_>) {
+    pub fn rollback(&mut self, waiting: &mut Waiting) {
+        // An error means that nothing is left to roll back.
+        drop(self.end_series());
         if self.in_transaction()
             && self.control("ROLLBACK", waiting).is_err()
             && self.database.in_transaction()
@@ -208,7 +294,7 @@ impl Connection {
         }
     }
 
-    fn control(&mut self, sql: &str, waiting: &mut Waiting<'_>) -> Result<()> {
+    fn control(&mut self, sql: &str, waiting: &mut Waiting) -> Result<()> {
         let executed = self.execute(&StatementText::new(sql)?, Vec::new(), waiting);
         executed.map(drop)
     }
@@ -220,6 +306,7 @@ impl Connection {
         text: &StatementText,
         send: impl FnOnce(&Database) -> Option<ringlite::Result<T>>,
     ) -> Result<Option<T>> {
+        self.end_series()?;
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
         if self.is_transaction_lost {
             self.is_transaction_lost = !ends;

@@ -6,29 +6,32 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
+use ringlite::internals::sql::with_cancellation;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout for an interrupted statement to end. One that waits for a leader ignores interrupts.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(1);
 
 /// The wait strategy for the statements of one call.
-pub struct Waiting<'a> {
-    wants_stop: Option<&'a mut dyn FnMut() -> bool>,
-    polled_at: Instant,
+pub struct Waiting {
+    wants_stop: Option<fn() -> bool>,
+    /// `None` until the call first waits, so that a short one does not read the clock.
+    polled_at: Option<Instant>,
     stopped_at: Option<Instant>,
 }
 
-impl<'a> Waiting<'a> {
-    /// Waits without polling. Reads then run on the calling thread if possible, which is fastest.
+impl Waiting {
+    /// Waits without polling.
     pub fn blindly() -> Self {
         Self {
             wants_stop: None,
-            polled_at: Instant::now(),
+            polled_at: None,
             stopped_at: None,
         }
     }
 
     /// Waits until the statements end or `wants_stop` returns true. It is polled every 50 ms.
-    pub fn unless(wants_stop: &'a mut dyn FnMut() -> bool) -> Self {
+    pub fn unless(wants_stop: fn() -> bool) -> Self {
         Self {
             wants_stop: Some(wants_stop),
             ..Self::blindly()
@@ -41,14 +44,19 @@ impl<'a> Waiting<'a> {
 
     /// Whether the call was cancelled. Polls `wants_stop` if the interval has elapsed.
     pub(crate) fn is_stopped(&mut self) -> bool {
-        if let (Some(wants_stop), None) = (&mut self.wants_stop, self.stopped_at)
-            && self.polled_at.elapsed() >= POLL_INTERVAL
+        if let (Some(wants_stop), None) = (self.wants_stop, self.stopped_at)
+            && self.polled_at.get_or_insert_with(Instant::now).elapsed() >= POLL_INTERVAL
         {
             let is_stopped = wants_stop();
-            self.polled_at = Instant::now();
-            self.stopped_at = is_stopped.then_some(self.polled_at);
+            self.polled_at = Some(Instant::now());
+            self.stopped_at = self.polled_at.filter(|_| is_stopped);
         }
         self.stopped_at.is_some()
+    }
+
+    /// Runs statements on this thread, which poll while they run.
+    pub(crate) fn on_this_thread<T>(&self, statements: impl FnOnce() -> T) -> T {
+        with_cancellation(self.wants_stop, statements)
     }
 
     /// Waits for a result. Returns `None` if there is still none a while after `interrupt`.

@@ -73,6 +73,9 @@
 // Read level: this node responds from its own copy, even without a leader. May be stale.
 #define RINGLITE_READ_LOCAL 2
 
+// The size of a buffer for a position, including the terminating NUL.
+#define RINGLITE_POSITION_SIZE 64
+
 // Value type: NULL. A zero-initialised value has this type.
 #define RINGLITE_NULL 0
 
@@ -251,6 +254,14 @@ bool ringlite_in_transaction(const struct ringlite_connection *connection);
 // Sets the consistency level for SELECT statements outside a transaction. The default is
 // RINGLITE_READ_LINEARIZABLE.
 int ringlite_set_read_level(const struct ringlite_connection *connection, int level);
+
+// Stores a position that includes everything that the connection has committed, as a string, in a
+// buffer of RINGLITE_POSITION_SIZE bytes. Pass it to ringlite_read_after, on any node.
+int ringlite_position(const struct ringlite_connection *connection, char *position);
+
+// Replaces the read level: SELECT statements outside a transaction see every write up to a
+// position from ringlite_position, and need no leader once this node has applied it.
+int ringlite_read_after(const struct ringlite_connection *connection, const char *position);
 
 // Cancels the statement or script that another thread is running on the connection, if any, and
 // returns immediately. Cancelling a write rolls back its transaction. A statement that is waiting

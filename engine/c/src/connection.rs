@@ -2,6 +2,7 @@
 
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
+use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringlite::{ReadLevel, StatementText, Value as Stored};
@@ -19,6 +20,9 @@ pub const RINGLITE_READ_LINEARIZABLE: c_int = 0;
 pub const RINGLITE_READ_LEADER: c_int = 1;
 /// Read level: this node responds from its own copy, even without a leader. May be stale.
 pub const RINGLITE_READ_LOCAL: c_int = 2;
+
+/// The size of a buffer for a position, including the terminating NUL.
+pub const RINGLITE_POSITION_SIZE: usize = 64;
 
 /// A session in one database. Concurrent calls are serialised. Threads that share a connection also
 /// share its transaction, so each thread usually has its own.
@@ -49,7 +53,7 @@ impl Session {
 
     pub(crate) fn with<T>(
         &self,
-        work: impl FnOnce(&mut ringlite_bindings::Connection, &mut Waiting<'_>) -> Result<T>,
+        work: impl FnOnce(&mut ringlite_bindings::Connection, &mut Waiting) -> Result<T>,
     ) -> Result<T> {
         match &mut *self.lock()? {
             Some(connection) => work(connection, &mut Waiting::blindly()),
@@ -234,6 +238,41 @@ pub extern "C" fn ringlite_set_read_level(connection: Option<&Connection>, level
                      RINGLITE_READ_LOCAL"
                 )))?,
             });
+            Ok(())
+        })
+    })
+}
+
+/// Stores a position that includes everything that the connection has committed, as a string, in a
+/// buffer of RINGLITE_POSITION_SIZE bytes. Pass it to ringlite_read_after, on any node.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_position(
+    connection: Option<&Connection>,
+    position: *mut c_char,
+) -> c_int {
+    call(|| {
+        let buffer = non_null(NonNull::new(position), "position")?;
+        let newest = session(connection)?.with(|session, _| session.position())?;
+        let text = format!("{newest}\0");
+        assert!(text.len() <= RINGLITE_POSITION_SIZE);
+        // SAFETY: the header requires a buffer of that size.
+        unsafe { std::ptr::copy_nonoverlapping(text.as_ptr(), buffer.as_ptr().cast(), text.len()) };
+        Ok(())
+    })
+}
+
+/// Replaces the read level: SELECT statements outside a transaction see every write up to a
+/// position from ringlite_position, and need no leader once this node has applied it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn ringlite_read_after(
+    connection: Option<&Connection>,
+    position: *const c_char,
+) -> c_int {
+    call(|| {
+        // SAFETY: the header requires a valid string.
+        let position = unsafe { text(position, "position") }?.parse()?;
+        session(connection)?.with(|session, _| {
+            session.set_read_level(ReadLevel::After(position));
             Ok(())
         })
     })

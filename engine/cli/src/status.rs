@@ -130,7 +130,10 @@ const MEMBER_COLUMNS: [Column<MemberStatus>; 10] = [
     ("id", |member| text(member.id)),
     ("address", |member| text(&member.address)),
     ("role", |member| text(member.role)),
-    ("assigned", |member| text(member.assigned)),
+    ("assigned", |member| match member.read_replica {
+        true => text("read replica"),
+        false => text(member.assigned),
+    }),
     ("state", |member| Some(state(member))),
     ("lag", |member| text(member.lag)),
     ("applied", |member| text(member.probe?.applied_index)),

@@ -16,6 +16,7 @@
 // | `parameters.rs` | query string parsing |
 // | `statements.rs` | parsing the statements of a body |
 // | `results.rs` | statement results as JSON, streamed |
+// | `positions.rs` | the header with the position of a write |
 // | `queues.rs` | queued writes, their delivery and their losses |
 // | `merging.rs` | merging queued writes into one transaction |
 // | `operations.rs` | helpers for backups, loads and membership changes |
@@ -49,6 +50,7 @@ mod metrics;
 mod operations;
 mod origins;
 mod parameters;
+mod positions;
 mod probes;
 mod queries;
 mod queues;
@@ -160,12 +162,15 @@ async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
     }
 }
 
-/// Fuzz entry point for the body, framing and query string parsers.
+/// Fuzz entry point for the body, framing, query string and position parsers.
 #[cfg(fuzzing)]
 pub fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));
     drop(framing::pass_all(bytes, 7, 5));
     if let Ok(query) = std::str::from_utf8(bytes) {
         drop(parameters::Parameters::of(query));
+        if let Ok(position) = query.parse::<ringlite_node::wire::position::Position>() {
+            assert_eq!(position.to_string().parse(), Ok(position));
+        }
     }
 }

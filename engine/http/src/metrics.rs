@@ -1,8 +1,10 @@
 //! `GET /metrics`: the metrics of the node, for Prometheus.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
 use ringlite_node::executor;
+use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
 use ringlite_node::stages::Stage;
 use ringlite_node::status::ShardStatus;
 use ringlite_node::storage;
@@ -30,6 +32,7 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
         stalls.put(&[("shard", &shard_label(shard))], ms as f64 / 1e3);
     }
     put_deltas(&mut metrics, &measured.deltas);
+    put_follower_reads(&mut metrics, http.node.shards.all().unwrap_or_default());
     put_databases(&mut metrics, http, account, &measured.databases);
     put_process(&mut metrics, http).await;
     put_security(&mut metrics, http).await;
@@ -49,6 +52,22 @@ fn put_deltas(metrics: &mut Metrics, shards: &[DeltaCounts]) {
     put("ringlite_deltas_cold_total", help, |it| it.cold);
     let help = "Page deltas that the leader had to resend as whole pages.";
     put("ringlite_deltas_failed_total", help, |it| it.failed);
+}
+
+fn put_follower_reads(metrics: &mut Metrics, shards: &[ShardHandle]) {
+    let mut put = |name, help, count: fn(&FollowerReadCounts) -> &AtomicU64| {
+        let counter = metrics.begin(name, Kind::Counter, help);
+        for (shard, handle) in shards.iter().enumerate() {
+            let count = count(&handle.follower_reads).load(Ordering::Relaxed);
+            counter.put(&[("shard", &shard_label(shard))], count as f64);
+        }
+    };
+    let help = "Reads for which this follower caught up with the leader.";
+    put("ringlite_follower_reads_total", help, |it| &it.released);
+    let help = "Reads for which it could not, because it lagged or had no leader.";
+    put("ringlite_follower_reads_forwarded_total", help, |it| {
+        &it.forwarded
+    });
 }
 
 /// Databases in which the account has no permission are added up, without their names.

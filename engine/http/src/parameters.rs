@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringlite_node::wire::position::Position;
 use ringlite_replica::request::{BatchUse, Nanoseconds};
 use ringlite_session::BatchLevel;
 
@@ -27,6 +28,9 @@ impl Parameters {
             if value.is_some_and(|value| value.is_err()) {
                 return Err(format!("{name} is not a valid integer"));
             }
+        }
+        if let Some(Err(error)) = parameters.get("after").map(str::parse::<Position>) {
+            return Err(format!("after: {error}"));
         }
         if parameters.get("q") == Some("") {
             return Err("query parameter not set".into());
@@ -69,13 +73,24 @@ impl Parameters {
             Some(time) => Some(time).filter(|time| !time.is_zero()),
             None => Some(Duration::ZERO),
         });
-        match usage {
-            BatchUse::Execute => BatchLevel::Leader,
-            // The leader's data is as fresh as possible.
-            _ if self.has("freshness_strict") => BatchLevel::Leader,
-            _ if level.eq_ignore_ascii_case("none") => BatchLevel::Local { freshness },
-            _ if level.eq_ignore_ascii_case("auto") => BatchLevel::OfRole { freshness },
-            _ => BatchLevel::Leader,
+        let is = |name| level.eq_ignore_ascii_case(name);
+        let needs_leader = self.has("redirect");
+        // The leader's data is as fresh as possible.
+        let is_strict = self.has("freshness_strict") || is("strong") || is("linearizable");
+        match self.get("after").and_then(|text| text.parse().ok()) {
+            _ if usage == BatchUse::Execute || needs_leader && is_strict => BatchLevel::Leader,
+            _ if is_strict => BatchLevel::Linearizable,
+            Some(position) => BatchLevel::After {
+                position,
+                freshness,
+            },
+            None if is("none") => BatchLevel::Local { freshness },
+            None if is("auto") => BatchLevel::OfRole {
+                freshness,
+                needs_leader,
+            },
+            None if needs_leader => BatchLevel::Leader,
+            None => BatchLevel::Linearizable,
         }
     }
 
@@ -154,7 +169,13 @@ mod tests {
         assert_eq!(level, BatchLevel::Local { freshness: None });
         assert_eq!(parameters.level(BatchUse::Both), level);
         assert_eq!(parameters.level(BatchUse::Execute), BatchLevel::Leader);
-        for wrong in ["timeout=5", "retries=x", "q=", "freshness_strict"] {
+        for wrong in [
+            "timeout=5",
+            "retries=x",
+            "q=",
+            "freshness_strict",
+            "after=7",
+        ] {
             Parameters::of(wrong).unwrap_err();
         }
     }
@@ -174,7 +195,10 @@ mod tests {
         let freshness = None;
         assert_eq!(
             zero.level(BatchUse::Query),
-            BatchLevel::OfRole { freshness }
+            BatchLevel::OfRole {
+                freshness,
+                needs_leader: false
+            }
         );
     }
 

@@ -30,10 +30,10 @@ use ringlite_session::{Attempted, Failure, ShardClient};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, Shutdown};
 
-use super::Http;
 use super::bodies::SlicedBody;
 use super::io::Io;
 use super::responses::{Body, Response};
+use super::{Http, positions};
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
 /// another node. All versions send it.
@@ -80,6 +80,13 @@ pub(super) struct Forwardable {
 }
 
 impl Forwardable {
+    /// Whether it writes to a database, so that its response has a position.
+    fn has_position(&self) -> bool {
+        let path = self.parts.uri.path();
+        let paths = ["/db/execute", "/db/request", "/db/load", "/boot"];
+        paths.iter().any(|prefix| path.starts_with(prefix))
+    }
+
     fn only_reads(&self) -> bool {
         self.parts.method == Method::GET || self.parts.uri.path().starts_with("/db/query")
     }
@@ -256,6 +263,9 @@ pub(super) async fn send(
         }
     };
     let response = exchange(http, address, relayed, &progress).or(lost).await?;
+    if request.has_position() {
+        positions::note(&response, shard);
+    }
     match response.status() {
         // A rejection of the retry says nothing about the earlier attempt.
         StatusCode::SERVICE_UNAVAILABLE if relayed.is_retry => Err(Failure::NotExecuted),

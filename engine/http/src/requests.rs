@@ -75,11 +75,7 @@ pub(super) async fn route(
 ) -> Result<Response, Error> {
     let attempt = async |tag| {
         let mut response = attempt(tag).await?;
-        let shard = http.router.shard(database);
-        let leadership = shard.map(|at| at.leadership()).filter(|at| at.is_serving());
-        if let Some(leader) = leadership.and_then(|leadership| leadership.leader())
-            && let Ok(address) = HeaderValue::from_str(&leader.address)
-        {
+        if let Ok(address) = HeaderValue::from_str(&http.node.address) {
             response.headers_mut().insert(SERVED_BY, address);
         }
         Ok(response)

@@ -1,19 +1,23 @@
 //! Dispatches requests to the endpoints by path and method.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_replica::request::BatchUse;
+use ringlite_session::ShardClient;
 use serde_json::{Value, json};
 
 use super::relay::{Forwardable, NO_LEADER};
 use super::request_body::RequestBody;
-use super::requests::{BACKUP_PATH, RequestContext, json_response};
+use super::requests::{BACKUP_PATH, RequestContext, database_of, json_response};
 use super::responses::{Response, build_response, plain};
 use super::uploads::{self, Endpoint};
-use super::{Http, backups, cluster, membership, metrics, operations, queries, readiness};
+use super::{
+    Http, backups, cluster, membership, metrics, operations, positions, queries, readiness,
+};
 
 /// The content type of the Prometheus text format.
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -38,7 +42,11 @@ pub(super) async fn serve(
             Endpoint::Load
         };
         let loaded = Box::pin(uploads::load(http, &context, endpoint, parts, body)).await;
-        return operations::respond(http, &context, loaded);
+        let response = operations::respond(http, &context, loaded);
+        return with_position(
+            response,
+            http.router.shard(database_of(&context.parameters)),
+        );
     }
     let body = match is_health_check(&path) {
         true => Bytes::new(),
@@ -53,7 +61,14 @@ pub(super) async fn serve(
         ("/db/request", BatchUse::Both),
     ];
     if let Some((_, usage)) = usage.iter().find(|(prefix, _)| is(prefix)) {
-        return queries::run(http, context, *usage, parts, body).await;
+        let parameters = &context.parameters;
+        let is_pending =
+            *usage == BatchUse::Execute && parameters.has("queue") && !parameters.has("wait");
+        let database = (*usage != BatchUse::Query && !is_pending).then(|| database_of(parameters));
+        // The cluster may form while the request waits, so the shard is looked up afterwards.
+        let database = database.map(str::to_owned);
+        let response = queries::run(http, context, *usage, parts, body).await;
+        return with_position(response, database.and_then(|name| http.router.shard(&name)));
     }
     if is("/db/sql") {
         return Box::pin(queries::unchanged(&context, &Forwardable { parts, body })).await;
@@ -66,6 +81,13 @@ pub(super) async fn serve(
         Forwardable { parts, body },
     ))
     .await
+}
+
+fn with_position(mut response: Response, shard: Option<&Arc<ShardClient>>) -> Response {
+    if let Some(shard) = shard {
+        positions::add(&mut response, shard);
+    }
+    response
 }
 
 /// Serves the endpoints that run no SQL statements.

@@ -78,6 +78,8 @@ pub struct MemberStatus {
     pub role: MemberRole,
     /// The role that an operator has assigned.
     pub assigned: Option<MemberRole>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub read_replica: bool,
     pub leader: bool,
     pub failure_domain: u64,
     pub weight: u64,

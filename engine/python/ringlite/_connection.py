@@ -9,17 +9,14 @@ from typing import Any, Literal
 
 from . import _errors, _native
 from ._errors import ProgrammingError
-from ._types import TYPE_CODES, Parameters, values_for
+from ._types import TYPE_CODES, Parameters
 
 ReadLevel = Literal["linearizable", "leader", "local"]
 RowFactory = Callable[["Cursor", tuple[Any, ...]], Any]
 Column = tuple[str, str | None, None, None, None, None, None]
 
 _statement = functools.lru_cache(maxsize=128)(_native.Statement)
-
-
-def _hears_signals() -> bool:
-    return threading.get_ident() == threading.main_thread().ident
+_NO_ROWS: Iterator[tuple[Any, ...]] = iter(())
 
 
 class Connection:
@@ -79,6 +76,20 @@ class Connection:
         with self._turn():
             return self._session.in_transaction()
 
+    @property
+    def position(self) -> str:
+        """A position that includes everything that this connection has committed."""
+        with self._turn():
+            return self._session.position()
+
+    def read_after(self, position: str | None) -> None:
+        """Makes reads outside a transaction see every write up to a position from any node.
+
+        They need no leader once this node has applied it. None restores the read level.
+        """
+        with self._turn():
+            self._session.read_after(position)
+
     def cursor(self) -> "Cursor":
         """Returns a new cursor."""
         with self._turn():
@@ -99,18 +110,18 @@ class Connection:
     def begin(self) -> None:
         """Starts a write transaction now, so that its reads cannot change before it writes."""
         with self._turn():
-            self._session.begin(_hears_signals())
+            self._session.begin()
 
     def commit(self) -> None:
         """Commits the transaction, if there is one. On return it is durable on a quorum."""
         with self._turn():
             if self._session.in_transaction():
-                self._session.commit(_hears_signals())
+                self._session.commit()
 
     def rollback(self) -> None:
         """Rolls back the transaction, if there is one."""
         with self._turn():
-            self._session.rollback(_hears_signals())
+            self._session.rollback()
 
     def interrupt(self) -> None:
         """Cancels the statement that another thread is running on this connection, if any."""
@@ -166,8 +177,10 @@ class Cursor:
         self._forget()
 
     def _forget(self) -> None:
+        # The column names and the rows, until the description is made of them.
+        self._result: tuple[tuple[str, ...], list[tuple[Any, ...]]] | None = None
         self._description: tuple[Column, ...] | None = None
-        self._rows: Iterator[tuple[Any, ...]] = iter(())
+        self._rows = _NO_ROWS
         self._rowcount = -1
 
     def _turn(self) -> threading.RLock:
@@ -183,6 +196,8 @@ class Cursor:
     @property
     def description(self) -> tuple[Column, ...] | None:
         """The name and the type code of each column; None if the statement has no columns."""
+        if self._result is not None:
+            self._description, self._result = _describe(*self._result), None
         return self._description
 
     @property
@@ -197,19 +212,18 @@ class Cursor:
 
     def execute(self, sql: str, parameters: Parameters = (), /) -> "Cursor":
         """Runs one statement, with a sequence for ? parameters or a mapping for :name."""
+        connection = self._connection
         with self._turn():
             self._forget()
             statement = _statement(sql)
-            values = values_for(statement.parameters, parameters)
-            session = self._session_for(statement)
+            session, autocommit = connection._session, bool(connection.autocommit)
             rowid = None
             if statement.is_query:
-                columns, rows = session.query(statement, values, _hears_signals())
-                self._description = _describe(columns, rows)
+                self._result = _, rows = session.query(statement, parameters, autocommit)
                 self._rows = iter(rows)
                 self._rowcount = len(rows) if statement.changes_rows else -1
             else:
-                self._rowcount, rowid = session.execute(statement, values, _hears_signals())
+                self._rowcount, rowid = session.execute(statement, parameters, autocommit)
             if statement.inserts:
                 self._lastrowid = rowid
         return self
@@ -227,33 +241,15 @@ class Cursor:
                 raise ProgrammingError(
                     "executemany runs INSERT, REPLACE, UPDATE or DELETE: use execute for others"
                 )
-            if connection.autocommit and not connection.in_transaction:
+            session, autocommit = connection._session, bool(connection.autocommit)
+            if autocommit and not connection.in_transaction:
                 with connection:
                     connection.begin()
-                    changes = self._run_each(statement, parameters)
+                    changes = session.execute_many(statement, parameters, autocommit)
             else:
-                changes = self._run_each(statement, parameters)
+                changes = session.execute_many(statement, parameters, autocommit)
             self._rowcount = changes
         return self
-
-    def _run_each(self, statement: _native.Statement, parameters: Iterable[Parameters]) -> int:
-        names, hears_signals, changes = statement.parameters, _hears_signals(), 0
-        for item in parameters:
-            values = values_for(names, item)
-            session = self._session_for(statement)
-            if statement.is_query:
-                changes += len(session.query(statement, values, hears_signals)[1])
-            else:
-                changes += session.execute(statement, values, hears_signals)[0]
-        return changes
-
-    def _session_for(self, statement: _native.Statement) -> _native.Session:
-        """The session, in a transaction if the statement needs one."""
-        connection = self._connection
-        session = connection._session
-        if statement.changes_rows and not connection.autocommit and not session.in_transaction():
-            session.begin(_hears_signals())
-        return session
 
     def executescript(self, script: str, /) -> "Cursor":
         """Runs statements until one fails.
@@ -265,12 +261,12 @@ class Cursor:
             self._forget()
             if not self._connection.autocommit:
                 self._connection.commit()
-            self._connection._session.execute_script(script, _hears_signals())
+            self._connection._session.execute_script(script)
         return self
 
     def fetchone(self) -> Any:
         """Returns the next row, or None after the last one."""
-        return next(self, None)
+        return next(self._made_rows(), None)
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
         """Returns up to size rows, or arraysize rows by default."""
@@ -297,7 +293,8 @@ class Cursor:
     def close(self) -> None:
         """Discards the rows. The cursor cannot be used afterwards."""
         self._is_closed = True
-        self._rows = iter(())
+        self._description = self.description
+        self._rows = _NO_ROWS
 
     def __iter__(self) -> "Cursor":
         return self
@@ -312,7 +309,7 @@ class Cursor:
         self.close()
 
 
-def _describe(columns: list[str], rows: list[tuple[Any, ...]]) -> tuple[Column, ...] | None:
+def _describe(columns: Iterable[str], rows: list[tuple[Any, ...]]) -> tuple[Column, ...] | None:
     """SQLite columns are untyped, so the type code is that of the first non-NULL value."""
     described: list[Column] = []
     for place, name in enumerate(columns):

@@ -1,5 +1,6 @@
 //! Runs blocking calls with the GIL released, checks for signals, and converts errors.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -24,25 +25,48 @@ pub(crate) fn detached<T: Send>(
     py.detach(work).map_err(|error| to_exception(py, error))
 }
 
-/// Runs statements with the GIL released. On the thread that `hears_signals`, they are interrupted
-/// when a signal handler raises an exception, as on Ctrl-C.
+thread_local! {
+    /// Whether this is the thread that runs signal handlers; `None` until its first statement.
+    static IS_MAIN_THREAD: Cell<Option<bool>> = const { Cell::new(None) };
+    /// The exception that a handler has raised during the current call.
+    static SIGNALLED: Cell<Option<PyErr>> = const { Cell::new(None) };
+}
+
+fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
+    if let Some(known) = IS_MAIN_THREAD.get() {
+        return Ok(known);
+    }
+    let threading = py.import("threading")?;
+    let main = threading.call_method0("main_thread")?.getattr("ident")?;
+    let is_main = main.eq(threading.call_method0("get_ident")?)?;
+    IS_MAIN_THREAD.set(Some(is_main));
+    Ok(is_main)
+}
+
+/// Runs the signal handlers that are due. Returns whether one has raised an exception.
+fn is_signalled() -> bool {
+    let raised = SIGNALLED.take();
+    let raised = raised.or_else(|| Python::attach(|py| py.check_signals().err()));
+    let has_raised = raised.is_some();
+    SIGNALLED.set(raised);
+    has_raised
+}
+
+/// Runs statements with the GIL released. On the main thread, they are interrupted when a signal
+/// handler raises an exception, as on Ctrl-C.
 pub(crate) fn interruptible<T: Send>(
     py: Python<'_>,
-    hears_signals: bool,
-    work: impl FnOnce(&mut Waiting<'_>) -> Result<T> + Send,
+    work: impl FnOnce(&mut Waiting) -> Result<T> + Send,
 ) -> PyResult<T> {
-    if !hears_signals {
-        return detached(py, || work(&mut Waiting::blindly()));
+    let mut waiting = match is_main_thread(py)? {
+        true => Waiting::unless(is_signalled),
+        false => Waiting::blindly(),
+    };
+    let result = py.detach(|| work(&mut waiting));
+    match SIGNALLED.take() {
+        Some(raised) => Err(raised),
+        None => result.map_err(|error| to_exception(py, error)),
     }
-    let mut signalled = Ok(());
-    let result = py.detach(|| {
-        work(&mut Waiting::unless(&mut || {
-            signalled = Python::attach(|py| py.check_signals());
-            signalled.is_err()
-        }))
-    });
-    signalled?;
-    result.map_err(|error| to_exception(py, error))
 }
 
 /// Runs uninterruptible work on a new thread. After a signal it continues, and its result is lost.

@@ -4,21 +4,18 @@ use std::path::PathBuf;
 use std::sync::{Mutex, TryLockError};
 
 use pyo3::prelude::*;
-use pyo3::types::PyList;
-use ringlite::{ReadLevel, StatementKind, StatementText};
-use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result};
+use pyo3::types::{PyList, PyTuple};
+use ringlite::{ReadLevel, StatementKind, StatementText, Value};
+use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result, Waiting};
 
 use crate::calls::{detached, interruptible, on_thread, to_exception};
 use crate::node::Node;
-use crate::values::{to_list, to_value};
+use crate::values::{to_list, to_values};
 
 /// One statement, classified from its text.
 #[pyclass(frozen, module = "ringlite._native")]
 pub(crate) struct Statement {
     text: StatementText,
-    /// The names of its parameters, with their prefixes.
-    #[pyo3(get)]
-    parameters: Vec<Option<String>>,
     /// Whether it is an INSERT, a REPLACE, an UPDATE or a DELETE.
     #[pyo3(get)]
     changes_rows: bool,
@@ -38,7 +35,6 @@ impl Statement {
         let inserts = text.kind() == StatementKind::Insert;
         let changes_rows = inserts || text.kind() == StatementKind::Change;
         Ok(Self {
-            parameters: text.parameters().to_vec(),
             changes_rows,
             inserts,
             is_query: !changes_rows || text.has_returning(),
@@ -52,6 +48,8 @@ impl Statement {
 pub(crate) struct Session {
     connection: OfProcess<Mutex<Option<Connection>>>,
     interrupter: OfProcess<Interrupter>,
+    /// The level that it was opened with.
+    read_level: ReadLevel,
 }
 
 impl Session {
@@ -69,6 +67,25 @@ impl Session {
     fn with<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         let closed = || Error::misuse("the connection is closed: open another one");
         self.with_slot(|slot| work(slot.as_mut().ok_or_else(closed)?))
+    }
+
+    /// Runs a statement with `how`, in a transaction if it needs one.
+    fn run<T: Send>(
+        &self,
+        statement: &Statement,
+        parameters: &Bound<'_, PyAny>,
+        autocommit: bool,
+        how: fn(&mut Connection, &StatementText, Vec<Value>, &mut Waiting) -> Result<T>,
+    ) -> PyResult<T> {
+        let values = to_values(statement.text.parameters(), parameters)?;
+        interruptible(parameters.py(), |waiting| {
+            self.with(|connection| {
+                if statement.changes_rows && !autocommit && !connection.in_transaction() {
+                    connection.begin(waiting)?;
+                }
+                how(connection, &statement.text, values, waiting)
+            })
+        })
     }
 }
 
@@ -90,6 +107,7 @@ impl Session {
         let mut connection = on_thread(py, move || Connection::open(&node, &database))?;
         connection.set_read_level(level);
         Ok(Self {
+            read_level: level,
             interrupter: OfProcess::new(connection.interrupter()),
             connection: OfProcess::new(Mutex::new(Some(connection))),
         })
@@ -99,15 +117,10 @@ impl Session {
     fn execute(
         &self,
         statement: &Statement,
-        values: &Bound<'_, PyList>,
-        hears_signals: bool,
+        parameters: &Bound<'_, PyAny>,
+        autocommit: bool,
     ) -> PyResult<(u64, i64)> {
-        let py = values.py();
-        let values = values.iter().map(|value| to_value(&value));
-        let values = values.collect::<PyResult<_>>()?;
-        let executed = interruptible(py, hears_signals, |waiting| {
-            self.with(|connection| connection.execute(&statement.text, values, waiting))
-        })?;
+        let executed = self.run(statement, parameters, autocommit, Connection::execute)?;
         Ok((executed.changes, executed.last_insert_rowid))
     }
 
@@ -115,42 +128,76 @@ impl Session {
     fn query<'py>(
         &self,
         statement: &Statement,
-        values: &Bound<'py, PyList>,
-        hears_signals: bool,
-    ) -> PyResult<(Vec<String>, Bound<'py, PyList>)> {
-        let py = values.py();
-        let values = values.iter().map(|value| to_value(&value));
-        let values = values.collect::<PyResult<_>>()?;
-        let rows = interruptible(py, hears_signals, |waiting| {
-            self.with(|connection| connection.query(&statement.text, values, waiting))
-        })?;
-        let Some(rows) = rows else {
-            return Ok((Vec::new(), PyList::empty(py)));
+        parameters: &Bound<'py, PyAny>,
+        autocommit: bool,
+    ) -> PyResult<(Bound<'py, PyTuple>, Bound<'py, PyList>)> {
+        let py = parameters.py();
+        let Some(rows) = self.run(statement, parameters, autocommit, Connection::query)? else {
+            return Ok((PyTuple::empty(py), PyList::empty(py)));
         };
-        let names = rows.columns().iter().map(|column| column.name.clone());
-        Ok((names.collect(), to_list(py, rows.into_values())?))
+        let names = rows.columns().iter().map(|column| column.name.as_str());
+        Ok((PyTuple::new(py, names)?, to_list(py, rows.into_values())?))
     }
 
-    fn execute_script(&self, py: Python<'_>, sql: &str, hears_signals: bool) -> PyResult<()> {
-        interruptible(py, hears_signals, |waiting| {
+    /// Returns the number of changed rows. Each item is taken only after the previous one has run,
+    /// and the iterator may use the connection.
+    fn execute_many(
+        &self,
+        statement: &Statement,
+        items: &Bound<'_, PyAny>,
+        autocommit: bool,
+    ) -> PyResult<u64> {
+        let py = items.py();
+        let changes = items.try_iter()?.try_fold(0, |changes, item| {
+            py.check_signals()?;
+            let changed = if statement.is_query {
+                let rows = self.run(statement, &item?, autocommit, Connection::query)?;
+                rows.map_or(0, |rows| rows.len() as u64)
+            } else {
+                (self.run(statement, &item?, autocommit, Connection::execute_next)?).changes
+            };
+            PyResult::Ok(changes + changed)
+        });
+        let ended = detached(py, || self.with(Connection::end_series));
+        changes.and_then(|changes| ended.map(|()| changes))
+    }
+
+    fn position(&self, py: Python<'_>) -> PyResult<String> {
+        let position = self.with(|connection| connection.position());
+        Ok(position
+            .map_err(|error| to_exception(py, error))?
+            .to_string())
+    }
+
+    fn read_after(&self, py: Python<'_>, position: Option<&str>) -> PyResult<()> {
+        let set = self.with(|connection| {
+            let after = position.map(str::parse).transpose()?;
+            connection.set_read_level(after.map_or(self.read_level, ReadLevel::After));
+            Ok(())
+        });
+        set.map_err(|error| to_exception(py, error))
+    }
+
+    fn execute_script(&self, py: Python<'_>, sql: &str) -> PyResult<()> {
+        interruptible(py, |waiting| {
             self.with(|connection| connection.execute_script(sql, waiting))
         })
     }
 
-    fn begin(&self, py: Python<'_>, hears_signals: bool) -> PyResult<()> {
-        interruptible(py, hears_signals, |waiting| {
+    fn begin(&self, py: Python<'_>) -> PyResult<()> {
+        interruptible(py, |waiting| {
             self.with(|connection| connection.begin(waiting))
         })
     }
 
-    fn commit(&self, py: Python<'_>, hears_signals: bool) -> PyResult<()> {
-        interruptible(py, hears_signals, |waiting| {
+    fn commit(&self, py: Python<'_>) -> PyResult<()> {
+        interruptible(py, |waiting| {
             self.with(|connection| connection.commit(waiting))
         })
     }
 
-    fn rollback(&self, py: Python<'_>, hears_signals: bool) -> PyResult<()> {
-        interruptible(py, hears_signals, |waiting| {
+    fn rollback(&self, py: Python<'_>) -> PyResult<()> {
+        interruptible(py, |waiting| {
             self.with(|connection| {
                 connection.rollback(waiting);
                 Ok(())

@@ -1,14 +1,52 @@
 //! Converts between SQLite values and Python objects.
 
 use pyo3::IntoPyObjectExt as _;
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyFloat, PyList, PyString, PyTuple};
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyBytes, PyFloat, PyInt, PyList, PyString, PyTuple};
 use ringlite::Value;
 
-/// Converts `None`, a `str`, `bytes`, a `float` or an `int` to a SQLite value.
-pub(crate) fn to_value(object: &Bound<'_, PyAny>) -> PyResult<Value> {
-    Ok(if object.is_none() {
+/// The values for a statement's parameters, which have these names. `ringlite._types` takes all but
+/// a tuple or list of SQLite's own types.
+pub(crate) fn to_values(
+    names: &[Option<String>],
+    given: &Bound<'_, PyAny>,
+) -> PyResult<Vec<Value>> {
+    let plain = match (given.cast_exact::<PyTuple>(), given.cast_exact::<PyList>()) {
+        (Ok(tuple), _) if tuple.len() == names.len() => all_values(tuple.iter())?,
+        (_, Ok(list)) if list.len() == names.len() => all_values(list.iter())?,
+        _ => None,
+    };
+    if let Some(values) = plain {
+        return Ok(values);
+    }
+    static VALUES_FOR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let values_for = VALUES_FOR.import(given.py(), "ringlite._types", "values_for")?;
+    let converted = values_for.call1((names, given))?;
+    let values = all_values(converted.cast::<PyList>()?.iter())?;
+    values.ok_or_else(|| PyTypeError::new_err("a parameter has an unsupported type"))
+}
+
+fn all_values<'py>(
+    objects: impl ExactSizeIterator<Item = Bound<'py, PyAny>>,
+) -> PyResult<Option<Vec<Value>>> {
+    let mut values = Vec::with_capacity(objects.len());
+    for object in objects {
+        let Some(value) = to_value(&object)? else {
+            return Ok(None);
+        };
+        values.push(value);
+    }
+    Ok(Some(values))
+}
+
+/// Converts `None`, an `int`, a `str`, `bytes` or a `float` to a SQLite value.
+fn to_value(object: &Bound<'_, PyAny>) -> PyResult<Option<Value>> {
+    Ok(Some(if object.is_none() {
         Value::Null
+    } else if object.is_instance_of::<PyInt>() {
+        Value::Integer(object.extract()?)
     } else if let Ok(text) = object.cast::<PyString>() {
         Value::Text(text.to_str()?.to_owned())
     } else if let Ok(bytes) = object.cast::<PyBytes>() {
@@ -16,8 +54,8 @@ pub(crate) fn to_value(object: &Bound<'_, PyAny>) -> PyResult<Value> {
     } else if let Ok(real) = object.cast::<PyFloat>() {
         Value::Real(real.value())
     } else {
-        Value::Integer(object.extract()?)
-    })
+        return Ok(None);
+    }))
 }
 
 /// Converts rows to a list of tuples.

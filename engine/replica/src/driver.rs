@@ -294,7 +294,7 @@ impl Driver {
                     Work::Batch(batch) => batch.usage == BatchUse::Query,
                     _ => false,
                 },
-                Request::Admin(Admin::Confirm) => true,
+                Request::Admin(Admin::Confirm) | Request::CatchUp { index: None } => true,
                 _ => false,
             },
             _ => false,

@@ -323,6 +323,7 @@ impl Replica {
         if self.clients.need_round() {
             self.send_round();
         }
+        self.request_read_index();
         let effects = self.raft.take_effects();
         let mut commits = commits_to_record(&effects, self.raft.commit());
         let follows = !self.leading && self.raft.role() == Role::Follower;
@@ -331,12 +332,13 @@ impl Replica {
         for effect in effects {
             self.raft_effect(effect, &mut commits);
         }
+        self.release_follower_reads();
         // Behind everything that the core wanted written before.
         self.drive_installation();
         // What was committed may have answers that need a round of their own, or make room for the
         // next piece.
         let sends_on = self.applied > applied && !self.databases.large.is_empty();
-        !self.effects.is_empty() || self.clients.need_round() || sends_on
+        !self.effects.is_empty() || self.clients.need_round() || self.needs_read_index() || sends_on
     }
 
     /// Where the replica stands.
@@ -463,6 +465,7 @@ impl Replica {
         self.expire_snapshots();
         self.expire_digests();
         self.expire_deltas();
+        self.expire_follower_reads();
         self.require_files();
         self.release_holds();
         self.drive_backfill();
@@ -580,6 +583,7 @@ impl Replica {
             Raft::Committed { .. } => {}
             // Speculative execution: a snapshot holds everything committed by itself.
             Raft::ReadReady { id, .. } => self.round_confirmed(id),
+            Raft::LeaderIndex { request, index } => self.read_index_received(request, index),
             Raft::ReadEntries {
                 peer,
                 from,

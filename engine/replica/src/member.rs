@@ -15,6 +15,9 @@ const HEADER_BYTES: usize = 32;
 /// The longest address: a name of the DNS with a port, and some.
 pub const ADDRESS_BYTES_MAX: usize = 262;
 
+/// The weight that marks a member with the assigned role standby as a read replica.
+const READ_REPLICA_WEIGHT: u64 = u64::MAX;
+
 /// Whether others can reach a node at an address, as far as it tells by itself.
 ///
 /// # Errors
@@ -85,6 +88,21 @@ impl Member {
         NodeAddress {
             id: self.id,
             address: self.address.clone(),
+        }
+    }
+
+    /// Whether it is a read replica: a standby that never votes and never becomes a spare.
+    pub fn is_read_replica(&self) -> bool {
+        self.assigned == Some(MemberRole::Standby) && self.weight == READ_REPLICA_WEIGHT
+    }
+
+    /// Declares it a read replica, or a member whose role the leader chooses.
+    #[doc(hidden)]
+    pub fn set_read_replica(&mut self, is_read_replica: bool) {
+        if is_read_replica {
+            (self.assigned, self.weight) = (Some(MemberRole::Standby), READ_REPLICA_WEIGHT);
+        } else if self.is_read_replica() {
+            (self.assigned, self.weight) = (None, 0);
         }
     }
 

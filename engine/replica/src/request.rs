@@ -98,6 +98,13 @@ pub enum Request {
         /// The write's id, and which attempt this is.
         tag: WriteTag,
     },
+    /// Waits until this node's committed view has every write that was acknowledged before the
+    /// request. Any member takes it, without a session. "Not leader" means that the read should be
+    /// forwarded.
+    CatchUp {
+        /// An applied index that is sufficient too.
+        index: Option<LogIndex>,
+    },
     /// Something that is not about the session's database.
     Admin(Admin),
     /// Something about the members of the cluster.
@@ -129,6 +136,8 @@ pub enum MemberRequest {
         /// The highest format level that it understands: one that could not read the log is
         /// refused.
         format_level_max: FormatLevel,
+        /// Whether it is a read replica; `None` for what is known, or false.
+        is_read_replica: Option<bool>,
     },
     /// Make a place for a node that will join.
     Add {

@@ -2,6 +2,8 @@
 //!
 //! A [`BatchRunner`] belongs to one thread, which runs Ringlite's executor.
 
+mod reads;
+
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -9,17 +11,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt as _;
+pub use reads::{BatchLevel, only_selects};
 use ringlite_node::executor;
 use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
-use ringlite_node::sql::Access;
 use ringlite_node::users::Rights;
-use ringlite_raft::MemberRole;
 use ringlite_replica::request::{
     Account, Batch, BatchAnswer, BatchUse, MemoryMeter, Nanoseconds, Reply, Request,
     SessionOptions, Work, WriteTag,
 };
 use ringlite_replica::{Error, Result};
-use ringlite_syntax::statement_text::is_single_select;
 use rusqlite::ffi;
 
 use crate::connection_pool::lock;
@@ -48,23 +48,6 @@ pub fn errors(results: &BatchResults) -> impl Iterator<Item = &Error> {
         BatchAnswer::Failed(error) => Some(error),
         _ => None,
     })
-}
-
-/// Where a batch that only reads may run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchLevel {
-    /// On this node's copy.
-    Local {
-        /// The staleness bound.
-        freshness: Option<Duration>,
-    },
-    /// Like `Local` on a standby that keeps up, and like `Leader` on other nodes.
-    OfRole {
-        /// The staleness bound.
-        freshness: Option<Duration>,
-    },
-    /// On the leader, linearizably.
-    Leader,
 }
 
 /// The memory of a batch's statements and results, within the node's budget.
@@ -299,9 +282,7 @@ impl BatchRunner {
         if batch.statements.is_empty() {
             return Ok(Vec::new());
         }
-        if level != BatchLevel::Leader
-            && let Some(results) = self.read_at(level, account, database, batch).await?
-        {
+        if let Some(results) = self.read_at(level, (account, database), batch).await? {
             return Ok(results);
         }
         let key = (account, database.to_owned());
@@ -369,70 +350,6 @@ impl BatchRunner {
             });
         }
     }
-
-    /// Runs a batch at a weaker level. `None`: it is for the leader.
-    async fn read_at(
-        &self,
-        level: BatchLevel,
-        account: Account,
-        database: &str,
-        batch: &Batch,
-    ) -> Result<Option<BatchResults>> {
-        let shard = self.shard(database)?;
-        let freshness = match level {
-            BatchLevel::Local { freshness } => freshness,
-            BatchLevel::OfRole { freshness } if is_current_standby(shard).await => freshness,
-            BatchLevel::OfRole { .. } | BatchLevel::Leader => return Ok(None),
-        };
-        let fresh = shard.readers.check_freshness(freshness);
-        let is_read = only_selects(batch);
-        if is_read {
-            fresh.clone()?;
-        }
-        match self.read(account, database, batch.clone()).await? {
-            // A statement that does not compile here may be a write to a new table.
-            Some(results) if is_read || errors(&results).next().is_none() => {
-                fresh.map(|()| Some(results))
-            }
-            _ => Ok(None),
-        }
-    }
-
-    /// Runs a batch on this node's copy. `None`: there is no copy, or a statement would write.
-    ///
-    /// # Errors
-    /// The batch as a whole has failed.
-    pub async fn read(
-        &self,
-        account: Account,
-        database: &str,
-        batch: Batch,
-    ) -> Result<Option<BatchResults>> {
-        let shard = self.shard(database)?;
-        let database = match shard.local_copy(database).await {
-            Err(error) if error.code() == ffi::SQLITE_NOTFOUND => return Ok(None),
-            opened => opened?,
-        };
-        let access = Access::of(self.router.node().shards.users(), account);
-        let read = shard.readers.batch_async(access, database, batch).await;
-        read.or_else(|error| as_result(error).map(Some))
-    }
-}
-
-/// Whether a batch cannot write, by its use or by its text alone.
-pub fn only_selects(batch: &Batch) -> bool {
-    let mut statements = batch.statements.iter();
-    batch.usage == BatchUse::Query || statements.all(|at| is_single_select(&at.sql))
-}
-
-/// Whether this node is a standby and keeps up. A spare may not know its role, because it gets no
-/// log.
-async fn is_current_standby(shard: &ShardClient) -> bool {
-    !shard.readers.lags()
-        && shard.status().await.is_ok_and(|status| {
-            let mut members = status.members.iter().map(|at| &at.member);
-            members.any(|member| member.id == status.id && member.role == MemberRole::Standby)
-        })
 }
 
 /// An SQL error that ends a whole batch, such as a failed COMMIT or a timeout, becomes its only

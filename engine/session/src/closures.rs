@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
+use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::sql::direct::Direct;
 use ringlite_node::sql::settings::Settings;
 use ringlite_node::wire::read_level::ReadLevel;
@@ -15,6 +16,7 @@ use ringlite_replica::Error;
 use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
 use crate::read_transaction::ReadTransaction;
+use crate::reads::Need;
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::session::Session;
 use crate::transaction::Transaction;
@@ -110,29 +112,49 @@ impl Session {
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         self.retry(|| {
-            if self.needs_leader(level) && !self.runs_closures_locally() {
-                let transaction = block_on(self.begin_read()).map_err(Failure::Final)?;
-                let read = ReadTransaction::new(transaction);
-                return match work(Connection::Read(&read)) {
-                    _ if read.is_lost() => Err(Failure::NotExecuted),
-                    result => Ok(result),
-                };
+            let Need::Current(index) = self.need(level)? else {
+                let database = self.local_copy(level)?;
+                return self.read_copy(level, &database, &mut work);
+            };
+            if self.scope.attached.is_empty()
+                && let Some(database) = block_on(self.current_copy(index))?
+            {
+                let read = self.read_copy(ReadLevel::LOCAL, &database, &mut work);
+                let can_forward = !self.shard().leadership().is_serving();
+                if matches!(read, Ok(Ok(_))) || !(can_forward && database.is_corrupt()) {
+                    return read;
+                }
             }
-            // The reader needs to know only that the closure has failed.
-            let mut own_error = None;
-            let read = self.read_directly(level, |direct| {
-                let result = work(Connection::Direct(direct));
-                own_error = None;
-                result.map_err(|error| {
-                    own_error = Some(error);
-                    Error::AlreadyOpen
-                })
-            });
-            match (read, own_error) {
-                (Err(Error::AlreadyOpen), Some(error)) => Ok(Err(error)),
-                (read, _) => Ok(Ok(read?)),
+            let transaction = block_on(self.begin_read()).map_err(Failure::Final)?;
+            let read = ReadTransaction::new(transaction);
+            match work(Connection::Read(&read)) {
+                _ if read.is_lost() => Err(Failure::NotExecuted),
+                result => Ok(result),
             }
         })
+    }
+
+    /// Runs a closure on this node's copy.
+    fn read_copy<T, E>(
+        &self,
+        level: ReadLevel,
+        database: &ReadDatabase,
+        work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
+    ) -> Attempted<Result<T, E>> {
+        // The reader needs to know only that the closure has failed.
+        let mut own_error = None;
+        let read = self.read_directly(level, database, |direct| {
+            let result = work(Connection::Direct(direct));
+            own_error = None;
+            result.map_err(|error| {
+                own_error = Some(error);
+                Error::AlreadyOpen
+            })
+        });
+        match (read, own_error) {
+            (Err(Error::AlreadyOpen), Some(error)) => Ok(Err(error)),
+            (read, _) => Ok(Ok(read?)),
+        }
     }
 
     /// [`Session::read`] on one of the node's threads.

@@ -18,6 +18,7 @@
 extern crate ringlite_node;
 
 mod batches;
+mod borrowed_transaction;
 mod client_session;
 mod closures;
 mod connection_pool;
@@ -39,6 +40,7 @@ mod write_queue;
 pub use batches::{
     BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession, errors, only_selects,
 };
+pub use borrowed_transaction::BorrowedTransaction;
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use failure::{Attempted, Failure};

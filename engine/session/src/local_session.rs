@@ -41,6 +41,21 @@ pub(crate) fn sql_request(work: Work, tag: Option<WriteTag>) -> Request {
     }
 }
 
+/// A connection that has been requested. If this is dropped, the shard takes it back.
+pub(crate) struct PendingConnection {
+    connection: flume::Receiver<Lent>,
+    reply: PendingReply,
+}
+
+impl PendingConnection {
+    pub(crate) async fn wait(self) -> Result<(Lent, PendingReply)> {
+        match self.connection.recv_async().await {
+            Ok(connection) => Ok((connection, self.reply)),
+            Err(_) => Err(self.reply.wait().await.err().unwrap_or(Error::Stopped)),
+        }
+    }
+}
+
 impl LocalSession {
     pub(crate) fn new(shard: &Arc<ShardClient>, options: SessionOptions) -> Self {
         Self {
@@ -83,19 +98,14 @@ impl LocalSession {
     /// Borrows the session's SQLite connection for the calling thread. The reply comes when the
     /// connection is back and its commits are durable, or instead of the connection. `shared` gets
     /// a copy of it.
-    pub(crate) async fn borrow_connection(
-        &self,
-        shared: Option<Arc<SharedAnswer>>,
-    ) -> Result<(Lent, PendingReply)> {
+    pub(crate) fn borrow_connection(&self, shared: Option<Arc<SharedAnswer>>) -> PendingConnection {
         let (borrower, connection) = flume::bounded(1);
         let request = Request::Sql(Work::Lend);
         let reply = self.submit(self.new_request_id(), request, |asker| {
             (asker.borrower, asker.shared) = (Some(borrower), shared);
+            asker.session = Some(Arc::clone(&self.notes));
         });
-        match connection.recv_async().await {
-            Ok(connection) => Ok((connection, reply)),
-            Err(_) => Err(reply.wait().await.err().unwrap_or(Error::Stopped)),
-        }
+        PendingConnection { connection, reply }
     }
 
     fn submit(

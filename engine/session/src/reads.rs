@@ -7,9 +7,11 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::sql::direct::Direct;
 use ringlite_node::sql::settings::Settings;
+use ringlite_node::wire::position::Position;
 use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_raft::LogIndex;
 use ringlite_replica::Result;
-use ringlite_replica::request::{Admin, Reply, Request, RowLimit, Source, Work};
+use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_syntax::statement_text::starts_as_query;
 
@@ -19,19 +21,36 @@ use crate::workers::Mode;
 /// The limit for the result of one query outside a transaction.
 const RESULT_BYTES_MAX: usize = 64 << 20;
 
+/// What a read requires of this node's copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Only what its level says. It never runs on another node.
+    AsItIs,
+    /// All acknowledged writes, or those up to an index. Otherwise it runs on the leader.
+    Current(Option<LogIndex>),
+}
+
 impl Session {
+    /// A position that includes every write that this node has acknowledged in the database.
+    ///
+    /// # Errors
+    /// The leader reports no positions.
+    pub fn position(&self) -> Result<Position> {
+        self.shard().positions().newest()
+    }
+
     /// Runs one statement and returns its rows. A read runs on the calling thread if it can.
     ///
     /// # Errors
     /// Those of [`Session::run`]. At a weaker level, also if this node's copy does not meet it.
     pub fn query(&self, level: ReadLevel, sql: &str, parameters: Vec<Value>) -> Result<RowBatch> {
-        if self.needs_leader(level) {
-            return match self.query_without_session(sql, &parameters) {
+        if let Need::Current(index) = self.need(level)? {
+            return match self.query_current_copy(index, sql, &parameters) {
                 Some(rows) => rows,
                 None => block_on(self.query_leader(sql, parameters, Mode::Blocking)),
             };
         }
-        let (readers, database) = (&self.shard().readers, self.local_copy()?);
+        let (readers, database) = (&self.shard().readers, self.local_copy(level)?);
         let id = self.local.id;
         let Some(settings) = self.read_settings(sql) else {
             return readers.query(id, level, &database, sql, &parameters, RESULT_BYTES_MAX);
@@ -41,6 +60,19 @@ impl Session {
             direct.adopt_for_reads(&settings)?;
             direct.query_all(sql, &parameters, RESULT_BYTES_MAX)
         })
+    }
+
+    /// [`Session::query`] on the calling thread. `None`: it needs [`Session::query_leader`].
+    pub fn query_on_this_thread(
+        &self,
+        level: ReadLevel,
+        sql: &str,
+        parameters: &[Value],
+    ) -> Option<Result<RowBatch>> {
+        match self.need(level) {
+            Ok(Need::Current(index)) => self.query_current_copy(index, sql, parameters),
+            _ => Some(self.query(level, sql, parameters.to_vec())),
+        }
     }
 
     /// [`Session::query`] that does not block the calling thread.
@@ -53,8 +85,11 @@ impl Session {
         sql: &str,
         parameters: Vec<Value>,
     ) -> Result<RowBatch> {
-        if self.needs_leader(level) {
-            return self.query_leader(sql, parameters, Mode::Async).await;
+        if let Need::Current(index) = self.need(level)? {
+            return match self.query_current_copy_async(index, sql, &parameters).await {
+                Some(rows) => rows,
+                None => self.query_leader(sql, parameters, Mode::Async).await,
+            };
         }
         let (readers, sql) = (&self.shard().readers, sql.to_owned());
         if self.read_settings(&sql).is_some() {
@@ -62,39 +97,49 @@ impl Session {
             let read = move || session.query(level, &sql, parameters);
             return readers.run_beside(read).await?;
         }
+        self.shard().handle.hasten(level);
         let database = self.shard().local_copy(self.database()).await?;
         let reader = (self.local.id, None);
         (readers.query_async(reader, level, database, sql, parameters, RESULT_BYTES_MAX)).await
     }
 
-    /// Whether a read has to be confirmed or served by the leader. Connections that read this
-    /// node's copy have no attached databases.
-    pub(crate) fn needs_leader(&self, level: ReadLevel) -> bool {
-        match level {
-            _ if !self.scope.attached.is_empty() => true,
-            ReadLevel::Local { .. } => false,
-            ReadLevel::Leader => !self.shard().leadership().is_serving(),
-            _ => true,
-        }
+    /// Connections that read this node's copy have no attached databases, so a session with some
+    /// reads on the leader at every level.
+    pub(crate) fn need(&self, level: ReadLevel) -> Result<Need> {
+        let shard = self.shard();
+        Ok(match level {
+            ReadLevel::After(at) => Need::Current(Some(shard.positions().index_of(at)?)),
+            _ if !self.scope.attached.is_empty() => Need::Current(None),
+            ReadLevel::Local { .. } => Need::AsItIs,
+            ReadLevel::Leader if shard.leadership().is_serving() => Need::AsItIs,
+            _ => Need::Current(None),
+        })
     }
 
     /// Runs `work` in a read transaction on this thread.
     pub(crate) fn read_directly<T>(
         &self,
         level: ReadLevel,
+        database: &ReadDatabase,
         mut work: impl FnMut(&Direct) -> Result<T>,
     ) -> Result<T> {
-        if level == ReadLevel::Linearizable {
-            self.confirm_leadership()?;
-        }
-        let (database, settings) = (self.local_copy()?, self.scope.settings.get());
-        (self.shard().readers).transact(self.local.id, level, &database, |direct| {
+        let settings = self.scope.settings.get();
+        (self.shard().readers).transact(self.local.id, level, database, |direct| {
             direct.adopt_for_reads(&settings)?;
             work(direct)
         })
     }
 
-    async fn query_leader(&self, sql: &str, values: Vec<Value>, mode: Mode) -> Result<RowBatch> {
+    /// Runs a statement in the session on the leader.
+    ///
+    /// # Errors
+    /// Those of [`Session::run`].
+    pub async fn query_leader(
+        &self,
+        sql: &str,
+        values: Vec<Value>,
+        mode: Mode,
+    ) -> Result<RowBatch> {
         let work = Work::Query {
             source: Source::text(sql, values),
             limit: RowLimit::Whole {
@@ -104,35 +149,70 @@ impl Session {
         self.run(work, mode).await.map(Reply::into_rows)
     }
 
-    /// Runs a linearizable read on this thread, if this node leads and the result cannot depend on
-    /// the session's state.
-    fn query_without_session(&self, sql: &str, parameters: &[Value]) -> Option<Result<RowBatch>> {
-        let readers = &self.shard().readers;
-        let has_state = self.local.notes.has_state.load(Ordering::Relaxed)
-            || self.remote.in_transaction()
-            || !self.scope.attached.is_empty()
-            || self.read_settings(sql).is_some();
-        if has_state || !readers.leadership().is_serving() || !starts_as_query(sql) {
+    /// Reads this node's copy on this thread. `None`: the session has to run the statement.
+    fn query_current_copy(
+        &self,
+        index: Option<LogIndex>,
+        sql: &str,
+        parameters: &[Value],
+    ) -> Option<Result<RowBatch>> {
+        if self.needs_session(sql) {
             return None;
         }
-        self.confirm_leadership().ok()?;
-        let database = self.local_copy().ok()?;
-        readers.query_plain(self.local.id, &database, sql, parameters, RESULT_BYTES_MAX)
+        let (readers, id) = (&self.shard().readers, self.local.id);
+        match block_on(self.current_copy(index)) {
+            Ok(copy) => readers.query_plain(id, &*copy?, sql, parameters, RESULT_BYTES_MAX),
+            Err(error) => Some(Err(error)),
+        }
     }
 
-    /// After this, the local copy has every write that was acknowledged before the call.
-    fn confirm_leadership(&self) -> Result<()> {
-        if self.shard().readers.leads_alone() {
-            return Ok(());
+    /// The same on a reader thread. The leader's event loop serves a linearizable read sooner.
+    async fn query_current_copy_async(
+        &self,
+        index: Option<LogIndex>,
+        sql: &str,
+        parameters: &[Value],
+    ) -> Option<Result<RowBatch>> {
+        let readers = &self.shard().readers;
+        let is_for_event_loop = index.is_none() && readers.leadership().is_serving();
+        if is_for_event_loop || readers.is_busy() || self.needs_session(sql) {
+            return None;
         }
-        block_on(self.local.send(Request::Admin(Admin::Confirm)).wait()).map(drop)
+        let copy = match self.current_copy(index).await {
+            Ok(copy) => copy?,
+            Err(error) => return Some(Err(error)),
+        };
+        let (id, sql, values) = (self.local.id, sql.to_owned(), parameters.to_vec());
+        let read = readers.query_plain_async(id, copy, sql, values, RESULT_BYTES_MAX);
+        read.await
     }
 
-    fn local_copy(&self) -> Result<Arc<ReadDatabase>> {
-        match self.shard().readers.find(self.database()) {
-            Some(database) => Ok(database),
-            None => block_on(self.shard().local_copy(self.database())),
-        }
+    /// This node's copy once it has caught up. `None`: the leader has to serve the read.
+    pub(crate) async fn current_copy(
+        &self,
+        index: Option<LogIndex>,
+    ) -> Result<Option<Arc<ReadDatabase>>> {
+        let copy = self.shard().current_copy(self.database(), index);
+        self.shard().readers.prepare(self.local.id, copy).await
+    }
+
+    /// Whether the result of a statement can depend on the session's state.
+    fn needs_session(&self, sql: &str) -> bool {
+        let has_state = match self.shard().leadership().is_serving() {
+            true => self.local.notes.has_state.load(Ordering::Relaxed),
+            false => self.remote.has_state(),
+        };
+        has_state
+            || self.in_transaction()
+            || !self.scope.attached.is_empty()
+            || !starts_as_query(sql)
+            || self.read_settings(sql).is_some()
+    }
+
+    /// This node's copy as it is, for a read at `level`.
+    pub(crate) fn local_copy(&self, level: ReadLevel) -> Result<Arc<ReadDatabase>> {
+        self.shard().handle.hasten(level);
+        block_on(self.shard().local_copy(self.database()))
     }
 
     /// The session's PRAGMAs, if they can change the result of this read.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_node::client::interrupter::Interrupter;
 use ringlite_node::client::{Client, ClientError, QueryEnd};
-use ringlite_node::wire::{CODE_EXPIRED, CODE_NOT_COMMITTED};
+use ringlite_node::wire::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, RequestId, Work, WriteTag};
 use ringlite_syntax::statement_text::may_return_written;
@@ -36,6 +36,8 @@ pub(crate) struct RemoteSession {
     open: Mutex<Option<OpenSession>>,
     /// Whether the last response left a transaction open.
     in_transaction: AtomicBool,
+    /// Whether the session may differ from a new one, as of the last response.
+    has_state: AtomicBool,
     running: Mutex<Running>,
 }
 
@@ -74,12 +76,17 @@ impl RemoteSession {
             jobs: JobQueue::default(),
             open: Mutex::default(),
             in_transaction: AtomicBool::new(false),
+            has_state: AtomicBool::new(false),
             running: Mutex::default(),
         })
     }
 
     pub(crate) fn in_transaction(&self) -> bool {
         self.in_transaction.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_state(&self) -> bool {
+        self.has_state.load(Ordering::Relaxed)
     }
 
     /// Opens the database on the leader.
@@ -242,6 +249,16 @@ impl RemoteSession {
         Err(failure)
     }
 
+    fn note_trailer(&self, trailer: Option<Trailer>, has_succeeded: bool) {
+        // Without a trailer, a failure may also be a rejection or a lost connection.
+        if trailer.is_some() || has_succeeded {
+            let index = trailer.map(|trailer| trailer.position.index());
+            self.shard.positions().acknowledge(index);
+            let has_state = trailer.is_none_or(|trailer| trailer.has_state);
+            self.has_state.store(has_state, Ordering::Relaxed);
+        }
+    }
+
     /// Runs the call on the session's connection. The outer error ends the session.
     fn send(
         &self,
@@ -262,6 +279,7 @@ impl RemoteSession {
         let (sql, mut typed) = (sql_of(&call.work), None);
         let ended = open.state.run(client, sql, |client| {
             let ended = client.run_work(&call.work, call.tag, interrupter);
+            self.note_trailer(client.take_trailer(), ended.is_ok());
             // Now, because the requests that follow a failure replace the client's last error.
             typed = ended
                 .as_ref()

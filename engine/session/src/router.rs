@@ -123,7 +123,16 @@ impl Router {
         let shard = self.wait_for_shard(name)?;
         let session = LocalSession::new(shard, SessionOptions::default());
         let local = || block_on(session.send(Request::Admin(request.clone())).wait()).map(drop);
-        on_leader(shard, true, local, remote)
+        on_leader(shard, true, local, |leader| {
+            remote(leader)?;
+            // The response has no position. Without this one, later writes supply it.
+            if let Ok(status) = leader.node_status() {
+                let number = ringlite_replica::shard_of(name, status.shards.len().max(1) as u32);
+                let status = status.shards.get(number as usize).unwrap_or(&status.first);
+                shard.positions().raise(status.commit_index);
+            }
+            Ok(())
+        })
     }
 }
 

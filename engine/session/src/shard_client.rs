@@ -7,8 +7,10 @@ use ringlite_node::machine::cores::WorkerCores;
 use ringlite_node::shard::commands::{BackupPiece, ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::shard::leadership::Leadership;
+use ringlite_node::shard::positions::Positions;
 use ringlite_node::shard::readers::{ReadDatabase, Readers};
 use ringlite_node::wire::backup_head::BackupHead;
+use ringlite_raft::LogIndex;
 use ringlite_replica::request::SessionId;
 use ringlite_replica::{Error, Result, Status};
 
@@ -19,7 +21,7 @@ const CHUNKS_IN_FLIGHT: usize = 2;
 
 /// One shard, as any thread of the process reaches it.
 pub struct ShardClient {
-    handle: ShardHandle,
+    pub(crate) handle: ShardHandle,
     pub(crate) readers: Arc<Readers>,
     pub(crate) pool: ConnectionPool,
     /// Has the span of the node's log lines.
@@ -47,6 +49,11 @@ impl ShardClient {
     /// What this node knows about the shard's leader.
     pub fn leadership(&self) -> &Leadership {
         self.readers.leadership()
+    }
+
+    /// The position of the writes that this node has acknowledged.
+    pub fn positions(&self) -> &Positions {
+        &self.handle.positions
     }
 
     /// Whether this node knows that the cluster records write ids.
@@ -87,6 +94,19 @@ impl ShardClient {
         let name = name.to_owned();
         let read = |reply| ShardCommand::Read { name, reply };
         query(&self.handle.commands, read).await?
+    }
+
+    /// This node's copy of a database, once it has every write that was acknowledged before the
+    /// call, or those up to `index`. `None`: the leader has to serve the read.
+    pub(crate) async fn current_copy(
+        &self,
+        name: &str,
+        index: Option<LogIndex>,
+    ) -> Option<Arc<ReadDatabase>> {
+        self.handle.catch_up(index).await.ok()?;
+        // Only now, since the name may have changed its meaning.
+        let database = self.local_copy(name).await.ok()?;
+        (!database.is_corrupt()).then_some(database)
     }
 
     /// Starts a backup of a database: of what this node has applied if `is_local`, and otherwise of

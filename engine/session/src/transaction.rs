@@ -119,7 +119,7 @@ impl Transaction {
         if is_local && sql == BEGIN_WRITE && mode == Mode::Blocking {
             // Leadership is confirmed and the snapshot is committed, so no reply before the commit
             // has to wait for the shard.
-            let borrowed = session.local.borrow_connection(None).await?;
+            let borrowed = session.local.borrow_connection(None).wait().await?;
             *lock(&self.borrowed) = Some(borrowed);
         }
         Ok(())

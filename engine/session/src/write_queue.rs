@@ -14,12 +14,12 @@ use ringlite_replica::request::SessionOptions;
 use ringlite_replica::{Error, Result};
 
 use crate::connection_pool::lock;
-use crate::local_session::{LocalSession, PendingReply};
+use crate::local_session::{LocalSession, PendingConnection, PendingReply};
 use crate::scope::Scope;
 use crate::shard_client::ShardClient;
 
 /// How long threads may pass a connection on. Other writers wait for that long.
-const BORROW_TIME_MAX: Duration = Duration::from_millis(2);
+const BORROW_TIME_MAX: Duration = Duration::from_millis(5);
 
 pub(crate) struct WriteQueue {
     shard: Arc<ShardClient>,
@@ -45,10 +45,18 @@ struct Borrowed {
     since: Instant,
 }
 
-/// The permit in transit. Without a connection, its receiver borrows one.
+/// A request for a connection.
+struct Requested {
+    connection: PendingConnection,
+    reply: Arc<SharedAnswer>,
+}
+
+/// The permit in transit. Its receiver requests a connection, unless that has been done.
+#[derive(Default)]
 struct Handoff {
     generation: u64,
     borrowed: Option<Borrowed>,
+    requested: Option<Requested>,
 }
 
 /// The right to write. Dropping it passes it on.
@@ -82,6 +90,7 @@ impl Drop for WritePermit {
         self.queue.pass_on(Handoff {
             generation: self.generation,
             borrowed: self.borrowed.take(),
+            requested: None,
         });
     }
 }
@@ -129,10 +138,20 @@ impl WriteQueue {
             generation: handoff.generation,
             borrowed: handoff.borrowed,
         };
+        let mut requested = handoff.requested;
         while permit.borrowed.is_none() {
-            let session = self.session().await?;
-            match self.borrow(&session, permit.generation).await {
-                Ok(borrowed) => permit.borrowed = Some(borrowed),
+            let Requested { connection, reply } = match requested.take() {
+                Some(requested) => requested,
+                None => self.request(&*self.session().await?, permit.generation),
+            };
+            match connection.wait().await {
+                Ok((connection, _)) => {
+                    permit.borrowed = Some(Borrowed {
+                        connection,
+                        reply,
+                        since: Instant::now(),
+                    });
+                }
                 Err(error) => {
                     lock(&self.state).session = None;
                     // After these, a new session may succeed.
@@ -151,7 +170,7 @@ impl WriteQueue {
         if !std::mem::replace(&mut state.is_taken, true) {
             return Ok(Handoff {
                 generation: state.generation,
-                borrowed: None,
+                ..Handoff::default()
             });
         }
         let (sender, handoff) = flume::bounded(1);
@@ -175,35 +194,38 @@ impl WriteQueue {
         Ok(session)
     }
 
-    async fn borrow(self: &Arc<Self>, session: &LocalSession, generation: u64) -> Result<Borrowed> {
+    fn request(self: &Arc<Self>, session: &LocalSession, generation: u64) -> Requested {
         // A reply while a thread has the permit means that the shard has taken the connection back.
         let queue = Arc::downgrade(self);
         let reply = Arc::new(SharedAnswer::and_then(move || {
             if let Some(queue) = queue.upgrade() {
-                let borrowed = None;
                 queue.pass_on(Handoff {
                     generation,
-                    borrowed,
+                    ..Handoff::default()
                 });
             }
         }));
-        let (connection, _) = session.borrow_connection(Some(Arc::clone(&reply))).await?;
-        Ok(Borrowed {
-            connection,
-            reply,
-            since: Instant::now(),
-        })
+        let connection = session.borrow_connection(Some(Arc::clone(&reply)));
+        Requested { connection, reply }
     }
 
     /// Gives the permit to the next thread, unless that has already happened.
-    fn pass_on(&self, mut handoff: Handoff) {
-        // An old connection goes back before the next thread asks for another.
+    fn pass_on(self: &Arc<Self>, mut handoff: Handoff) {
         let is_old = |borrowed: &mut Borrowed| borrowed.since.elapsed() >= BORROW_TIME_MAX;
-        drop(handoff.borrowed.take_if(is_old));
+        let old = handoff.borrowed.take_if(is_old);
         let mut state = lock(&self.state);
         if state.generation == handoff.generation {
-            state.generation += u64::from(handoff.borrowed.is_none());
+            state.generation +=
+                u64::from(handoff.borrowed.is_none() && handoff.requested.is_none());
             handoff.generation = state.generation;
+            // The shard has this request when the old connection returns. It can then lend the next
+            // one before it encodes the old one's commits, and not after.
+            if old.is_some()
+                && !state.waiting.is_empty()
+                && let Some(session) = &state.session
+            {
+                handoff.requested = Some(self.request(session, state.generation));
+            }
             while let Some((_, next)) = state.waiting.pop_front() {
                 match next.send(handoff) {
                     Ok(()) => return,

@@ -54,6 +54,11 @@ pub fn starts_as_query(sql: &str) -> bool {
     is_one_of(first_keyword(sql), &["SELECT", "VALUES", "WITH"])
 }
 
+/// Whether the text is one statement that [starts as a query](starts_as_query).
+pub fn is_single_query(sql: &str) -> bool {
+    starts_as_query(sql) && !is_script(sql)
+}
+
 /// Whether the text is one statement that begins with `SELECT`.
 pub fn is_single_select(sql: &str) -> bool {
     is_one_of(first_keyword(sql), &["SELECT"]) && !is_script(sql)

@@ -145,7 +145,9 @@ fn errors_are_those_of_the_leader() {
         assert!(error.to_string().contains("was rolled back"), "{error}");
     }
     // The SQL would be truncated on its way to the leader.
-    let error = database.query("SELECT ? \0", params!["a"]).unwrap_err();
+    let error = database
+        .execute("DELETE FROM k WHERE ? \0", params!["a"])
+        .unwrap_err();
     assert!(error.to_string().contains("NUL"), "{error}");
     assert_eq!(integer(&database, "SELECT count(*) FROM k"), 1);
 }

@@ -7,6 +7,7 @@ mod closures;
 mod databases;
 mod embedded;
 mod embedded_cluster;
+mod follower_reads;
 mod forwarding;
 mod layers;
 mod moving;

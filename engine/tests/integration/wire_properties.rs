@@ -132,6 +132,20 @@ fn sql_request() -> impl Strategy<Value = Request> {
     ]
 }
 
+fn join() -> impl Strategy<Value = Request> {
+    (any::<([u64; 7], bool)>(), text()).prop_map(|((numbers, was_member), address)| Request::Join {
+        id: numbers[0],
+        incarnation: numbers[1],
+        failure_domain: numbers[2],
+        weight: numbers[3],
+        shards: numbers[4],
+        address,
+        was_member,
+        databases_max: numbers[5],
+        format_level_max: numbers[6],
+    })
+}
+
 fn principal() -> impl Strategy<Value = Principal> {
     prop_oneof![
         Just(Principal::Node),
@@ -165,20 +179,16 @@ fn request() -> impl Strategy<Value = Request> {
             password: Password(password),
         }),
         principal().prop_map(|principal| Request::ActFor { principal }),
-        (any::<([u64; 7], bool)>(), text()).prop_map(|((numbers, was_member), address)| {
-            Request::Join {
-                id: numbers[0],
-                incarnation: numbers[1],
-                failure_domain: numbers[2],
-                weight: numbers[3],
-                shards: numbers[4],
-                settings: address.clone().into_bytes(),
-                address,
-                was_member,
-                databases_max: numbers[5],
-                format_level_max: numbers[6],
+        join(),
+        (join(), any::<(Vec<u8>, Option<bool>)>()).prop_map(
+            |(join, (settings, is_read_replica))| {
+                Request::JoinWith {
+                    join: Box::new(join),
+                    settings,
+                    is_read_replica,
+                }
             }
-        }),
+        ),
         (any::<[u64; 3]>(), text(), text()).prop_map(|(numbers, database, sql)| Request::Read {
             level: numbers[0],
             index_min: numbers[1],

@@ -46,6 +46,8 @@ const HEARTBEAT_REPLY: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
 const REMOVED: u8 = 10;
 const APPLICATION: u8 = 11;
+const READ_INDEX: u8 = 12;
+const READ_INDEX_REPLY: u8 = 13;
 
 const ACCEPTED: u8 = 1;
 const REJECTED: u8 = 2;
@@ -147,10 +149,7 @@ fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
             put_entry_id(*last, out);
             PRE_VOTE
         }
-        Message::PreVoteReply { granted, .. } => {
-            put_u64(out, u64::from(*granted));
-            PRE_VOTE_REPLY
-        }
+        Message::PreVoteReply { granted, .. } => put([(*granted).into()], PRE_VOTE_REPLY, out),
         Message::Vote {
             last, by_transfer, ..
         } => {
@@ -158,10 +157,7 @@ fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
             put_u64(out, u64::from(*by_transfer));
             VOTE
         }
-        Message::VoteReply { granted, .. } => {
-            put_u64(out, u64::from(*granted));
-            VOTE_REPLY
-        }
+        Message::VoteReply { granted, .. } => put([(*granted).into()], VOTE_REPLY, out),
         Message::Append {
             prev,
             commit,
@@ -170,12 +166,10 @@ fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
             ..
         } => {
             put_entry_id(*prev, out);
-            put_u64(out, commit.0);
-            put_u64(out, matched_by_all.0);
-            put_u64(out, entries.len() as u64);
-            for entry in entries {
-                put_entry(entry, out);
+            for number in [commit.0, matched_by_all.0, entries.len() as u64] {
+                put_u64(out, number);
             }
+            entries.iter().for_each(|entry| put_entry(entry, out));
             APPEND
         }
         Message::AppendReply { result, .. } => {
@@ -187,19 +181,10 @@ fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
             matched_by_all,
             round,
             ..
-        } => {
-            put_u64(out, commit.0);
-            put_u64(out, matched_by_all.0);
-            put_u64(out, *round);
-            HEARTBEAT
-        }
+        } => put([commit.0, matched_by_all.0, *round], HEARTBEAT, out),
         Message::HeartbeatReply {
             round, room_bytes, ..
-        } => {
-            put_u64(out, *round);
-            put_u64(out, *room_bytes);
-            HEARTBEAT_REPLY
-        }
+        } => put([*round, *room_bytes], HEARTBEAT_REPLY, out),
         Message::TimeoutNow { .. } => TIMEOUT_NOW,
         Message::Removed { commit, .. } => {
             put_entry_id(*commit, out);
@@ -209,6 +194,10 @@ fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
             out.extend_from_slice(body);
             APPLICATION
         }
+        Message::ReadIndex { request, .. } => put([*request], READ_INDEX, out),
+        Message::ReadIndexReply {
+            request, commit, ..
+        } => put([*request, commit.0], READ_INDEX_REPLY, out),
     }
 }
 
@@ -255,6 +244,12 @@ fn put_conflict(verdict: u8, prev_index: LogIndex, conflict: &Conflict, out: &mu
 
 fn put_u64(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_le_bytes());
+}
+
+/// Writes fields that are all numbers, and returns the message's type.
+fn put<const N: usize>(numbers: [u64; N], message_type: u8, out: &mut Vec<u8>) -> u8 {
+    numbers.into_iter().for_each(|number| put_u64(out, number));
+    message_type
 }
 
 /// How long the body is that follows this header, in bytes.
@@ -318,7 +313,7 @@ struct Reader {
 impl Reader {
     fn message(&mut self) -> Result<Message, DecodeError> {
         // Every body begins with the term, so that an unknown type is found out first.
-        if !(PRE_VOTE..=APPLICATION).contains(&self.message_type) {
+        if !(PRE_VOTE..=READ_INDEX_REPLY).contains(&self.message_type) {
             return Err(DecodeError::Type {
                 found: self.message_type,
             });
@@ -362,6 +357,15 @@ impl Reader {
             REMOVED => Message::Removed {
                 term,
                 commit: self.entry_id()?,
+            },
+            READ_INDEX => Message::ReadIndex {
+                term,
+                request: self.number()?,
+            },
+            READ_INDEX_REPLY => Message::ReadIndexReply {
+                term,
+                request: self.number()?,
+                commit: self.index()?,
             },
             _ => Message::Application {
                 term,

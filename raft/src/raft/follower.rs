@@ -66,6 +66,7 @@ impl Raft {
                 self.configuration_may_have_changed();
                 // What lies behind the verified part may still be another leader's.
                 self.commit_to(commit.min(verified));
+                self.commit_read_index();
                 self.send_acceptance(from, verified);
             }
             Offer::Conflict(conflict) => {

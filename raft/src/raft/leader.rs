@@ -5,9 +5,10 @@ use crate::effect::Effect;
 use crate::entry::Entry;
 use crate::log;
 use crate::membership::MemberRole;
-use crate::message::{AppendResult, Conflict};
+use crate::message::{AppendResult, Conflict, Message};
 use crate::progress::Mode;
 use crate::quorum;
+use crate::reads::Reader;
 use crate::status::Role;
 use crate::types::{EntryId, LogIndex, NodeId, Term};
 
@@ -117,8 +118,22 @@ impl Raft {
         let mut rounds: Vec<u64> = voters.map(|peer| peer.round).chain(own).collect();
         let confirmed = quorum::reached_by_majority(&mut rounds);
         self.lease.confirmed(confirmed);
-        for (id, index) in self.reads.confirm(confirmed) {
-            self.events.push(Effect::ReadReady { id, index });
+        for (reader, index) in self.reads.confirm(confirmed) {
+            self.answer_read(reader, index);
+        }
+    }
+
+    pub(super) fn answer_read(&mut self, reader: Reader, index: LogIndex) {
+        match reader {
+            Reader::Own(id) => self.events.push(Effect::ReadReady { id, index }),
+            Reader::Follower { from, request } => {
+                let reply = Message::ReadIndexReply {
+                    term: self.hard_state.term,
+                    request,
+                    commit: index,
+                };
+                self.send(from, reply);
+            }
         }
     }
 
@@ -198,6 +213,7 @@ impl Raft {
             return;
         }
         self.lease.tick();
+        self.reads.tick();
         self.tick_transfer();
         self.timers.heartbeat += 1;
         if self.timers.heartbeat >= self.config.heartbeat_ticks {

@@ -9,6 +9,7 @@ use super::Raft;
 use crate::effect::Effect;
 use crate::entry::Entry;
 use crate::log::entry_bytes;
+use crate::membership::MemberRole;
 use crate::message::Message;
 use crate::progress::{Mode, Progress};
 use crate::types::{LogIndex, NodeId};
@@ -17,18 +18,17 @@ impl Raft {
     /// A round of heartbeats, with a number of its own, if a tick or a read asks for one.
     pub(super) fn start_round_if_due(&mut self) {
         if self.is_serving() && self.lease.is_valid() {
-            let index = self.log.commit();
-            let ready = self.reads.take_arrivals().into_iter();
-            self.events
-                .extend(ready.map(|id| Effect::ReadReady { id, index }));
+            for reader in self.reads.take_arrivals() {
+                self.answer_read(reader, self.log.commit());
+            }
         }
         // Before its no-op is committed a leader does not know what earlier leaders committed, so
         // the reads wait (thesis, 6.4).
         let reads_wait = self.is_serving() && self.reads.has_arrivals();
-        if !self.heartbeat_due && !reads_wait {
+        let is_heartbeat = std::mem::take(&mut self.heartbeat_due);
+        if !(is_heartbeat || reads_wait && self.reads.need_round()) {
             return;
         }
-        self.heartbeat_due = false;
         if !mutation!(ReadRoundReused) || !reads_wait {
             self.round += 1;
         }
@@ -36,7 +36,10 @@ impl Raft {
             self.reads.start_round(self.round, self.log.commit());
         }
         self.lease.sent(self.round);
-        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+        // Only voters can confirm a read.
+        let peers = self.peers.iter();
+        let peers = peers.filter(|(_, peer)| is_heartbeat || peer.role == MemberRole::Voter);
+        for peer in peers.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.send_heartbeat(peer);
         }
         // A sole voter needs nobody's echo.

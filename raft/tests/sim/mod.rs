@@ -406,6 +406,7 @@ impl Cluster {
                     self.append(at, io, truncate_from, entries);
                 }
                 Effect::Committed { up_to } => self.apply(at, up_to),
+                Effect::LeaderIndex { .. } => unreachable!("no read index was requested"),
                 Effect::ReadReady { id, index } => self.answer_read(at, id, index),
                 Effect::ReadEntries {
                     peer, from, up_to, ..

@@ -100,6 +100,7 @@ pub(crate) fn message(message: &Message) -> String {
         }
         Message::TimeoutNow { term } => format!("TimeoutNow {term}"),
         Message::Application { term, .. } => format!("Application {term}"),
+        Message::ReadIndex { .. } | Message::ReadIndexReply { .. } => format!("{message:?}"),
         Message::Removed { term, commit } => {
             format!("Removed {term} as of {}", place(*commit))
         }
@@ -143,6 +144,7 @@ pub(crate) fn effect(effect: &Effect) -> String {
             format!("-> {to}: {}{after}", message(sent))
         }
         Effect::Committed { up_to } => format!("committed up to {up_to}"),
+        Effect::LeaderIndex { .. } => format!("{effect:?}"),
         Effect::ReadReady { id, index } => format!("read {id} ready at {index}"),
         Effect::ReadEntries {
             peer, from, up_to, ..

@@ -16,6 +16,7 @@ static struct {
     atomic_bool leads[NODES + 1];
     atomic_int unknown, retried, have_written, have_checked;
     atomic_bool is_enough;
+    char positions[NODES + 1][RINGLITE_POSITION_SIZE];
 } *shared;
 
 // A write is two rows: by a transaction of two statements on one node, and else by one.
@@ -58,6 +59,7 @@ static void live(int id, const char *members) {
         OK(ringlite_node_wait_for_leader(node, 60000, &leader));
         shared->leads[id] = leader == (uint64_t)id;
     }
+    OK(ringlite_position(db, shared->positions[id]));
     shared->have_written++;
     AWAIT(shared->have_written == NODES);
     for (int writer = 1; writer <= NODES; writer++) {
@@ -68,6 +70,8 @@ static void live(int id, const char *members) {
         CHECK(integer(db, sql) == 2 * writes);
         OK(ringlite_set_read_level(db, RINGLITE_READ_LOCAL));
         AWAIT(integer(db, sql) == 2 * writes);
+        OK(ringlite_read_after(db, shared->positions[writer]));
+        CHECK(integer(db, sql) == 2 * writes);
     }
     shared->have_checked++;
     AWAIT(shared->have_checked == NODES);

@@ -51,6 +51,8 @@ static void null_for_connections(ringlite_node *node, ringlite_connection *db) {
     NO_NULL(ringlite_rollback(NULL));
     NO_NULL(ringlite_interrupt(NULL));
     NO_NULL(ringlite_set_read_level(NULL, RINGLITE_READ_LOCAL));
+    NO_NULL(ringlite_position(db, NULL));
+    NO_NULL(ringlite_read_after(db, NULL));
     NO_NULL(ringlite_backup(NULL, "copy"));
     NO_NULL(ringlite_backup(db, NULL));
     CHECK(!ringlite_in_transaction(NULL) && integer(db, "SELECT count(*) FROM t") == 0);
@@ -107,6 +109,7 @@ static void nonsense(ringlite_connection *db) {
     REFUSED(run(db, " -- nothing"), "no statement");
     REFUSED(run(db, "DELETE FROM t; DELETE FROM t"), "script");
     REFUSED(ringlite_set_read_level(db, -1), "not a read level");
+    REFUSED(ringlite_read_after(db, "17"), "position is invalid");
     REFUSED(ringlite_set_log(0, NULL, NULL), "not a log level");
     FAILS(run(db, "SELEC"), RINGLITE_ERROR, "syntax error");
     FAILS(run(db, "SELECT 1"), RINGLITE_ERROR, "rows");

@@ -132,3 +132,19 @@ def test_a_node_joins(tmp_path: Path) -> None:
         first.connect().executescript("CREATE TABLE t (id); INSERT INTO t VALUES (1)")
         with ringlite.Node(tmp_path / "2", listen=second_address, join=[first_address]) as second:
             assert (second.wait_for_leader(60), ids(second.connect())) == (1, [1])
+
+
+def test_a_position_is_read_on_any_node(
+    db: ringlite.Connection, cluster: ringlite.Cluster, name: str
+) -> None:
+    for number, node in enumerate(cluster.nodes.values(), 1):
+        reader = node.connect(name, read_level="local")
+        with db:
+            db.execute("INSERT INTO t (id) VALUES (?)", [number])
+        reader.read_after(db.position)
+        assert ids(reader)[-1] == number
+        with reader:
+            reader.execute("INSERT INTO t (id) VALUES (?)", [-number])
+        assert ids(reader)[0] == -number
+        with pytest.raises(ringlite.ProgrammingError, match="position is invalid"):
+            reader.read_after("17")

@@ -67,12 +67,15 @@ impl Client {
         operation.is_alone.then_some(&*operation.name)
     }
 
+    pub(crate) fn waits_for(&self, id: RequestId) -> bool {
+        self.waiting.is_some_and(|(waiting, _)| waiting == id)
+    }
+
     /// Whether this is what it waits for, and it was not slow to ask for it: a write may have been
     /// ended that it has let idle for so many units of time.
     pub(crate) fn is_due_an_outcome(&self, id: RequestId, limit: u64) -> bool {
-        let waits = self.waiting.is_some_and(|(waiting, _)| waiting == id);
         let operation = self.operation.as_ref();
-        waits && operation.is_none_or(|operation| operation.batch_pause < limit)
+        self.waits_for(id) && operation.is_none_or(|operation| operation.batch_pause < limit)
     }
 
     /// Gives the client something to do; it must be idle.

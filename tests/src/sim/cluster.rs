@@ -1,6 +1,6 @@
 //! The cluster: nodes, clients and the network between them, one unit of time after the other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ringlite::Error;
@@ -15,6 +15,7 @@ use super::client::{Client, Wish};
 use super::clock::{TICK, UNIT_MICROSECONDS};
 use super::counters::{self, Counters};
 use super::faults::Faults;
+use super::follower_reads::FollowerRead;
 use super::invariants::{
     Invariants, acknowledged_entries, durable_quorum, kept_log, leader_completeness, lone_leader,
 };
@@ -42,6 +43,7 @@ pub(crate) struct Cluster {
     pub(crate) now: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) clients: Vec<Client>,
+    pub(super) follower_reads: BTreeMap<RequestId, FollowerRead>,
     pub(super) counters: Counters,
     pub(super) network: Network,
     /// Who has said hello to whom, over the connection that there is.
@@ -107,6 +109,7 @@ impl Cluster {
             now: 0,
             nodes,
             clients,
+            follower_reads: BTreeMap::new(),
             counters: Counters::new(seed, &settings),
             network: Network::new(),
             connected: BTreeSet::new(),
@@ -321,6 +324,12 @@ impl Cluster {
     fn fulfil(&mut self, client: usize, wish: Option<Wish>) {
         let at = self.clients[client].node;
         let options = self.clients[client].options();
+        let wish = match wish {
+            Some(Wish::Ask(id, request)) => {
+                (self.read_elsewhere(client, id, request)).map(|request| Wish::Ask(id, request))
+            }
+            wish => wish,
+        };
         match wish {
             None => {}
             Some(Wish::Close(session)) => {
@@ -514,7 +523,10 @@ impl Cluster {
     fn tell_replies(&mut self, at: usize) {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let directory_name = self.directory.path().display().to_string();
-        for (id, mut reply) in std::mem::take(&mut self.nodes[at].replies) {
+        for (id, reply) in std::mem::take(&mut self.nodes[at].replies) {
+            let Some(mut reply) = self.finish_follower_read(id, reply) else {
+                continue;
+            };
             if let Ok(Reply::Batch { answers, .. }) = &mut reply {
                 // The duration of a statement is measured with the real clock.
                 answers.iter_mut().for_each(|(_, time)| *time = 0);

@@ -203,6 +203,7 @@ impl Cluster {
                 databases_max: None,
                 was_member: false,
                 format_level_max: newcomer.format_level_max,
+                is_read_replica: None,
             };
             let asked = newcomer.at;
             newcomer.at = self.random.below(self.nodes.len() as u64) as usize;

@@ -21,6 +21,7 @@ mod databases;
 mod discovery;
 mod disk;
 mod faults;
+mod follower_reads;
 mod healing;
 mod invariants;
 mod members;

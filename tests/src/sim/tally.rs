@@ -90,6 +90,8 @@ kinds! {
     Lent "transactions in threads of the program",
     ReadInThread "reads in threads of the program",
     ReadBesideStandstill "of these, while the core stood still",
+    FollowerRead "reads on another node, after it caught up",
+    FollowerReadForwarded "reads that it forwarded instead",
     Discovered "clusters that three nodes have discovered",
     DiscoveredAmongMore "clusters that more nodes than expected have discovered",
     Backfill "backfills",

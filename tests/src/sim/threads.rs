@@ -73,7 +73,7 @@ impl Default for Threads {
 }
 
 /// The text of a single statement, if that is all that is asked.
-fn text_of(request: &Request) -> Option<&str> {
+pub(super) fn text_of(request: &Request) -> Option<&str> {
     let (Request::Sql(Work::Execute(source))
     | Request::Sql(Work::Query {
         source,
@@ -219,7 +219,7 @@ impl Threads {
             .partition(|reading| reading.due <= now);
         self.reading = later;
         let due: Vec<Reading> = due;
-        let read = |reading: Reading| match read(databases, &reading) {
+        let read = |reading: Reading| match read(databases, reading.database, &reading.text) {
             Some(rows) => Read::Done(reading.id, Reply::Rows(rows)),
             None => Read::Fails(reading.id, super::operation::query(&reading.text)),
         };
@@ -227,11 +227,12 @@ impl Threads {
     }
 }
 
-fn read(databases: &Databases, reading: &Reading) -> Option<RowBatch> {
-    let handle = databases.sql.database(reading.database).ok()?;
-    let mut reader = Reader::connect(reading.database, handle).ok()?;
+/// Reads the committed view of a database.
+pub(super) fn read(databases: &Databases, database: DatabaseId, text: &str) -> Option<RowBatch> {
+    let handle = databases.sql.database(database).ok()?;
+    let mut reader = Reader::connect(database, handle).ok()?;
     let limits = RunLimits::default();
-    let rows = reader.query(&reading.text, &[], BYTES_MAX, &limits, false);
+    let rows = reader.query(text, &[], BYTES_MAX, &limits, false);
     rows.ok()?.ok()
 }
 

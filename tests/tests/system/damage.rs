@@ -13,7 +13,9 @@ use ringlite_tests::disk::Disk;
 use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::oracle::{self, Oracle};
-use ringlite_tests::scene;
+use ringlite_tests::{process, scene};
+use rustix::process::Signal;
+use serde_json::json;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const ROTTEN: &str = "rotten";
@@ -263,6 +265,38 @@ fn a_node_of_a_cluster_gets_what_is_damaged_from_another_one() {
     let mut client = scene::open(&mut cluster, oracle::DATABASE);
     oracle.check(&oracle::rows_of(&mut client).unwrap());
     assert_eq!(oracle.unknown(), 0, "a write has failed");
+}
+
+#[test]
+fn a_follower_forwards_reads_of_a_corrupt_copy() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let launch = Launch::program(PROGRAM)
+        .with_arguments(scene::STEADY)
+        .with_arguments(FORGETS);
+    let mut cluster = scene::launch_nodes(directory.path(), 3, launch);
+    let create = "CREATE TABLE t AS SELECT zeroblob(100000) AS a";
+    (scene::open(&mut cluster, ROTTEN).execute(create, &[])).unwrap();
+    scene::assert_identical(&mut cluster, ROTTEN);
+    let id = scene::leader_of(&mut cluster) % 3 + 1;
+    // A clean stop writes all pages to the file.
+    process::signal(cluster.process_of(id).unwrap(), Signal::TERM);
+    wait_until("it has stopped", || {
+        cluster.dead_node().ok_or(String::new())
+    });
+    cluster.start_node(id).unwrap();
+    scene::assert_identical(&mut cluster, ROTTEN);
+    spoil(&cluster.data_of(id), ROTTEN);
+    let (address, path) = (
+        &cluster.addresses()[id - 1],
+        format!("/db/query?database={ROTTEN}"),
+    );
+    wait_until("the copy is repaired", || {
+        let read = crate::http::results(address, &path, &json!(["SELECT length(hex(a)) FROM t"]));
+        assert_eq!(read[0]["values"], json!([[200_000]]), "{read}");
+        (repairs(&cluster, id, ROTTEN) > 0)
+            .then_some(())
+            .ok_or(String::new())
+    });
 }
 
 const DISK_BYTES: usize = 128 << 20;

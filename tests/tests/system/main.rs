@@ -21,6 +21,7 @@ mod exactly_once;
 mod extensions;
 mod faults;
 mod first_minutes;
+mod follower_histories;
 mod heavy_requests;
 mod hostile;
 mod http;

@@ -10,6 +10,7 @@ use ringlite::{ClientError, ClientOptions, ReadLevel, TlsFiles, Value};
 use ringlite_tests::certificates;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use thread_priority::{
     NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
@@ -372,6 +373,46 @@ fn a_revoked_right_ends_at_once() {
         last.refusal().contains("nobody could manage users"),
         "{last:?}"
     );
+}
+
+#[test]
+fn a_read_on_a_follower_sees_a_revocation_in_another_shard() {
+    let guarded = Guarded::start(3, &["reader"], &["--shards", "2"]);
+    guarded.user(&["add", "reader"]).succeeded();
+    let mut names = (0..).map(|number| format!("d{number}"));
+    let users_shard = ringlite::shard_of("ringlite.users", 2);
+    let name = names
+        .find(|name| ringlite::shard_of(name, 2) != users_shard)
+        .unwrap();
+    let mut root = guarded.client_of("root", &name).unwrap();
+    root.execute("CREATE TABLE t AS SELECT 'secret'", &[])
+        .unwrap();
+    let follower = (guarded.nodes.at(root.address()) + 1) % 3;
+    let address = &guarded.nodes.nodes[follower].address;
+    let read = || {
+        let mut command = Command::new("curl");
+        command.current_dir(guarded.path());
+        command.args(["-s", "--cacert", "ca.pem", "--cert", "client-reader.pem"]);
+        command.args(["--key", "client-reader.key", "-d", "[\"SELECT * FROM t\"]"]);
+        command.arg(format!("https://{address}/db/query?database={name}"));
+        process::run(&mut command, b"", Duration::from_secs(60)).succeeded()
+    };
+    for _ in 0..3 {
+        guarded.user(&["grant", "reader", "read"]).succeeded();
+        wait_until("the grant", || {
+            read().contains("[[").then_some(()).ok_or_else(read)
+        });
+        // The request and the revocation reach the follower at the same moment.
+        guarded.nodes.signal(follower, Signal::STOP);
+        let revoke = ["user", "revoke", root.address(), "reader", "read"];
+        guarded.run_as("root", &revoke, "").succeeded();
+        let denied = std::thread::scope(|scope| {
+            let reading = scope.spawn(read);
+            guarded.nodes.signal(follower, Signal::CONT);
+            reading.join().unwrap()
+        });
+        assert!(!denied.contains("[["), "{denied}");
+    }
 }
 
 /// The client talks to a node that does not lead the shard of its database.

@@ -196,6 +196,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Joins as a read replica, which stores all data, never votes and may be far away. The cluster
+    /// stores this, and `false` undoes it. It needs [`NodeBuilder::join`].
+    #[must_use]
+    pub fn read_replica(mut self, is_read_replica: bool) -> Self {
+        self.0.read_replica = Some(is_read_replica);
+        self
+    }
+
     /// Sets the highest format level to use. The default is the newest supported level.
     ///
     /// The cluster does not rise above the lowest limit of its members, so a downgrade remains

@@ -13,7 +13,7 @@ use crate::deadline;
 use crate::tls::{BlockingStream, Tls, host_of};
 use crate::wire::{
     Dialect, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password,
-    Principal, Request, Response, WireError, is_text_with_nul, told_transaction,
+    Principal, Request, Response, Trailer, WireError, is_text_with_nul, told_transaction,
 };
 
 /// The buffer for responses: what most of them fit, and the step in which it starts to grow.
@@ -44,6 +44,8 @@ pub(super) struct Connection {
     told: Option<TransactionState>,
     /// The dialect that the server has confirmed.
     dialect: Dialect,
+    /// The last trailer.
+    pub(super) trailer: Option<Trailer>,
     /// The last response, if it was a typed FAILURE.
     pub(super) failure: Option<TypedFailure>,
 }
@@ -114,6 +116,7 @@ impl Connection {
             at_work: None,
             told: None,
             dialect: Dialect::Dqlite,
+            trailer: None,
             failure: None,
         };
         if let Some(tls) = tls {
@@ -293,7 +296,8 @@ impl Connection {
             .map_err(|source| self.protocol_error(source))?;
         self.fill(FRAME_HEADER_BYTES + body_bytes)?;
         let body_start = self.start + FRAME_HEADER_BYTES;
-        let body = &self.received[body_start..body_start + body_bytes];
+        let mut body = &self.received[body_start..body_start + body_bytes];
+        self.trailer = Trailer::split_off(bytes, &mut body).or(self.trailer);
         let response = Response::decode(header.kind, header.schema, body);
         self.start = body_start + body_bytes;
         if self.start == self.end && self.received.len() > BUFFER_BYTES_KEPT {

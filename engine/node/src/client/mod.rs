@@ -13,6 +13,7 @@ mod leader;
 mod members;
 mod options;
 mod pooled;
+mod reads;
 mod source_file;
 mod typed_error;
 
@@ -32,10 +33,9 @@ use typed_error::TypedFailure;
 
 use crate::deadline;
 use crate::tls::{Tls, TlsFiles, TlsPolicy};
-use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    self, ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_TELLS, PoolRequest, Request,
-    Response, ServerEntry, VFS_NAME, WireError,
+    self, ClusterFormat, OPEN_EXISTING, OPEN_EXTENDED, OPEN_HERE, OPEN_TELLS, OPEN_TRAILER,
+    PoolRequest, Request, Response, ServerEntry, VFS_NAME, WireError,
 };
 
 /// The one database of a connection has this id.
@@ -272,7 +272,7 @@ impl Client {
         let here = if self.leader_only { OPEN_HERE } else { 0 };
         let request = Request::Open {
             name: database.to_owned(),
-            flags: flags | here | OPEN_TELLS | OPEN_EXTENDED,
+            flags: flags | here | OPEN_TELLS | OPEN_EXTENDED | OPEN_TRAILER,
             vfs: VFS_NAME.into(),
         };
         match self.request_about(database, &request)? {
@@ -325,34 +325,6 @@ impl Client {
             QueryEnd::Interrupted => Err(self.unexpected("ROWS", &Response::Empty)),
             QueryEnd::Whole(()) | QueryEnd::TooLarge => Ok(()),
         }
-    }
-
-    /// Runs one read-only statement in `database` at the given consistency level, and collects its
-    /// rows. The levels `leader` and `local` need no open database, and any node serves `local`.
-    /// Ringlite only.
-    ///
-    /// # Errors
-    /// See [`Client::execute`].
-    pub fn query_at(
-        &mut self,
-        level: ReadLevel,
-        database: &str,
-        sql: &str,
-    ) -> Result<RowBatch, ClientError> {
-        if level == ReadLevel::Linearizable {
-            return self.query(sql, &[]);
-        }
-        let [level, index_min, staleness_max_ms] = level.to_wire();
-        let (database, sql) = (database.to_owned(), sql.to_owned());
-        let read = Request::Read {
-            level: level | OPEN_EXTENDED,
-            index_min,
-            staleness_max_ms,
-            database: database.clone(),
-            sql,
-        };
-        let response = self.request_about(&database, &read)?;
-        self.collect(response)
     }
 
     /// Prepares one statement.

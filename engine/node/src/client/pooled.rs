@@ -6,7 +6,7 @@ use ringlite_replica::request::{
 
 use super::interrupter::Interrupter;
 use super::{Client, ClientError, QueryEnd};
-use crate::wire::{OPEN_EXISTING, PoolId, PoolRequest, Request, Response, flags_of};
+use crate::wire::{OPEN_EXISTING, PoolId, PoolRequest, Request, Response, Trailer, flags_of};
 
 #[doc(hidden)]
 impl Client {
@@ -24,6 +24,11 @@ impl Client {
     /// The transaction state that the last response reported. Older servers report none.
     pub fn reported_transaction(&self) -> Option<TransactionState> {
         self.told
+    }
+
+    /// Takes the last trailer that the server has sent. Older servers send none.
+    pub fn take_trailer(&mut self) -> Option<Trailer> {
+        self.connection.as_mut()?.trailer.take()
     }
 
     /// Closes the connection.
@@ -80,6 +85,7 @@ impl Client {
         tag: Option<WriteTag>,
         interrupter: &Interrupter,
     ) -> Result<QueryEnd<Reply>, ClientError> {
+        self.take_trailer();
         self.set_tag(tag);
         let ended = match work {
             Work::Query {

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_raft::NodeId;
+use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::{ClusterSettings, SHARDS_MAX, request::MemberRequest};
 
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::executor;
 use crate::storage::{Identity, KnownMember};
 use crate::tls::Tls;
-use crate::wire::Request;
+use crate::wire::{FailureCode, Request};
 
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// How long one search for the leader may take.
@@ -35,13 +35,15 @@ pub(crate) struct Introduction {
     pub(crate) weight: Option<u64>,
     /// For how many databases it has file descriptors; `None` for what the cluster knows.
     pub(crate) databases_max: Option<u16>,
+    /// `None` for what the cluster knows.
+    pub(crate) is_read_replica: Option<bool>,
     /// Cluster-wide settings for the leader to record.
     pub(crate) options: ClusterSettings,
 }
 
 impl Introduction {
     fn request(&self, identity: &Identity) -> Request {
-        Request::Join {
+        let join = Request::Join {
             id: identity.node,
             incarnation: identity.incarnation,
             failure_domain: self.failure_domain.unwrap_or(u64::MAX),
@@ -51,7 +53,11 @@ impl Introduction {
             was_member: identity.cluster.is_some(),
             databases_max: self.databases_max.unwrap_or(0).into(),
             format_level_max: identity.format_level_max.0.into(),
+        };
+        Request::JoinWith {
+            join: Box::new(join),
             settings: self.options.encode().to_vec(),
+            is_read_replica: self.is_read_replica,
         }
     }
 
@@ -66,6 +72,7 @@ impl Introduction {
             databases_max: self.databases_max,
             was_member: identity.cluster.is_some(),
             format_level_max: identity.format_level_max,
+            is_read_replica: self.is_read_replica,
         }
     }
 }
@@ -103,6 +110,7 @@ pub(crate) async fn introduce(
     tls: Option<&Arc<Tls>>,
 ) -> Result<Identity, ClientError> {
     let request = introduction.request(identity);
+    let is_read_replica = introduction.is_read_replica == Some(true);
     let (nodes, tls) = (nodes.to_vec(), tls.cloned());
     let asked = executor::unblock(move || {
         let options = ClientOptions {
@@ -110,7 +118,11 @@ pub(crate) async fn introduce(
             connect_timeout: FIND_LEADER_TIMEOUT,
             request_timeout: REQUEST_TIMEOUT,
         };
-        Client::dial(&nodes, options, tls)?.join(&request)
+        let mut leader = Client::dial(&nodes, options, tls)?;
+        if is_read_replica {
+            check_read_replicas(&mut leader)?;
+        }
+        leader.join(&request)
     });
     let joined = asked.await?;
     let mut identity = identity.clone();
@@ -127,6 +139,25 @@ pub(crate) async fn introduce(
     });
     identity.members = members.collect();
     Ok(identity)
+}
+
+/// An older leader, now or later, could let a read replica vote. The error is a temporary one,
+/// because a new cluster needs a moment to reach the level.
+fn check_read_replicas(leader: &mut Client) -> Result<(), ClientError> {
+    let (reached, needed) = (
+        leader.node_status()?.first.format_level,
+        FormatLevel::FOLLOWER_READS,
+    );
+    if reached >= Some(needed.0) {
+        return Ok(());
+    }
+    Err(ClientError::Failure {
+        code: FailureCode::Busy as u64,
+        message: format!(
+            "--read-replica needs format level {needed}: run all members with this version, and \
+             without --format-level-max"
+        ),
+    })
 }
 
 /// Whether asking again can help.

@@ -41,8 +41,8 @@ use crate::users::Rights;
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
     CODE_EXPIRED, CODE_NOT_COMMITTED, Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN,
-    OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request,
-    Response,
+    OPEN_SHARED, OPEN_TELLS, OPEN_TRAILER, OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION,
+    Request, Response, Trailer,
 };
 
 /// Rows that take about so much memory travel in one message.
@@ -74,6 +74,9 @@ struct ClientConnection {
     options: SessionOptions,
     /// What responses tell of the transaction, for a client that has asked for it.
     told: Option<TransactionState>,
+    /// Whether responses to SQL have a trailer, and that of the next response.
+    sends_trailers: bool,
+    trailer: Option<Trailer>,
     /// How values are encoded for this client.
     dialect: Dialect,
     /// Whether the client takes a COMMIT for one of unknown outcome after dqlite's own code for it,
@@ -121,6 +124,8 @@ pub(super) async fn serve(
             ..SessionOptions::default()
         },
         told: None,
+        sends_trailers: false,
+        trailer: None,
         dialect: Dialect::Dqlite,
         pool: PoolState::default(),
         place,
@@ -243,7 +248,11 @@ impl ClientConnection {
             false => response.untyped(),
         };
         let buffer = std::mem::take(&mut self.outgoing);
-        let encoded = large_messages::encode(response, (self.dialect, self.told), buffer).await?;
+        let mut encoded =
+            large_messages::encode(response, (self.dialect, self.told), buffer).await?;
+        if let Some(trailer) = self.trailer.take() {
+            trailer.append_to(&mut encoded.bytes);
+        }
         let buffer = self.stream.send(encoded.bytes).await?;
         self.outgoing = large_messages::recycle(buffer).await;
         drop(encoded.reservation);
@@ -259,6 +268,7 @@ impl ClientConnection {
             is_transaction: flags & OPEN_TRANSACTION != 0,
         };
         self.dialect = Dialect::of_flags(flags);
+        self.sends_trailers = flags & OPEN_TRAILER != 0;
         self.told = (flags & OPEN_TELLS != 0).then_some(TransactionState::None);
     }
 
@@ -356,7 +366,7 @@ impl ClientConnection {
             }
             None => Err(Error::misuse(
                 rusqlite::ffi::SQLITE_MISUSE,
-                "READ supports only the levels leader (1) and local (2)",
+                "READ supports only the levels leader (1), local (2) and after a position (3)",
             )),
         };
         self.write(response_to(read)).await
@@ -393,11 +403,18 @@ impl ClientConnection {
             }
             (request, _) => request,
         };
+        let has_trailer = self.sends_trailers && matches!(request, Ask::Sql(_) | Ask::Write { .. });
         let pending = self.shard.ask(self.session, self.options, request);
         let answer = self.answer_to(&pending).await?;
         self.note_opened(&answer.reply);
         self.note_refusal(&answer.reply);
         self.told = self.told.map(|_| pending.transaction());
+        if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
+            self.trailer = Some(Trailer {
+                position,
+                has_state: self.shard.with_sql(|sql| sql.has_state(self.session)),
+            });
+        }
         Ok(answer)
     }
 

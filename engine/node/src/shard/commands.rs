@@ -3,10 +3,11 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringlite_raft::LogIndex;
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::{
     Error, FormatLevels, Input, Replica, Result, Status,
-    request::{Request, RequestId, SessionId, SessionOptions},
+    request::{Reply, Request, RequestId, SessionId, SessionOptions},
 };
 
 use super::Shard;
@@ -30,6 +31,11 @@ pub enum ShardCommand {
         options: SessionOptions,
         request: Request,
         asker: Asker,
+    },
+    /// A [`Request::CatchUp`].
+    CatchUp {
+        index: Option<LogIndex>,
+        reply: flume::Sender<Result<Reply>>,
     },
     /// Nobody awaits the answer to this request any more.
     Unheard(RequestId),
@@ -97,8 +103,12 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
     while let Some(command) = commands.recv().await {
         match command {
             ShardCommand::Stop => return,
-            ShardCommand::Ask { asker, .. } => {
-                drop(asker.reply.send(Err(Error::NotLeader { leader: None })));
+            ShardCommand::Ask {
+                asker: Asker { reply, .. },
+                ..
+            }
+            | ShardCommand::CatchUp { reply, .. } => {
+                drop(reply.send(Err(Error::NotLeader { leader: None })));
             }
             ShardCommand::Backup { pieces, .. } | ShardCommand::LocalBackup { pieces, .. } => {
                 drop(pieces.send(Err(Error::NotLeader { leader: None })));
@@ -136,6 +146,10 @@ impl Shard {
                     request,
                     asker,
                 } => self.ask_remotely(id, options, request, asker),
+                ShardCommand::CatchUp { index, reply } => {
+                    let (id, options) = (self.new_request(SessionId(0)), SessionOptions::default());
+                    self.ask_remotely(id, options, Request::CatchUp { index }, Asker::of(reply));
+                }
                 ShardCommand::Unheard(request) => self.push(Input::Unheard { request }),
                 ShardCommand::CloseSession(session) => self.push(Input::SessionClosed { session }),
                 ShardCommand::Interrupt(session) => self.push(Input::Interrupted { session }),

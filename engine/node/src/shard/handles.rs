@@ -4,20 +4,79 @@
 //! databases.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use ringlite_raft::NodeId;
-use ringlite_replica::{ClusterSettings, Guidance, ShardPlace, shard_of};
+use ringlite_raft::{LogIndex, NodeId};
+use ringlite_replica::{ClusterSettings, Guidance, Result, ShardPlace, shard_of};
 
-use super::commands::{Commands, ShardCommand};
+use super::commands::{Commands, ShardCommand, query};
+use super::positions::Positions;
 use super::readers::Readers;
 use crate::users::Users;
+use crate::wire::read_level::ReadLevel;
 
 /// A shard as other threads reach it.
 #[derive(Clone)]
 pub struct ShardHandle {
     pub commands: Commands,
     pub readers: Arc<Readers>,
+    pub positions: Arc<Positions>,
+    pub follower_reads: Arc<FollowerReadCounts>,
+}
+
+/// The reads that have waited for a follower to catch up.
+#[derive(Default)]
+pub struct FollowerReadCounts {
+    pub released: AtomicU64,
+    pub forwarded: AtomicU64,
+}
+
+impl ShardHandle {
+    /// The handle of the shard with this number, in the cluster with this id.
+    pub fn new(commands: Commands, readers: Arc<Readers>, cluster: u128, shard: u32) -> Self {
+        Self {
+            commands,
+            readers,
+            positions: Arc::new(Positions::new(cluster, shard)),
+            follower_reads: Arc::default(),
+        }
+    }
+
+    /// Waits until this node's copy has every write that was acknowledged before the call, or until
+    /// `index` is applied.
+    ///
+    /// # Errors
+    /// That takes too long, or there is no leader. The read should be forwarded.
+    pub async fn catch_up(&self, index: Option<LogIndex>) -> Result<()> {
+        if self.readers.leads_alone() || index.is_some_and(|at| self.readers.has_applied(at.0)) {
+            return Ok(());
+        }
+        let caught_up = query(&self.commands, |reply| ShardCommand::CatchUp {
+            index,
+            reply,
+        });
+        let caught_up = caught_up.await?;
+        if !self.readers.leadership().is_serving() {
+            let count = match caught_up {
+                Ok(_) => &self.follower_reads.released,
+                Err(_) => &self.follower_reads.forwarded,
+            };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+        caught_up.map(drop)
+    }
+
+    /// Has a follower fetch the commit index now, if a read at `level` would wait for it.
+    pub fn hasten(&self, level: ReadLevel) {
+        if let ReadLevel::Local { index_min, .. } = level
+            && !self.readers.has_applied(index_min)
+        {
+            let (index, (reply, _)) = (Some(LogIndex(index_min)), flume::bounded(1));
+            // The read finds out if the shard has stopped.
+            drop(self.commands.send(ShardCommand::CatchUp { index, reply }));
+        }
+    }
 }
 
 /// All shards of the node of this process, once it is known how many there are: a node that joins
@@ -79,10 +138,10 @@ impl Shards {
         }
     }
 
-    /// What threads that read beside a shard share with it.
-    pub(crate) fn readers_of(&self, place: ShardPlace) -> &Arc<Readers> {
+    /// The handle of a shard that has started.
+    pub(crate) fn at(&self, place: ShardPlace) -> &ShardHandle {
         match self.all().and_then(|all| all.get(place.number as usize)) {
-            Some(handle) => &handle.readers,
+            Some(handle) => handle,
             None => unreachable!("the shards are told before one of them starts"),
         }
     }

@@ -20,6 +20,7 @@ pub(crate) mod long_work;
 mod members;
 mod pages;
 pub mod pending_requests;
+pub mod positions;
 pub mod readers;
 mod reads;
 mod repair;
@@ -36,7 +37,7 @@ use std::time::{Duration, Instant};
 use bases::Warming;
 use clock::Clock;
 use commit_times::CommitTimes;
-use handles::Shards;
+use handles::{ShardHandle, Shards};
 use pending_requests::Waiting;
 use readers::Readers;
 use repair::Repairs;
@@ -182,7 +183,7 @@ impl Shard {
             came_back: RefCell::default(),
             back,
             give_back: ended,
-            readers: Arc::clone(shards.readers_of(peers.place())),
+            readers: Arc::clone(&shards.at(peers.place()).readers),
             published: Cell::new(None),
             work: Signal::default(),
             times: CommitTimes::new(disk.writer.stages()),
@@ -274,6 +275,11 @@ impl Shard {
     /// Which of the node's shards this is.
     pub fn place(&self) -> ShardPlace {
         self.peers.place()
+    }
+
+    /// This shard as other threads reach it.
+    pub(crate) fn handle(&self) -> &ShardHandle {
+        self.shards.at(self.place())
     }
 
     /// The other nodes.
@@ -649,7 +655,7 @@ impl Shard {
         .detach();
     }
 
-    fn halt(&self, reason: String) {
+    pub(crate) fn halt(&self, reason: String) {
         error!("{}{reason}", self.place().prefix());
         let mut halted = self.halted.borrow_mut();
         if halted.is_none() {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
-    Error, ErrorKind, Input, Result,
+    Error, ErrorKind, Input, Replica, Result,
     request::{Reply, Request, RequestId, SessionId, SessionOptions, TransactionState},
 };
 
@@ -205,7 +205,7 @@ impl Shard {
         SessionId(self.sessions_opened.get())
     }
 
-    fn new_request(&self, session: SessionId) -> RequestId {
+    pub(super) fn new_request(&self, session: SessionId) -> RequestId {
         self.requests_asked.set(self.requests_asked.get() + 1);
         RequestId {
             session,
@@ -300,6 +300,11 @@ impl Shard {
         }
         if waiting.commits && reply.is_ok() {
             self.times.answered(waiting.asked);
+        }
+        match self.with_replica(Replica::serves_at) {
+            (applied, true) => self.handle().positions.acknowledge(Some(applied.0)),
+            // The iteration that has committed a write may also have ended the leadership.
+            (applied, false) => self.handle().positions.raise(applied.0),
         }
         let is_heard = waiting.waiter.answer(reply, transaction);
         if !is_heard && transaction == TransactionState::Begun {

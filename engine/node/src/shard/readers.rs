@@ -102,6 +102,11 @@ impl ReadDatabase {
         }
     }
 
+    /// Whether a corrupt page has been found in it, and is not repaired yet.
+    pub fn is_corrupt(&self) -> bool {
+        self.handle.damage().is_some()
+    }
+
     /// Stops what runs, if it is meant.
     fn stop(&self, is_meant: impl Fn(RequestId, Instant) -> bool, stop: impl Fn(&ReadStopper)) {
         for place in lock(&self.places).iter().filter_map(Weak::upgrade) {
@@ -245,6 +250,26 @@ impl Readers {
             u64::MAX => true,
             until => clock::now().as_nanos() < u128::from(until),
         }
+    }
+
+    /// Whether reads that could be forwarded should leave the threads to those that cannot.
+    pub fn is_busy(&self) -> bool {
+        self.threads.is_busy()
+    }
+
+    /// Awaits something that a session's read needs first.
+    ///
+    /// # Errors
+    /// The session was interrupted meanwhile.
+    pub async fn prepare<T>(&self, session: SessionId, step: impl Future<Output = T>) -> Result<T> {
+        let read = self.interrupts.new_read(session);
+        let prepared = step.await;
+        self.check_interrupt(read).map(|()| prepared)
+    }
+
+    /// Whether readers see the log up to this index.
+    pub fn has_applied(&self, index: u64) -> bool {
+        self.applied.load(Ordering::Acquire) >= index
     }
 
     /// Whether this node leads and is the only voter, so that there is no failover.
@@ -446,6 +471,27 @@ impl Readers {
         }
     }
 
+    /// [`Readers::query_plain`] on another thread.
+    pub async fn query_plain_async(
+        self: &Arc<Self>,
+        session: SessionId,
+        database: Arc<ReadDatabase>,
+        sql: String,
+        parameters: Vec<Value>,
+        bytes_max: usize,
+    ) -> Option<Result<RowBatch>> {
+        let ask = move |reader: &mut Reader, limits: &RunLimits| {
+            (reader.query(&sql, &parameters, bytes_max, limits, false)).map(Ok)
+        };
+        match self
+            .read_async((session, None), ReadLevel::LOCAL, database, ask)
+            .await
+        {
+            Err(error) if error.is_interrupt() => Some(Err(error)),
+            rows => rows.ok(),
+        }
+    }
+
     /// Runs `work` in a transaction that reads, on this thread. It may run again.
     pub fn transact<T>(
         &self,
@@ -591,6 +637,8 @@ impl Readers {
     fn admit(&self, read: RequestId, level: ReadLevel) -> Result<Option<flume::Receiver<()>>> {
         match level {
             ReadLevel::Linearizable | ReadLevel::Leader => self.confirm(level).map(|()| None),
+            // The caller has caught up.
+            ReadLevel::After(_) => Ok(None),
             ReadLevel::Local {
                 index_min,
                 staleness_max,
@@ -602,7 +650,7 @@ impl Readers {
     }
 
     fn wait_for(&self, read: RequestId, index_min: u64) -> Result<Option<flume::Receiver<()>>> {
-        let is_applied = || self.applied.load(Ordering::Acquire) >= index_min;
+        let is_applied = || self.has_applied(index_min);
         if is_applied() {
             return Ok(None);
         }
@@ -652,7 +700,7 @@ impl Readers {
             return Err(Error::Stopped);
         }
         match level {
-            ReadLevel::Local { .. } => Ok(()),
+            ReadLevel::Local { .. } | ReadLevel::After(_) => Ok(()),
             _ if self.leadership.is_serving() => Ok(()),
             _ => Err(self.leadership.not_leader()),
         }

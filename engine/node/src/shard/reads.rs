@@ -89,6 +89,12 @@ impl Shard {
         database: &str,
         sql: String,
     ) -> Result<Reply> {
+        let handle = self.handle();
+        handle.hasten(level);
+        if let ReadLevel::After(position) = level {
+            let index = handle.positions.index_of(position)?;
+            handle.catch_up(Some(index)).await?;
+        }
         let database = self.read_database(database)?;
         let access = Access::of(self.shards.users(), account);
         let readers = &self.readers;

@@ -129,7 +129,11 @@ impl From<&Status> for ShardStatus {
             assigned: it.member.assigned.map(Into::into),
             leader: leader.is_some_and(|leader| leader.id == it.member.id),
             failure_domain: it.member.failure_domain,
-            weight: it.member.weight,
+            read_replica: it.member.is_read_replica(),
+            weight: match it.member.is_read_replica() {
+                true => 0,
+                false => it.member.weight,
+            },
             joined: it.member.incarnation != 0,
             matched_index: it.matched.map(|index| index.0),
             lag: it

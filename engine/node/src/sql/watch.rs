@@ -1,6 +1,7 @@
 //! Decides when a running statement must pause or stop.
 
 pub(super) mod allocations;
+pub(super) mod cancellation;
 mod companion;
 mod notes;
 mod offload;
@@ -308,8 +309,8 @@ impl Watch {
             return true;
         }
         let now = self.now();
-        if now >= self.pauses_at.load(Ordering::Relaxed) {
-            self.pause();
+        if now >= self.pauses_at.load(Ordering::Relaxed) && !self.pause() {
+            self.poll_cancellation();
         }
         if now >= self.stops_at.load(Ordering::Relaxed) {
             self.stop(StopReason::StatementTime);

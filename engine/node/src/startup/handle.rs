@@ -27,6 +27,8 @@ pub struct NodeHandle {
     pub sessions: Arc<AtomicU64>,
     /// Counts the connections.
     pub admission: Arc<Admission>,
+    /// The advertised address; empty if it does not listen.
+    pub address: String,
     /// The data directory.
     pub data: PathBuf,
     pub tls: Option<Arc<Tls>>,

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -10,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringlite_raft::{MemberRole, NodeId};
-use ringlite_replica::{Config, NodeAddress, Replica, SHARDS_MAX, ShardPlace, member::Member};
+use ringlite_replica::{Config, NodeAddress, Replica, ShardPlace, member::Member};
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
 use tracing::Span;
@@ -163,9 +164,9 @@ impl OtherShards {
             incoming.push(commanded);
             all.push(commands);
         }
-        let handles = all.into_iter().map(|commands| ShardHandle {
-            commands,
-            readers: Arc::new(setup.readers()),
+        let cluster = directory.identity().cluster.unwrap_or(0);
+        let handles = (0..).zip(all).map(|(shard, commands)| {
+            ShardHandle::new(commands, Arc::new(setup.readers()), cluster, shard)
         });
         setup.shards.set(handles.collect());
         let ways = incoming.into_iter().zip(handoff);
@@ -370,7 +371,7 @@ async fn start_shard(
     let identity = directory.identity().clone();
     // A node that has joined may have no log yet that tells of the other members.
     let recovered = directory.recover(!identity.joins && identity.members.len() == 1)?;
-    let config = replica_config(&identity, setup, place, recovered.hard_state.sequence)?;
+    let config = replica_config(&identity, setup, place)?;
     let replica = Replica::new(
         config,
         ringlite_raft::HardState {
@@ -464,13 +465,10 @@ fn replica_config(
     identity: &Identity,
     setup: &ShardSetup,
     place: ShardPlace,
-    sequence: u64,
 ) -> std::result::Result<Config, NodeError> {
-    let mut raft = ringlite_raft::Config::new(
-        NodeId(identity.node),
-        Vec::new(),
-        seed(identity, place, sequence),
-    );
+    // The keys of the hasher come from the operating system.
+    let seed = RandomState::new().hash_one(());
+    let mut raft = ringlite_raft::Config::new(NodeId(identity.node), Vec::new(), seed);
     if !identity.joins {
         let founders = identity.members.iter().map(founder).collect();
         raft.bootstrap = ringlite_raft::Configuration::new(founders)
@@ -522,11 +520,19 @@ fn founder(member: &storage::KnownMember) -> ringlite_raft::Member {
 /// Tells the leader which address, failure domain and weight this node was started with. What the
 /// log here has of it may be old: a spare gets no more of it.
 async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
+    let mut has_warned = false;
     loop {
         match shard.introduce(&introduction).await {
             Ok(()) => return,
             Err(error) if joining::may_pass(&error) => {
+                let is_rejected = matches!(error, ClientError::Failure { code: 5, .. });
+                if is_rejected && !std::mem::replace(&mut has_warned, true) {
+                    warn!("this node's settings are not in effect yet: {error}");
+                }
                 debug!("cannot send this node's settings to the leader: {error}");
+            }
+            Err(error) if introduction.is_read_replica == Some(true) => {
+                return shard.halt(format!("this node cannot be a read replica: {error}"));
             }
             Err(error) => {
                 return warn!("the cluster rejected this node's settings: {error}");
@@ -534,12 +540,6 @@ async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
         }
         executor::sleep(INTRODUCE_AGAIN_AFTER).await;
     }
-}
-
-/// The seed of the election timeouts: another one for each node, shard and start.
-fn seed(identity: &storage::Identity, place: ShardPlace, sequence: u64) -> u64 {
-    let start = sequence.wrapping_mul(u64::from(SHARDS_MAX)) + u64::from(place.number);
-    identity.incarnation ^ start.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 #[cfg(test)]
@@ -553,10 +553,7 @@ mod tests {
         let shards = Shards::default();
         let cores = WorkerCores::beside(None, &[0]);
         let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores);
-        shards.set(vec![ShardHandle {
-            commands,
-            readers: Arc::new(readers),
-        }]);
+        shards.set(vec![ShardHandle::new(commands, Arc::new(readers), 0, 0)]);
         // One that waits as a shard does, and one in which a task fails.
         let waits = executor::spawn_here(move || async move {
             let command = commanded.recv().await;

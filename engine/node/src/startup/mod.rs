@@ -184,6 +184,7 @@ impl NodeSettings {
             failure_domain: self.failure_domain,
             weight: self.weight,
             databases_max: Some(u16::try_from(server::databases_max()).unwrap_or(u16::MAX)),
+            is_read_replica: self.read_replica,
             // They are recorded when the node runs as a member.
             options: ClusterSettings::default(),
         }
@@ -228,7 +229,24 @@ impl NodeSettings {
         {
             return Err(settings(format!("a node has 1 to {SHARDS_MAX} shards")));
         }
+        self.check_read_replica()?;
         self.check_members()
+    }
+
+    fn check_read_replica(&self) -> std::result::Result<(), NodeError> {
+        if self.read_replica != Some(true) {
+            return Ok(());
+        }
+        let problem = if self.seeds.is_empty() {
+            "needs --join: a read replica cannot bootstrap a cluster"
+        } else if self.weight.is_some() {
+            "cannot be combined with --weight: a read replica never votes"
+        } else if self.format_level_max < FormatLevel::FOLLOWER_READS {
+            "needs a newer format level: omit --format-level-max"
+        } else {
+            return Ok(());
+        };
+        Err(settings(format!("--read-replica {problem}")))
     }
 
     /// Opens the data directory, or makes it, for a node that is reached at `own_address`;
@@ -442,6 +460,7 @@ fn launch(
             commands,
             shards: setup.shards.clone(),
             admission: setup.handoff.admission(),
+            address: setup.introduction.address.clone(),
             data: data.to_owned(),
             sessions: Arc::new(AtomicU64::new(EMBEDDED_SESSION_BIT)),
             tls: setup.tls.clone(),

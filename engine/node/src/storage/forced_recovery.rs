@@ -353,7 +353,7 @@ impl ForcedRecovery {
     /// The configuration with this node as the only member.
     fn sole_member(&self) -> Configuration {
         let id = NodeId(self.identity.node);
-        let described = self.own_member().unwrap_or_else(|| {
+        let mut described = self.own_member().unwrap_or_else(|| {
             let mut founders = self.identity.members.iter();
             let founder = founders.find(|member| member.id == id.0);
             member::Member {
@@ -367,6 +367,7 @@ impl ForcedRecovery {
                 assigned: None,
             }
         });
+        described.set_read_replica(false);
         let member = Member {
             id,
             role: MemberRole::Voter,

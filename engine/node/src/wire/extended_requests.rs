@@ -30,7 +30,6 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             was_member,
             databases_max,
             format_level_max,
-            settings,
         } => {
             for number in [id, incarnation, failure_domain, weight, shards] {
                 put_u64(out, *number);
@@ -39,8 +38,16 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
             put_u64(out, u64::from(*was_member));
             put_u64(out, *databases_max);
             put_u64(out, *format_level_max);
-            if !settings.is_empty() {
-                put_blob(out, settings);
+        }
+        Request::JoinWith {
+            join,
+            settings,
+            is_read_replica,
+        } => {
+            put_body(join, out);
+            put_blob(out, settings);
+            if let Some(is_read_replica) = is_read_replica {
+                put_u64(out, u64::from(*is_read_replica));
             }
         }
         Request::LeaderOf { database } => put_text(out, database),
@@ -107,27 +114,7 @@ pub(super) fn decode(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, Wir
             Request::Status
         }
         kind::READ => decode_read(body)?,
-        kind::JOIN => Request::Join {
-            id: body.u64("the id of the node")?,
-            incarnation: body.u64("the incarnation of the node")?,
-            failure_domain: body.u64("the failure domain of the node")?,
-            weight: body.u64("the weight of the node")?,
-            shards: body.u64("the number of its shards")?,
-            address: body.text("the address of the node")?.to_owned(),
-            was_member: body.left() > 0 && body.u64("whether it was a member")? != 0,
-            databases_max: match body.left() {
-                0 => 0,
-                _ => body.u64("how many databases it may have")?,
-            },
-            format_level_max: match body.left() {
-                0 => 0,
-                _ => body.u64("the highest format level that it understands")?,
-            },
-            settings: match body.left() {
-                0 => Vec::new(),
-                _ => body.blob("the settings of the cluster")?.to_owned(),
-            },
-        },
+        kind::JOIN => decode_join(body)?,
         kind::LEADER_OF => Request::LeaderOf {
             database: body.text("the name of the database")?.to_owned(),
         },
@@ -198,5 +185,36 @@ fn decode_read(body: &mut BodyReader<'_>) -> Result<Request, WireError> {
         staleness_max_ms,
         database,
         sql,
+    })
+}
+
+fn decode_join(body: &mut BodyReader<'_>) -> Result<Request, WireError> {
+    let join = Request::Join {
+        id: body.u64("the id of the node")?,
+        incarnation: body.u64("the incarnation of the node")?,
+        failure_domain: body.u64("the failure domain of the node")?,
+        weight: body.u64("the weight of the node")?,
+        shards: body.u64("the number of its shards")?,
+        address: body.text("the address of the node")?.to_owned(),
+        was_member: body.left() > 0 && body.u64("whether it was a member")? != 0,
+        databases_max: match body.left() {
+            0 => 0,
+            _ => body.u64("how many databases it may have")?,
+        },
+        format_level_max: match body.left() {
+            0 => 0,
+            _ => body.u64("the highest format level that it understands")?,
+        },
+    };
+    if body.left() == 0 {
+        return Ok(join);
+    }
+    Ok(Request::JoinWith {
+        join: Box::new(join),
+        settings: body.blob("the settings of the cluster")?.to_owned(),
+        is_read_replica: match body.left() {
+            0 => None,
+            _ => Some(body.u64("whether it is a read replica")? != 0),
+        },
     })
 }

@@ -18,11 +18,13 @@ mod extended_requests;
 mod frame;
 mod open_flags;
 mod pool;
+pub mod position;
 mod principal;
 pub mod read_level;
 mod request;
 mod response;
 mod time_text;
+mod trailer;
 mod tuple;
 mod value;
 
@@ -34,7 +36,8 @@ pub(crate) use frame::told_transaction;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
 pub use open_flags::OPEN_EXISTING;
 pub(crate) use open_flags::{
-    OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, OPEN_TRANSACTION, flags_of,
+    OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, OPEN_TRAILER,
+    OPEN_TRANSACTION, flags_of,
 };
 pub use pool::{CODE_EXPIRED, CODE_NOT_COMMITTED, PoolId, PoolRequest};
 pub use principal::{Password, Principal};
@@ -43,6 +46,7 @@ pub use request::{
 };
 pub use response::{DatabaseEntry, DumpFile, Response, decode_servers, dump_around, encode_rows};
 pub use time_text::is_time;
+pub use trailer::Trailer;
 pub use tuple::PARAMETERS_MAX;
 pub use value::TypeCode;
 pub(crate) use value::is_text_with_nul;

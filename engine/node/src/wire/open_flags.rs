@@ -25,6 +25,9 @@ pub(crate) const OPEN_TELLS: u64 = 1 << 37;
 /// The client understands the extended dialect (`dialect.rs`). READ has this flag too.
 pub(crate) const OPEN_EXTENDED: u64 = 1 << 38;
 
+/// Responses to SQL are to end with a trailer (`trailer.rs`).
+pub(crate) const OPEN_TRAILER: u64 = 1 << 39;
+
 /// The flags with which a follower opens a session on the leader.
 pub(crate) fn flags_of(options: SessionOptions) -> u64 {
     let flags = [
@@ -33,7 +36,8 @@ pub(crate) fn flags_of(options: SessionOptions) -> u64 {
         (options.is_transaction, OPEN_TRANSACTION),
     ];
     let flags = flags.iter().filter(|(is_set, _)| *is_set);
-    flags.fold(OPEN_HERE | OPEN_TELLS | OPEN_EXTENDED, |all, (_, flag)| {
-        all | flag
-    })
+    flags.fold(
+        OPEN_HERE | OPEN_TELLS | OPEN_EXTENDED | OPEN_TRAILER,
+        |all, (_, flag)| all | flag,
+    )
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::position::Position;
+
 /// The consistency level of a read.
 ///
 /// ```no_run
@@ -23,7 +25,7 @@ use std::time::Duration;
 #[non_exhaustive]
 pub enum ReadLevel {
     /// Sees every write that was acknowledged before the read started. The leader first confirms
-    /// its leadership with a quorum, unless it holds a lease.
+    /// its leadership with a quorum, unless it holds a lease. A follower then reads its own copy.
     #[default]
     Linearizable,
     /// Reads committed data on a node that believes it is the leader. If another leader was elected
@@ -31,13 +33,17 @@ pub enum ReadLevel {
     Leader,
     /// Reads what this node has applied, even without a leader. The result can be stale.
     Local {
-        /// Waits until this log index is applied; 0 does not wait. To read your own write, use
-        /// [`Status::commit`](ringlite_replica::Status::commit) from after the write.
+        /// Waits until this log index is applied; 0 does not wait. To read your own write, prefer
+        /// [`ReadLevel::After`].
         index_min: u64,
         /// Rejects the read if this node has not been up to date with a leader for this long. A
         /// spare is never up to date. An idle leader sends a heartbeat every 50 ms by default.
         staleness_max: Option<Duration>,
     },
+    /// Sees every write up to a position: read-your-writes on any node. A node that has applied the
+    /// position reads its own copy without contacting the leader. Otherwise the read is
+    /// linearizable. A position of another cluster or shard is an error.
+    After(Position),
 }
 
 impl ReadLevel {
@@ -48,7 +54,7 @@ impl ReadLevel {
     };
 
     /// Its code on the wire, and its two numbers: the least index, and the bound on staleness in
-    /// ms.
+    /// ms. A position has its cluster in place of that bound, and its shard above the code.
     pub(crate) fn to_wire(self) -> [u64; 3] {
         match self {
             Self::Linearizable => [0, 0, NO_BOUND],
@@ -57,6 +63,7 @@ impl ReadLevel {
                 index_min,
                 staleness_max,
             } => [2, index_min, staleness_max.map_or(NO_BOUND, milliseconds)],
+            Self::After(at) => [3 | u64::from(at.shard) << SHARD_SHIFT, at.index, at.cluster],
         }
     }
 
@@ -70,6 +77,11 @@ impl ReadLevel {
                 index_min,
                 staleness_max,
             }),
+            code if code & 0xff == 3 => Some(Self::After(Position {
+                cluster: staleness_max_ms,
+                shard: (code >> SHARD_SHIFT) as u32,
+                index: index_min,
+            })),
             _ => None,
         }
     }
@@ -78,6 +90,7 @@ impl ReadLevel {
 /// The bits of READ's `level` that are the level. The others are flags, as in OPEN.
 pub(super) const CODE_MASK: u64 = u32::MAX as u64;
 
+const SHARD_SHIFT: u32 = 8;
 const NO_BOUND: u64 = u64::MAX;
 
 /// As the protocol has a time.

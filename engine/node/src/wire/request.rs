@@ -275,8 +275,16 @@ pub enum Request {
         databases_max: u64,
         /// The highest format level that it supports; 0 from older nodes.
         format_level_max: u64,
-        /// Encoded cluster-wide settings to record; empty for none. An older leader ignores them.
+    },
+    /// 0x97 with fields that an older leader ignores.
+    #[doc(hidden)]
+    JoinWith {
+        /// A [`Request::Join`].
+        join: Box<Request>,
+        /// Encoded cluster-wide settings to record; empty for none.
         settings: Vec<u8>,
+        /// Whether the node is a read replica; `None` keeps what is stored.
+        is_read_replica: Option<bool>,
     },
     /// 0x98, Ringlite: get the leader of a database's shard. The response is that of
     /// [`Request::Leader`].
@@ -408,7 +416,7 @@ impl Request {
             Self::DropDatabase { .. } => kind::DROP_DATABASE,
             Self::StopWriter { .. } => kind::STOP_WRITER,
             Self::Databases => kind::DATABASES,
-            Self::Join { .. } => kind::JOIN,
+            Self::Join { .. } | Self::JoinWith { .. } => kind::JOIN,
             Self::LeaderOf { .. } => kind::LEADER_OF,
             Self::LogIn { .. } => kind::LOG_IN,
             Self::ActFor { .. } => kind::ACT_FOR,
@@ -477,7 +485,7 @@ impl Request {
                 put_u64(out, *database);
                 put_text(out, sql);
             }
-            Self::Interrupt { database } => put_u64(out, *database),
+            Self::Interrupt { database: n } | Self::Weight { weight: n } => put_u64(out, *n),
             Self::Connect { id, address } | Self::Add { id, address } => {
                 put_u64(out, *id);
                 put_text(out, address);
@@ -488,7 +496,6 @@ impl Request {
             }
             Self::Dump { name } => put_text(out, name),
             Self::Cluster { format } => put_u64(out, *format as u64),
-            Self::Weight { weight } => put_u64(out, *weight),
             Self::Digest { .. }
             | Self::Status
             | Self::Backup { .. }
@@ -500,6 +507,7 @@ impl Request {
             | Self::StopWriter { .. }
             | Self::Databases
             | Self::Join { .. }
+            | Self::JoinWith { .. }
             | Self::LeaderOf { .. }
             | Self::LogIn { .. }
             | Self::ActFor { .. }

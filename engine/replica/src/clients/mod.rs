@@ -4,6 +4,7 @@
 //! access sessions, queues or the gate.
 
 mod deferred_begin;
+mod follower_reads;
 mod gate;
 mod long_runs;
 mod resume;
@@ -20,6 +21,7 @@ use crate::DatabaseId;
 use crate::Replica;
 use crate::request::{RequestId, SessionId, SessionOptions};
 use deferred_begin::WritePredictor;
+use follower_reads::FollowerReads;
 use gate::Gate;
 use retries::Retries;
 pub(crate) use serving::INTERNAL_SERIAL;
@@ -37,6 +39,7 @@ pub(crate) struct Clients {
     queues: WriteQueues,
     predictor: WritePredictor,
     gate: Gate,
+    follower_reads: FollowerReads,
     retries: Retries,
     /// Sessions whose run has ended while other requests waited for it.
     freed: VecDeque<SessionId>,

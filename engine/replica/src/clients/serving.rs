@@ -11,7 +11,8 @@ use super::write_queue::Parked;
 use crate::databases::no_database;
 use crate::payload::DatabaseAct;
 use crate::request::{
-    MayWrite, Outcome, Ran, Reply, Request, RequestId, SessionId, SessionOptions, Until, Work,
+    Admin, MayWrite, Outcome, Ran, Reply, Request, RequestId, SessionId, SessionOptions, Until,
+    Work,
 };
 use crate::{DatabaseId, Effect, Error, Replica};
 
@@ -23,6 +24,15 @@ const DATABASE_SHARES: usize = 4;
 
 impl Replica {
     pub(crate) fn asked(&mut self, id: RequestId, options: SessionOptions, request: Request) {
+        match request {
+            Request::CatchUp { index: Some(index) } if index <= self.applied => {
+                return self.answer(id, Ok(Reply::Done), Until::Now);
+            }
+            Request::CatchUp { index } if !self.serving => {
+                return self.catch_up_as_follower(id, index);
+            }
+            _ => {}
+        }
         let is_heard = !matches!(&request, Request::Sql(work) if !work.is_heard());
         if is_heard && let Some(error) = self.clients.close_reasons.tell(id.session) {
             self.refuse(id, error);
@@ -41,6 +51,7 @@ impl Replica {
         }
         match request {
             Request::Open { database, create } => self.open(id, options, database, create),
+            Request::CatchUp { .. } => self.administer(id, Admin::Confirm),
             Request::Admin(admin) => self.administer(id, admin),
             Request::Members(wanted) => self.change_members(id, wanted),
             Request::Sql(work) => self.run(id, work),
@@ -461,6 +472,7 @@ impl Replica {
         changed.extend(self.clients.queues.holders().map(|(database, _)| database));
         requests.extend(self.clients.queues.drain().map(|parked| parked.request));
         requests.extend(self.forget_member_work());
+        requests.extend(self.clients.follower_reads.withdraw());
         let opening = std::mem::take(&mut self.clients.opening);
         requests.extend(opening.into_values().flatten().map(|(request, _)| request));
         requests.extend(self.withdraw_runs(|_| true));

@@ -257,21 +257,19 @@ impl Replica {
                         other.node_address()
                     )));
                 }
-                let member = Member {
-                    id: id.unwrap_or_else(|| self.choose_id(&members)),
-                    role: MemberRole::Spare,
-                    address: address.clone(),
-                    incarnation: 0,
-                    failure_domain: 0,
-                    weight: 0,
-                    databases_max: 0,
-                    assigned: None,
-                };
+                let member = spare(id.unwrap_or_else(|| self.choose_id(&members)), address);
                 goal.member = Some(member.id);
                 Ok(Step::Change(addition(&member)))
             }
             MemberRequest::Assign { id, role } => {
                 let member = find(*id).ok_or_else(|| no_member(*id))?;
+                if member.is_read_replica() && member.assigned != *role {
+                    return Err(refused(format!(
+                        "{} is a read replica: restart it with --read-replica=false before you \
+                         assign it a role",
+                        member.node_address()
+                    )));
+                }
                 if member.assigned != *role {
                     // First, so that a leader that comes in between does not undo the rest.
                     let mut assigned = member.clone();
@@ -343,11 +341,27 @@ impl Replica {
             databases_max,
             was_member,
             format_level_max,
+            is_read_replica,
         } = &goal.wanted
         else {
             unreachable!("it is asked of those who join");
         };
         self.check_understands(*format_level_max)?;
+        let with_details = |mut member: Member| {
+            if !address.is_empty() {
+                check_address(address).map_err(refused)?;
+                member.address.clone_from(address);
+            }
+            member.incarnation = *incarnation;
+            member.failure_domain = failure_domain.unwrap_or(member.failure_domain);
+            member.databases_max = databases_max.unwrap_or(member.databases_max);
+            member.set_read_replica(is_read_replica.unwrap_or(member.is_read_replica()));
+            member.weight = match weight {
+                Some(_) if member.is_read_replica() => return Err(weight_of_read_replica()),
+                weight => weight.unwrap_or(member.weight),
+            };
+            Ok(member)
+        };
         let known = members
             .iter()
             .find(|member| member.incarnation == *incarnation);
@@ -358,23 +372,7 @@ impl Replica {
             member.incarnation == 0 && id.map_or(member.address == *address, |id| id == member.id)
         });
         if let Some(member) = known.or(reserved) {
-            let mut changed = Member {
-                incarnation: *incarnation,
-                failure_domain: failure_domain.unwrap_or(member.failure_domain),
-                weight: weight.unwrap_or(member.weight),
-                databases_max: databases_max.unwrap_or(member.databases_max),
-                ..member.clone()
-            };
-            if !address.is_empty() {
-                check_address(address).map_err(refused)?;
-                changed.address.clone_from(address);
-            }
-            if changed == *member {
-                return Ok(Step::Done(Reply::Joined { id: member.id }));
-            }
-            let context = changed.context();
-            let id = member.id;
-            return Ok(Step::Change(MembershipChange::SetContext { id, context }));
+            return step_to_details(member, &with_details(member.clone())?);
         }
         check_address(address).map_err(refused)?;
         if let Some(other) = id.and_then(|id| members.iter().find(|member| member.id == id)) {
@@ -387,16 +385,8 @@ impl Replica {
         if let Some(before) = members.iter().find(|member| member.address == *address) {
             return self.step_past(before, goal.asked_at);
         }
-        Ok(Step::Change(addition(&Member {
-            id: id.unwrap_or_else(|| self.choose_id(members)),
-            role: MemberRole::Spare,
-            address: address.clone(),
-            incarnation: *incarnation,
-            failure_domain: failure_domain.unwrap_or(0),
-            weight: weight.unwrap_or(0),
-            databases_max: databases_max.unwrap_or(0),
-            assigned: None,
-        })))
+        let id = id.unwrap_or_else(|| self.choose_id(members));
+        Ok(Step::Change(addition(&with_details(spare(id, address))?)))
     }
 
     /// Whether a node may join that the members do not know.
@@ -501,8 +491,9 @@ impl Replica {
             }
         };
         let members = self.members().into_iter();
-        // Nobody has taken the place of one without an incarnation.
-        let taken = members.filter(|member| member.incarnation != 0);
+        // Nobody has taken the place of one without an incarnation. A read replica is no reserve,
+        // so it does not count as one of the standbys.
+        let taken = members.filter(|member| member.incarnation != 0 && !member.is_read_replica());
         taken
             .map(|member| Candidate {
                 id: member.id,
@@ -516,6 +507,44 @@ impl Replica {
             })
             .collect()
     }
+}
+
+/// A member whose node has not reported anything yet.
+fn spare(id: NodeId, address: &str) -> Member {
+    Member {
+        id,
+        role: MemberRole::Spare,
+        address: address.to_owned(),
+        incarnation: 0,
+        failure_domain: 0,
+        weight: 0,
+        databases_max: 0,
+        assigned: None,
+    }
+}
+
+/// The next step of a member that has reported its details, which make it `wanted`.
+fn step_to_details(member: &Member, wanted: &Member) -> Result<Step, Error> {
+    let id = member.id;
+    if wanted.is_read_replica() && member.role == MemberRole::Voter {
+        return Err(refused(format!(
+            "{} is a voter: assign it the role standby before you start it with --read-replica",
+            member.node_address()
+        )));
+    }
+    Ok(if wanted != member {
+        let context = wanted.context();
+        Step::Change(MembershipChange::SetContext { id, context })
+    } else if member.is_read_replica() && member.role == MemberRole::Spare {
+        let role = MemberRole::Standby;
+        Step::Change(MembershipChange::SetRole { id, role })
+    } else {
+        Step::Done(Reply::Joined { id })
+    })
+}
+
+fn weight_of_read_replica() -> Error {
+    refused("a read replica never votes, so it has no weight".to_owned())
 }
 
 fn addition(member: &Member) -> MembershipChange {

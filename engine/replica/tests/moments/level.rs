@@ -38,6 +38,7 @@ fn join(lone: &mut Lone, format_level_max: FormatLevel) -> Result<Reply, String>
         databases_max: None,
         was_member: false,
         format_level_max,
+        is_read_replica: None,
     };
     let (id, asked) = lone.ask(SessionId(99), Request::Members(wanted));
     lone.turn([asked]);

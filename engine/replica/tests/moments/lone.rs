@@ -539,9 +539,14 @@ impl Lone {
         }
     }
 
-    /// Node 2 hears the newest heartbeat.
+    /// Node 2 hears the newest heartbeat, and the round of the reads that have waited for that.
     pub(super) fn confirm(&mut self) {
+        let sent = self.sent.len();
         self.confirm_by(2, u64::MAX);
+        let is_heartbeat = |message: &Message| matches!(message, Message::Heartbeat { .. });
+        if self.sent[sent..].iter().any(is_heartbeat) {
+            self.confirm_by(2, u64::MAX);
+        }
     }
 
     /// A node hears the newest heartbeat, and its disk takes so many bytes.

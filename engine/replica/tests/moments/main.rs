@@ -4,6 +4,7 @@ mod attach;
 mod databases;
 mod deltas;
 mod exactly_once;
+mod follower_reads;
 mod following;
 mod large;
 mod level;
@@ -456,7 +457,7 @@ fn a_round_that_leaves_first_is_for_the_requests_that_had_come() {
     assert_eq!(rounds(&lone), 2, "one to each of the others");
     let (late, asked) = lone.ask(other, select());
     lone.turn([asked]);
-    assert_eq!(rounds(&lone), 4, "one more, for the late one alone");
+    assert_eq!(rounds(&lone), 2, "the late one waits for that round");
     let first = lone.sent.iter().find_map(|message| match message {
         Message::Heartbeat { round, .. } => Some(*round),
         _ => None,
@@ -466,6 +467,7 @@ fn a_round_that_leaves_first_is_for_the_requests_that_had_come() {
     lone.turn([receive(2, heartbeat_reply(term, round, u64::MAX))]);
     assert!(matches!(lone.reply(read), Ok(Reply::Rows(_))));
     assert!(lone.answer(late).is_none());
+    assert_eq!(rounds(&lone), 4, "one more, for the late one alone");
     lone.confirm();
     assert!(matches!(lone.reply(late), Ok(Reply::Rows(_))));
 }

@@ -147,6 +147,7 @@ fn there_are_no_more_databases_than_each_node_has_descriptors_for() {
         databases_max: Some(databases_max),
         was_member: false,
         format_level_max: FormatLevel::NEWEST,
+        is_read_replica: None,
     };
     lone.open_database(2, "second");
     let refused = ask_members(&mut lone, join(1));
@@ -188,6 +189,7 @@ fn an_id_that_is_chosen_was_never_another_nodes() {
             databases_max: None,
             was_member: false,
             format_level_max: FormatLevel::NEWEST,
+            is_read_replica: None,
         };
         let joined = ask_members(&mut lone, join.clone());
         lone.commit_all();
@@ -216,6 +218,7 @@ fn an_id_that_is_chosen_was_never_another_nodes() {
                 databases_max: None,
                 was_member: true,
                 format_level_max: FormatLevel::NEWEST,
+                is_read_replica: None,
             },
         );
         lone.confirm();

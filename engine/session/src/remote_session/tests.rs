@@ -109,7 +109,7 @@ impl ForwardedSession {
         }));
         let pool = ConnectionPool::new(Arc::clone(&readers), 0, None);
         let (commands, _) = ringlite_node::executor::channel();
-        let handle = ShardHandle { commands, readers };
+        let handle = ShardHandle::new(commands, readers, 0, 0);
         let shard = Arc::new(ShardClient::new(handle, pool, cores, Arc::default()));
         let control = thread::scope(|scope| {
             scope.spawn(|| assert!(shard.pool.link().unwrap().pool.is_none()));

@@ -31,7 +31,7 @@ fn append(term: Term) -> Message {
 
 /// One message of each kind, with numbers that show their byte order.
 fn one_of_each() -> Vec<Message> {
-    let term = Term(0x0102);
+    let (term, request) = (Term(0x0102), 0x77);
     let id = |term, index| EntryId { term, index };
     let last = id(Term(0x0101), LogIndex(0x0304));
     let commit = id(Term(0x07), LogIndex(0x0f));
@@ -91,6 +91,12 @@ fn one_of_each() -> Vec<Message> {
         Message::TimeoutNow { term },
         Message::Removed { term, commit },
         Message::Application { term, body },
+        Message::ReadIndex { term, request },
+        Message::ReadIndexReply {
+            term,
+            request,
+            commit: commit.index,
+        },
     ]
 }
 
@@ -177,7 +183,7 @@ fn what_no_correct_peer_sends_is_named() {
     };
     check(0, |frame| frame[VERSION_AT] = 1, "version 1");
     check(0, |frame| frame[TYPE_AT] = 0, "unknown message type 0");
-    check(0, |frame| frame[TYPE_AT] = 12, "unknown message type 12");
+    check(0, |frame| frame[TYPE_AT] = 14, "unknown message type 14");
     check(0, |frame| frame[ZERO_AT] = 1, "zero byte");
     check(0, |frame| frame.push(0), "1 trailing bytes");
     check(0, |frame| frame.truncate(30), "is truncated");

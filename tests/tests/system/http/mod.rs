@@ -1,5 +1,6 @@
 //! rqlite's API, as its clients see it: what each path, form and error answers.
 
+mod follower_reads;
 mod idempotency;
 mod queues;
 mod reads;

@@ -70,6 +70,7 @@ fn needed(request: &Request) -> Needed<'_> {
         }
         Request::CreateDatabase { name, .. } => Needed::Rights(Rights::CREATE, Some(name)),
         Request::Join { address, .. } => Needed::Node(address),
+        Request::JoinWith { join, .. } => needed(join),
         // SQL is looked at where it runs.
         Request::Prepare { .. }
         | Request::Execute { .. }

@@ -158,7 +158,7 @@ pub(super) async fn encode(
         return Err(no_room(bytes));
     };
     let encode = move || {
-        buffer.reserve_exact(bytes);
+        buffer.reserve_exact(bytes + size_of::<wire::Trailer>());
         let encoded = response.encode_in(dialect, &mut buffer);
         let encoded =
             encoded.or_else(|error| Response::from(&error).encode_in(dialect, &mut buffer));

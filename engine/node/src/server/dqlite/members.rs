@@ -34,7 +34,7 @@ impl ClientConnection {
             return Ok(None);
         }
         let wanted = match request {
-            Request::Join { .. } => {
+            Request::Join { .. } | Request::JoinWith { .. } => {
                 let response = self.join(request).await?;
                 self.write(response).await?;
                 return Ok(None);
@@ -57,6 +57,14 @@ impl ClientConnection {
 
     /// Adds a node or updates what is known about it, and records the settings that it brings.
     async fn join(&mut self, request: Request) -> std::io::Result<Response> {
+        let (request, settings, is_read_replica) = match request {
+            Request::JoinWith {
+                join,
+                settings,
+                is_read_replica,
+            } => (*join, settings, is_read_replica),
+            join => (join, Vec::new(), None),
+        };
         let Request::Join {
             id,
             incarnation,
@@ -67,7 +75,6 @@ impl ClientConnection {
             was_member,
             databases_max,
             format_level_max,
-            settings,
         } = request
         else {
             unreachable!("only called for JOIN");
@@ -98,6 +105,7 @@ impl ClientConnection {
             databases_max,
             was_member,
             format_level_max: FormatLevel(u16::try_from(format_level_max).unwrap_or(u16::MAX)),
+            is_read_replica,
         };
         let mut reply = self.ask(Ask::Members(wanted)).await?.reply;
         if reply.is_ok() && !options.is_empty() {

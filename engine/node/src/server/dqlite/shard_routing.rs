@@ -51,6 +51,7 @@ pub(crate) struct MovedClient {
     legacy: bool,
     options: SessionOptions,
     told: Option<TransactionState>,
+    sends_trailers: bool,
     dialect: Dialect,
     knows_doubt: bool,
     has_typed_errors: bool,
@@ -90,6 +91,8 @@ pub(crate) async fn go_on(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std:
         gateway,
         options: moved.options,
         told: moved.told,
+        sends_trailers: moved.sends_trailers,
+        trailer: None,
         dialect: moved.dialect,
         place: moved.place,
         caller: moved.caller,
@@ -114,8 +117,7 @@ impl ClientConnection {
     pub(super) async fn live(mut self, first: Option<Request>) -> std::io::Result<()> {
         // A client that takes less than a MiB of an answer in this time keeps memory, and for a
         // copy the log, no longer than one that holds a snapshot.
-        let readers = self.gateway.shards.readers_of(self.shard.place());
-        let time = readers.read_time();
+        let time = self.shard.handle().readers.read_time();
         self.stream.set_write_timeout(Some(time));
         let ended = self.run(first).await;
         self.leave_pool();
@@ -181,6 +183,7 @@ impl ClientConnection {
             legacy: self.legacy,
             options: self.options,
             told: self.told,
+            sends_trailers: self.sends_trailers,
             dialect: self.dialect,
             knows_doubt: self.knows_doubt,
             has_typed_errors: self.incoming.has_typed_errors,

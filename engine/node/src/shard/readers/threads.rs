@@ -37,6 +37,11 @@ impl Threads {
         }
     }
 
+    /// Whether a quarter of the queue is taken.
+    pub(super) fn is_busy(&self) -> bool {
+        self.unfinished.load(Ordering::Relaxed) >= JOBS_MAX / 4
+    }
+
     pub(super) fn run(&self, job: ReadJob) -> Result<()> {
         // Nobody can see whether a thread is idle: it may have its next job already, and not run
         // yet.

@@ -101,6 +101,12 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Tie-breaker for choosing voters: nodes with a lower weight are preferred
     "weight": "N" = Integer(0, u64::MAX, |it, weight| it.weight = Some(weight)),
         default "the stored value, or 0";
+    /// Join as a read replica, which stores all data, never votes and may be far away
+    ///
+    /// It does not count towards --standbys. The cluster stores this; undo it with
+    /// --read-replica=false.
+    "read-replica": "BOOL" = Switch(|it, on| it.read_replica = Some(on)),
+        default "the stored value, or false";
     /// Highest format level to use, so that a downgrade remains possible
     ///
     /// While any member has this option, the cluster does not rise above the level. The level never

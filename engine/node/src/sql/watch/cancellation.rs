@@ -1,0 +1,40 @@
+//! Lets a thread that runs its own statements poll for cancellation, as Python must for signals.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use ringlite_replica::request::StopReason;
+
+use super::Watch;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+thread_local! {
+    static IS_CANCELLED: Cell<Option<fn() -> bool>> = const { Cell::new(None) };
+}
+
+/// Runs `body`. Long statements that it runs on this thread call `is_cancelled` now and then, and
+/// are interrupted if that returns true.
+pub fn with_cancellation<T>(is_cancelled: Option<fn() -> bool>, body: impl FnOnce() -> T) -> T {
+    struct Restore(Option<fn() -> bool>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_CANCELLED.set(self.0);
+        }
+    }
+    let _restore = Restore(IS_CANCELLED.replace(is_cancelled));
+    body()
+}
+
+impl Watch {
+    /// Not inlined: the caller may also be a run that changes threads.
+    #[inline(never)]
+    pub(super) fn poll_cancellation(&self) {
+        if let Some(is_cancelled) = IS_CANCELLED.get() {
+            if with_cancellation(None, is_cancelled) {
+                self.stop(StopReason::Interrupted);
+            }
+            self.begin_slice(POLL_INTERVAL);
+        }
+    }
+}

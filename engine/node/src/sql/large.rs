@@ -44,7 +44,9 @@ impl Sql {
                 page_count: waiting.large.page_count(),
             }));
         }
-        let captures = self.take_captures();
+        // The commits on a borrowed connection get one reply, after its return. Until then they
+        // gather, so that they share one entry.
+        let captures = self.captures_of(|away| away.lent.is_none() || !offers.is_empty());
         std::iter::once(Input::Captured { captures }).chain(offers)
     }
 

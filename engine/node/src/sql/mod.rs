@@ -64,6 +64,7 @@ use settings::{ForeignKeysDefault, Settings};
 pub(crate) use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
+pub use watch::cancellation::with_cancellation;
 use writers::Writers;
 
 use crate::users::Users;
@@ -506,7 +507,14 @@ impl Sql {
 
     /// What runs that are away have committed since the last look.
     pub fn take_captures(&self) -> Vec<(DatabaseId, Capture)> {
-        let writers = self.away.values().filter(|away| away.writes);
+        self.captures_of(|_| true)
+    }
+
+    fn captures_of(&self, is_meant: impl Fn(&Away) -> bool) -> Vec<(DatabaseId, Capture)> {
+        let writers = self
+            .away
+            .values()
+            .filter(|away| away.writes && is_meant(away));
         capture(writers.flat_map(|away| away.databases.iter()))
     }
 

@@ -5,6 +5,7 @@ use std::fmt;
 
 use crate::measure::{Figure, Measure};
 use crate::summary::{Spread, Summary, said};
+use crate::targets::{TARGETS, Target};
 
 /// The peers whose clients come over the network.
 const REMOTE_PEERS: [&str; 3] = ["dqlite/3/tcp", "rqlite/3/http", "etcd/3/grpc"];
@@ -86,8 +87,27 @@ impl fmt::Display for Verdict {
 /// repetition.
 pub(crate) fn judge(summaries: &[Summary]) -> Vec<Verdict> {
     let run = Figures { summaries };
-    let goals = [one_writer(&run), clients(&run), reads_and_resources(&run)];
+    let goals = [
+        ratios(&run),
+        one_writer(&run),
+        clients(&run),
+        reads_and_resources(&run),
+    ];
     goals.into_iter().flatten().flatten().collect()
+}
+
+/// The goals that are ratios of two measurements.
+fn ratios(run: &Figures<'_>) -> Vec<Option<Verdict>> {
+    let judge = |target: &Target| {
+        let (own, other) = (run.find(target.own)?, run.find(target.other)?);
+        let figure = ratio_of((own, target.figures[0]), (other, target.figures[1]));
+        let bounds = [target.goal, target.required];
+        match target.goal > target.required {
+            true => at_least(target.name, figure, "x", bounds),
+            false => at_most(target.name, figure, "x", bounds),
+        }
+    };
+    TARGETS.iter().map(judge).collect()
 }
 
 /// The goals for one writer in the node's own process.
@@ -312,10 +332,17 @@ impl Figures<'_> {
 
 /// A figure as a multiple of another system's in the same repetition.
 fn ratio(own: &Summary, other: &Summary, figure: Figure) -> Option<Spread> {
+    ratio_of((own, figure), (other, figure))
+}
+
+fn ratio_of(
+    (own, figure): (&Summary, Figure),
+    (other, other_figure): (&Summary, Figure),
+) -> Option<Spread> {
     let ratios = own.measures.iter().filter_map(|own| {
         let same = |other: &&Measure| other.repetition == own.repetition;
         let other = other.measures.iter().find(same)?;
-        Some(figure(own) / figure(other))
+        Some(figure(own) / other_figure(other))
     });
     Spread::of(ratios)
 }

@@ -44,6 +44,11 @@ pub(crate) trait Client: Sized + 'static {
     /// Connects to the leader that the node at `address` names; `None` if it names none.
     async fn to_leader_by(address: SocketAddr) -> Result<Option<Self>, LoadError>;
 
+    /// Connects to a node that does not lead.
+    async fn to_follower(_: SocketAddr) -> Result<Self, LoadError> {
+        Err(LoadError::Unsupported)
+    }
+
     /// Where it is connected to.
     fn leader(&self) -> SocketAddr;
 
@@ -113,8 +118,15 @@ pub(crate) fn run<C: Client>(
 ) -> Result<Outcome, MeasureError> {
     smol::block_on(async {
         let mut clients = Vec::with_capacity(load.connections);
-        for _ in 0..load.connections {
-            clients.push(connect::<C>(addresses, LEADER_PATIENCE).await?);
+        for index in 0..load.connections {
+            let mut client = connect::<C>(addresses, LEADER_PATIENCE).await?;
+            let followers = addresses.iter().filter(|at| **at != client.leader());
+            if load.workload == Workload::ReadFollower
+                && let Some(follower) = followers.cycle().nth(index)
+            {
+                client = C::to_follower(*follower).await?;
+            }
+            clients.push(client);
         }
         let window = Window::after_warm_up(load.pace, length);
         let callers = (0..).zip(clients).map(|(index, client)| {

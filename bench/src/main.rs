@@ -33,6 +33,7 @@ mod stages;
 mod stored;
 mod summary;
 mod systems;
+mod targets;
 mod threads;
 mod usage;
 mod workload;

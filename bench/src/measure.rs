@@ -176,6 +176,9 @@ pub(crate) struct Measure {
     /// The bytes that the leader wrote to disk per commit, including a final clean stop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leader_disk_bytes_per_commit: Option<f64>,
+    /// The CPU time of the leader's process per operation, in microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) leader_cpu_us: Option<f64>,
     /// From the death of the leader until the next write was acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failover_ms: Option<f64>,
@@ -248,6 +251,7 @@ impl Measure {
             repetition,
             quantiles_us: QUANTILES.map(|quantile| (quantile, at(quantile))).into(),
             sqlite_ratio: None,
+            leader_cpu_us: None,
             failures: outcome
                 .failures
                 .iter()

@@ -101,12 +101,17 @@ pub(crate) struct Selection {
         "full", "systems", "workloads", "connections", "rates", "paces",
     ])]
     pub(crate) embedded: bool,
+    /// Measure what the performance targets need, with the peers, five times, in about 7 minutes
+    #[arg(long, conflicts_with_all = [
+        "full", "embedded", "workloads", "connections", "rates", "paces",
+    ])]
+    pub(crate) targets: bool,
     /// These systems: sqlite-full, sqlite-normal, ringlite, ringlite-lease, ringlite-tls,
     /// ringlite-http, dqlite, rqlite, etcd, hiqlite
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_system)]
     pub(crate) systems: Option<Vec<String>>,
-    /// These workloads: insert-100, upsert-1k, read, read-leader, read-local, mix-95-5, mix-50-50,
-    /// ten-rows, ten-reads-writes, new-order, bulk-250
+    /// These workloads: insert-100, upsert-1k, read, read-leader, read-local, read-follower,
+    /// mix-95-5, mix-50-50, ten-rows, ten-reads-writes, new-order, bulk-250
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_workload)]
     pub(crate) workloads: Option<Vec<Workload>>,
     /// These numbers of connections
@@ -123,7 +128,7 @@ pub(crate) struct Selection {
           value_parser = clap::value_parser!(u64).range(1..=60_000_000))]
     pub(crate) paces: Option<Vec<u64>>,
     /// How often each is measured, the systems in turn [default: 1; 3 with
-    /// --embedded, 5 with --full]
+    /// --embedded, 5 with --full or --targets]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) repetitions: Option<usize>,
     /// How long each is measured, after a warm-up [default: 2.5; 1 with --embedded,
@@ -140,6 +145,7 @@ impl Selection {
     pub(crate) fn wants_system(&self, kind: Kind) -> bool {
         match &self.systems {
             Some(systems) => systems.iter().any(|system| system == kind.system()),
+            None if self.targets => true,
             None => !kind.is_variant() && (self.full || !kind.is_peer()),
         }
     }

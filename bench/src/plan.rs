@@ -9,6 +9,7 @@ use crate::measure::Subject;
 use crate::options::Selection;
 use crate::pace::Pace;
 use crate::systems::Kind;
+use crate::targets;
 use crate::workload::Workload;
 
 /// The pace of an appliance: one commit in each such time.
@@ -131,6 +132,8 @@ enum Profile {
     Full,
     /// Those of [`beside_sqlite`].
     Embedded,
+    /// Those of [`targets`].
+    Targets,
 }
 
 impl Profile {
@@ -138,6 +141,7 @@ impl Profile {
         match (selection.full, selection.embedded) {
             (true, _) => Self::Full,
             (_, true) => Self::Embedded,
+            _ if selection.targets => Self::Targets,
             _ => Self::Short,
         }
     }
@@ -145,14 +149,14 @@ impl Profile {
     fn repetitions(self) -> usize {
         match self {
             Self::Short => 1,
-            Self::Full => REPETITIONS_FULL,
+            Self::Full | Self::Targets => REPETITIONS_FULL,
             Self::Embedded => REPETITIONS_EMBEDDED,
         }
     }
 
     fn seconds(self) -> f64 {
         match self {
-            Self::Short | Self::Full => SECONDS_DEFAULT,
+            Self::Short | Self::Full | Self::Targets => SECONDS_DEFAULT,
             Self::Embedded => SECONDS_EMBEDDED,
         }
     }
@@ -164,10 +168,10 @@ impl Plan {
         let profile = Profile::of(selection);
         let parts = match profile {
             Profile::Embedded => parts_beside_sqlite(selection),
-            Profile::Short | Profile::Full => parts(selection),
+            Profile::Short | Profile::Full | Profile::Targets => parts(selection),
         };
         let limits = match profile {
-            Profile::Embedded => Vec::new(),
+            Profile::Embedded | Profile::Targets => Vec::new(),
             Profile::Short | Profile::Full => limits(selection, &parts),
         };
         let seconds = selection.seconds.unwrap_or(profile.seconds());
@@ -204,8 +208,11 @@ impl Plan {
 
     /// The systems that run at the same time. SQLite with FULL and a single embedded node are
     /// compared with each other, and so are three nodes and their variants; each other system
-    /// runs alone.
+    /// runs alone. For the targets, all systems alternate.
     pub(crate) fn groups(&self) -> Vec<Vec<&Part>> {
+        if self.profile == Profile::Targets {
+            return vec![self.parts.iter().collect()];
+        }
         if self.profile == Profile::Embedded {
             let groups = self.parts.chunk_by(|_, next| next.kind != Kind::SqliteFull);
             return groups.map(|group| group.iter().collect()).collect();
@@ -245,6 +252,7 @@ impl Plan {
     pub(crate) fn turns_of(&self, load: &Load, kinds: &[Kind], is_compared: bool) -> u32 {
         let shortest = match self.profile {
             Profile::Embedded if kinds.iter().any(|kind| kind.is_peer()) => PEER_TURN_MIN,
+            Profile::Targets if load.connections > 1 => PEER_TURN_MIN,
             _ => TURN_MIN,
         };
         let turns_in = |length: Duration| {
@@ -254,6 +262,7 @@ impl Plan {
         let length = self.length_of(load);
         match self.profile {
             Profile::Embedded => turns_in(length),
+            Profile::Targets if load.connections > 1 => turns_in(length),
             _ if load.connections == 1 && is_compared => {
                 turns_in(length.min(self.reference_length())).min(TURNS_MAX)
             }
@@ -332,7 +341,7 @@ fn parts(selection: &Selection) -> Vec<Part> {
         .map(|kind| Part {
             kind,
             idle: is_watched(kind, selection),
-            fails_over: kind.nodes() == 3 && is_watched(kind, selection),
+            fails_over: kind.nodes() == 3 && is_watched(kind, selection) && !selection.targets,
             loads: loads(kind, selection),
         })
         .collect();
@@ -372,7 +381,10 @@ fn is_watched(kind: Kind, selection: &Selection) -> bool {
         Kind::Leased => false,
         _ => kind.transport() != "embedded",
     };
-    let chosen = selection.full || kind.nodes() == 3;
+    let chosen = match selection.targets {
+        true => kind == Kind::Served { nodes: 3 },
+        false => selection.full || kind.nodes() == 3,
+    };
     apart && chosen && !selection.has_loads()
 }
 
@@ -408,6 +420,9 @@ fn loads(kind: Kind, selection: &Selection) -> Vec<Load> {
         chosen_loads(selection)
     } else if selection.full {
         full_loads()
+    } else if selection.targets {
+        let loads = targets::loads(kind).iter();
+        (loads.flat_map(|(workload, connections)| back_to_back(*workload, connections))).collect()
     } else {
         short_loads(kind)
     };
@@ -464,6 +479,7 @@ fn full_loads() -> Vec<Load> {
         (Workload::Insert, [1, 4, 16, 64, 256].as_slice()),
         (Workload::Upsert, &[1, 64]),
         (Workload::Read, &[1, 16, 64]),
+        (Workload::ReadFollower, &[64]),
         (Workload::MostlyRead, &[16]),
         (Workload::HalfRead, &[16]),
         (Workload::FewRows, &[1, 16]),

@@ -43,6 +43,8 @@ struct Taken {
     outcome: Outcome,
     /// The bytes that each node has handed to its disk.
     written: Vec<u64>,
+    /// The CPU time of the leader, if it has a process of its own.
+    leader_cpu: Option<Duration>,
     /// How many were done in each turn.
     turns: Vec<u64>,
 }
@@ -52,6 +54,7 @@ impl Default for Taken {
         Self {
             outcome: Outcome::new(),
             written: Vec::new(),
+            leader_cpu: None,
             turns: Vec::new(),
         }
     }
@@ -65,11 +68,15 @@ impl Taken {
         load: Load,
         length: Duration,
     ) -> Result<(), MeasureError> {
+        let leader = system.leader_process()?;
         let before = usages(system)?;
         let outcome = system.load(load, length)?;
         self.turns.push(outcome.answered_in_window);
         self.outcome.merge(outcome);
         let after = usages(system)?;
+        if let Some(at) = system.processes().iter().position(|id| Some(*id) == leader) {
+            *self.leader_cpu.get_or_insert_default() += after[at].cpu - before[at].cpu;
+        }
         self.written.resize(after.len(), 0);
         for ((written, before), after) in self.written.iter_mut().zip(&before).zip(&after) {
             *written += after.written_bytes.saturating_sub(before.written_bytes);
@@ -323,7 +330,10 @@ impl<'run> Run<'run> {
         sqlite_ratio: Option<f64>,
         running: &mut Running<'_>,
         Taken {
-            outcome, written, ..
+            outcome,
+            written,
+            leader_cpu,
+            ..
         }: &Taken,
     ) -> Result<(), MeasureError> {
         let length = self.plan.length_of(&load);
@@ -332,6 +342,7 @@ impl<'run> Run<'run> {
         let measure = Measure {
             disk_bytes_per_commit: written.map(f64::round).collect(),
             sqlite_ratio,
+            leader_cpu_us: leader_cpu.map(|time| round(time.as_secs_f64() * 1e6 / operations)),
             ..self.measure(running.part.subject(&load), length, outcome)
         };
         let due = measure.subject.rate_due();

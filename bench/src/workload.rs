@@ -53,6 +53,8 @@ pub(crate) enum Workload {
     ReadLeader,
     /// The same as the asked node has it.
     ReadLocal,
+    /// [`Workload::Read`], sent to the followers.
+    ReadFollower,
     /// 95 % [`Workload::Read`], the rest [`Workload::Upsert`].
     MostlyRead,
     /// Half [`Workload::Read`], half [`Workload::Upsert`].
@@ -75,12 +77,13 @@ pub(crate) enum Workload {
 
 impl Workload {
     /// The workloads that run on the tables of [`Operation::preparation`].
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Insert,
         Self::Upsert,
         Self::Read,
         Self::ReadLeader,
         Self::ReadLocal,
+        Self::ReadFollower,
         Self::MostlyRead,
         Self::HalfRead,
         Self::FewRows,
@@ -102,6 +105,7 @@ impl Workload {
             Self::Read => "read",
             Self::ReadLeader => "read-leader",
             Self::ReadLocal => "read-local",
+            Self::ReadFollower => "read-follower",
             Self::MostlyRead => "mix-95-5",
             Self::HalfRead => "mix-50-50",
             Self::FewRows => "ten-rows",
@@ -122,6 +126,7 @@ impl Workload {
             Self::Read => "read by key, linearizable",
             Self::ReadLeader => "read by key, level leader",
             Self::ReadLocal => "read by key, level local",
+            Self::ReadFollower => "read by key at followers, linearizable",
             Self::MostlyRead => "95 % reads, 5 % writes of a key",
             Self::HalfRead => "half reads, half writes of a key",
             Self::FewRows => "10 inserts in a transaction",
@@ -141,7 +146,10 @@ impl Workload {
 
     /// Whether all its operations read.
     pub(crate) fn only_reads(self) -> bool {
-        matches!(self, Self::Read | Self::ReadLeader | Self::ReadLocal)
+        matches!(
+            self,
+            Self::Read | Self::ReadLeader | Self::ReadLocal | Self::ReadFollower
+        )
     }
 
     /// Whether it needs what only programs with a node of their own have: read levels, and
@@ -211,7 +219,10 @@ impl Operations {
                 return execute(UPDATE_ACCOUNT, vec![account]);
             }
             Workload::Upsert => 0,
-            Workload::Read | Workload::ReadLeader | Workload::ReadLocal => 100,
+            Workload::Read
+            | Workload::ReadLeader
+            | Workload::ReadLocal
+            | Workload::ReadFollower => 100,
             Workload::MostlyRead => 95,
             Workload::HalfRead => 50,
         };

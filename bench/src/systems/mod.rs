@@ -42,6 +42,11 @@ pub(crate) trait System {
     /// The processes of its nodes.
     fn processes(&self) -> Vec<u32>;
 
+    /// The leader's process, if the load does not run in it.
+    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
+        Ok(None)
+    }
+
     /// Kills the leader: how long it takes from then until a write is acknowledged again. `None` if
     /// the load would end with the leader. Nothing else can be asked of it afterwards.
     fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
@@ -178,6 +183,7 @@ impl Kind {
     /// Whether it has what the workload asks for, and differs from the others there.
     pub(crate) fn can(self, workload: Workload) -> bool {
         match self {
+            _ if workload == Workload::ReadFollower => self.transport() == "http",
             Self::SqliteFull | Self::SqliteNormal | Self::Embedded { .. } => true,
             Self::EmbeddedLeased => workload.only_reads(),
             _ if workload.is_for_programs() => false,

@@ -88,6 +88,10 @@ impl<C: Client> System for Remote<C> {
         load::run::<C>(&self.addresses, load, length).map_err(|error| self.blamed(error))
     }
 
+    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
+        Ok(Some(self.leader()?.id()))
+    }
+
     fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
         let Self {
             nodes, addresses, ..

@@ -110,6 +110,11 @@ impl Client for Rqlite {
         Ok(Some(Self { http }))
     }
 
+    async fn to_follower(address: SocketAddr) -> Result<Self, LoadError> {
+        let http = Http::dial(address).await?;
+        Ok(Self { http })
+    }
+
     fn leader(&self) -> SocketAddr {
         self.http.host()
     }

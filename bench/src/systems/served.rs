@@ -52,6 +52,10 @@ impl<C: Client> System for Served<C> {
         self.0.processes()
     }
 
+    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
+        self.0.leader_process()
+    }
+
     fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
         self.0.fail_over()
     }

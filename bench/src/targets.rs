@@ -1,0 +1,129 @@
+//! The performance targets that are ratios of two measurements, and the loads that they need.
+
+use crate::measure::Figure;
+use crate::systems::Kind;
+use crate::workload::Workload::{self, Insert, NewOrder, Read, ReadFollower};
+
+/// A figure of one measurement, divided by a figure of another.
+pub(crate) struct Target {
+    pub(crate) name: &'static str,
+    pub(crate) own: &'static str,
+    pub(crate) other: &'static str,
+    pub(crate) figures: [Figure; 2],
+    pub(crate) required: f64,
+    pub(crate) goal: f64,
+}
+
+const P50: Figure = |measure| measure.p50_us;
+const RATE: Figure = |measure| measure.rate;
+const REPLICATION: Figure = |measure| measure.replication_p50_us;
+const LEADER_CPU: Figure = |measure| measure.leader_cpu_us.unwrap_or(f64::NAN);
+
+pub(crate) const TARGETS: &[Target] = &[
+    Target {
+        name: "one TCP client's insert, p50, against replication alone",
+        own: "ringlite/3/tcp/insert-100/1",
+        other: "ringlite/3/tcp/insert-100/1",
+        figures: [P50, REPLICATION],
+        required: 1.6,
+        goal: 1.3,
+    },
+    Target {
+        name: "one TCP client's insert, p50, against etcd",
+        own: "ringlite/3/tcp/insert-100/1",
+        other: "etcd/3/grpc/insert-100/1",
+        figures: [P50; 2],
+        required: 0.33,
+        goal: 0.26,
+    },
+    Target {
+        name: "64 TCP clients' inserts against etcd",
+        own: "ringlite/3/tcp/insert-100/64",
+        other: "etcd/3/grpc/insert-100/64",
+        figures: [RATE; 2],
+        required: 7.0,
+        goal: 10.0,
+    },
+    Target {
+        name: "64 clients' linearizable reads, three nodes against one",
+        own: "ringlite/3/tcp/read/64",
+        other: "ringlite/1/tcp/read/64",
+        figures: [RATE; 2],
+        required: 0.8,
+        goal: 0.95,
+    },
+    Target {
+        name: "64 clients' inserts, HTTP against dqlite's protocol",
+        own: "ringlite-http/3/http/insert-100/64",
+        other: "ringlite/3/tcp/insert-100/64",
+        figures: [RATE; 2],
+        required: 0.85,
+        goal: 1.0,
+    },
+    Target {
+        name: "one client's read, p50, HTTP against dqlite's protocol",
+        own: "ringlite-http/3/http/read/1",
+        other: "ringlite/3/tcp/read/1",
+        figures: [P50; 2],
+        required: 1.3,
+        goal: 1.0,
+    },
+    Target {
+        name: "64 writers' new-order, embedded against TCP",
+        own: "ringlite/3/embedded/new-order/64",
+        other: "ringlite/3/tcp/new-order/64",
+        figures: [RATE; 2],
+        required: 1.0,
+        goal: 1.5,
+    },
+    Target {
+        name: "one thread's inserts on one node against SQLite with FULL",
+        own: "ringlite/1/embedded/insert-100/1",
+        other: "sqlite-full/1/embedded/insert-100/1",
+        figures: [RATE; 2],
+        required: 0.9,
+        goal: 1.0,
+    },
+    Target {
+        name: "the leader's CPU time per read, at followers against at the leader",
+        own: "ringlite-http/3/http/read-follower/64",
+        other: "ringlite-http/3/http/read/64",
+        figures: [LEADER_CPU; 2],
+        required: 0.2,
+        goal: 0.1,
+    },
+];
+
+/// The workloads of a system, with their numbers of connections.
+pub(crate) fn loads(kind: Kind) -> &'static [(Workload, &'static [usize])] {
+    match kind {
+        Kind::SqliteFull | Kind::Embedded { nodes: 1 } => &[(Insert, &[1])],
+        Kind::Embedded { .. } => &[(NewOrder, &[64])],
+        Kind::Served { nodes: 1 } => &[(Read, &[64])],
+        Kind::Served { .. } => &[(Insert, &[1, 64]), (Read, &[1, 64]), (NewOrder, &[64])],
+        Kind::OverHttp => &[(Insert, &[1, 64]), (Read, &[1, 64]), (ReadFollower, &[64])],
+        _ if kind.is_peer() => &[(Insert, &[1, 64])],
+        _ => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Selection;
+    use crate::plan::Plan;
+
+    #[test]
+    fn the_profile_measures_all_that_the_targets_name() {
+        let plan = Plan::new(&Selection {
+            targets: true,
+            ..Selection::default()
+        });
+        let parts = plan.parts.iter();
+        let names = parts.flat_map(|part| part.loads.iter().map(|load| part.subject(load).name()));
+        let names: Vec<_> = names.collect();
+        for name in TARGETS.iter().flat_map(|target| [target.own, target.other]) {
+            assert!(names.iter().any(|known| known == name), "{name}");
+        }
+    }
+}

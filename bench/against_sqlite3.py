@@ -34,7 +34,12 @@ Times = dict[str, float]
 def rows(count: int) -> Iterator[tuple[int, str, float, str]]:
     draw = random.Random(1)
     for key in range(1, count + 1):
-        yield key, f"item {draw.getrandbits(32)}", draw.randrange(10**6) / 100, draw.randbytes(30).hex()
+        yield (
+            key,
+            f"item {draw.getrandbits(32)}",
+            draw.randrange(10**6) / 100,
+            draw.randbytes(30).hex(),
+        )
 
 
 def python_times(connection: Connection) -> Times:

@@ -92,7 +92,7 @@ impl Replica {
         };
         let reads = &mut self.clients.follower_reads;
         reads.is_request_slow = false;
-        for read in reads.waiting.iter_mut() {
+        for read in &mut reads.waiting {
             if read.stage == Stage::Arrived {
                 read.stage = Stage::Requested(request);
             }

@@ -1,4 +1,4 @@
-//! Reads at every node are linearizable while nodes are killed, paused, cut off and given new roles.
+//! Reads at every node stay linearizable under kills, pauses, partitions and role changes.
 //!
 //! One writer raises a number. A read must return at least the highest number that was acknowledged
 //! or read before it began. `ROUNDS` sets how often each fault happens.

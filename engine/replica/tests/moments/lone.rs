@@ -539,7 +539,7 @@ impl Lone {
         }
     }
 
-    /// Node 2 hears the newest heartbeat, and the round of the reads that have waited for that.
+    /// Node 2 responds to the newest heartbeat, and to the round that waiting reads then start.
     pub(super) fn confirm(&mut self) {
         let sent = self.sent.len();
         self.confirm_by(2, u64::MAX);

@@ -10,57 +10,58 @@ use super::take_turns;
 #[derive(Debug)]
 pub struct Closed;
 
-/// Hands things over, from any thread. Clones are to the same receiver.
+/// The sending end, for any thread.
 pub struct Sender<T> {
     sender: flume::Sender<T>,
-    is_closed: Arc<AtomicBool>,
+    queue: Arc<Queue<T>>,
 }
 
-/// Takes things on an executor. When it is dropped, those that wait are dropped too.
-pub struct Receiver<T> {
+/// The receiving end. Dropping it drops all queued messages.
+pub struct Receiver<T>(Arc<Queue<T>>);
+
+struct Queue<T> {
     receiver: flume::Receiver<T>,
-    is_closed: Arc<AtomicBool>,
+    is_closed: AtomicBool,
 }
 
-/// Makes a channel without a bound.
+/// Creates an unbounded channel.
 pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let (sender, receiver) = flume::unbounded();
-    let is_closed = Arc::new(AtomicBool::new(false));
-    let receiver = Receiver {
+    let queue = Arc::new(Queue {
         receiver,
-        is_closed: Arc::clone(&is_closed),
-    };
-    (Sender { sender, is_closed }, receiver)
+        is_closed: AtomicBool::new(false),
+    });
+    let receiver = Receiver(Arc::clone(&queue));
+    (Sender { sender, queue }, receiver)
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
         Self {
             sender: self.sender.clone(),
-            is_closed: Arc::clone(&self.is_closed),
+            queue: Arc::clone(&self.queue),
         }
     }
 }
 
 impl<T> Sender<T> {
-    /// Hands something over. On success it is taken, or dropped: an answer to it may be waited for
-    /// without a limit.
+    /// Sends a message. It is always either received or dropped, so a reply to it can be awaited
+    /// without a timeout.
     ///
-    /// What is sent while the receiver goes away can stay in the channel, whose senders keep it
-    /// alive: nobody would ever drop it. So the receiver first says that it has gone and then
-    /// empties the channel, and the sender looks for that after it has sent: one of the two finds
-    /// the other.
-    pub fn send(&self, thing: T) -> Result<(), Closed> {
-        self.sender.send(thing).map_err(|_| Closed)?;
+    /// The receiver closes the queue and then empties it, and a sender checks after it has sent. So
+    /// one of them drops a message that races with the end of the receiver.
+    pub fn send(&self, message: T) -> Result<(), Closed> {
+        self.sender.send(message).map_err(|_| Closed)?;
         if self.is_closed() {
+            drop(self.queue.receiver.drain());
             return Err(Closed);
         }
         Ok(())
     }
 
-    /// Whether the receiver has gone.
+    /// Whether the receiver has been dropped.
     pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::SeqCst)
+        self.queue.is_closed.load(Ordering::SeqCst)
     }
 }
 
@@ -69,14 +70,14 @@ impl<T> Receiver<T> {
     pub async fn recv(&self) -> Option<T> {
         // Some threads may always have another one.
         poll_fn(|context| take_turns(context)).await;
-        self.receiver.recv_async().await.ok()
+        self.0.receiver.recv_async().await.ok()
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.is_closed.store(true, Ordering::SeqCst);
-        drop(self.receiver.drain());
+        self.0.is_closed.store(true, Ordering::SeqCst);
+        drop(self.0.receiver.drain());
     }
 }
 
@@ -119,5 +120,26 @@ mod tests {
         assert!(answer.recv().is_err());
         let (reply, _answer) = flume::bounded(1);
         assert!(sender.send(reply).is_err());
+    }
+
+    #[test]
+    fn a_message_sent_while_the_receiver_is_being_dropped_is_dropped() {
+        enum Message {
+            SendsOnDrop(Sender<Message>, flume::Sender<()>),
+            Request(#[expect(dead_code, reason = "only its drop matters")] flume::Sender<()>),
+        }
+        impl Drop for Message {
+            fn drop(&mut self) {
+                if let Self::SendsOnDrop(sender, reply) = self {
+                    assert!(sender.send(Self::Request(reply.clone())).is_err());
+                }
+            }
+        }
+        let (sender, receiver) = channel();
+        let (reply, response) = flume::bounded(1);
+        let message = Message::SendsOnDrop(sender.clone(), reply);
+        sender.send(message).unwrap();
+        drop(receiver);
+        assert!(response.is_disconnected());
     }
 }

@@ -5,12 +5,12 @@ use std::sync::{Mutex, TryLockError};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
-use ringlite::{ReadLevel, StatementKind, StatementText, Value};
+use ringlite::{ReadLevel, StatementKind, StatementText};
 use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result, Waiting};
 
 use crate::calls::{detached, interruptible, on_thread, to_exception};
 use crate::node::Node;
-use crate::values::{to_list, to_values};
+use crate::values::{Chunks, to_list, to_values};
 
 /// One statement, classified from its text.
 #[pyclass(frozen, module = "ringlite._native")]
@@ -69,21 +69,20 @@ impl Session {
         self.with_slot(|slot| work(slot.as_mut().ok_or_else(closed)?))
     }
 
-    /// Runs a statement with `how`, in a transaction if it needs one.
+    /// Runs `work` for a statement, in a transaction if it needs one.
     fn run<T: Send>(
         &self,
+        py: Python<'_>,
         statement: &Statement,
-        parameters: &Bound<'_, PyAny>,
         autocommit: bool,
-        how: fn(&mut Connection, &StatementText, Vec<Value>, &mut Waiting) -> Result<T>,
+        work: impl FnOnce(&mut Connection, &mut Waiting) -> Result<T> + Send,
     ) -> PyResult<T> {
-        let values = to_values(statement.text.parameters(), parameters)?;
-        interruptible(parameters.py(), |waiting| {
+        interruptible(py, |waiting| {
             self.with(|connection| {
                 if statement.changes_rows && !autocommit && !connection.in_transaction() {
                     connection.begin(waiting)?;
                 }
-                how(connection, &statement.text, values, waiting)
+                work(connection, waiting)
             })
         })
     }
@@ -120,7 +119,13 @@ impl Session {
         parameters: &Bound<'_, PyAny>,
         autocommit: bool,
     ) -> PyResult<(u64, i64)> {
-        let executed = self.run(statement, parameters, autocommit, Connection::execute)?;
+        let values = to_values(statement.text.parameters(), parameters)?;
+        let executed = self.run(
+            parameters.py(),
+            statement,
+            autocommit,
+            |connection, waiting| connection.execute(&statement.text, values, waiting),
+        )?;
         Ok((executed.changes, executed.last_insert_rowid))
     }
 
@@ -132,31 +137,39 @@ impl Session {
         autocommit: bool,
     ) -> PyResult<(Bound<'py, PyTuple>, Bound<'py, PyList>)> {
         let py = parameters.py();
-        let Some(rows) = self.run(statement, parameters, autocommit, Connection::query)? else {
+        let values = to_values(statement.text.parameters(), parameters)?;
+        let rows = self.run(py, statement, autocommit, |connection, waiting| {
+            connection.query(&statement.text, values, waiting)
+        });
+        let Some(rows) = rows? else {
             return Ok((PyTuple::empty(py), PyList::empty(py)));
         };
         let names = rows.columns().iter().map(|column| column.name.as_str());
         Ok((PyTuple::new(py, names)?, to_list(py, rows.into_values())?))
     }
 
-    /// Returns the number of changed rows. Each item is taken only after the previous one has run,
-    /// and the iterator may use the connection.
+    /// Returns the number of changed rows. An iterator may use the connection between two items.
     fn execute_many(
         &self,
         statement: &Statement,
         items: &Bound<'_, PyAny>,
         autocommit: bool,
     ) -> PyResult<u64> {
-        let py = items.py();
-        let changes = items.try_iter()?.try_fold(0, |changes, item| {
+        let (py, text) = (items.py(), &statement.text);
+        let changes = Chunks::of(text.parameters(), items)?.try_fold(0, |mut changes, chunk| {
             py.check_signals()?;
-            let changed = if statement.is_query {
-                let rows = self.run(statement, &item?, autocommit, Connection::query)?;
-                rows.map_or(0, |rows| rows.len() as u64)
-            } else {
-                (self.run(statement, &item?, autocommit, Connection::execute_next)?).changes
-            };
-            PyResult::Ok(changes + changed)
+            let chunk = chunk?;
+            self.run(py, statement, autocommit, |connection, waiting| {
+                for values in chunk {
+                    changes += if statement.is_query {
+                        let rows = connection.query(text, values, waiting)?;
+                        rows.map_or(0, |rows| rows.len() as u64)
+                    } else {
+                        connection.execute_next(text, values, waiting)?.changes
+                    };
+                }
+                Ok(changes)
+            })
         });
         let ended = detached(py, || self.with(Connection::end_series));
         changes.and_then(|changes| ended.map(|()| changes))

@@ -4,7 +4,7 @@ use pyo3::IntoPyObjectExt as _;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyFloat, PyInt, PyList, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyFloat, PyInt, PyIterator, PyList, PyString, PyTuple};
 use ringlite::Value;
 
 /// The values for a statement's parameters, which have these names. `ringlite._types` takes all but
@@ -26,6 +26,62 @@ pub(crate) fn to_values(
     let converted = values_for.call1((names, given))?;
     let values = all_values(converted.cast::<PyList>()?.iter())?;
     values.ok_or_else(|| PyTypeError::new_err("a parameter has an unsupported type"))
+}
+
+/// The parameters of `executemany`, in chunks that run without the GIL. Only a list or tuple is
+/// read ahead, since an iterator may depend on the earlier runs.
+pub(crate) struct Chunks<'a, 'py> {
+    names: &'a [Option<String>],
+    items: Bound<'py, PyIterator>,
+    rows_max: usize,
+    /// Raised after the items before it have run.
+    error: Option<PyErr>,
+}
+
+impl<'a, 'py> Chunks<'a, 'py> {
+    const ROWS_MAX: usize = 64;
+    const BYTES_MAX: usize = 64 << 10;
+
+    pub(crate) fn of(names: &'a [Option<String>], items: &Bound<'py, PyAny>) -> PyResult<Self> {
+        let is_fixed =
+            items.is_exact_instance_of::<PyList>() || items.is_exact_instance_of::<PyTuple>();
+        Ok(Self {
+            names,
+            items: items.try_iter()?,
+            rows_max: if is_fixed { Self::ROWS_MAX } else { 1 },
+            error: None,
+        })
+    }
+}
+
+impl Iterator for Chunks<'_, '_> {
+    type Item = PyResult<Vec<Vec<Value>>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (mut chunk, mut bytes) = (Vec::with_capacity(self.rows_max), 0);
+        while self.error.is_none() && chunk.len() < self.rows_max && bytes < Self::BYTES_MAX {
+            let Some(item) = self.items.next() else { break };
+            match item.and_then(|item| to_values(self.names, &item)) {
+                Ok(values) => {
+                    bytes += values.iter().map(payload_bytes).sum::<usize>();
+                    chunk.push(values);
+                }
+                Err(error) => self.error = Some(error),
+            }
+        }
+        match chunk.is_empty() {
+            true => self.error.take().map(Err),
+            false => Some(Ok(chunk)),
+        }
+    }
+}
+
+fn payload_bytes(value: &Value) -> usize {
+    match value {
+        Value::Text(text) => text.len(),
+        Value::Blob(blob) => blob.len(),
+        _ => 0,
+    }
 }
 
 fn all_values<'py>(

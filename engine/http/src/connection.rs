@@ -245,14 +245,17 @@ fn starting() -> Response {
     plain(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// Parses the user and password of HTTP Basic authentication.
+/// Parses the user and password of HTTP Basic authentication, or of `Bearer USER:PASSWORD`.
 fn credentials(value: &HeaderValue) -> Option<(String, String)> {
-    let (kind, encoded) = value.to_str().ok()?.split_once(' ')?;
-    let decoded = data_encoding::BASE64
-        .decode(encoded.trim().as_bytes())
-        .ok()?;
-    let decoded = String::from_utf8(decoded).ok()?;
-    let (user, password) = decoded.split_once(':')?;
-    kind.eq_ignore_ascii_case("basic")
-        .then(|| (user.to_owned(), password.to_owned()))
+    let (kind, text) = value.to_str().ok()?.split_once(' ')?;
+    let text = match kind.to_ascii_lowercase().as_str() {
+        "basic" => {
+            let decoded = data_encoding::BASE64.decode(text.trim().as_bytes());
+            String::from_utf8(decoded.ok()?).ok()?
+        }
+        "bearer" => text.trim().to_owned(),
+        _ => return None,
+    };
+    let (user, password) = text.split_once(':')?;
+    Some((user.to_owned(), password.to_owned()))
 }

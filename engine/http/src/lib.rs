@@ -1,4 +1,4 @@
-//! The rqlite-compatible HTTP API, with metrics and health checks. See [`serve`].
+//! The HTTP APIs of rqlite and libSQL, with metrics and health checks. See [`serve`].
 //!
 //! It runs on its own threads, and reaches the shards through the session layer.
 
@@ -10,6 +10,7 @@
 // | `request_body.rs` | reading and decompressing a request's body |
 // | `routes.rs` | dispatch by path and method |
 // | `queries.rs` | the endpoints that run SQL statements |
+// | `hrana.rs` | the protocol of libSQL's clients |
 // | `requests.rs` | the request context; routing to the leader; status codes of errors |
 // | `responses.rs` | response types and constructors |
 // | `bodies.rs` | in-memory bodies |
@@ -43,6 +44,7 @@ mod connection;
 mod dumps;
 mod exposition;
 mod framing;
+mod hrana;
 mod io;
 mod membership;
 mod merging;
@@ -98,6 +100,7 @@ struct Http {
     pool: ConnectionPool,
     logins: Logins,
     queues: Queues,
+    streams: Rc<hrana::Streams>,
     shutdown: Shutdown,
     transfers: Slots,
     probes: Slots,
@@ -132,6 +135,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             pool: ConnectionPool::new(node.tls.clone()),
             logins: Logins::new(Arc::clone(node.shards.users()), node.cores.clone()),
             queues: Queues::default(),
+            streams: Rc::default(),
             shutdown: Shutdown::default(),
             transfers: Slots::new(TRANSFERS_MAX, BusyReason::Transfers),
             probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
@@ -162,10 +166,11 @@ async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
     }
 }
 
-/// Fuzz entry point for the body, framing, query string and position parsers.
+/// Fuzz entry point for all parsers of requests.
 #[cfg(fuzzing)]
 pub fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));
+    hrana::parse_anything(bytes);
     drop(framing::pass_all(bytes, 7, 5));
     if let Ok(query) = std::str::from_utf8(bytes) {
         drop(parameters::Parameters::of(query));

@@ -29,7 +29,7 @@ pub(super) const ERROR_CODE: &str = "x-ringlite-error-code";
 /// The header with which a client makes its own retries safe.
 pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// A longer body is parsed on another thread.
-const LARGE_BODY_BYTES: usize = 256 << 10;
+pub(super) const LARGE_BODY_BYTES: usize = 256 << 10;
 
 /// `/db/sql`: returns the statements as they would run, which is unchanged.
 pub(super) async fn unchanged(context: &RequestContext, request: &Forwardable) -> Response {

@@ -33,7 +33,7 @@ use rustix::net::{RecvFlags, Shutdown};
 use super::bodies::SlicedBody;
 use super::io::Io;
 use super::responses::{Body, Response};
-use super::{Http, positions};
+use super::{Http, hrana, positions};
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
 /// another node. All versions send it.
@@ -84,7 +84,7 @@ impl Forwardable {
     fn has_position(&self) -> bool {
         let path = self.parts.uri.path();
         let paths = ["/db/execute", "/db/request", "/db/load", "/boot"];
-        paths.iter().any(|prefix| path.starts_with(prefix))
+        paths.iter().any(|prefix| path.starts_with(prefix)) || hrana::has_path(path)
     }
 
     fn only_reads(&self) -> bool {

@@ -22,7 +22,7 @@ use super::responses::{JSON, Response, build_response, plain};
 use super::results;
 
 /// The database of requests without a `database` parameter.
-const DEFAULT_DATABASE: &str = "main.db";
+pub(super) const DEFAULT_DATABASE: &str = "main.db";
 /// The header that names the node that served the request.
 pub(super) const SERVED_BY: &str = "x-rqlite-served-by";
 /// The polling interval while waiting for a leader or another state change.
@@ -175,10 +175,16 @@ pub(super) fn database_of(parameters: &Parameters) -> &str {
     parameters.get("database").unwrap_or(DEFAULT_DATABASE)
 }
 
-/// The response to a request that failed for another reason than an SQL statement. Clients retry
-/// 5xx statuses, so an unknown outcome has none of them.
+/// The response to a request that failed for another reason than an SQL statement.
 pub(super) fn error_response(error: &Error) -> Response {
-    let status = match (error, error.code() & 0xff) {
+    let mut response = plain(status_of(error), error.to_string());
+    name_error(&mut response, error.kind());
+    response
+}
+
+/// Clients retry 5xx statuses, so an unknown outcome has none of them.
+pub(super) fn status_of(error: &Error) -> StatusCode {
+    match (error, error.code() & 0xff) {
         (Error::OutcomeUnknown, _) => StatusCode::CONFLICT,
         (Error::Sqlite { .. } | Error::Misuse { .. }, code) => match code {
             ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,
@@ -190,10 +196,7 @@ pub(super) fn error_response(error: &Error) -> Response {
         },
         // Nothing was executed.
         _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    let mut response = plain(status, error.to_string());
-    name_error(&mut response, error.kind());
-    response
+    }
 }
 
 /// Adds the header with the stable name of an error.

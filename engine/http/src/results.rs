@@ -223,7 +223,7 @@ async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>, field: &Field<'_
             out.string(blob).await;
         }
         ValueRef::Blob(blob) if form.has_blob_arrays => out.byte_array(blob).await,
-        ValueRef::Blob(blob) => out.base64(blob).await,
+        ValueRef::Blob(blob) => out.base64(&data_encoding::BASE64, blob).await,
     }
 }
 

@@ -16,7 +16,7 @@ use super::requests::{BACKUP_PATH, RequestContext, database_of, json_response};
 use super::responses::{Response, build_response, plain};
 use super::uploads::{self, Endpoint};
 use super::{
-    Http, backups, cluster, membership, metrics, operations, positions, queries, readiness,
+    Http, backups, cluster, hrana, membership, metrics, operations, positions, queries, readiness,
 };
 
 /// The content type of the Prometheus text format.
@@ -55,6 +55,9 @@ pub(super) async fn serve(
             Err(rejection) => return rejection,
         },
     };
+    if hrana::has_path(&path) {
+        return Box::pin(hrana::serve(http, &context, &Forwardable { parts, body })).await;
+    }
     let usage = [
         ("/db/execute", BatchUse::Execute),
         ("/db/query", BatchUse::Query),

@@ -369,7 +369,7 @@ pub enum BatchUse {
     Query,
     /// Anything, and all rows are told.
     Both,
-    /// Nothing: it is compiled, and its permissions are checked.
+    /// Nothing: it is compiled, and its permissions are checked. The result has its columns.
     Check,
 }
 

@@ -3,6 +3,7 @@
 //! A [`BatchRunner`] belongs to one thread, which runs Ringlite's executor.
 
 mod reads;
+mod streams;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -21,6 +22,7 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::{Error, Result};
 use rusqlite::ffi;
+pub use streams::StreamSession;
 
 use crate::connection_pool::lock;
 use crate::failure::{Attempted, Failure};
@@ -83,7 +85,7 @@ impl MemoryMeter for BatchMemory {
 /// Runs batches on this node. Its owner routes them to the leader with a [`Route`](crate::Route).
 pub struct BatchRunner {
     router: Arc<Router>,
-    pools: RefCell<HashMap<(Account, String), Rc<Pool>>>,
+    pools: RefCell<HashMap<PoolKey, Rc<Pool>>>,
     phase: Cell<Phase>,
     /// Each running write holds a clone.
     writes: Rc<()>,
@@ -97,6 +99,24 @@ enum Phase {
     FinishingWrites,
     /// Everything does. A shard that stops leaves its commands unanswered until it has flushed.
     Stopping,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct PoolKey {
+    account: Account,
+    database: String,
+    /// Whether its transactions span several requests, so that their reads may need validation.
+    is_interactive: bool,
+}
+
+impl PoolKey {
+    fn new(account: Account, database: &str) -> Self {
+        Self {
+            account,
+            database: database.to_owned(),
+            is_interactive: false,
+        }
+    }
 }
 
 /// The sessions of one account on one database.
@@ -220,12 +240,17 @@ impl BatchRunner {
         shard.ok_or(Error::NotLeader { leader: None })
     }
 
-    fn new_session(&self, account: Account, database: &str) -> Result<LocalSession> {
+    fn new_session(&self, key: &PoolKey) -> Result<LocalSession> {
         let options = SessionOptions {
-            account,
+            account: key.account,
+            repeats_reads: key.is_interactive,
             ..SessionOptions::HANDLE
         };
-        Ok(LocalSession::new(self.shard(database)?, options))
+        Ok(LocalSession::new(self.shard(&key.database)?, options))
+    }
+
+    fn pool(&self, key: PoolKey) -> Rc<Pool> {
+        Rc::clone(self.pools.borrow_mut().entry(key).or_insert_with(Pool::new))
     }
 
     /// A new session on the shard of a database, outside the pools.
@@ -239,7 +264,7 @@ impl BatchRunner {
     ) -> Result<DedicatedSession<'a>> {
         Ok(DedicatedSession {
             runner: self,
-            session: self.new_session(account, database)?,
+            session: self.new_session(&PoolKey::new(account, database))?,
             account,
             database,
         })
@@ -285,15 +310,15 @@ impl BatchRunner {
         if let Some(results) = self.read_at(level, (account, database), batch).await? {
             return Ok(results);
         }
-        let key = (account, database.to_owned());
-        let pool = Rc::clone(self.pools.borrow_mut().entry(key).or_insert_with(Pool::new));
+        let pool = self.pool(PoolKey::new(account, database));
         loop {
             let idle = pool.take().await;
             let is_new = idle.is_none();
             let session = match idle {
                 Some(session) => session,
                 None => {
-                    let grown = Box::pin(self.grow(&pool, (account, database), has_created));
+                    let key = PoolKey::new(account, database);
+                    let grown = Box::pin(self.grow(&pool, &key, has_created));
                     grown.await.map_err(Failure::of_open)?
                 }
             };
@@ -320,13 +345,13 @@ impl BatchRunner {
     async fn grow(
         &self,
         pool: &Pool,
-        (account, database): (Account, &str),
+        key: &PoolKey,
         has_created: &Cell<bool>,
     ) -> Result<PooledSession> {
         let count = Rc::clone(&pool.open);
         let opened = async {
-            let session = self.new_session(account, database)?;
-            if self.open(&session, account, database).await? {
+            let session = self.new_session(key)?;
+            if self.open(&session, key.account, &key.database).await? {
                 has_created.set(true);
             }
             Ok((session, count))

@@ -38,7 +38,8 @@ mod workers;
 mod write_queue;
 
 pub use batches::{
-    BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession, errors, only_selects,
+    BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession, StreamSession, errors,
+    only_selects,
 };
 pub use borrowed_transaction::BorrowedTransaction;
 pub use client_session::{ClientSession, RequestFailure};

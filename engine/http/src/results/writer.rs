@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use data_encoding::Encoding;
 use futures_lite::future::{Boxed, poll_fn};
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
@@ -95,10 +96,10 @@ impl JsonWriter {
         self.raw("\"");
     }
 
-    pub(super) async fn base64(&mut self, blob: &[u8]) {
+    pub(in super::super) async fn base64(&mut self, alphabet: &Encoding, blob: &[u8]) {
         self.raw("\"");
         for slice in blob.chunks(SLICE_BYTES) {
-            self.raw(&data_encoding::BASE64.encode(slice));
+            self.raw(&alphabet.encode(slice));
             self.flush_if_full().await;
         }
         self.raw("\"");
@@ -285,7 +286,7 @@ mod tests {
                 out.raw("[");
                 out.string(&bytes).await;
                 out.raw(",");
-                out.base64(&bytes).await;
+                out.base64(&data_encoding::BASE64, &bytes).await;
                 out.raw(",");
                 out.byte_array(&bytes).await;
                 out.raw("]");

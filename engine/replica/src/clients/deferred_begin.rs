@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::select_text::SelectText;
 use super::session::Session;
 use super::write_queue::Parked;
-use crate::request::{MayWrite, RequestId, SessionId, Source, Work};
+use crate::request::{BatchUse, MayWrite, RequestId, SessionId, Source, Work};
 use crate::{DatabaseId, Effect, Replica};
 
 /// How long a transaction waits for its turn, or keeps it and idles, if it is not known to write.
@@ -164,16 +164,20 @@ impl Session {
     /// Takes note of the text that the open transaction begins with, if `work` is its first SELECT
     /// and nothing else has told yet whether it writes.
     fn opens_with(&mut self, work: &Work) -> Option<SelectText> {
-        let (Work::Execute(source) | Work::Query { source, .. }) = work.unrecorded() else {
-            return None;
-        };
         let is_undecided = self.options.repeats_reads
             && !self.standing.has_snapshot
             && !self.standing.has_write_lock;
         let transaction = self.transaction.as_mut().filter(|_| is_undecided)?;
-        let text = match source {
-            Source::Text { sql, from, .. } => SelectText::of(sql.get(*from..)?),
-            Source::Prepared { statement, .. } => self.selects.get(statement).copied(),
+        let text = match work.unrecorded() {
+            Work::Execute(source) | Work::Query { source, .. } => match source {
+                Source::Text { sql, from, .. } => SelectText::of(sql.get(*from..)?),
+                Source::Prepared { statement, .. } => self.selects.get(statement).copied(),
+            },
+            // Any other batch cannot be followed by a write in its transaction, or reads nothing.
+            Work::Batch(batch) if batch.usage == BatchUse::Both => {
+                SelectText::of(&batch.statements.first()?.sql)
+            }
+            _ => return None,
         };
         transaction.opens_with = text;
         text

@@ -169,7 +169,9 @@ impl SqlSession {
             drop(answer);
             let given = &all.parameters[batch.progress.parameters_used..];
             let ran = match batch.usage {
-                BatchUse::Check => self.check_one(&ready.statement).map_err(Stop::Failed),
+                BatchUse::Check => self
+                    .check_one(&mut ready.statement, batch)
+                    .map_err(Stop::Failed),
                 _ => arrange(&ready.statement, given, &all.named)
                     .map_err(Stop::Failed)
                     .and_then(|(parameters, taken)| {
@@ -191,9 +193,16 @@ impl SqlSession {
         Ok(answer)
     }
 
-    fn check_one(&self, statement: &Statement) -> Result<(BatchAnswer, usize), Error> {
+    fn check_one(
+        &self,
+        statement: &mut Statement,
+        batch: &Batch,
+    ) -> Result<(BatchAnswer, usize), Error> {
         self.check_rights(statement)?;
-        Ok((BatchAnswer::Executed(Executed::default()), 0))
+        match statement.has_columns() {
+            true => self.read_all(statement, Step::Done, batch),
+            false => Ok((BatchAnswer::Executed(Executed::default()), 0)),
+        }
     }
 
     /// Returns the result and its memory.
@@ -213,7 +222,13 @@ impl SqlSession {
             || statement.explains()
             || statement.is_write_of_rows();
         if statement.has_columns() && returns_rows {
-            return Ok(self.read_all(statement, step, batch)?);
+            let mut read = self.note_read(statement, parameters);
+            let result = self.read_all(statement, step, batch)?;
+            if let (Some(read), BatchAnswer::Rows(rows)) = (&mut read, &result.0) {
+                read.add_all(rows);
+            }
+            self.keep_read(read, statement);
+            return Ok(result);
         }
         while step == Step::Row {
             step = self.step(statement)?;

@@ -9,7 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringlite_replica::{Error, ShardPlace, request::SessionOptions, rows::Value};
+use ringlite_replica::rows::{PackedRows, Value, ValueRef};
+use ringlite_replica::{Error, ShardPlace, request::SessionOptions};
 use rusqlite::{Connection, ffi};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -35,15 +36,15 @@ struct Rows {
 }
 
 impl Rows {
-    fn add(&mut self, row: &[Value]) {
+    fn add<'a>(&mut self, row: impl IntoIterator<Item = impl Into<ValueRef<'a>>>) {
         self.count += 1;
         for value in row {
-            let (kind, bytes): (u8, &[u8]) = match value {
-                Value::Null => (0, &[]),
-                Value::Integer(number) => (1, &number.to_le_bytes()),
-                Value::Real(number) => (2, &number.to_bits().to_le_bytes()),
-                Value::Text(text) => (3, text.as_bytes()),
-                Value::Blob(bytes) => (4, bytes),
+            let (kind, bytes): (u8, &[u8]) = match value.into() {
+                ValueRef::Null => (0, &[]),
+                ValueRef::Integer(number) => (1, &number.to_le_bytes()),
+                ValueRef::Real(number) => (2, &number.to_bits().to_le_bytes()),
+                ValueRef::Text(text) => (3, text),
+                ValueRef::Blob(bytes) => (4, bytes),
             };
             self.hash.update(&[kind]);
             self.hash.update(&bytes.len().to_le_bytes());
@@ -68,6 +69,15 @@ impl RecordedRead {
         if self.rows.bytes <= BYTES_MAX {
             self.rows.add(row);
         }
+    }
+
+    /// Records the whole result.
+    pub(super) fn add_all(&mut self, rows: &PackedRows) {
+        let mut values = rows.values().peekable();
+        while values.peek().is_some() && self.rows.bytes <= BYTES_MAX {
+            self.rows.add(values.by_ref().take(rows.columns.len()));
+        }
+        self.came_to_its_end();
     }
 
     pub(super) fn came_to_its_end(&mut self) {

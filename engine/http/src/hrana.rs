@@ -1,0 +1,228 @@
+//! Hrana, the HTTP protocol of libSQL's clients, in JSON.
+//!
+//! A stream is a session on the leader. Other nodes relay its requests, so a baton is valid at any
+//! node, and clients need not reach the leader's address.
+
+mod errors;
+mod execution;
+mod output;
+mod request;
+mod streams;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use hyper::{Method, StatusCode};
+use ringlite_node::executor;
+use ringlite_replica::request::WriteTag;
+use ringlite_session::{Attempted, BatchLevel, Failure, WriteId};
+
+use self::errors::Problem;
+use self::execution::{Answer, Execution, Prepared};
+use self::request::{Parsed, Request, Statement};
+pub(super) use self::streams::Streams;
+use super::queries::LARGE_BODY_BYTES;
+use super::relay::Forwardable;
+use super::requests::{DEFAULT_DATABASE, RequestContext, route};
+use super::responses::{Response, plain};
+use super::{Http, positions};
+
+/// What a path below a database's URL does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Endpoint {
+    Version,
+    Pipeline,
+    Cursor,
+}
+
+/// Whether a path belongs to this protocol.
+pub(super) fn has_path(path: &str) -> bool {
+    let first = path.split('/').find(|segment| !segment.is_empty());
+    matches!(first, Some("v2" | "v3" | "hrana"))
+}
+
+/// The database and the endpoint of a path. Some clients double its slashes.
+fn parse_path(path: &str) -> Result<(&str, Endpoint), Problem> {
+    let segments = Vec::from_iter(path.split('/').filter(|at| !at.is_empty()).take(5));
+    let endpoint = |rest: &[&str]| match rest {
+        ["v2" | "v3"] => Some(Endpoint::Version),
+        ["v2" | "v3", "pipeline"] => Some(Endpoint::Pipeline),
+        ["v3", "cursor"] => Some(Endpoint::Cursor),
+        _ => None,
+    };
+    let found = match &segments[..] {
+        // JavaScript has resolved the path relative to `/hrana/NAME`.
+        ["hrana", rest @ ..] if endpoint(rest).is_some() => {
+            let advice = "the URL names no database: it must end with a slash, as in /hrana/NAME/";
+            return Err(Problem::of_request(advice));
+        }
+        ["hrana", name, rest @ ..] => endpoint(rest).map(|endpoint| (*name, endpoint)),
+        rest => endpoint(rest).map(|endpoint| (DEFAULT_DATABASE, endpoint)),
+    };
+    found.ok_or_else(Problem::unknown_path)
+}
+
+pub(super) async fn serve(
+    http: &Rc<Http>,
+    context: &RequestContext,
+    request: &Forwardable,
+) -> Response {
+    let served = try_serve(http, context, request).await;
+    served.unwrap_or_else(|problem| problem.response())
+}
+
+async fn try_serve(
+    http: &Rc<Http>,
+    context: &RequestContext,
+    request: &Forwardable,
+) -> Result<Response, Problem> {
+    let (database, endpoint) = parse_path(request.parts.uri.path())?;
+    match (endpoint, &request.parts.method) {
+        (Endpoint::Version, &Method::GET) => return Ok(plain(StatusCode::OK, "")),
+        (Endpoint::Pipeline | Endpoint::Cursor, &Method::POST) => {}
+        _ => return Ok(plain(StatusCode::METHOD_NOT_ALLOWED, "")),
+    }
+    let (body, is_cursor) = (request.body.clone(), endpoint == Endpoint::Cursor);
+    let is_large = body.len() > LARGE_BODY_BYTES;
+    let parse = move || request::parse(&body, is_cursor);
+    let parsed = match is_large {
+        true => executor::unblock(parse).await?,
+        false => parse()?,
+    };
+    let call = Call {
+        http,
+        context,
+        database,
+        is_cursor,
+        single: single_statement(&parsed).await,
+        parsed,
+    };
+    // Only a single statement can be completed by the next leader.
+    let id = match call.single {
+        Some(_) => WriteId::Automatic,
+        None => WriteId::None,
+    };
+    let attempt = async |tag| call.attempt(tag).await;
+    let response = route(http, context, (database, id), request, attempt).await;
+    let mut response = response.inspect_err(|error| context.report_denial(http, error))?;
+    if let Some(shard) = http.router.shard(database) {
+        positions::add(&mut response, shard);
+    }
+    Ok(response)
+}
+
+/// The statement of a request that opens a stream for one read or write, and closes it.
+async fn single_statement(parsed: &Parsed) -> Option<Prepared> {
+    let (None, [Request::Execute(statement), Request::Close]) =
+        (&parsed.baton, &parsed.requests[..])
+    else {
+        return None;
+    };
+    let Statement { sql, .. } = statement;
+    let prepared = Prepared::new(&sql.as_ref()?.0, statement).await.ok()?;
+    prepared.needs_no_session().then_some(prepared)
+}
+
+/// A request with a valid body.
+struct Call<'a> {
+    http: &'a Rc<Http>,
+    context: &'a RequestContext,
+    database: &'a str,
+    is_cursor: bool,
+    parsed: Parsed,
+    single: Option<Prepared>,
+}
+
+impl Call<'_> {
+    async fn attempt(&self, tag: Option<WriteTag>) -> Attempted<Response> {
+        let Some(single) = &self.single else {
+            return Box::pin(self.attempt_in_stream()).await;
+        };
+        let (context, (batch, memory)) = (self.context, single.batch());
+        let (owner, level) = ((context.account, self.database), BatchLevel::Linearizable);
+        let run = (self.http.batches).run(owner, &batch, level, tag, &context.has_created);
+        let Some(result) = run.await?.pop() else {
+            unreachable!("a statement has a result");
+        };
+        let outcome = single.outcome(result, memory, |error| {
+            context.report_denial(self.http, error)
+        });
+        let answers = vec![Answer::Execute(outcome), Answer::Done("close")];
+        Ok(output::pipeline(
+            None,
+            answers,
+            Arc::clone(&self.parsed.memory),
+        ))
+    }
+
+    async fn attempt_in_stream(&self) -> Attempted<Response> {
+        let shard = self.http.router.shard(self.database);
+        if !shard.is_some_and(|shard| shard.leadership().is_serving()) {
+            return Err(Failure::NotExecuted);
+        }
+        let Parsed {
+            baton,
+            requests,
+            memory,
+        } = &self.parsed;
+        let closes = matches!(requests.last(), Some(Request::Close));
+        let owner = (self.context.account, self.database);
+        let mut lease = match self.http.streams.lease(baton.as_deref(), owner, closes) {
+            Ok(lease) => lease,
+            Err(problem) => return Ok(problem.response()),
+        };
+        let execution = Execution::new(self.http, self.context, &mut lease.stream);
+        let answers = execution.run_all(requests).await?;
+        let (baton, memory) = (lease.end(closes), Arc::clone(memory));
+        Ok(match self.is_cursor {
+            true => output::cursor(baton, answers, memory),
+            false => output::pipeline(baton, answers, memory),
+        })
+    }
+}
+
+/// Fuzz entry point for the parsers of paths, bodies and batons.
+#[cfg(any(test, fuzzing))]
+pub(super) fn parse_anything(bytes: &[u8]) {
+    drop((request::parse(bytes, false), request::parse(bytes, true)));
+    if let Ok(text) = std::str::from_utf8(bytes) {
+        drop(parse_path(text));
+        if let Ok(baton) = text.parse::<streams::Baton>() {
+            assert_eq!(baton.to_string().parse().ok(), Some(baton));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn a_path_names_its_database_or_is_rejected() {
+        let parsed = |path| parse_path(path).map_err(|problem| problem.response().status());
+        assert_eq!(parsed("/v2/pipeline"), Ok(("main.db", Endpoint::Pipeline)));
+        assert_eq!(parsed("/hrana/a//v3/cursor"), Ok(("a", Endpoint::Cursor)));
+        assert_eq!(parsed("/hrana/v2/v3"), Ok(("v2", Endpoint::Version)));
+        assert_eq!(parsed("/hrana/v2/pipeline"), Err(StatusCode::BAD_REQUEST));
+        assert_eq!(parsed("/v2/cursor"), Err(StatusCode::NOT_FOUND));
+    }
+
+    const BODY: &str = r#"{"baton":"1-2-c","requests":[{"type":"batch","batch":{"steps":[
+        {"stmt":{"sql":"SELECT ?","args":[{"type":"blob","base64":"AQ"}]}},
+        {"condition":{"type":"not","cond":{"type":"ok","step":0}},"stmt":{"sql_id":1}}]}}]}"#;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+        #[test]
+        fn no_damaged_request_panics(at in 0..BODY.len(), cut in 0..9_usize, junk: Vec<u8>) {
+            prop_assert!(request::parse(BODY.as_bytes(), false).is_ok());
+            let mut body = BODY.as_bytes().to_vec();
+            body.splice(at..BODY.len().min(at + cut), junk.iter().copied().take(2));
+            parse_anything(&body);
+            parse_anything(&body[at.min(10)..][..5]);
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The open streams of this node, and the batons that continue them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::fmt;
+use std::rc::Rc;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringlite_node::executor;
+use ringlite_replica::request::Account;
+use ringlite_session::StreamSession;
+use rustix::rand::{GetRandomFlags, getrandom};
+
+use super::errors::Problem;
+
+/// Each has a session of about 150 KB.
+const STREAMS_MAX: usize = 512;
+/// How long a stream is kept that a new one can replace, and one with a transaction or other state.
+const REPLACEABLE_IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// At the limit, a new stream ends one that has been idle for this long.
+const CROWDED_IDLE_MAX: Duration = Duration::from_secs(5);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The client's token for the next request of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Baton {
+    /// Random, so that it cannot be guessed.
+    id: u128,
+    /// The number of the request.
+    serial: u64,
+    /// Whether a new stream continues this one if it has ended. Claiming so gains nothing, since
+    /// anyone can open a new stream.
+    is_replaceable: bool,
+}
+
+impl fmt::Display for Baton {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = if self.is_replaceable { 'c' } else { 's' };
+        write!(out, "{:032x}-{}-{state}", self.id, self.serial)
+    }
+}
+
+impl FromStr for Baton {
+    type Err = Problem;
+
+    fn from_str(text: &str) -> Result<Self, Problem> {
+        let parse = || {
+            let (id, rest) = text.split_once('-')?;
+            let (serial, state) = rest
+                .split_once('-')
+                .filter(|at| matches!(at.1, "c" | "s"))?;
+            Some(Self {
+                id: u128::from_str_radix(id, 16).ok()?,
+                serial: serial.parse().ok()?,
+                is_replaceable: state == "c",
+            })
+        };
+        let message = "the baton is invalid: send that of the last response, or null";
+        parse().ok_or_else(|| Problem::new("BATON_INVALID", message))
+    }
+}
+
+/// The state of a stream.
+pub(super) struct Stream {
+    /// `None` once the session has ended. Later statements fail rather than autocommit.
+    pub(super) session: Option<StreamSession>,
+    pub(super) texts: HashMap<i32, Arc<str>>,
+    /// Whether the open transaction began with `READONLY`.
+    pub(super) is_read_only: bool,
+}
+
+impl Stream {
+    fn is_replaceable(&self) -> bool {
+        self.texts.is_empty() && (self.session.as_ref()).is_some_and(StreamSession::is_replaceable)
+    }
+}
+
+struct Slot {
+    account: Account,
+    database: String,
+    /// That of the only valid baton.
+    serial: u64,
+    /// The stream and the time of its last request; `None` while a request runs.
+    idle: Option<(Stream, Instant)>,
+}
+
+impl Slot {
+    fn has_expired(&self, idle_max: Duration, replaceable_idle_max: Duration) -> bool {
+        (self.idle.as_ref()).is_some_and(|(stream, used_at)| match stream.is_replaceable() {
+            true => used_at.elapsed() >= replaceable_idle_max,
+            false => used_at.elapsed() >= idle_max,
+        })
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Streams {
+    slots: RefCell<HashMap<u128, Slot>>,
+    /// Whether [`Streams::expire`] is running.
+    is_watched: Cell<bool>,
+}
+
+/// A stream while one request runs in it. Dropping it ends the stream.
+pub(super) struct Lease {
+    pub(super) stream: Stream,
+    place: Option<Place>,
+}
+
+/// Frees a slot unless its stream is back in it.
+struct Place {
+    streams: Rc<Streams>,
+    id: u128,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut slots = self.streams.slots.borrow_mut();
+        if slots.get(&self.id).is_some_and(|slot| slot.idle.is_none()) {
+            slots.remove(&self.id);
+        }
+    }
+}
+
+impl Streams {
+    /// Takes the stream of a baton, or opens one. One that `closes` with its first request does not
+    /// count towards the limit.
+    pub(super) fn lease(
+        self: &Rc<Self>,
+        baton: Option<&str>,
+        owner: (Account, &str),
+        closes: bool,
+    ) -> Result<Lease, Problem> {
+        if let Some(baton) = baton.map(Baton::from_str).transpose()? {
+            if let Some(stream) = self.take(baton, owner)? {
+                let place = Some(self.place(baton.id));
+                return Ok(Lease { stream, place });
+            }
+            if !baton.is_replaceable {
+                return Err(Problem::stream_expired());
+            }
+        }
+        Ok(Lease {
+            place: (!closes).then(|| self.add(owner)).transpose()?,
+            stream: Stream {
+                session: Some(StreamSession::new(owner.0, owner.1)),
+                texts: HashMap::new(),
+                is_read_only: false,
+            },
+        })
+    }
+
+    /// `None` if the stream has ended.
+    fn take(&self, baton: Baton, owner: (Account, &str)) -> Result<Option<Stream>, Problem> {
+        let mut slots = self.slots.borrow_mut();
+        let Some(slot) = slots.get_mut(&baton.id) else {
+            return Ok(None);
+        };
+        if (slot.account, &*slot.database) != owner {
+            let message = "the baton belongs to another user or database";
+            return Err(Problem::new("BATON_INVALID", message));
+        }
+        let Some((stream, _)) = slot.idle.take_if(|_| slot.serial == baton.serial) else {
+            let message = "the baton was already used: send that of the last response";
+            return Err(Problem::new("BATON_REUSED", message));
+        };
+        slot.serial += 1;
+        Ok(Some(stream))
+    }
+
+    fn add(self: &Rc<Self>, (account, database): (Account, &str)) -> Result<Place, Problem> {
+        let mut slots = self.slots.borrow_mut();
+        if slots.len() >= STREAMS_MAX {
+            slots.retain(|_, slot| !slot.has_expired(CROWDED_IDLE_MAX, Duration::ZERO));
+        }
+        let mut id = [0; size_of::<u128>()];
+        if slots.len() >= STREAMS_MAX || getrandom(&mut id, GetRandomFlags::empty()).is_err() {
+            return Err(Problem::too_many_streams());
+        }
+        let slot = Slot {
+            account,
+            database: database.to_owned(),
+            serial: 0,
+            idle: None,
+        };
+        let id = u128::from_le_bytes(id);
+        slots.insert(id, slot);
+        if !self.is_watched.replace(true) {
+            executor::spawn(Rc::clone(self).expire()).detach();
+        }
+        Ok(self.place(id))
+    }
+
+    fn place(self: &Rc<Self>, id: u128) -> Place {
+        let streams = Rc::clone(self);
+        Place { streams, id }
+    }
+
+    /// Ends idle streams until none is left.
+    async fn expire(self: Rc<Self>) {
+        while !self.slots.borrow().is_empty() {
+            executor::sleep(EXPIRY_INTERVAL).await;
+            let mut slots = self.slots.borrow_mut();
+            slots.retain(|_, slot| !slot.has_expired(IDLE_MAX, REPLACEABLE_IDLE_MAX));
+        }
+        self.is_watched.set(false);
+    }
+}
+
+impl Lease {
+    /// Returns the next baton, unless the request `closes` the stream.
+    pub(super) fn end(self, closes: bool) -> Option<Baton> {
+        let Some(place) = self.place.as_ref().filter(|_| !closes) else {
+            self.stream
+                .session
+                .into_iter()
+                .for_each(StreamSession::close);
+            return None;
+        };
+        let mut slots = place.streams.slots.borrow_mut();
+        let slot = slots.get_mut(&place.id)?;
+        let baton = Baton {
+            id: place.id,
+            serial: slot.serial,
+            is_replaceable: self.stream.is_replaceable(),
+        };
+        // Without a session it still has a baton: after a null one, clients would continue their
+        // transaction in a new stream.
+        if self.stream.session.is_some() {
+            slot.idle = Some((self.stream, Instant::now()));
+        }
+        Some(baton)
+    }
+}

@@ -1,8 +1,7 @@
-//! An HTTP service of three processes, which goes on when one of them is killed.
+//! An HTTP service in three processes, which keeps working when one of them is killed.
 //!
-//! Each has a node in it, and all of them take orders, whichever leads. In earnest each has a
-//! machine. They are told their number, their directory, their port for HTTP, and where all nodes
-//! are:
+//! Each process embeds a node and takes orders, whichever is the leader. Its arguments are its id,
+//! its data directory, its HTTP address and the addresses of all nodes:
 //!
 //! ```sh
 //! NODES=127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
@@ -23,11 +22,12 @@ use ringlite::{Database, Error, Node, ReadLevel, Statements, Tx};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
-const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS orders (
+/// Later versions of the service append steps.
+const MIGRATIONS: [&str; 1] = ["CREATE TABLE orders (
     number INTEGER PRIMARY KEY,
     item TEXT NOT NULL,
     count INTEGER NOT NULL
-)";
+)"];
 
 #[derive(Deserialize)]
 struct NewOrder {
@@ -48,19 +48,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Box<dyn std::error::Error>> {
     let [id, directory, http, nodes] = arguments else {
-        return Err("say: NUMBER DIRECTORY HOST:PORT NODE,NODE,NODE".into());
+        return Err("usage: service ID DIRECTORY HOST:PORT NODE,NODE,NODE".into());
     };
     let id: u64 = id.parse()?;
     let members: Vec<(u64, String)> = (1..).zip(nodes.split(',').map(Into::into)).collect();
     let own = members.iter().find(|(number, _)| *number == id);
-    let (_, address) = own.ok_or("NUMBER counts the nodes from 1")?;
+    let (_, address) = own.ok_or("ID is a position in the list of nodes, from 1")?;
     let builder = Node::builder(directory).id(id).listen(address);
     tokio::runtime::Runtime::new()?.block_on(async {
         let node = builder.cluster(members).start_async().await?;
-        // The first start takes all three.
+        // A new cluster needs all three nodes.
         node.wait_for_leader_async(Duration::MAX).await?;
         let database = node.database_async("shop").await?;
-        database.write_async(|tx| tx.execute_batch(SCHEMA)).await?;
+        database.migrate_async(&MIGRATIONS).await?;
         let service = Router::new()
             .route("/orders", get(list))
             .route("/orders/{number}", put(place))
@@ -70,8 +70,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Box<dyn std::error::Error>
     })
 }
 
-/// The client has chosen the number. So it may repeat the request when it has no answer, or a
-/// doubtful one: the order is placed once.
+/// The client chooses the number, so a retry cannot place an order twice.
 async fn place(
     State(database): State<Database>,
     Path(number): Path<i64>,
@@ -102,8 +101,7 @@ impl IntoResponse for Failure {
         let status = match &self.0 {
             error if error.is_unique_violation() => StatusCode::CONFLICT,
             error if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
-            // This node has stopped, and others may serve; or nobody knows, and a repeated order
-            // finds out.
+            // The client retries, possibly at another node.
             Error::Stopped | Error::OutcomeUnknown => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };

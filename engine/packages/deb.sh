@@ -32,6 +32,7 @@ Architecture: $architecture
 Maintainer: ${DEBFULLNAME:-$(id -un)} <${DEBEMAIL:-$(id -un)@$(uname -n)}>
 Installed-Size: $(du --summarize --apparent-size "$root" | cut -f1)
 Depends: libc6 (>= $glibc), libgcc-s1
+Recommends: tzdata
 Section: database
 Priority: optional
 Description: replicated SQLite

@@ -25,6 +25,10 @@
 //! | run a node in this process | [`Node`], configured with [`NodeBuilder`] |
 //! | run SQL on it | [`Database`], with [`Params`] and [`Row`] |
 //! | run a transaction | [`Database::write`], [`Database::read`], [`Database::begin`] |
+//! | migrate its schema | [`Database::migrate`] |
+//! | reuse code for rusqlite | [`Tx::with_connection`] |
+//! | define SQL functions and collations | [`Function`] |
+//! | run a job on one node | [`Node::wait_for_leadership`] |
 //! | choose the consistency of a read | [`ReadLevel`], [`Position`] |
 //! | handle errors and retries | [`Error`] |
 //! | connect to a cluster over the network | [`Client`] |
@@ -46,6 +50,7 @@ pub use ringlite_api::{Parameters, Transaction};
 pub use ringlite_node::client::{Client, ClientError, ClientOptions};
 pub use ringlite_node::local_cluster;
 pub use ringlite_node::machine::{cores::cores, probe};
+pub use ringlite_node::sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
 pub use ringlite_node::stages::{Stage, StageTimes};
 pub use ringlite_node::startup::NodeError;
 pub use ringlite_node::storage::StorageError;

@@ -46,6 +46,11 @@ impl Database {
         Ok(connection)
     }
 
+    /// Whether extensions are loaded into its connections.
+    pub fn has_extensions(&self) -> bool {
+        !self.inner.vfs.options.extensions.is_empty()
+    }
+
     fn connect_as(&self, access: OpenFlags) -> Result<Connection, VfsError> {
         self.inner.require_present()?;
         let vfs_name = &*self.inner.vfs.registered_name;

@@ -48,7 +48,7 @@ impl Database {
         &self,
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        self.session.write(|connection| work(&Tx(connection)))
+        self.session.write(|at| work(&Tx::for_write(at)))
     }
 
     /// Async version of [`Database::write`]. `work` runs on one of the node's threads. Dropping the
@@ -71,7 +71,7 @@ impl Database {
         &self,
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        (self.session.write_async(move |at| work(&Tx(at)))).await
+        (self.session.write_async(move |at| work(&Tx::for_write(at)))).await
     }
 
     /// Runs `work` in a read-only transaction at the given consistency level. All its statements
@@ -100,7 +100,8 @@ impl Database {
         level: ReadLevel,
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        self.session.read(level, |connection| work(&Tx(connection)))
+        let session = &self.session;
+        session.read(level, |at| work(&Tx::for_read(at, session.is_on_leader())))
     }
 
     /// Async version of [`Database::read`]. `work` runs on one of the node's threads.
@@ -124,6 +125,11 @@ impl Database {
         level: ReadLevel,
         mut work: impl FnMut(&Tx<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        (self.session.read_async(level, move |at| work(&Tx(at)))).await
+        let database = self.clone();
+        (self.session)
+            .read_async(level, move |at| {
+                work(&Tx::for_read(at, database.session.is_on_leader()))
+            })
+            .await
     }
 }

@@ -10,8 +10,7 @@ use ringlite_node::wire::position::Position;
 use ringlite_node::wire::read_level::ReadLevel;
 use ringlite_replica::Result;
 use ringlite_replica::request::{Executed, Reply, Work};
-use ringlite_replica::rows::Value;
-use ringlite_session::{BorrowedTransaction, InterruptHandle, Mode, Session};
+use ringlite_session::{InterruptHandle, Mode, Session};
 
 use crate::on_thread::on_thread;
 use crate::parameters::Parameters;
@@ -204,29 +203,10 @@ impl Database {
         (self.session.query_async(level, sql, values).await).map(Rows::new)
     }
 
-    /// [`Database::query_with`], if the calling thread can run it.
+    /// Its session, for Ringlite's own front ends. Not a stable API.
     #[doc(hidden)]
-    pub fn query_on_this_thread(
-        &self,
-        level: ReadLevel,
-        sql: &str,
-        values: &[Value],
-    ) -> Option<Result<Rows>> {
-        let rows = self.session.query_on_this_thread(level, sql, values)?;
-        Some(rows.map(Rows::new))
-    }
-
-    /// Runs what [`Database::query_on_this_thread`] could not.
-    #[doc(hidden)]
-    pub async fn query_on_leader(&self, sql: &str, values: Vec<Value>) -> Result<Rows> {
-        let rows = self.session.query_leader(sql, values, Mode::Async).await;
-        rows.map(Rows::new)
-    }
-
-    /// See [`Session::borrow_transaction`].
-    #[doc(hidden)]
-    pub fn borrow_transaction(&self) -> Result<Option<BorrowedTransaction>> {
-        self.session.borrow_transaction()
+    pub fn session(&self) -> &Arc<Session> {
+        &self.session
     }
 
     /// Writes a backup to `path` as a SQLite file, without blocking writers.
@@ -248,6 +228,13 @@ impl Database {
     pub async fn backup_async(&self, path: impl AsRef<Path>) -> Result<BackupHead> {
         let (database, path) = (self.clone(), path.as_ref().to_owned());
         on_thread(move || database.backup(path)).await?
+    }
+}
+
+#[doc(hidden)]
+impl From<Session> for Database {
+    fn from(session: Session) -> Self {
+        Self::new(session)
     }
 }
 

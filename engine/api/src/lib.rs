@@ -4,6 +4,7 @@ mod autocommit;
 mod closures;
 mod database;
 mod legacy;
+mod migrations;
 mod node;
 mod on_thread;
 mod open_transaction;

@@ -2,6 +2,7 @@
 
 mod async_methods;
 mod builder;
+mod leadership;
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -157,11 +157,11 @@ impl OpenTransaction {
 
 impl Statements for OpenTransaction {
     fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
-        Tx(Connection::Write(&self.0)).execute(sql, parameters)
+        Tx::for_write(Connection::Write(&self.0)).execute(sql, parameters)
     }
 
     fn execute_batch(&self, sql: &str) -> Result<()> {
-        Tx(Connection::Write(&self.0)).execute_batch(sql)
+        Tx::for_write(Connection::Write(&self.0)).execute_batch(sql)
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
@@ -177,7 +177,7 @@ impl Statements for OpenTransaction {
         parameters: impl Params,
         each: impl FnMut(&Row<'_>) -> Result<()>,
     ) -> Result<()> {
-        Tx(Connection::Write(&self.0)).query_each(sql, parameters, each)
+        Tx::for_write(Connection::Write(&self.0)).query_each(sql, parameters, each)
     }
 
     fn query_row<T>(
@@ -186,6 +186,6 @@ impl Statements for OpenTransaction {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        Tx(Connection::Write(&self.0)).query_row(sql, parameters, read)
+        Tx::for_write(Connection::Write(&self.0)).query_row(sql, parameters, read)
     }
 }

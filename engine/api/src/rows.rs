@@ -27,6 +27,13 @@ pub struct Rows {
     rows: Vec<Vec<Value>>,
 }
 
+#[doc(hidden)]
+impl From<RowBatch> for Rows {
+    fn from(batch: RowBatch) -> Self {
+        Self::new(batch)
+    }
+}
+
 impl Rows {
     pub(crate) fn new(RowBatch { columns, rows, .. }: RowBatch) -> Self {
         Self { columns, rows }

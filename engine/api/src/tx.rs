@@ -5,9 +5,9 @@ use std::fmt;
 use futures_lite::future::block_on;
 use ringlite_node::sql::direct::{Direct, DirectRows};
 use ringlite_node::sql::{Wanted, ends_with_its_call};
-use ringlite_replica::Result;
 use ringlite_replica::request::{Executed, Reply, Source, Work};
 use ringlite_replica::rows::Value;
+use ringlite_replica::{Error, Result};
 use ringlite_session::{Connection, Mode};
 use ringlite_syntax::statement_text::ends_transaction;
 
@@ -31,13 +31,63 @@ use crate::statements::{Prepared, Statements};
 /// # Ok(())
 /// # }
 /// ```
-pub struct Tx<'a>(pub(crate) Connection<'a>);
+pub struct Tx<'a> {
+    connection: Connection<'a>,
+    is_on_leader: bool,
+}
 
-impl Tx<'_> {
+impl<'a> Tx<'a> {
+    /// A write runs on the calling thread only on the leader.
+    pub(crate) fn for_write(connection: Connection<'a>) -> Self {
+        Self::for_read(connection, true)
+    }
+
+    pub(crate) fn for_read(connection: Connection<'a>, is_on_leader: bool) -> Self {
+        Self {
+            connection,
+            is_on_leader,
+        }
+    }
+
+    /// Calls `work` with the transaction's SQLite connection, for code that is written for
+    /// rusqlite. This works only on the leader.
+    ///
+    /// ```no_run
+    /// use ringlite::rusqlite::{self, Connection};
+    ///
+    /// fn add_pet(connection: &Connection, name: &str) -> rusqlite::Result<i64> {
+    ///     connection.prepare_cached("INSERT INTO pets (name) VALUES (?)")?.insert([name])
+    /// }
+    /// # fn example(database: &ringlite::Database) -> ringlite::Result<()> {
+    /// let id = database.write(|tx| tx.with_connection(|connection| add_pet(connection, "Rex")))?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// `work` may use savepoints, but cannot end the transaction, attach databases, switch foreign
+    /// keys, or drop a table whose children would lose rows. The statement timeout applies to the
+    /// whole call, and the idle transaction timeout does not.
+    ///
+    /// The connection is closed after the transaction, with any functions and temporary tables that
+    /// `work` has added. So each such transaction pays for opening a new one.
+    ///
+    /// # Errors
+    /// - Those of `work`, with their SQLite codes.
+    /// - [`Error::LeaderRequired`] on a follower, or with attached databases. `work` is not called.
+    pub fn with_connection<T>(
+        &self,
+        work: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T>,
+    ) -> Result<T> {
+        match self.connection {
+            Connection::Direct(direct) if self.is_on_leader => direct.with_connection(work),
+            _ => Err(Error::LeaderRequired),
+        }
+    }
+
     /// Sends statements to the transaction's shard, unless they would end the transaction.
     fn send(&self, sql: &str, work: Work) -> Result<Reply> {
         check_keeps_transaction(sql)?;
-        match self.0 {
+        match self.connection {
             Connection::Write(transaction) => block_on(transaction.run(work, Mode::Blocking)),
             Connection::Read(transaction) => transaction.run(work),
             Connection::Direct(_) => unreachable!("a direct connection runs its statements itself"),
@@ -76,7 +126,7 @@ fn values_for(given: Given, wanted: &Wanted<'_>) -> Result<Vec<Value>> {
 impl Statements for Tx<'_> {
     fn execute(&self, sql: &str, parameters: impl Params) -> Result<Executed> {
         let given = parameters.into_given()?;
-        match self.0 {
+        match self.connection {
             Connection::Direct(direct) => direct.execute(sql, |wanted| values_for(given, &wanted)),
             _ => (self.send(sql, Work::execute(sql, given.in_order_of(sql)?)))
                 .map(Reply::into_executed),
@@ -84,14 +134,14 @@ impl Statements for Tx<'_> {
     }
 
     fn execute_batch(&self, sql: &str) -> Result<()> {
-        match self.0 {
+        match self.connection {
             Connection::Direct(direct) => direct.execute_batch(sql),
             _ => self.send(sql, Work::execute(sql, Vec::new())).map(drop),
         }
     }
 
     fn prepare(&self, sql: &str) -> Result<Prepared<'_, Self>> {
-        if let Connection::Direct(direct) = self.0 {
+        if let Connection::Direct(direct) = self.connection {
             direct.prepare(sql)?;
         }
         Ok(Prepared {
@@ -107,7 +157,7 @@ impl Statements for Tx<'_> {
         mut each: impl FnMut(&Row<'_>) -> Result<()>,
     ) -> Result<()> {
         let mut each_of = |rows: Rows| rows.iter().try_for_each(|row| each(&row));
-        match self.0 {
+        match self.connection {
             Connection::Write(_) => each_of(self.send_query(sql, parameters)?),
             Connection::Read(transaction) => {
                 let values = parameters.into_given()?.in_order_of(sql)?;
@@ -130,7 +180,7 @@ impl Statements for Tx<'_> {
         parameters: impl Params,
         read: impl FnOnce(&Row<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
-        let Connection::Direct(direct) = self.0 else {
+        let Connection::Direct(direct) = self.connection else {
             let rows = self.send_query(sql, parameters)?;
             return rows.first().map(|row| read(&row)).transpose();
         };

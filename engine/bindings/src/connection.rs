@@ -1,15 +1,24 @@
 //! A session in one database, with the semantics of a SQLite connection.
 
+mod streaming;
+
+use std::fmt;
+use std::num::NonZeroU16;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ringlite::internals::BorrowedTransaction;
-use ringlite::replica::request::Executed;
 use ringlite::rusqlite::ffi;
-use ringlite::{
-    Database, InterruptHandle, Position, ReadLevel, Rows, StatementKind, StatementText, Value,
-};
+use ringlite::{Position, ReadLevel, Rows, StatementKind, StatementText, Value};
+use ringlite_node::shard;
+use ringlite_replica::request::{Executed, Reply, SessionOptions, Work};
+use ringlite_session::NetworkSession;
 
+use self::streaming::Stream;
+use crate::backend::{Backend, Interrupt};
+use crate::target::target;
 use crate::{Error, ErrorKind, Node, Result, Waiting};
 
 /// Borrowing the connection costs as much as two statements on the shard.
@@ -26,20 +35,25 @@ pub struct Connection {
     borrowed: Option<BorrowedTransaction>,
     /// How many runs of a series have followed each other, with no other statement between them.
     series_runs: u32,
-    /// Keeps the node running.
-    _node: Node,
-    database: Database,
+    backend: Backend,
+    stream: Option<Stream>,
     interrupter: Interrupter,
     is_transaction_lost: bool,
     read_level: ReadLevel,
 }
 
 /// Interrupts a connection's statements from any thread.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Interrupter {
-    statement: Arc<Mutex<Option<InterruptHandle>>>,
+    statement: Arc<Mutex<Option<Interrupt>>>,
     /// Interrupts a script between two statements.
     is_set: Arc<AtomicBool>,
+}
+
+impl fmt::Debug for Interrupter {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Interrupter").finish_non_exhaustive()
+    }
 }
 
 impl Interrupter {
@@ -47,11 +61,11 @@ impl Interrupter {
     pub fn interrupt(&self) {
         self.is_set.store(true, Ordering::Relaxed);
         if let Some(statement) = &*self.statement() {
-            statement.interrupt();
+            statement();
         }
     }
 
-    fn statement(&self) -> MutexGuard<'_, Option<InterruptHandle>> {
+    fn statement(&self) -> MutexGuard<'_, Option<Interrupt>> {
         let statement = self.statement.lock();
         statement.unwrap_or_else(PoisonError::into_inner)
     }
@@ -63,29 +77,62 @@ impl Connection {
     /// # Errors
     /// Fails if the name is invalid, or a leader is needed and not found within 10 s.
     pub fn open(node: &Node, name: &str) -> Result<Self> {
-        let database = node.database(name)?;
+        Ok(Self::new(Backend::Embedded(
+            node.database(name)?,
+            node.clone(),
+        )))
+    }
+
+    /// Opens a database of a cluster in other processes, and creates it if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid, the login is rejected, or no leader is found within 10 s.
+    pub fn open_remote(
+        addresses: Vec<String>,
+        name: String,
+        options: Vec<(String, String)>,
+    ) -> Result<Self> {
+        let session = NetworkSession::connect(target(addresses, name, options)?)?;
+        Ok(Self::new(Backend::Network(session.into())))
+    }
+
+    fn new(backend: Backend) -> Self {
         let interrupter = Interrupter::default();
-        *interrupter.statement() = Some(database.interrupt_handle());
-        Ok(Self {
+        *interrupter.statement() = Some(backend.interrupt());
+        Self {
             borrowed: None,
             series_runs: 0,
-            _node: node.clone(),
-            database,
+            backend,
+            stream: None,
             interrupter,
             is_transaction_lost: false,
             read_level: ReadLevel::Linearizable,
-        })
+        }
     }
 
-    /// Returns the handle of the connection's session.
-    pub fn database(&self) -> Database {
-        self.database.clone()
+    /// Returns a job that writes a backup to `path`, and does not need the connection.
+    pub fn backup(&self, path: PathBuf) -> impl FnOnce() -> Result<()> + Send + use<> {
+        let backup = self.backend.backup(path);
+        || Ok(backup()?)
+    }
+
+    /// Sets how long statements wait for the write lock, up to about 11 minutes. This starts a new
+    /// session, so it belongs before the first statement.
+    pub fn set_busy_timeout(&mut self, timeout: Duration) {
+        let ticks = u16::try_from(shard::ticks(timeout)).unwrap_or(u16::MAX);
+        self.replace_session(|options| options.write_wait_ticks = NonZeroU16::new(ticks));
+    }
+
+    /// Lets a transaction that begins with a plain `BEGIN` write after concurrent commits, if its
+    /// reads are still valid. This starts a new session too.
+    pub fn validate_reads(&mut self) {
+        self.replace_session(|options| options.repeats_reads = true);
     }
 
     /// Ends the session and its transaction, and continues in a new one with the same PRAGMAs.
-    fn replace_session(&mut self) {
-        self.database = self.database.new_session();
-        *self.interrupter.statement() = Some(self.database.interrupt_handle());
+    fn replace_session(&mut self, adjust: impl FnOnce(&mut SessionOptions)) {
+        self.backend = self.backend.fork(adjust);
+        *self.interrupter.statement() = Some(self.backend.interrupt());
     }
 
     /// Returns a handle that interrupts the connection's statements.
@@ -101,18 +148,18 @@ impl Connection {
     /// A position that includes everything that the connection has committed.
     ///
     /// # Errors
-    /// Those of [`Database::position`].
-    pub fn position(&self) -> Result<Position> {
-        Ok(self.database.position()?)
+    /// Those of [`ringlite::Database::position`].
+    pub fn position(&mut self) -> Result<Position> {
+        Ok(self.backend.position()?)
     }
 
     /// A read after a position also sees what the connection has written since.
-    fn level_with_own_writes(&self) -> ReadLevel {
+    fn level_with_own_writes(&mut self) -> ReadLevel {
         let ReadLevel::After(given) = self.read_level else {
             return self.read_level;
         };
         let log = |position: Position| (position.cluster(), position.shard());
-        match self.database.position() {
+        match self.backend.position() {
             Ok(own) if log(own) == log(given) && own.index() > given.index() => {
                 ReadLevel::After(own)
             }
@@ -122,13 +169,14 @@ impl Connection {
 
     /// Whether a transaction still needs a commit or rollback.
     pub fn in_transaction(&self) -> bool {
-        self.is_transaction_lost || self.database.in_transaction()
+        self.is_transaction_lost
+            || self.backend.in_transaction() && self.stream != Some(Stream::InOwnTransaction)
     }
 
     /// Runs a statement that returns no rows.
     ///
     /// # Errors
-    /// Those of [`Database::execute`]. Also fails unless there is one value per parameter.
+    /// Those of [`ringlite::Database::execute`]. Also fails for a wrong number of values.
     pub fn execute(
         &mut self,
         text: &StatementText,
@@ -136,13 +184,9 @@ impl Connection {
         waiting: &mut Waiting,
     ) -> Result<Executed> {
         check_count(text, &values)?;
-        self.run(text, |database| match waiting.skips_polling() {
-            true => Some(database.execute(text.sql(), values)),
-            false => waiting.until(database.execute_async(text.sql(), values), || {
-                database.interrupt_handle().interrupt();
-            }),
-        })
-        .map(Option::unwrap_or_default)
+        let work = Work::execute(text.sql(), values);
+        let reply = self.run(text, waiting, |backend, waiting| backend.run(work, waiting))?;
+        Ok(reply.map(Reply::into_executed).unwrap_or_default())
     }
 
     /// Runs an INSERT, UPDATE or DELETE as one of a series, which [`Connection::end_series`] ends.
@@ -168,8 +212,7 @@ impl Connection {
         let runs = self.series_runs.saturating_add(1);
         let executed = self.execute(text, values, waiting)?;
         if runs == RUNS_BEFORE_BORROWING {
-            let borrowed = self.run(text, |database| Some(database.borrow_transaction()))?;
-            self.borrowed = borrowed.flatten();
+            self.borrowed = self.send(false, |backend| Some(backend.borrow_transaction()))?;
         }
         self.series_runs = runs;
         Ok(executed)
@@ -192,7 +235,7 @@ impl Connection {
     /// Runs any statement, and returns all its rows. `None` means no columns and no rows.
     ///
     /// # Errors
-    /// Those of [`Database::query_with`]. Also fails unless there is one value per parameter.
+    /// Those of [`ringlite::Database::query_with`]. Also fails for a wrong number of values.
     pub fn query(
         &mut self,
         text: &StatementText,
@@ -204,18 +247,10 @@ impl Connection {
             true => self.level_with_own_writes(),
             false => ReadLevel::Linearizable,
         };
-        let sql = text.sql();
-        self.run(text, |database| {
-            if waiting.skips_polling() {
-                return Some(database.query_with(level, sql, values));
-            }
-            let read =
-                waiting.on_this_thread(|| database.query_on_this_thread(level, sql, &values));
-            read.or_else(|| {
-                let interrupt = || database.interrupt_handle().interrupt();
-                waiting.until(database.query_on_leader(sql, values), interrupt)
-            })
-        })
+        let rows = self.run(text, waiting, |backend, waiting| {
+            backend.query(level, text.sql(), values, waiting)
+        });
+        Ok(rows?.map(Rows::from))
     }
 
     /// Runs statements without parameters until one fails, and discards their rows. If the script
@@ -257,7 +292,7 @@ impl Connection {
     /// Begins a transaction, and waits for the write lock.
     ///
     /// # Errors
-    /// Those of [`Database::execute`]. Also fails if a transaction is already open.
+    /// Those of [`ringlite::Database::execute`]. Also fails if a transaction is already open.
     pub fn begin(&mut self, waiting: &mut Waiting) -> Result<()> {
         if self.in_transaction() {
             return Err(Error::misuse(
@@ -270,7 +305,7 @@ impl Connection {
     /// Commits the transaction. It stays open only after a constraint violation.
     ///
     /// # Errors
-    /// Those of [`Database::execute`]. Also fails if no transaction is open.
+    /// Those of [`ringlite::Database::execute`]. Also fails if no transaction is open.
     pub fn commit(&mut self, waiting: &mut Waiting) -> Result<()> {
         if !self.in_transaction() {
             return Err(Error::misuse("no transaction is open: begin one first"));
@@ -288,9 +323,9 @@ impl Connection {
         drop(self.end_series());
         if self.in_transaction()
             && self.control("ROLLBACK", waiting).is_err()
-            && self.database.in_transaction()
+            && self.backend.in_transaction()
         {
-            self.replace_session();
+            self.replace_session(|_| {});
         }
     }
 
@@ -299,31 +334,43 @@ impl Connection {
         executed.map(drop)
     }
 
-    /// Runs a statement with `send`, and tracks the transaction state. Returns `None` for the
-    /// rollback of an aborted transaction, which needs no request.
+    /// Runs a statement with `send`. Returns `None` for the rollback of an aborted transaction,
+    /// which needs no request.
     fn run<T>(
         &mut self,
         text: &StatementText,
-        send: impl FnOnce(&Database) -> Option<ringlite::Result<T>>,
+        waiting: &mut Waiting,
+        send: impl FnOnce(&mut Backend, &mut Waiting) -> Option<ringlite::Result<T>>,
     ) -> Result<Option<T>> {
-        self.end_series()?;
+        self.end_stream(waiting);
+        if self.is_transaction_lost && text.kind() == StatementKind::Rollback {
+            self.is_transaction_lost = false;
+            return Ok(None);
+        }
         let ends = matches!(text.kind(), StatementKind::Commit | StatementKind::Rollback);
+        self.send(ends, |backend| send(backend, waiting)).map(Some)
+    }
+
+    /// Makes a request, and tracks the transaction state. `ends`: it is a commit or rollback.
+    fn send<T>(
+        &mut self,
+        ends: bool,
+        request: impl FnOnce(&mut Backend) -> Option<ringlite::Result<T>>,
+    ) -> Result<T> {
+        self.end_series()?;
         if self.is_transaction_lost {
             self.is_transaction_lost = !ends;
-            return match text.kind() {
-                StatementKind::Rollback => Ok(None),
-                _ => Err(transaction_lost()),
-            };
+            return Err(transaction_lost());
         }
         let was_open = self.in_transaction();
-        let result = send(&self.database);
+        let result = request(&mut self.backend);
         if result.is_none() {
             // The session's state is unknown. Closing it ends any open statement and transaction.
-            self.replace_session();
+            self.replace_session(|_| {});
         }
         let has_failed = !matches!(result, Some(Ok(_)));
         self.is_transaction_lost = has_failed && was_open && !ends && !self.in_transaction();
-        Ok(Some(result.ok_or(ringlite::Error::OutcomeUnknown)??))
+        Ok(result.ok_or(ringlite::Error::OutcomeUnknown)??)
     }
 }
 

@@ -4,12 +4,14 @@
 
 #![forbid(unsafe_code)]
 
+mod backend;
 mod connection;
 mod error;
 pub mod log;
 mod node;
 mod process;
 mod settings;
+mod target;
 mod waiting;
 
 pub use connection::{Connection, Interrupter};

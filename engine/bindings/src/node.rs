@@ -1,16 +1,18 @@
 //! A thread-safe node handle, which any thread may stop at any time.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use ringlite::Database;
+use ringlite::wire::Role;
+use ringlite::{Client, ClientError, Database};
 use ringlite_node::status::NodeStatus;
 use ringlite_replica::BusyReason;
 use serde_json::json;
 
 use crate::process::{OfProcess, claim_process};
-use crate::{Result, Settings, log};
+use crate::{Error, Result, Settings, log};
 
 /// An embedded node. It stops when its last clone is dropped; each connection holds one.
 #[derive(Clone, Debug)]
@@ -59,7 +61,15 @@ impl Node {
     /// Fails if the node has stopped, or its cluster has not formed yet.
     pub fn status(&self) -> Result<String> {
         self.with(|node| match node.shard_statuses() {
-            Ok(shards) => Ok(json!(NodeStatus::of_replicas(&shards)).to_string()),
+            Ok(replicas) => {
+                let shards = &node.internals().1.node().shards;
+                let status = NodeStatus {
+                    functions: shards.functions().signatures(),
+                    warnings: shards.warnings(),
+                    ..NodeStatus::of_replicas(&replicas)
+                };
+                Ok(json!(status).to_string())
+            }
             Err(stopped) if node.has_stopped() => Err(stopped.into()),
             Err(_) => Err(ringlite::Error::busy(BusyReason::Starting).into()),
         })
@@ -75,6 +85,73 @@ impl Node {
             Err(_) if node.has_stopped() => Err(ringlite::Error::Stopped.into()),
             Err(error) => Err(error.into()),
         })
+    }
+
+    /// Waits until the node is the leader, or until it is not. Returns false on timeout.
+    ///
+    /// # Errors
+    /// Fails if the node stops.
+    pub fn wait_for_leadership(&self, leading: bool, timeout: Duration) -> Result<bool> {
+        self.with(|node| Ok(node.wait_for_leadership(leading, timeout)?))
+    }
+
+    /// Adds a member as a spare.
+    ///
+    /// # Errors
+    /// Those of [`Client::add_member`].
+    pub fn add_member(&self, id: u64, address: &str) -> Result<()> {
+        self.change_members(|leader| leader.add_member(id, address))
+    }
+
+    /// Assigns a role by its name. `None` lets the leader choose.
+    ///
+    /// # Errors
+    /// Those of [`Client::assign_role`]. Also fails if there is no such role.
+    pub fn assign_role(&self, id: u64, role: Option<&str>) -> Result<()> {
+        let role = match role {
+            None => None,
+            Some("voter") => Some(Role::Voter),
+            Some("standby") => Some(Role::Standby),
+            Some("spare") => Some(Role::Spare),
+            Some(other) => {
+                let known = r#""voter", "standby" or "spare""#;
+                return Err(Error::misuse(format!(
+                    "{other:.80?} is not a role: choose {known}"
+                )));
+            }
+        };
+        self.change_members(|leader| leader.assign_role(id, role))
+    }
+
+    /// Removes a member permanently.
+    ///
+    /// # Errors
+    /// Those of [`Client::remove_member`].
+    pub fn remove_member(&self, id: u64) -> Result<()> {
+        self.change_members(|leader| leader.remove_member(id))
+    }
+
+    /// Transfers leadership to a voter, or to the most up-to-date one for 0.
+    ///
+    /// # Errors
+    /// Those of [`Client::transfer_leadership`].
+    pub fn transfer_leadership(&self, to: u64) -> Result<()> {
+        self.change_members(|leader| leader.transfer_leadership(to))
+    }
+
+    fn change_members(
+        &self,
+        request: impl Fn(&mut Client) -> std::result::Result<(), ClientError>,
+    ) -> Result<()> {
+        self.with(|node| Ok(node.internals().1.change_members(request)?))
+    }
+
+    /// Creates a database from a SQLite file, or replaces it.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or corrupt, or the database exists and `replace` is false.
+    pub fn restore(&self, database: &str, path: &Path, replace: bool) -> Result<()> {
+        self.with(|node| Ok(node.internals().1.restore(database, path, replace)?))
     }
 
     pub(crate) fn database(&self, name: &str) -> Result<Database> {

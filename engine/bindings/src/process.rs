@@ -33,14 +33,28 @@ pub(crate) fn claim_process() -> Result<()> {
     Ok(())
 }
 
-/// A value that a forked child can neither access nor drop.
+/// A value that a forked child can neither access nor drop, unless it is inheritable.
 #[derive(Debug)]
-pub struct OfProcess<T>(Option<T>);
+pub struct OfProcess<T> {
+    value: Option<T>,
+    is_inheritable: bool,
+}
 
 impl<T> OfProcess<T> {
-    /// Wraps a value.
+    /// Wraps a value that needs the threads of a node.
     pub fn new(value: T) -> Self {
-        Self(Some(value))
+        Self {
+            value: Some(value),
+            is_inheritable: false,
+        }
+    }
+
+    /// Wraps a value that handles a fork itself.
+    pub fn inheritable(value: T) -> Self {
+        Self {
+            value: Some(value),
+            is_inheritable: true,
+        }
     }
 
     /// Returns a reference to the value.
@@ -48,18 +62,17 @@ impl<T> OfProcess<T> {
     /// # Errors
     /// Those of [`check_process`].
     pub fn get(&self) -> Result<&T> {
-        check_process()?;
-        Ok(self
-            .0
-            .as_ref()
-            .expect("the value exists until it is dropped"))
+        if !self.is_inheritable {
+            check_process()?;
+        }
+        Ok((self.value.as_ref()).expect("the value exists until it is dropped"))
     }
 }
 
 impl<T> Drop for OfProcess<T> {
     fn drop(&mut self) {
-        if check_process().is_err() {
-            std::mem::forget(self.0.take());
+        if self.get().is_err() {
+            std::mem::forget(self.value.take());
         }
     }
 }

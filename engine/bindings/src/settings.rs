@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ringlite::NodeBuilder;
+use ringlite::{Function, NodeBuilder};
 use ringlite_node::startup::settings;
 
 use crate::{Error, Result};
@@ -14,6 +14,7 @@ pub struct Settings {
     builder: NodeBuilder,
     /// The names and values that were set, in order.
     values: Vec<(String, String)>,
+    functions: Vec<Function>,
 }
 
 impl Settings {
@@ -23,6 +24,7 @@ impl Settings {
             directory: directory.to_owned(),
             builder: ringlite::Node::builder(directory),
             values: Vec::new(),
+            functions: Vec::new(),
         }
     }
 
@@ -55,9 +57,16 @@ impl Settings {
         Ok(())
     }
 
+    /// Adds an SQL function or a collation.
+    pub fn add_function(&mut self, function: Function) {
+        self.functions.push(function);
+    }
+
     /// Starts a node. On its ports, if any, it serves the same protocols as `ringlite serve`.
     pub(crate) fn start(&self) -> Result<ringlite::Node> {
-        let node = self.builder.clone().start()?;
+        let node = (self.functions.iter().cloned())
+            .fold(self.builder.clone(), NodeBuilder::function)
+            .start()?;
         if self.builder.has_port() {
             ringlite::http::serve(&node)
                 .map_err(|error| Error::of_node(format!("cannot serve HTTP: {error}")))?;

@@ -65,6 +65,9 @@ impl Waiting {
         result: impl Future<Output = T>,
         interrupt: impl Fn(),
     ) -> Option<T> {
+        if self.skips_polling() {
+            return Some(futures_lite::future::block_on(result));
+        }
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         let mut result = pin!(result);
         loop {

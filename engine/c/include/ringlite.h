@@ -143,6 +143,24 @@ typedef struct ringlite_changes {
     int64_t last_insert_rowid;
 } ringlite_changes;
 
+// An SQL function. It stores its result in `result`, which is initially NULL, and returns
+// RINGLITE_OK. Any other code fails the statement, with the TEXT in `result` as the message.
+//
+// The arguments are valid during the call, and their TEXT is not NUL-terminated. The library
+// copies the result's bytes on the same thread as soon as the function returns, so they may be in
+// an argument or a thread-local buffer. The function is called concurrently on any thread except
+// a shard's event loop. It must not use the node or its connections.
+typedef int (*ringlite_sql_function)(void *context,
+                                     const struct ringlite_value *arguments,
+                                     size_t count,
+                                     struct ringlite_value *result);
+
+// A collation. It compares two TEXT values, which are not NUL-terminated, and returns a negative
+// number, zero or a positive one. It must be a total order, and is called like an SQL function.
+typedef int (*ringlite_collation)(void *context,
+                                  struct ringlite_value left,
+                                  struct ringlite_value right);
+
 // Receives a log line, which names its node, has no newline, and is valid only during the call.
 // Node threads call it concurrently and wait for it, so it must be fast. It must not call this
 // library.
@@ -203,6 +221,32 @@ int ringlite_node_stop(const struct ringlite_node *node);
 
 // Stops the node if it is running, and frees it. Its connections must still be closed.
 void ringlite_node_free(struct ringlite_node *node);
+
+// Waits until this node is the leader, or until it is not if `leading` is false. Returns
+// RINGLITE_RETRY on timeout. A leader that is cut off finds out within an election timeout.
+int ringlite_node_wait_for_leadership(const struct ringlite_node *node,
+                                      bool leading,
+                                      uint32_t timeout_ms);
+
+// Adds a member as a spare, before its node is started with "join" and this id or address. With an
+// id of 0, the leader assigns one.
+int ringlite_node_add_member(const struct ringlite_node *node, uint64_t id, const char *address);
+
+// Assigns the role "voter", "standby" or "spare". NULL lets the leader choose the role again.
+int ringlite_node_assign_role(const struct ringlite_node *node, uint64_t id, const char *role);
+
+// Removes a member permanently. Its node stops serving requests.
+int ringlite_node_remove_member(const struct ringlite_node *node, uint64_t id);
+
+// Transfers leadership to the voter `id`, or to the most up-to-date voter for 0.
+int ringlite_node_transfer_leadership(const struct ringlite_node *node, uint64_t id);
+
+// Creates a database from the SQLite file at `path`. With `replace`, it replaces an existing one,
+// whose open transactions are rolled back. On return the restore is durable on a quorum.
+int ringlite_node_restore(const struct ringlite_node *node,
+                          const char *database,
+                          const char *path,
+                          bool replace);
 
 // Opens a database, and creates it if it does not exist. The node need not be the leader:
 // statements are forwarded automatically, and wait up to 10 s for a leader. Free the connection
@@ -340,6 +384,23 @@ struct ringlite_value ringlite_text(const char *text);
 // Returns a BLOB value. The bytes are not copied, and must stay valid until the value is used.
 // `bytes` may be NULL if `size` is 0.
 struct ringlite_value ringlite_blob(const void *bytes, size_t size);
+
+// Adds an SQL function that takes `arguments` arguments, or any number for -1. Only a
+// `deterministic` one, which gives the same result on all nodes, can be used in an index.
+// `context` is passed through, may be NULL, and must stay valid until the node is freed and its
+// connections are closed. No other thread may use the settings during the call.
+int ringlite_settings_add_function(struct ringlite_settings *settings,
+                                   const char *name,
+                                   int arguments,
+                                   bool deterministic,
+                                   ringlite_sql_function function,
+                                   void *context);
+
+// Adds a collation. See ringlite_settings_add_function for `context`.
+int ringlite_settings_add_collation(struct ringlite_settings *settings,
+                                    const char *name,
+                                    ringlite_collation compare,
+                                    void *context);
 
 // Sends log lines of this level or more severe, from all nodes in the process, to `function`. NULL
 // disables logging, which is the default. `context` is passed through, and may be NULL. On return

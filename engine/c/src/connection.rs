@@ -299,7 +299,6 @@ pub unsafe extern "C" fn ringlite_backup(
     call(|| {
         // SAFETY: the header requires a valid path.
         let path = unsafe { boundary::path(path, "path") }?;
-        let database = session(connection)?.with(|session, _| Ok(session.database()))?;
-        Ok(database.backup(path).map(drop)?)
+        session(connection)?.with(|session, _| Ok(session.backup(path.into())))?()
     })
 }

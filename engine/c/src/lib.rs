@@ -14,10 +14,13 @@ mod boundary;
 pub mod codes;
 pub mod node;
 
+pub mod cluster;
+
 pub mod connection;
 pub mod statement;
 
 pub mod rows;
 pub mod value;
 
+pub mod function;
 pub mod log;

@@ -9,7 +9,7 @@ use crate::codes::c_string;
 
 /// The settings for starting a node.
 #[derive(Debug)]
-pub struct Settings(ringlite_bindings::Settings);
+pub struct Settings(pub(crate) ringlite_bindings::Settings);
 
 /// A node, which runs on its own threads.
 #[derive(Debug)]

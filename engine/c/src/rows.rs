@@ -4,13 +4,12 @@ use std::ffi::{CString, c_char, c_int};
 use std::mem::MaybeUninit;
 
 use ringlite::Value as Stored;
+use ringlite::rusqlite::types::ValueRef;
 use ringlite_bindings::Error;
 
 use crate::boundary::{call, free, non_null};
 use crate::codes::c_string;
-use crate::value::{
-    RINGLITE_TEXT, Value, ringlite_blob, ringlite_integer, ringlite_null, ringlite_real,
-};
+use crate::value::{Value, ringlite_null};
 
 /// All rows of a query. They are immutable, and may outlive their connection and node.
 #[derive(Debug, Default)]
@@ -75,18 +74,10 @@ pub extern "C" fn ringlite_rows_get(
                 names.len()
             )));
         };
-        *value = match stored {
-            Stored::Null => ringlite_null(),
-            Stored::Integer(integer) => ringlite_integer(*integer),
-            Stored::Real(real) => ringlite_real(*real),
-            Stored::Text(text) => Value {
-                r#type: RINGLITE_TEXT,
-                ..ringlite_blob(text.as_ptr().cast(), text.len() - 1)
-            },
-            // `memcmp` and similar functions require a valid pointer even for zero bytes.
-            Stored::Blob(blob) if blob.is_empty() => ringlite_blob(c"".as_ptr().cast(), 0),
-            Stored::Blob(blob) => ringlite_blob(blob.as_ptr().cast(), blob.len()),
-        };
+        *value = Value::from(match stored {
+            Stored::Text(text) => ValueRef::Text(&text.as_bytes()[..text.len() - 1]),
+            stored => stored.into(),
+        });
         Ok(())
     })
 }

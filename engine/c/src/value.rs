@@ -3,6 +3,7 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 
 use ringlite::Value as Stored;
+use ringlite::rusqlite::types::ValueRef;
 use ringlite_bindings::{Error, Result};
 
 use crate::boundary::items;
@@ -55,6 +56,26 @@ impl Value {
             other => Err(Error::misuse(format!(
                 "{other} is not a value type: pass one of RINGLITE_NULL to RINGLITE_BLOB"
             ))),
+        }
+    }
+}
+
+impl From<ValueRef<'_>> for Value {
+    fn from(value: ValueRef<'_>) -> Self {
+        // `memcmp` and similar functions require a valid pointer even for zero bytes.
+        let blob = |bytes: &[u8]| match bytes {
+            [] => ringlite_blob(c"".as_ptr().cast(), 0),
+            bytes => ringlite_blob(bytes.as_ptr().cast(), bytes.len()),
+        };
+        match value {
+            ValueRef::Null => ringlite_null(),
+            ValueRef::Integer(integer) => ringlite_integer(integer),
+            ValueRef::Real(real) => ringlite_real(real),
+            ValueRef::Text(text) => Self {
+                r#type: RINGLITE_TEXT,
+                ..blob(text)
+            },
+            ValueRef::Blob(bytes) => blob(bytes),
         }
     }
 }

@@ -1,6 +1,8 @@
 //! `ringlite cluster status`: probes the members, and prints the status as tables or JSON.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
+use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
@@ -34,17 +36,22 @@ pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
             own.extend(work.filter(|work| work.stage != LongWork::CHECKPOINTING));
         }
     }
+    let warnings = Mutex::new(BTreeSet::from_iter(status.warnings));
     thread::scope(|scope| {
         for member in &mut status.first.members {
             scope.spawn(|| {
                 let own = request(&member.address, MEMBER_TIMEOUT).ok();
                 member.probe = Some(Probe {
                     reachable: own.is_some() && !member.is_silent(),
-                    applied_index: own.map(|own| own.first.applied_index),
+                    applied_index: own.as_ref().map(|own| own.first.applied_index),
                 });
+                if let (Some(own), Ok(mut warnings)) = (own, warnings.lock()) {
+                    warnings.extend(own.warnings);
+                }
             });
         }
     });
+    status.warnings = warnings.into_inner().into_iter().flatten().collect();
     status.losses_survived = Some(status.first.voters(is_reachable).failures_tolerated());
     Ok(status)
 }
@@ -70,11 +77,21 @@ pub(crate) fn print_status(
     }
     if let Some(fields) = json.as_object_mut() {
         // Each of these has its own table.
-        let tables = ["members", "long_work", "settings", "stages", "shards"];
+        let tables = [
+            "members",
+            "long_work",
+            "settings",
+            "stages",
+            "shards",
+            "warnings",
+        ];
         fields.retain(|name, _| !tables.contains(&name.as_str()));
     }
     if let Some(verdict) = verdict(status) {
         writeln!(out, "{verdict}")?;
+    }
+    for warning in &status.warnings {
+        writeln!(out, "warning: {warning}")?;
     }
     let long_work = status.long_work.as_deref().unwrap_or_default();
     let stages = status.first.stages.as_deref().unwrap_or_default();

@@ -118,6 +118,7 @@ pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
         "http": {"tls": http.node.tls.is_some()},
         "node": {"id": status.as_ref().map(|status| status.id.to_string())},
         "store": store(http, status.as_ref()),
+        "warnings": http.node.shards.warnings(),
     });
     let Some(key) = parameters.get("key") else {
         return all;

@@ -9,6 +9,7 @@ mod output;
 mod request;
 mod streams;
 
+use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -16,13 +17,16 @@ use hyper::{Method, StatusCode};
 use ringlite_node::executor;
 use ringlite_replica::request::WriteTag;
 use ringlite_session::{Attempted, BatchLevel, Failure, WriteId};
+use ringlite_syntax::statement_text::{first_keyword, is_script, is_single_select, may_commit};
+use ringlite_syntax::tokens::is_one_of;
 
 use self::errors::Problem;
 use self::execution::{Answer, Execution, Prepared};
 use self::request::{Parsed, Request, Statement};
 pub(super) use self::streams::Streams;
+use self::streams::{Baton, State};
 use super::queries::LARGE_BODY_BYTES;
-use super::relay::Forwardable;
+use super::relay::{CommitsNothing, Forwardable, HasPosition};
 use super::requests::{DEFAULT_DATABASE, RequestContext, route};
 use super::responses::{Response, plain};
 use super::{Http, positions};
@@ -65,7 +69,7 @@ fn parse_path(path: &str) -> Result<(&str, Endpoint), Problem> {
 pub(super) async fn serve(
     http: &Rc<Http>,
     context: &RequestContext,
-    request: &Forwardable,
+    request: Forwardable,
 ) -> Response {
     let served = try_serve(http, context, request).await;
     served.unwrap_or_else(|problem| problem.response())
@@ -74,9 +78,10 @@ pub(super) async fn serve(
 async fn try_serve(
     http: &Rc<Http>,
     context: &RequestContext,
-    request: &Forwardable,
+    mut request: Forwardable,
 ) -> Result<Response, Problem> {
-    let (database, endpoint) = parse_path(request.parts.uri.path())?;
+    let uri = request.parts.uri.clone();
+    let (database, endpoint) = parse_path(uri.path())?;
     match (endpoint, &request.parts.method) {
         (Endpoint::Version, &Method::GET) => return Ok(plain(StatusCode::OK, "")),
         (Endpoint::Pipeline | Endpoint::Cursor, &Method::POST) => {}
@@ -89,6 +94,10 @@ async fn try_serve(
         true => executor::unblock(parse).await?,
         false => parse()?,
     };
+    request.parts.extensions.insert(HasPosition);
+    if !is_large && commits_nothing(&parsed) {
+        request.parts.extensions.insert(CommitsNothing);
+    }
     let call = Call {
         http,
         context,
@@ -103,12 +112,46 @@ async fn try_serve(
         None => WriteId::None,
     };
     let attempt = async |tag| call.attempt(tag).await;
-    let response = route(http, context, (database, id), request, attempt).await;
+    let response = route(http, context, (database, id), &request, attempt).await;
     let mut response = response.inspect_err(|error| context.report_denial(http, error))?;
     if let Some(shard) = http.router.shard(database) {
         positions::add(&mut response, shard);
     }
     Ok(response)
+}
+
+/// Whether a request only reads, begins a transaction, or runs one statement within one.
+fn commits_nothing(parsed: &Parsed) -> bool {
+    let statements = parsed.requests.iter().flat_map(|request| match request {
+        Request::Execute(statement) | Request::Sequence(statement) => vec![statement],
+        Request::Batch(steps) => steps.iter().map(|step| &step.stmt).collect(),
+        _ => Vec::new(),
+    });
+    let begins = |sql: &str| is_one_of(first_keyword(sql), &["BEGIN"]) && !is_script(sql);
+    // An id stands for one text only if a new stream has stored it once.
+    let mut stored = HashMap::new();
+    for request in &parsed.requests {
+        if let Request::StoreSql(id, sql) = request
+            && stored.insert(Some(*id), sql).is_some()
+        {
+            return false;
+        }
+    }
+    stored.retain(|_, _| parsed.baton.is_none());
+    let texts = statements.map(|at| at.sql.as_ref().or(stored.get(&at.sql_id).copied()));
+    let texts = texts.map(|sql| sql.map(|sql| &*sql.0));
+    let mut writes =
+        texts.filter(|sql| !sql.is_some_and(|sql| is_single_select(sql) || begins(sql)));
+    let baton = parsed
+        .baton
+        .as_ref()
+        .and_then(|text| text.parse::<Baton>().ok());
+    let in_transaction = baton.is_some_and(|baton| baton.state == State::InTransaction);
+    match (writes.next(), writes.next()) {
+        (None, _) => true,
+        (Some(Some(sql)), None) => in_transaction && !is_script(sql) && !may_commit(sql, true),
+        _ => false,
+    }
 }
 
 /// The statement of a request that opens a stream for one read or write, and closes it.
@@ -145,7 +188,7 @@ impl Call<'_> {
             unreachable!("a statement has a result");
         };
         let outcome = single.outcome(result, memory, |error| {
-            context.report_denial(self.http, error)
+            context.report_denial(self.http, error);
         });
         let answers = vec![Answer::Execute(outcome), Answer::Done("close")];
         Ok(output::pipeline(
@@ -172,8 +215,8 @@ impl Call<'_> {
             Err(problem) => return Ok(problem.response()),
         };
         let execution = Execution::new(self.http, self.context, &mut lease.stream);
-        let answers = execution.run_all(requests).await?;
-        let (baton, memory) = (lease.end(closes), Arc::clone(memory));
+        let (answers, results) = execution.run_all(requests).await?;
+        let (baton, memory) = (lease.end(closes), (Arc::clone(memory), results));
         Ok(match self.is_cursor {
             true => output::cursor(baton, answers, memory),
             false => output::pipeline(baton, answers, memory),
@@ -187,7 +230,7 @@ pub(super) fn parse_anything(bytes: &[u8]) {
     drop((request::parse(bytes, false), request::parse(bytes, true)));
     if let Ok(text) = std::str::from_utf8(bytes) {
         drop(parse_path(text));
-        if let Ok(baton) = text.parse::<streams::Baton>() {
+        if let Ok(baton) = text.parse::<Baton>() {
             assert_eq!(baton.to_string().parse().ok(), Some(baton));
         }
     }

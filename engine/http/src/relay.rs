@@ -33,7 +33,7 @@ use rustix::net::{RecvFlags, Shutdown};
 use super::bodies::SlicedBody;
 use super::io::Io;
 use super::responses::{Body, Response};
-use super::{Http, hrana, positions};
+use super::{Http, positions};
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
 /// another node. All versions send it.
@@ -69,6 +69,14 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(120);
 #[derive(Clone)]
 pub(super) struct ProbeFirst;
 
+/// A request extension: the request can be sent to the next leader, whatever has become of it.
+#[derive(Clone)]
+pub(super) struct CommitsNothing;
+
+/// A request extension: its response has a position, whatever its path.
+#[derive(Clone)]
+pub(super) struct HasPosition;
+
 /// A request extension for a body that is in a file: reads it again for each attempt.
 #[derive(Clone)]
 pub(super) struct StoredBody(pub(super) Arc<dyn Fn() -> Body + Send + Sync>);
@@ -84,11 +92,14 @@ impl Forwardable {
     fn has_position(&self) -> bool {
         let path = self.parts.uri.path();
         let paths = ["/db/execute", "/db/request", "/db/load", "/boot"];
-        paths.iter().any(|prefix| path.starts_with(prefix)) || hrana::has_path(path)
+        paths.iter().any(|prefix| path.starts_with(prefix))
+            || self.parts.extensions.get::<HasPosition>().is_some()
     }
 
     fn only_reads(&self) -> bool {
-        self.parts.method == Method::GET || self.parts.uri.path().starts_with("/db/query")
+        self.parts.extensions.get::<CommitsNothing>().is_some()
+            || self.parts.method == Method::GET
+            || self.parts.uri.path().starts_with("/db/query")
     }
 }
 

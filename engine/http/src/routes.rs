@@ -56,7 +56,7 @@ pub(super) async fn serve(
         },
     };
     if hrana::has_path(&path) {
-        return Box::pin(hrana::serve(http, &context, &Forwardable { parts, body })).await;
+        return Box::pin(hrana::serve(http, &context, Forwardable { parts, body })).await;
     }
     let usage = [
         ("/db/execute", BatchUse::Execute),

@@ -105,6 +105,8 @@ impl ScratchFile {
             let loaded = extension.load(&connection);
             loaded.map_err(|error| internal(ffi::SQLITE_ERROR, error.to_string()))?;
         }
+        let added = node.shards.functions().add_to(&connection);
+        added.map_err(|error| sqlite_error(&error))?;
         Ok(connection)
     }
 }

@@ -35,6 +35,12 @@ pub struct NodeStatus {
     /// How many more voters may fail. Added by a client that has probed the members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub losses_survived: Option<usize>,
+    /// The functions and collations of the node's application.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub functions: Vec<String>,
+    /// What an operator should correct.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// One shard on one node. Most fields are documented in [`ringlite_replica::Status`].

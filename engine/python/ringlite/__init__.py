@@ -1,6 +1,7 @@
 """Embeds Ringlite, a replicated SQLite, with the DB-API 2.0 interface (PEP 249).
 
-connect() starts a node and opens a database. Node and Cluster give more control over the nodes.
+connect() opens a database of an embedded node, or of a running cluster at a ringlite:// URL. Node
+and Cluster give more control over embedded nodes.
 
 Example:
     connection = ringlite.connect("data")
@@ -10,9 +11,15 @@ Example:
 """
 
 from . import _native
+from ._adapters import PrepareProtocol, adapt, adapters, register_adapter
+from ._blob import Blob
 from ._cluster import Cluster
+from ._codes import *  # noqa: F403
 from ._connect import connect
-from ._connection import Connection, Cursor
+from ._connection import Connection
+from ._constants import *  # noqa: F403
+from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, converters, register_converter
+from ._cursor import Cursor
 from ._errors import (
     DatabaseError,
     DataError,
@@ -28,8 +35,10 @@ from ._errors import (
     StoppedError,
     Warning,
 )
+from ._functions import Aggregate, Collation, Function
 from ._node import Node
 from ._row import Row
+from ._sql_text import complete_statement
 from ._types import (
     BINARY,
     DATETIME,
@@ -49,10 +58,15 @@ __all__ = [
     "BINARY",
     "DATETIME",
     "NUMBER",
+    "PARSE_COLNAMES",
+    "PARSE_DECLTYPES",
     "ROWID",
     "STRING",
+    "Aggregate",
     "Binary",
+    "Blob",
     "Cluster",
+    "Collation",
     "Connection",
     "Cursor",
     "DataError",
@@ -60,6 +74,7 @@ __all__ = [
     "Date",
     "DateFromTicks",
     "Error",
+    "Function",
     "IntegrityError",
     "InterfaceError",
     "InternalError",
@@ -67,6 +82,7 @@ __all__ = [
     "NotSupportedError",
     "OperationalError",
     "OutcomeUnknownError",
+    "PrepareProtocol",
     "ProgrammingError",
     "RetryableError",
     "Row",
@@ -76,9 +92,15 @@ __all__ = [
     "Timestamp",
     "TimestampFromTicks",
     "Warning",
+    "adapt",
+    "adapters",
     "apilevel",
+    "complete_statement",
     "connect",
+    "converters",
     "paramstyle",
+    "register_adapter",
+    "register_converter",
     "sqlite_version",
     "sqlite_version_info",
     "threadsafety",

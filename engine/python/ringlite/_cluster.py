@@ -3,10 +3,13 @@
 import contextlib
 import pathlib
 import time
+from collections.abc import Iterable
 
 from . import _native
 from ._errors import ProgrammingError, RetryableError, StoppedError
-from ._node import Node, Path
+from ._functions import Definition
+from ._node import Node
+from ._settings import Path
 
 _LOOK_AGAIN_SECONDS = 0.01
 
@@ -23,11 +26,19 @@ class Cluster:
             cluster.leader().connect().execute("SELECT 1")
     """
 
-    def __init__(self, directory: Path, size: int = 3, **settings: object) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        size: int = 3,
+        *,
+        functions: Iterable[Definition] = (),
+        **settings: object,
+    ) -> None:
         self.nodes: dict[int, Node] = {}
         """The nodes by their ids, also those that have stopped."""
         self._directory = pathlib.Path(directory).absolute()
         self._members = dict(enumerate(_addresses(self._directory, size), start=1))
+        self._functions = list(functions)
         self._settings = settings
         with contextlib.ExitStack() as started:
             for node_id in self._members:
@@ -43,7 +54,13 @@ class Cluster:
         if node_id in self.nodes:
             self.nodes[node_id].stop()
         directory = self._directory / f"node-{node_id}"
-        self.nodes[node_id] = Node(directory, id=node_id, cluster=self._members, **self._settings)
+        self.nodes[node_id] = Node(
+            directory,
+            id=node_id,
+            cluster=self._members,
+            functions=self._functions,
+            **self._settings,
+        )
         return self.nodes[node_id]
 
     def leader(self, timeout: float = 10.0) -> Node:

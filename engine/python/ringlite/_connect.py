@@ -1,73 +1,68 @@
-"""connect(), whose connections to one directory share a node."""
+"""connect(), the entry point of PEP 249."""
 
-import dataclasses
-import threading
-import weakref
+from collections.abc import Callable
+from typing import Any, overload
 
-from . import _native, _process
-from ._connection import Connection, ReadLevel
+from ._connection import AnyConnection, Connection, ReadLevel
 from ._errors import ProgrammingError
-from ._node import Node, Path, path_of, texts_of
+from ._settings import Path
 
 
-@dataclasses.dataclass
-class _Shared:
-    node: Node
-    settings: list[tuple[str, str]]
-    connections: int = 0
-
-
-_shared: dict[str, _Shared] = {}
-# The garbage collector may release a connection while its thread holds this.
-_lock = threading.RLock()
-
-
+@overload
 def connect(
     directory: Path,
     database: str = "main",
     *,
     autocommit: bool = False,
     read_level: ReadLevel = "linearizable",
-    **settings: object,
+    factory: Callable[..., AnyConnection],
+    **options: Any,
+) -> AnyConnection: ...
+@overload
+def connect(
+    directory: Path,
+    database: str = "main",
+    *,
+    autocommit: bool = False,
+    read_level: ReadLevel = "linearizable",
+    **options: Any,
+) -> Connection: ...
+def connect(
+    directory: Path,
+    database: str = "main",
+    *,
+    autocommit: bool = False,
+    read_level: ReadLevel = "linearizable",
+    factory: Callable[..., Connection] = Connection,
+    **options: Any,
 ) -> Connection:
-    """Starts a Node in a directory, and returns a connection to one of its databases.
+    """Returns a connection to a database. See Connection for the options.
 
-    Later calls for the same directory share the node, and must pass the same settings or none. The
+    With a directory, it starts a Node there, which receives the remaining options. Later calls for
+    the same directory share the node, and must pass the same settings and functions or none. The
     node stops when the last of these connections is closed.
+
+    With a URL, ringlite://[user:password@]host[:port][,host...]/database, it connects to a running
+    cluster. user, password, tls_ca, tls_cert and tls_key are options or query parameters.
     """
-    path = path_of(directory)
-    node = _take(path, settings)
-    try:
-        connection = node.connect(database, autocommit=autocommit, read_level=read_level)
-    except BaseException:
-        _release(path)
-        raise
-    release = weakref.finalize(connection, _release, path)
-    release.atexit = False
-    connection._on_close = release
-    return connection
+    return create(factory, directory, database, autocommit, read_level, options)
 
 
-def _take(path: str, settings: dict[str, object]) -> Node:
-    texts = sorted(texts_of(settings))
-    _native.check_process()
-    with _lock:
-        shared = _shared.get(path) or _Shared(Node(path, **settings), texts)
-        if texts and texts != shared.settings:
-            raise ProgrammingError(
-                f"the node in {path} runs with other settings: name none, or close its connections"
-            )
-        shared.connections += 1
-        _shared[path] = shared
-        return shared.node
-
-
-def _release(path: str) -> None:
-    if _process.is_forked():
-        return
-    with _lock:
-        shared = _shared[path]
-        shared.connections -= 1
-        if not shared.connections:
-            del _shared[path]
-            shared.node.stop()
+def create(
+    factory: Callable[..., Connection],
+    target: object,
+    database: str,
+    autocommit: bool,
+    read_level: ReadLevel,
+    options: dict[str, Any],
+) -> Connection:
+    """Calls a factory without the default arguments, which one written for sqlite3 may not take."""
+    if factory is None:
+        raise ProgrammingError("factory cannot be None: leave it out")
+    if autocommit:
+        options["autocommit"] = autocommit
+    if read_level != "linearizable":
+        options["read_level"] = read_level
+    return (
+        factory(target, **options) if database == "main" else factory(target, database, **options)
+    )

@@ -1,22 +1,30 @@
-"""Connections and cursors, as specified by PEP 249."""
+"""Connections, as specified by PEP 249, with the additions of sqlite3."""
 
-import functools
-import itertools
+import contextlib
 import os
 import threading
+import weakref
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal
+from typing import Any, Literal, NoReturn, TypeVar, overload
 
-from . import _errors, _native
-from ._errors import ProgrammingError
-from ._types import TYPE_CODES, Parameters
+from . import _errors, _native, _process
+from ._blob import Blob
+from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, Converter
+from ._cursor import AnyCursor, Cursor, RowFactory
+from ._dump import dump
+from ._errors import Error, NotSupportedError, ProgrammingError
+from ._functions import Definition, callback_threads, check_not_in_callback
+from ._open import open_session
+from ._settings import Path
+from ._stream import Stream
+from ._trace import BEGIN, Trace
+from ._types import Parameters
 
 ReadLevel = Literal["linearizable", "leader", "local"]
-RowFactory = Callable[["Cursor", tuple[Any, ...]], Any]
-Column = tuple[str, str | None, None, None, None, None, None]
+AnyConnection = TypeVar("AnyConnection", bound="Connection")
 
-_statement = functools.lru_cache(maxsize=128)(_native.Statement)
-_NO_ROWS: Iterator[tuple[Any, ...]] = iter(())
+_ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+_remote_connections: "weakref.WeakSet[Connection]" = weakref.WeakSet()
 
 
 class Connection:
@@ -25,18 +33,30 @@ class Connection:
     Threads may share a connection, and then share its transaction. As a context manager it commits,
     or rolls back after an exception, and stays open.
 
+    isolation_level, detect_types and check_same_thread are as in sqlite3. timeout is the number of
+    seconds that a statement waits for the write lock, by default the node's busy_timeout.
+    cached_statements is a hint without effect, since the node caches statements.
+
     Example:
         with connection:
             connection.execute("UPDATE pets SET name = ? WHERE id = ?", ("Rex", 1))
     """
 
-    # So an attribute of sqlite3 that means nothing here, as isolation_level, cannot be set.
+    # So an attribute of sqlite3 that has no effect here cannot be set.
     __slots__ = (
         "__weakref__",
+        "_converts",
+        "_detect_types",
+        "_is_embedded",
+        "_isolation_level",
         "_lock",
         "_node",
         "_on_close",
         "_session",
+        "_stream",
+        "_text_factory",
+        "_thread",
+        "_trace",
         "autocommit",
         "row_factory",
     )
@@ -52,23 +72,145 @@ class Connection:
     ProgrammingError = _errors.ProgrammingError
     NotSupportedError = _errors.NotSupportedError
 
-    def __init__(self, session: _native.Session, node: object, autocommit: bool) -> None:
-        self.autocommit = autocommit
+    def __init__(
+        self,
+        directory: Path | _process.NodeOwner,
+        database: str = "main",
+        *,
+        autocommit: bool = False,
+        read_level: ReadLevel = "linearizable",
+        isolation_level: str | None = "",
+        timeout: float | None = None,
+        detect_types: int = 0,
+        check_same_thread: bool = False,
+        cached_statements: int = 128,  # noqa: ARG002
+        uri: bool = False,
+        functions: Iterable[Definition] = (),
+        **settings: object,
+    ) -> None:
+        check_not_in_callback()
+        level = _checked_level(isolation_level)
+        if autocommit and level:
+            raise ProgrammingError(f"autocommit contradicts isolation_level={level!r}: remove one")
+        if detect_types & ~(PARSE_DECLTYPES | PARSE_COLNAMES):
+            raise ProgrammingError("detect_types takes only PARSE_DECLTYPES and PARSE_COLNAMES")
+        if uri and str(directory).startswith("file:"):
+            raise NotSupportedError("file: URIs are not supported: name a directory")
+        opened = open_session(directory, database, read_level, functions, settings)
+        self.autocommit = autocommit or level is None
         """Unless it is set, a transaction begins before an INSERT, REPLACE, UPDATE or DELETE."""
         self.row_factory: RowFactory | None = None
         """What new cursors make of each row, such as ringlite.Row. Without it a row is a tuple."""
-        self._session = session
-        # A node that nobody refers to stops.
-        self._node: object | None = node
-        self._on_close: Callable[[], object] | None = None
+        self._isolation_level = level or ""
+        self._detect_types = detect_types
+        self.text_factory = str
+        self._session = opened.session
+        self._stream: weakref.ref[Stream] | None = None
+        self._trace: Trace | None = None
+        self._is_embedded = not opened.is_remote
+        self._thread = threading.get_ident() if check_same_thread else None
         self._lock = threading.RLock()
+        # A node that nobody refers to stops. A URL is not kept, since it may hold a password.
+        self._node: object | None = directory if self._is_embedded else "remote"
+        self._on_close: Callable[[], object] | None = None
+        if opened.release:
+            self._on_close = release = weakref.finalize(self, opened.release)
+            release.atexit = False
+        if opened.is_remote:
+            _remote_connections.add(self)
+        if timeout is not None:
+            try:
+                self._session.set_timeout(timeout)
+            except BaseException:
+                Connection.close(self)
+                raise
 
     def _turn(self) -> threading.RLock:
         """Returns the lock that a call holds. After a fork it may never be released."""
-        _native.check_process()
+        try:
+            if self._is_embedded:
+                _native.check_process()
+        except AttributeError:
+            raise ProgrammingError("Base Connection.__init__ not called: call it first") from None
+        if callback_threads or self._thread:
+            self._check_thread()
         if self._node is None:
             raise ProgrammingError("the connection is closed: open another one")
         return self._lock
+
+    def _check_thread(self) -> None:
+        check_not_in_callback()
+        if self._thread not in (None, threading.get_ident()):
+            raise ProgrammingError(
+                "the connection belongs to another thread: open one in this thread, or pass "
+                "check_same_thread=False"
+            )
+
+    def _validate_reads(self) -> None:
+        """Lets a plain BEGIN write after concurrent commits, if its reads are unchanged.
+
+        Remote sessions always do. This starts a new session, so call it right after opening.
+        """
+        if self._is_embedded:
+            self._session.validate_reads()
+
+    def _idle_session(self) -> _native.Session:
+        """Returns the session, ready for a statement. The caller holds the lock."""
+        if self._stream is not None:
+            self._finish_stream()
+        return self._session
+
+    def _open_stream(self, first: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+        stream = Stream(self._session, self._turn, first)
+        weak_self = weakref.ref(self)
+
+        def discard(dropped: object) -> None:
+            # The garbage collector must not wait. If this fails, the next call ends the stream.
+            connection = weak_self()
+            if connection is not None and connection._lock.acquire(blocking=False):
+                try:
+                    if connection._stream is dropped:
+                        with contextlib.suppress(Error):
+                            connection._finish_stream()
+                finally:
+                    connection._lock.release()
+
+        self._stream = weakref.ref(stream, discard)
+        return stream
+
+    def _finish_stream(self) -> None:
+        """Buffers the rest of the open stream, or discards it if no cursor has it any more."""
+        stream = self._stream() if self._stream else None
+        self._stream = None
+        if stream is None:
+            self._session.end_stream()
+        else:
+            stream.buffer()
+
+    @property
+    def isolation_level(self) -> str | None:
+        """None with autocommit, and setting None commits. All other levels act as IMMEDIATE."""
+        return None if self.autocommit else self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        level = _checked_level(level)
+        with self._turn():
+            if level is None:
+                Connection.commit(self)
+            else:
+                self._isolation_level = level
+            self.autocommit = level is None
+
+    @property
+    def text_factory(self) -> Converter:
+        """Converts the UTF-8 bytes of each TEXT value in later results. The default is str."""
+        return self._text_factory
+
+    @text_factory.setter
+    def text_factory(self, factory: Converter) -> None:
+        self._text_factory = factory
+        self._converts = factory is not str or bool(self._detect_types)
 
     @property
     def in_transaction(self) -> bool:
@@ -77,10 +219,21 @@ class Connection:
             return self._session.in_transaction()
 
     @property
+    def total_changes(self) -> int:
+        """The number of rows that this connection has changed since the last leader change."""
+        [(count,)] = self._query("SELECT total_changes()")
+        return int(count)
+
+    def _query(self, sql: str, parameters: Parameters = ()) -> list[tuple[Any, ...]]:
+        """Runs the package's own SQL, without converters, factories or an implicit BEGIN."""
+        with self._turn():
+            return self._idle_session().query(_native.Statement(sql), parameters, True)[1]
+
+    @property
     def position(self) -> str:
         """A position that includes everything that this connection has committed."""
         with self._turn():
-            return self._session.position()
+            return self._idle_session().position()
 
     def read_after(self, position: str | None) -> None:
         """Makes reads outside a transaction see every write up to a position from any node.
@@ -88,40 +241,66 @@ class Connection:
         They need no leader once this node has applied it. None restores the read level.
         """
         with self._turn():
-            self._session.read_after(position)
+            self._idle_session().read_after(position)
 
-    def cursor(self) -> "Cursor":
-        """Returns a new cursor."""
+    @overload
+    def cursor(self, *, stream: bool = False) -> Cursor: ...
+    @overload
+    def cursor(self, factory: Callable[[Any], AnyCursor], *, stream: bool = False) -> AnyCursor: ...
+    def cursor(self, factory: Callable[[Any], Cursor] = Cursor, *, stream: bool = False) -> Cursor:
+        """Returns a new cursor. With stream, it fetches the rows of a SELECT in batches.
+
+        Any other use of the connection first reads the rest of such a result into memory.
+        """
         with self._turn():
-            return Cursor(self)
+            cursor = factory(self)
+        if not isinstance(cursor, Cursor):
+            raise TypeError(f"factory must return a cursor, not {type(cursor).__name__}")
+        if stream:
+            cursor._streams = True
+        return cursor
 
-    def execute(self, sql: str, parameters: Parameters = (), /) -> "Cursor":
+    def execute(self, sql: str, parameters: Parameters = (), /) -> Cursor:
         """Calls Cursor.execute on a new cursor."""
         return Cursor(self).execute(sql, parameters)
 
-    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> "Cursor":
+    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Cursor:
         """Calls Cursor.executemany on a new cursor."""
         return Cursor(self).executemany(sql, parameters)
 
-    def executescript(self, script: str, /) -> "Cursor":
+    def executescript(self, script: str, /) -> Cursor:
         """Calls Cursor.executescript on a new cursor."""
         return Cursor(self).executescript(script)
 
     def begin(self) -> None:
         """Starts a write transaction now, so that its reads cannot change before it writes."""
         with self._turn():
-            self._session.begin()
+            if self._trace:
+                self._trace.report(BEGIN)
+            self._idle_session().begin()
 
     def commit(self) -> None:
         """Commits the transaction, if there is one. On return it is durable on a quorum."""
         with self._turn():
-            if self._session.in_transaction():
+            if self._idle_session().in_transaction():
+                if self._trace:
+                    self._trace.report("COMMIT")
                 self._session.commit()
 
     def rollback(self) -> None:
         """Rolls back the transaction, if there is one."""
         with self._turn():
-            self._session.rollback()
+            if self._trace and self._session.in_transaction():
+                self._trace.report("ROLLBACK")
+            self._idle_session().rollback()
+
+    def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
+        """Passes the text of each statement or script to a callback before it runs.
+
+        Unlike in sqlite3, parameters are not expanded. None ends the tracing.
+        """
+        with self._turn():
+            self._trace = None if trace_callback is None else Trace(self._session, trace_callback)
 
     def interrupt(self) -> None:
         """Cancels the statement that another thread is running on this connection, if any."""
@@ -130,10 +309,45 @@ class Connection:
     def backup(self, path: str | os.PathLike[str]) -> None:
         """Writes all committed data to a SQLite file, which is created atomically."""
         with self._turn():
-            self._session.backup(path)
+            self._idle_session().backup(path)
+
+    def blobopen(
+        self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main"
+    ) -> Blob:
+        """Opens the value in a column of the row with this rowid."""
+        return Blob(self, name, table, column, row, readonly)
+
+    def iterdump(self) -> Iterator[str]:
+        """Yields SQL statements that recreate the database.
+
+        Call it within a transaction for a consistent snapshot. Load it with foreign keys off.
+        """
+        self._turn()
+        return dump(self._query)
+
+    def create_function(self, *_: object, **__: object) -> NoReturn:
+        """Raises NotSupportedError, since statements may run on another node."""
+        self._turn()
+        raise NotSupportedError(
+            "functions and collations belong to a node: pass functions=[ringlite.Function(...)], "
+            "Aggregate or Collation to Node or connect"
+        )
+
+    create_aggregate = create_collation = create_function
+
+    def set_authorizer(self, *_: object, **__: object) -> NoReturn:
+        """Raises NotSupportedError, since statements may run on another node."""
+        self._turn()
+        raise NotSupportedError(
+            "hooks and window functions are not supported, since statements may run on another "
+            "node: use permissions, statement_timeout, interrupt() or the extension setting"
+        )
+
+    set_progress_handler = create_window_function = set_authorizer
 
     def close(self) -> None:
         """Rolls back any open transaction and closes the session. A second call does nothing."""
+        self._check_thread()
         try:
             turn = self._turn()
         except ProgrammingError:
@@ -141,11 +355,12 @@ class Connection:
             return
         with turn:
             self._session.close()
+            self._stream = None
             self._node = None
         if self._on_close:
             self._on_close()
 
-    def __enter__(self) -> "Connection":
+    def __enter__(self: AnyConnection) -> AnyConnection:
         with self._turn():
             return self
 
@@ -158,161 +373,22 @@ class Connection:
                 self.rollback()
 
 
-class Cursor:
-    """Runs statements, and holds all rows of the last one. A with block closes it.
-
-    Example:
-        for (name,) in connection.cursor().execute("SELECT name FROM pets"):
-            print(name)
-    """
-
-    def __init__(self, connection: Connection) -> None:
-        self.arraysize = 1
-        """How many rows fetchmany gives unless it is told."""
-        self.row_factory = connection.row_factory
-        """What it makes of each row."""
-        self._connection = connection
-        self._is_closed = False
-        self._lastrowid: int | None = None
-        self._forget()
-
-    def _forget(self) -> None:
-        # The column names and the rows, until the description is made of them.
-        self._result: tuple[tuple[str, ...], list[tuple[Any, ...]]] | None = None
-        self._description: tuple[Column, ...] | None = None
-        self._rows = _NO_ROWS
-        self._rowcount = -1
-
-    def _turn(self) -> threading.RLock:
-        if self._is_closed:
-            raise ProgrammingError("the cursor is closed: make another one")
-        return self._connection._turn()
-
-    @property
-    def connection(self) -> Connection:
-        """The connection that this cursor belongs to."""
-        return self._connection
-
-    @property
-    def description(self) -> tuple[Column, ...] | None:
-        """The name and the type code of each column; None if the statement has no columns."""
-        if self._result is not None:
-            self._description, self._result = _describe(*self._result), None
-        return self._description
-
-    @property
-    def rowcount(self) -> int:
-        """The number of rows that the last call inserted, updated or deleted; otherwise -1."""
-        return self._rowcount
-
-    @property
-    def lastrowid(self) -> int | None:
-        """The rowid of execute's last INSERT or REPLACE; None after one with RETURNING."""
-        return self._lastrowid
-
-    def execute(self, sql: str, parameters: Parameters = (), /) -> "Cursor":
-        """Runs one statement, with a sequence for ? parameters or a mapping for :name."""
-        connection = self._connection
-        with self._turn():
-            self._forget()
-            statement = _statement(sql)
-            session, autocommit = connection._session, bool(connection.autocommit)
-            rowid = None
-            if statement.is_query:
-                self._result = _, rows = session.query(statement, parameters, autocommit)
-                self._rows = iter(rows)
-                self._rowcount = len(rows) if statement.changes_rows else -1
-            else:
-                self._rowcount, rowid = session.execute(statement, parameters, autocommit)
-            if statement.inserts:
-                self._lastrowid = rowid
-        return self
-
-    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> "Cursor":
-        """Runs an INSERT, REPLACE, UPDATE or DELETE once for each item, and discards its rows.
-
-        With autocommit and no open transaction, all runs form one transaction.
-        """
-        connection = self._connection
-        with self._turn():
-            self._forget()
-            statement = _statement(sql)
-            if not statement.changes_rows:
-                raise ProgrammingError(
-                    "executemany runs INSERT, REPLACE, UPDATE or DELETE: use execute for others"
-                )
-            session, autocommit = connection._session, bool(connection.autocommit)
-            if autocommit and not connection.in_transaction:
-                with connection:
-                    connection.begin()
-                    changes = session.execute_many(statement, parameters, autocommit)
-            else:
-                changes = session.execute_many(statement, parameters, autocommit)
-            self._rowcount = changes
-        return self
-
-    def executescript(self, script: str, /) -> "Cursor":
-        """Runs statements until one fails.
-
-        Each commits separately unless the script starts a transaction. Without autocommit, an open
-        transaction is committed first.
-        """
-        with self._turn():
-            self._forget()
-            if not self._connection.autocommit:
-                self._connection.commit()
-            self._connection._session.execute_script(script)
-        return self
-
-    def fetchone(self) -> Any:
-        """Returns the next row, or None after the last one."""
-        return next(self._made_rows(), None)
-
-    def fetchmany(self, size: int | None = None) -> list[Any]:
-        """Returns up to size rows, or arraysize rows by default."""
-        size = self.arraysize if size is None else size
-        return list(itertools.islice(self._made_rows(), size))
-
-    def fetchall(self) -> list[Any]:
-        """Returns all remaining rows."""
-        return list(self._made_rows())
-
-    def _made_rows(self) -> Iterator[Any]:
-        # The rows are all here, so that it is enough to know that a turn could be had.
-        self._turn()
-        if self.row_factory is None:
-            return self._rows
-        return map(functools.partial(self.row_factory, self), self._rows)
-
-    def setinputsizes(self, sizes: object, /) -> None:
-        """Does nothing, as PEP 249 allows."""
-
-    def setoutputsize(self, size: object, column: object = None, /) -> None:
-        """Does nothing, as PEP 249 allows."""
-
-    def close(self) -> None:
-        """Discards the rows. The cursor cannot be used afterwards."""
-        self._is_closed = True
-        self._description = self.description
-        self._rows = _NO_ROWS
-
-    def __iter__(self) -> "Cursor":
-        return self
-
-    def __next__(self) -> Any:
-        return next(self._made_rows())
-
-    def __enter__(self) -> "Cursor":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
+def _checked_level(level: str | None) -> str | None:
+    if level is None:
+        return None
+    if not isinstance(level, str):
+        raise TypeError("isolation_level must be str or None")
+    if not level.isascii() or str.upper(level) not in _ISOLATION_LEVELS:
+        raise ValueError(
+            "isolation_level string must be '', 'DEFERRED', 'IMMEDIATE', or 'EXCLUSIVE'"
+        )
+    return str.upper(level)
 
 
-def _describe(columns: Iterable[str], rows: list[tuple[Any, ...]]) -> tuple[Column, ...] | None:
-    """SQLite columns are untyped, so the type code is that of the first non-NULL value."""
-    described: list[Column] = []
-    for place, name in enumerate(columns):
-        codes = (TYPE_CODES[type(row[place])] for row in rows if row[place] is not None)
-        described.append((name, next(codes, None), None, None, None, None, None))
-    return tuple(described) or None
+def _replace_locks() -> None:
+    """The threads that held these locks do not exist in the child of a fork."""
+    for connection in _remote_connections:
+        connection._lock = threading.RLock()
+
+
+os.register_at_fork(after_in_child=_replace_locks)

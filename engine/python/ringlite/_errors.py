@@ -1,5 +1,9 @@
 """The exceptions of PEP 249, and those that a cluster adds."""
 
+from . import _codes
+
+_CODE_NAMES = {code: name for name, code in vars(_codes).items() if name.startswith("SQLITE_")}
+
 
 class Warning(Exception):  # noqa: A001, N818 - PEP 249 chooses the name
     """Required by PEP 249, and never raised."""
@@ -10,6 +14,8 @@ class Error(Exception):
 
     sqlite_errorcode: int | None = None
     """SQLite's extended result code, where the node or SQLite has refused something."""
+    sqlite_errorname: str | None = None
+    """The name of that code, or of its primary code if SQLite does not define it."""
 
 
 class InterfaceError(Error):
@@ -65,13 +71,13 @@ _BY_KIND: dict[str, type[Error]] = {
 }
 
 _BY_PRIMARY_CODE: dict[int, type[Error]] = {
-    2: InternalError,  # SQLITE_INTERNAL
-    11: DatabaseError,  # SQLITE_CORRUPT
-    18: DataError,  # SQLITE_TOOBIG
-    20: IntegrityError,  # SQLITE_MISMATCH
-    23: NotSupportedError,  # SQLITE_AUTH
-    25: ProgrammingError,  # SQLITE_RANGE
-    26: DatabaseError,  # SQLITE_NOTADB
+    _codes.SQLITE_INTERNAL: InternalError,
+    _codes.SQLITE_CORRUPT: DatabaseError,
+    _codes.SQLITE_TOOBIG: DataError,
+    _codes.SQLITE_MISMATCH: IntegrityError,
+    _codes.SQLITE_AUTH: NotSupportedError,
+    _codes.SQLITE_RANGE: ProgrammingError,
+    _codes.SQLITE_NOTADB: DatabaseError,
 }
 
 
@@ -79,4 +85,5 @@ def exception_for(kind: str, code: int, message: str) -> Error:
     """Returns the exception for an error of the native module."""
     error = (_BY_KIND.get(kind) or _BY_PRIMARY_CODE.get(code & 0xFF, OperationalError))(message)
     error.sqlite_errorcode = code
+    error.sqlite_errorname = _CODE_NAMES.get(code) or _CODE_NAMES.get(code & 0xFF)
     return error

@@ -1,20 +1,19 @@
 """A node in this process."""
 
-import datetime
 import json
-import os
-import weakref
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, Literal, overload
 
-from . import _native, _process
-from ._connection import Connection, ReadLevel
-from ._errors import NotSupportedError, ProgrammingError
+from . import _process
+from ._connect import create
+from ._connection import AnyConnection, Connection, ReadLevel
+from ._functions import Definition
+from ._settings import Path, path_of, texts_of
 
-Path = str | os.PathLike[str]
+Role = Literal["voter", "standby", "spare"]
 
 
-class Node:
+class Node(_process.NodeOwner):
     """Starts a node with a data directory, which is created if missing.
 
     Settings are the options of `ringlite serve`, with _ in place of -. Former names, such as
@@ -22,33 +21,58 @@ class Node:
     is standalone and does not listen on any port. It stops at the end of a with block, when no
     variable or connection refers to it, or when the interpreter exits.
 
+    functions lists Function, Aggregate and Collation objects. Every node of a cluster needs them.
+
     Example:
         with ringlite.Node("data", listen="127.0.0.1:9001", busy_timeout="1s") as node:
             connection = node.connect("app")
     """
 
-    def __init__(self, directory: Path, **settings: object) -> None:
-        self._native = _process.start(path_of(directory), texts_of(settings))
-        weakref.finalize(self, _process.stop_unheard, self._native).atexit = False
+    def __init__(
+        self, directory: Path, *, functions: Iterable[Definition] = (), **settings: object
+    ) -> None:
+        super().__init__(_process.start(path_of(directory), texts_of(settings), functions))
 
     @property
     def address(self) -> str | None:
         """The listen address, if any, with the actual port if 0 was requested."""
         return self._native.address()
 
+    @overload
     def connect(
         self,
         database: str = "main",
         *,
         autocommit: bool = False,
         read_level: ReadLevel = "linearizable",
+        factory: Callable[..., AnyConnection],
+        **options: Any,
+    ) -> AnyConnection: ...
+    @overload
+    def connect(
+        self,
+        database: str = "main",
+        *,
+        autocommit: bool = False,
+        read_level: ReadLevel = "linearizable",
+        **options: Any,
+    ) -> Connection: ...
+    def connect(
+        self,
+        database: str = "main",
+        *,
+        autocommit: bool = False,
+        read_level: ReadLevel = "linearizable",
+        factory: Callable[..., Connection] = Connection,
+        **options: Any,
     ) -> Connection:
         """Opens a database, and creates it if it does not exist.
 
         The node need not be the leader: statements are forwarded automatically. read_level is the
-        consistency level for SELECT statements outside a transaction.
+        consistency level for SELECT statements outside a transaction. See Connection for the
+        other options.
         """
-        return Connection(_native.Session(self._native, database, read_level), self, autocommit)
+        return create(factory, self, database, autocommit, read_level, options)
 
     def status(self) -> dict[str, Any]:
         """Returns the node's id and role, and its view of the leader, members and databases."""
@@ -59,6 +83,35 @@ class Node:
         """Returns the leader's id. Raises RetryableError if there is none in timeout seconds."""
         return self._native.wait_for_leader(timeout)
 
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node is the leader, as far as it knows."""
+        return self._native.wait_for_leadership(True, 0.0)
+
+    def wait_for_leadership(self, leading: bool, timeout: float) -> bool:
+        """Waits until is_leader equals leading. Returns False if timeout seconds pass first."""
+        return self._native.wait_for_leadership(leading, timeout)
+
+    def add_member(self, id: int, address: str) -> None:  # noqa: A002 - as in the settings
+        """Adds a node to the cluster."""
+        self._native.add_member(id, address)
+
+    def remove_member(self, id: int) -> None:  # noqa: A002
+        """Removes a node from the cluster."""
+        self._native.remove_member(id)
+
+    def assign_role(self, id: int, role: Role | None) -> None:  # noqa: A002
+        """Sets a member's role. None returns it to automatic role management."""
+        self._native.assign_role(id, role)
+
+    def transfer_leadership(self, id: int = 0) -> None:  # noqa: A002
+        """Transfers leadership to a voter. With 0, the leader chooses one."""
+        self._native.transfer_leadership(id)
+
+    def restore(self, database: str, path: Path, replace: bool = False) -> None:
+        """Creates a database from a SQLite file. With replace, it overwrites an existing one."""
+        self._native.restore(database, path, replace)
+
     def stop(self) -> None:
         """Shuts the node down and waits. Raises the error that stopped it earlier, if any."""
         _process.stop(self._native)
@@ -68,37 +121,3 @@ class Node:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-
-
-def path_of(directory: Path) -> str:
-    """Returns a directory's canonical path, which stays valid after a change of directory."""
-    if directory in ("", ":memory:"):
-        raise NotSupportedError("a node keeps its data on disk: name a directory")
-    return os.path.realpath(directory)
-
-
-def texts_of(settings: Mapping[str, object]) -> list[tuple[str, str]]:
-    """Converts settings to their command-line notation."""
-    if "isolation_level" in settings:
-        raise ProgrammingError("there is no isolation_level: for None pass autocommit=True")
-    texts = []
-    for name, value in settings.items():
-        if value is None:
-            raise ProgrammingError(f"{name} cannot be None: leave it out")
-        several = value if name == "extension" and isinstance(value, list | tuple) else [value]
-        texts += [(name.replace("_", "-"), _text(one)) for one in several]
-    return texts
-
-
-def _text(value: object) -> str:
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, str | bytes | os.PathLike):
-        return os.fsdecode(value)
-    if isinstance(value, datetime.timedelta):
-        return f"{value // datetime.timedelta(microseconds=1)}us"
-    if isinstance(value, Mapping):
-        return ",".join(f"{key}={item}" for key, item in value.items())
-    if isinstance(value, Iterable):
-        return ",".join(map(_text, value))
-    return str(value)

@@ -3,9 +3,12 @@
 import atexit
 import logging
 import threading
+import weakref
+from collections.abc import Iterable
 
 from . import _native
 from ._errors import Error, ProgrammingError
+from ._functions import Definition, native_lists
 
 _logger = logging.getLogger("ringlite")
 _running: set[_native.Node] = set()
@@ -13,11 +16,26 @@ _lock = threading.Lock()
 _log_thread: threading.Thread | None = None
 
 
-def start(directory: str, settings: list[tuple[str, str]]) -> _native.Node:
+class NodeOwner:
+    """Stops a node when it is garbage collected."""
+
+    def __init__(self, node: _native.Node) -> None:
+        self._native = node
+        weakref.finalize(self, stop_unheard, node).atexit = False
+
+
+def start(
+    directory: str, settings: list[tuple[str, str]], functions: Iterable[Definition]
+) -> _native.Node:
     """Starts a node, which stops with the interpreter at the latest."""
     global _log_thread
     _native.start_log(_logger.isEnabledFor(logging.DEBUG))
-    node = _native.Node(directory, settings)
+    lists = native_lists(functions)
+    node = (
+        _native.Node(directory, settings, *lists)
+        if any(lists)
+        else _native.Node(directory, settings)
+    )
     _running.add(node)
     # Only now, when no child of a fork can come to wait for it.
     with _lock:

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from ._connection import Cursor
+    from ._cursor import Cursor
 
 
 class Row(Sequence[Any]):

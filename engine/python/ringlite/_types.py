@@ -1,9 +1,11 @@
 """Conversion of parameters, and the type objects of PEP 249."""
 
 import datetime
+import itertools
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ._adapters import PrepareProtocol, adapt, overridden_types
 from ._errors import ProgrammingError
 
 Parameters = Sequence[Any] | Mapping[str, Any]
@@ -67,7 +69,7 @@ def values_for(names: list[str | None], parameters: Parameters) -> list[object]:
         raise ProgrammingError(
             f"the statement takes {len(names)} parameters, and {len(parameters)} were given"
         )
-    return [_stored(value) for value in parameters]
+    return [_stored(value) for value in itertools.islice(parameters, len(names))]
 
 
 def _named(name: str | None, parameters: Mapping[str, Any]) -> object:
@@ -80,6 +82,8 @@ def _named(name: str | None, parameters: Mapping[str, Any]) -> object:
 
 
 def _stored(value: object) -> object:
+    if overridden_types or not (value is None or type(value) in TYPE_CODES):
+        value = adapt(value, PrepareProtocol, value)
     if value is None or isinstance(value, (int, str, float, bytes)):
         return value
     if isinstance(value, bytearray | memoryview):
@@ -90,5 +94,5 @@ def _stored(value: object) -> object:
         return value.isoformat()
     raise ProgrammingError(
         f"a parameter of the type {type(value).__name__} cannot be stored: "
-        "convert it to int, float, str or bytes"
+        "convert it to int, float, str or bytes, or call register_adapter"
     )

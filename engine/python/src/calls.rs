@@ -3,10 +3,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use ringlite_bindings::{Error, Result, Waiting};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Converts an error to the exception that `ringlite._errors` selects.
 pub(crate) fn to_exception(py: Python<'_>, error: impl Into<Error>) -> PyErr {
@@ -52,6 +53,14 @@ fn is_signalled() -> bool {
     has_raised
 }
 
+/// Keeps an exception such as `KeyboardInterrupt` that a function has raised on the main thread, so
+/// that it reaches the caller of the statement.
+pub(crate) fn keep_if_signal(py: Python<'_>, error: PyErr) {
+    if IS_MAIN_THREAD.get() == Some(true) && !error.is_instance_of::<PyException>(py) {
+        SIGNALLED.set(Some(error));
+    }
+}
+
 /// Runs statements with the GIL released. On the main thread, they are interrupted when a signal
 /// handler raises an exception, as on Ctrl-C.
 pub(crate) fn interruptible<T: Send>(
@@ -74,7 +83,6 @@ pub(crate) fn on_thread<T: Send + 'static>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> PyResult<T> {
-    check_process(py)?;
     let (sender, receiver) = flume::bounded(1);
     let thread = std::thread::Builder::new().name("ringlite-python".into());
     let thread = thread.spawn(move || drop(sender.send(work())))?;

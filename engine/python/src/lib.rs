@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod calls;
+mod functions;
 mod log;
 mod node;
 mod session;

@@ -1,26 +1,55 @@
 //! The `Node` class: starting, inspecting and stopping an embedded node.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::Instant;
 
 use pyo3::prelude::*;
-use ringlite_bindings::Settings;
+use ringlite_bindings::{Result, Settings};
 
-use crate::calls::{detached, on_thread};
+use crate::calls::{POLL_INTERVAL, check_process, detached, on_thread};
+use crate::functions::{Aggregation, Collation, Scalar, aggregate, collation, scalar};
+use crate::values::to_duration;
 
 /// A node, which runs on its own threads.
 #[pyclass(frozen, module = "ringlite._native")]
-pub(crate) struct Node(pub(crate) ringlite_bindings::Node);
+pub(crate) struct Node(ringlite_bindings::Node);
+
+impl Node {
+    /// Makes a call that may block for long, and cannot be interrupted.
+    pub(crate) fn on_thread<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        call: impl FnOnce(&ringlite_bindings::Node) -> Result<T> + Send + 'static,
+    ) -> PyResult<T> {
+        check_process(py)?;
+        let node = self.0.clone();
+        on_thread(py, move || call(&node))
+    }
+}
 
 #[pymethods]
 impl Node {
     #[new]
-    fn new(py: Python<'_>, directory: PathBuf, settings: Vec<(String, String)>) -> PyResult<Self> {
+    #[pyo3(signature = (
+        directory, settings, functions = vec![], aggregates = vec![], collations = vec![]
+    ))]
+    fn new(
+        py: Python<'_>,
+        directory: PathBuf,
+        settings: Vec<(String, String)>,
+        functions: Vec<Scalar>,
+        aggregates: Vec<Aggregation>,
+        collations: Vec<Collation>,
+    ) -> PyResult<Self> {
+        let functions = (functions.into_iter().map(scalar))
+            .chain(aggregates.into_iter().map(aggregate))
+            .chain(collations.into_iter().map(collation));
         detached(py, move || {
             let mut all = Settings::new(&directory);
             for (name, value) in settings {
                 all.set(&name, &value)?;
             }
+            functions.for_each(|function| all.add_function(function));
             ringlite_bindings::Node::start(&all).map(Self)
         })
     }
@@ -34,9 +63,46 @@ impl Node {
     }
 
     fn wait_for_leader(&self, py: Python<'_>, seconds: f64) -> PyResult<u64> {
-        let timeout = Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX);
-        let node = self.0.clone();
-        on_thread(py, move || node.wait_for_leader(timeout))
+        self.on_thread(py, move |node| node.wait_for_leader(to_duration(seconds)))
+    }
+
+    /// Waits in slices, between which signal handlers run.
+    fn wait_for_leadership(&self, py: Python<'_>, leading: bool, seconds: f64) -> PyResult<bool> {
+        let (started, timeout) = (Instant::now(), to_duration(seconds));
+        loop {
+            let left = timeout.saturating_sub(started.elapsed());
+            let wait = || self.0.wait_for_leadership(leading, left.min(POLL_INTERVAL));
+            match detached(py, wait)? {
+                false if !left.is_zero() => py.check_signals()?,
+                is_reached => return Ok(is_reached),
+            }
+        }
+    }
+
+    fn add_member(&self, py: Python<'_>, id: u64, address: String) -> PyResult<()> {
+        self.on_thread(py, move |node| node.add_member(id, &address))
+    }
+
+    fn assign_role(&self, py: Python<'_>, id: u64, role: Option<String>) -> PyResult<()> {
+        self.on_thread(py, move |node| node.assign_role(id, role.as_deref()))
+    }
+
+    fn remove_member(&self, py: Python<'_>, id: u64) -> PyResult<()> {
+        self.on_thread(py, move |node| node.remove_member(id))
+    }
+
+    fn transfer_leadership(&self, py: Python<'_>, id: u64) -> PyResult<()> {
+        self.on_thread(py, move |node| node.transfer_leadership(id))
+    }
+
+    fn restore(
+        &self,
+        py: Python<'_>,
+        database: String,
+        path: PathBuf,
+        replace: bool,
+    ) -> PyResult<()> {
+        self.on_thread(py, move |node| node.restore(&database, &path, replace))
     }
 
     fn stop(&self, py: Python<'_>) -> PyResult<()> {

@@ -5,12 +5,12 @@ use std::sync::{Mutex, TryLockError};
 
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
-use ringlite::{ReadLevel, StatementKind, StatementText};
+use ringlite::{Column, ReadLevel, StatementKind, StatementText};
 use ringlite_bindings::{Connection, Error, Interrupter, OfProcess, Result, Waiting};
 
 use crate::calls::{detached, interruptible, on_thread, to_exception};
 use crate::node::Node;
-use crate::values::{Chunks, to_list, to_values};
+use crate::values::{Chunks, to_duration, to_list, to_values};
 
 /// One statement, classified from its text.
 #[pyclass(frozen, module = "ringlite._native")]
@@ -25,6 +25,9 @@ pub(crate) struct Statement {
     /// Whether it may return rows.
     #[pyo3(get)]
     is_query: bool,
+    /// Whether it only reads rows.
+    #[pyo3(get)]
+    is_select: bool,
 }
 
 #[pymethods]
@@ -37,6 +40,7 @@ impl Statement {
         Ok(Self {
             changes_rows,
             inserts,
+            is_select: text.kind() == StatementKind::Select,
             is_query: !changes_rows || text.has_returning(),
             text,
         })
@@ -46,15 +50,26 @@ impl Statement {
 /// A session. The caller ensures that one thread uses it at a time, except for `interrupt`.
 #[pyclass(frozen, module = "ringlite._native")]
 pub(crate) struct Session {
-    connection: OfProcess<Mutex<Option<Connection>>>,
-    interrupter: OfProcess<Interrupter>,
+    shared: OfProcess<(Interrupter, Mutex<Option<Connection>>)>,
     /// The level that it was opened with.
     read_level: ReadLevel,
 }
 
 impl Session {
+    fn with_connection(mut connection: Connection, read_level: ReadLevel, has_node: bool) -> Self {
+        connection.set_read_level(read_level);
+        let shared = (connection.interrupter(), Mutex::new(Some(connection)));
+        Self {
+            read_level,
+            shared: match has_node {
+                true => OfProcess::new(shared),
+                false => OfProcess::inheritable(shared),
+            },
+        }
+    }
+
     fn with_slot<T>(&self, work: impl FnOnce(&mut Option<Connection>) -> Result<T>) -> Result<T> {
-        match self.connection.get()?.try_lock() {
+        match self.shared.get()?.1.try_lock() {
             Ok(mut slot) => work(&mut slot),
             Err(TryLockError::Poisoned(poisoned)) => work(&mut poisoned.into_inner()),
             Err(TryLockError::WouldBlock) => Err(Error::misuse(
@@ -92,23 +107,39 @@ impl Session {
 impl Session {
     #[new]
     fn new(py: Python<'_>, node: &Node, database: String, read_level: &str) -> PyResult<Self> {
-        let level = match read_level {
-            "linearizable" => ReadLevel::Linearizable,
-            "leader" => ReadLevel::Leader,
-            "local" => ReadLevel::LOCAL,
-            other => {
-                let known = r#""linearizable", "leader" or "local""#;
-                let what = format!("{other:?} is not a read level: choose {known}");
-                return Err(to_exception(py, Error::misuse(what)));
-            }
-        };
-        let node = node.0.clone();
-        let mut connection = on_thread(py, move || Connection::open(&node, &database))?;
-        connection.set_read_level(level);
-        Ok(Self {
-            read_level: level,
-            interrupter: OfProcess::new(connection.interrupter()),
-            connection: OfProcess::new(Mutex::new(Some(connection))),
+        let level = parse_level(py, read_level)?;
+        let connection = node.on_thread(py, move |node| Connection::open(node, &database))?;
+        Ok(Self::with_connection(connection, level, true))
+    }
+
+    #[staticmethod]
+    fn remote(
+        py: Python<'_>,
+        addresses: Vec<String>,
+        database: String,
+        read_level: &str,
+        options: Vec<(String, String)>,
+    ) -> PyResult<Self> {
+        let level = parse_level(py, read_level)?;
+        let connection = on_thread(py, || Connection::open_remote(addresses, database, options))?;
+        Ok(Self::with_connection(connection, level, false))
+    }
+
+    fn validate_reads(&self, py: Python<'_>) -> PyResult<()> {
+        detached(py, || {
+            self.with(|connection| {
+                connection.validate_reads();
+                Ok(())
+            })
+        })
+    }
+
+    fn set_timeout(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
+        detached(py, || {
+            self.with(|connection| {
+                connection.set_busy_timeout(to_duration(seconds));
+                Ok(())
+            })
         })
     }
 
@@ -144,8 +175,44 @@ impl Session {
         let Some(rows) = rows? else {
             return Ok((PyTuple::empty(py), PyList::empty(py)));
         };
-        let names = rows.columns().iter().map(|column| column.name.as_str());
-        Ok((PyTuple::new(py, names)?, to_list(py, rows.into_values())?))
+        Ok((
+            to_names(py, rows.columns())?,
+            to_list(py, rows.into_values())?,
+        ))
+    }
+
+    /// Returns the names of the columns, the first rows, and whether these are all.
+    fn start_stream<'py>(
+        &self,
+        statement: &Statement,
+        parameters: &Bound<'py, PyAny>,
+    ) -> PyResult<(Bound<'py, PyTuple>, Bound<'py, PyList>, bool)> {
+        let (py, text) = (parameters.py(), &statement.text);
+        let values = to_values(text.parameters(), parameters)?;
+        let batch = interruptible(py, |waiting| {
+            self.with(|connection| connection.start_stream(text, values, waiting))
+        })?;
+        Ok((
+            to_names(py, &batch.columns)?,
+            to_list(py, batch.rows)?,
+            batch.complete,
+        ))
+    }
+
+    fn next_rows<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyList>, bool)> {
+        let batch = interruptible(py, |waiting| {
+            self.with(|connection| connection.next_rows(waiting))
+        })?;
+        Ok((to_list(py, batch.rows)?, batch.complete))
+    }
+
+    fn end_stream(&self, py: Python<'_>) -> PyResult<()> {
+        interruptible(py, |waiting| {
+            self.with(|connection| {
+                connection.end_stream(waiting);
+                Ok(())
+            })
+        })
     }
 
     /// Returns the number of changed rows. An iterator may use the connection between two items.
@@ -176,10 +243,7 @@ impl Session {
     }
 
     fn position(&self, py: Python<'_>) -> PyResult<String> {
-        let position = self.with(|connection| connection.position());
-        Ok(position
-            .map_err(|error| to_exception(py, error))?
-            .to_string())
+        Ok(detached(py, || self.with(Connection::position))?.to_string())
     }
 
     fn read_after(&self, py: Python<'_>, position: Option<&str>) -> PyResult<()> {
@@ -224,15 +288,36 @@ impl Session {
     }
 
     fn backup(&self, py: Python<'_>, path: PathBuf) -> PyResult<()> {
-        let database = detached(py, || self.with(|connection| Ok(connection.database())))?;
-        on_thread(py, move || Ok(database.backup(path).map(drop)?))
+        let backup = detached(py, || self.with(|connection| Ok(connection.backup(path))))?;
+        on_thread(py, backup)
     }
 
     fn interrupt(&self, py: Python<'_>) -> PyResult<()> {
-        detached(py, || self.interrupter.get().map(Interrupter::interrupt))
+        detached(py, || {
+            self.shared
+                .get()
+                .map(|(interrupter, _)| interrupter.interrupt())
+        })
     }
 
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         detached(py, || self.with_slot(|slot| Ok(slot.take())).map(drop))
     }
+}
+
+fn parse_level(py: Python<'_>, name: &str) -> PyResult<ReadLevel> {
+    match name {
+        "linearizable" => Ok(ReadLevel::Linearizable),
+        "leader" => Ok(ReadLevel::Leader),
+        "local" => Ok(ReadLevel::LOCAL),
+        other => {
+            let known = r#""linearizable", "leader" or "local""#;
+            let what = format!("{other:?} is not a read level: choose {known}");
+            Err(to_exception(py, Error::misuse(what)))
+        }
+    }
+}
+
+fn to_names<'py>(py: Python<'py>, columns: &[Column]) -> PyResult<Bound<'py, PyTuple>> {
+    PyTuple::new(py, columns.iter().map(|column| column.name.as_str()))
 }

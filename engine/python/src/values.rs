@@ -1,11 +1,17 @@
 //! Converts between SQLite values and Python objects.
 
+use std::time::Duration;
+
 use pyo3::IntoPyObjectExt as _;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyFloat, PyInt, PyIterator, PyList, PyString, PyTuple};
+use pyo3::types::{
+    PyBool, PyByteArray, PyBytes, PyFloat, PyInt, PyIterator, PyList, PyMemoryView, PyString,
+    PyTuple,
+};
 use ringlite::Value;
+use ringlite::rusqlite::types::ValueRef;
 
 /// The values for a statement's parameters, which have these names. `ringlite._types` takes all but
 /// a tuple or list of SQLite's own types.
@@ -14,8 +20,8 @@ pub(crate) fn to_values(
     given: &Bound<'_, PyAny>,
 ) -> PyResult<Vec<Value>> {
     let plain = match (given.cast_exact::<PyTuple>(), given.cast_exact::<PyList>()) {
-        (Ok(tuple), _) if tuple.len() == names.len() => all_values(tuple.iter())?,
-        (_, Ok(list)) if list.len() == names.len() => all_values(list.iter())?,
+        (Ok(tuple), _) if tuple.len() == names.len() => all_values(tuple.iter(), is_plain)?,
+        (_, Ok(list)) if list.len() == names.len() => all_values(list.iter(), is_plain)?,
         _ => None,
     };
     if let Some(values) = plain {
@@ -24,7 +30,7 @@ pub(crate) fn to_values(
     static VALUES_FOR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let values_for = VALUES_FOR.import(given.py(), "ringlite._types", "values_for")?;
     let converted = values_for.call1((names, given))?;
-    let values = all_values(converted.cast::<PyList>()?.iter())?;
+    let values = all_values(converted.cast::<PyList>()?.iter(), |_| true)?;
     values.ok_or_else(|| PyTypeError::new_err("a parameter has an unsupported type"))
 }
 
@@ -86,15 +92,27 @@ fn payload_bytes(value: &Value) -> usize {
 
 fn all_values<'py>(
     objects: impl ExactSizeIterator<Item = Bound<'py, PyAny>>,
+    accepts: impl Fn(&Bound<'py, PyAny>) -> bool,
 ) -> PyResult<Option<Vec<Value>>> {
     let mut values = Vec::with_capacity(objects.len());
     for object in objects {
-        let Some(value) = to_value(&object)? else {
+        let value = accepts(&object).then(|| to_value(&object));
+        let Some(value) = value.transpose()?.flatten() else {
             return Ok(None);
         };
         values.push(value);
     }
     Ok(Some(values))
+}
+
+/// Whether an object is of a built-in type, and not of a subclass that may have an adapter.
+fn is_plain(object: &Bound<'_, PyAny>) -> bool {
+    object.is_exact_instance_of::<PyInt>()
+        || object.is_exact_instance_of::<PyString>()
+        || object.is_exact_instance_of::<PyFloat>()
+        || object.is_none()
+        || object.is_exact_instance_of::<PyBytes>()
+        || object.is_exact_instance_of::<PyBool>()
 }
 
 /// Converts `None`, an `int`, a `str`, `bytes` or a `float` to a SQLite value.
@@ -114,17 +132,39 @@ fn to_value(object: &Bound<'_, PyAny>) -> PyResult<Option<Value>> {
     }))
 }
 
+/// Converts a timeout in seconds. A negative one is zero.
+pub(crate) fn to_duration(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(Duration::MAX)
+}
+
+/// Converts what a function has returned.
+pub(crate) fn to_result(object: &Bound<'_, PyAny>) -> PyResult<Value> {
+    if let Some(value) = to_value(object)? {
+        return Ok(value);
+    }
+    if object.is_instance_of::<PyByteArray>() || object.is_instance_of::<PyMemoryView>() {
+        return Ok(Value::Blob(PyByteArray::from(object)?.to_vec()));
+    }
+    Err(PyTypeError::new_err(
+        "the result must be None, an int, a float, a str or bytes",
+    ))
+}
+
+pub(crate) fn to_object(py: Python<'_>, value: ValueRef<'_>) -> PyResult<Py<PyAny>> {
+    match value {
+        ValueRef::Null => Ok(py.None()),
+        ValueRef::Integer(integer) => integer.into_py_any(py),
+        ValueRef::Real(real) => real.into_py_any(py),
+        ValueRef::Text(text) => PyString::from_bytes(py, text)?.into_py_any(py),
+        ValueRef::Blob(blob) => PyBytes::new(py, blob).into_py_any(py),
+    }
+}
+
 /// Converts rows to a list of tuples.
 pub(crate) fn to_list(py: Python<'_>, rows: Vec<Vec<Value>>) -> PyResult<Bound<'_, PyList>> {
     let list = PyList::empty(py);
     for row in rows {
-        let objects = row.into_iter().map(|value| match value {
-            Value::Null => Ok(py.None()),
-            Value::Integer(integer) => integer.into_py_any(py),
-            Value::Real(real) => real.into_py_any(py),
-            Value::Text(text) => text.into_py_any(py),
-            Value::Blob(blob) => PyBytes::new(py, &blob).into_py_any(py),
-        });
+        let objects = row.iter().map(|value| to_object(py, value.into()));
         list.append(PyTuple::new(py, objects.collect::<PyResult<Vec<_>>>()?)?)?;
     }
     Ok(list)

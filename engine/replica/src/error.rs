@@ -101,6 +101,12 @@ pub enum Error {
         /// The result code that client protocols report.
         code: i32,
     },
+    /// The call works only on the leader, and cannot be forwarded. It had no effect.
+    #[error(
+        "only the leader has the SQLite connection, and only without attached databases: use the \
+         methods of the transaction, or run this on the leader"
+    )]
+    LeaderRequired,
     /// The node is stopping or has stopped, and did not execute the request. The exception is a
     /// panic in the node, after which the request may have been committed.
     #[error("the node has stopped")]
@@ -152,6 +158,7 @@ impl Error {
             Self::DatabaseGone { .. } => ErrorKind::DatabaseDropped,
             Self::AlreadyOpen => ErrorKind::AlreadyOpen,
             Self::Misuse { .. } => ErrorKind::Misuse,
+            Self::LeaderRequired => ErrorKind::LeaderRequired,
             Self::Stopped => ErrorKind::Stopped,
         }
     }
@@ -164,6 +171,7 @@ impl Error {
             Self::NotLeader { .. } | Self::Removed | Self::Stopped => CODE_NOT_LEADER,
             Self::OutcomeUnknown => CODE_OUTCOME_UNKNOWN,
             Self::ResultLost => CODE_RESULT_LOST,
+            Self::LeaderRequired => rusqlite::ffi::SQLITE_MISUSE,
             Self::NoDatabaseOpened => rusqlite::ffi::SQLITE_NOTFOUND,
             Self::DatabaseGone { .. } => rusqlite::ffi::SQLITE_CANTOPEN,
             Self::Busy { .. } | Self::TooStale { .. } | Self::AlreadyOpen => {

@@ -1,6 +1,7 @@
 //! Client requests, the SQL work that the replica gives to the runtime, and their results.
 
 use std::fmt;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -57,6 +58,8 @@ pub struct SessionOptions {
     /// The session is for one transaction. Once that has ended nothing runs in it any more, as it
     /// would be committed by itself.
     pub is_transaction: bool,
+    /// How long its requests wait for the write lock, if not as long as the node's setting says.
+    pub write_wait_ticks: Option<NonZeroU16>,
 }
 
 impl SessionOptions {
@@ -66,6 +69,7 @@ impl SessionOptions {
         repeats_reads: false,
         ends_failed_scripts: true,
         is_transaction: false,
+        write_wait_ticks: None,
     };
     /// Those of a transaction of the Rust API.
     pub const TRANSACTION: Self = Self {

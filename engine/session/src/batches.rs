@@ -70,6 +70,11 @@ impl BatchMemory {
             reservation: Mutex::new(statements),
         }
     }
+
+    /// The bytes that are reserved.
+    pub fn bytes(&self) -> usize {
+        lock(&self.reservation).bytes()
+    }
 }
 
 impl MemoryMeter for BatchMemory {

@@ -11,11 +11,14 @@
 
 use std::sync::Arc;
 
-use ringlite_node::client::{Client, ClientError};
-use ringlite_replica::request::TransactionState;
-use ringlite_syntax::statement_text::{may_change_transaction, may_commit};
+use ringlite_node::client::{Client, ClientError, QueryEnd};
+use ringlite_node::wire::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
+use ringlite_replica::Error;
+use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
+use ringlite_syntax::statement_text::{may_change_transaction, may_commit, may_return_written};
 
-use crate::scope::Scope;
+use crate::connection_pool::PooledConnection;
+use crate::scope::{Scope, sql_of};
 
 /// Why a request has no result.
 #[derive(Debug)]
@@ -142,6 +145,37 @@ impl ClientSession {
         })
     }
 
+    /// Runs work, and returns the leader's reply. The outer error ends the session. `note` gets the
+    /// trailer of the response, and whether the request has succeeded.
+    pub(crate) fn run_work(
+        &mut self,
+        connection: &mut PooledConnection,
+        work: &Work,
+        tag: Option<WriteTag>,
+        note: impl FnOnce(Option<Trailer>, bool),
+    ) -> Result<Result<Reply, Error>, RequestFailure> {
+        let (sql, mut typed) = (sql_of(work), None);
+        let ended = self.run(&mut connection.client, sql, |client| {
+            let ended = client.run_work(work, tag, &connection.interrupter);
+            note(client.take_trailer(), ended.is_ok());
+            // Now, because the requests that follow a failure replace the client's last error.
+            typed = (ended.as_ref().err()).and_then(|error| reply_of(client, error));
+            ended
+        });
+        // A statement with RETURNING has committed when it ends between two rows.
+        Ok(match (ended, typed) {
+            (Ok(QueryEnd::Whole(reply)), _) => Ok(reply),
+            (Ok(QueryEnd::Interrupted), _) if may_return_written(sql) => Err(Error::OutcomeUnknown),
+            (Ok(QueryEnd::Interrupted), _) => Err(Error::interrupted()),
+            (Ok(QueryEnd::TooLarge), _) if may_return_written(sql) => {
+                Err(Error::returned_too_much())
+            }
+            (Ok(QueryEnd::TooLarge), _) => Err(Error::result_too_large()),
+            (Err(_), Some(reply)) => reply,
+            (Err(failure), None) => return Err(failure),
+        })
+    }
+
     /// Takes the transaction state from the last response. An older server does not report it, and
     /// is probed if the state may have changed.
     fn track_transaction(&mut self, client: &mut Client, sql: &str, has_failed: bool) {
@@ -162,6 +196,25 @@ impl ClientSession {
             None => TransactionState::None,
         };
     }
+}
+
+/// The leader's reply that an error stands for. `None` if the session has ended.
+fn reply_of(client: &Client, error: &ClientError) -> Option<Result<Reply, Error>> {
+    if error.ends_session() {
+        return None;
+    }
+    Some(match error {
+        ClientError::Failure { code, .. } if *code == CODE_NOT_COMMITTED => Ok(Reply::NotCommitted),
+        ClientError::Failure { code, .. } if *code == CODE_EXPIRED => Ok(Reply::Expired),
+        ClientError::Failure { code, message } => {
+            let (code, message) = (*code, message.clone());
+            Err(client.typed_error(ClientError::Failure { code, message }))
+        }
+        error => Err(Error::misuse(
+            rusqlite::ffi::SQLITE_ERROR,
+            error.to_string(),
+        )),
+    })
 }
 
 /// Probes for an open transaction: SQLite rejects a second BEGIN.

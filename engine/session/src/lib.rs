@@ -11,12 +11,14 @@
 //! | [`ReadTransaction`] | queries that stream their rows from the leader |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
 //! | [`ClientSession`] | a session over a network connection, for followers and the shell |
+//! | [`NetworkSession`] | a session for a process without a node |
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 
 #[macro_use]
 extern crate ringlite_node;
 
+mod administration;
 mod batches;
 mod borrowed_transaction;
 mod client_session;
@@ -24,6 +26,7 @@ mod closures;
 mod connection_pool;
 mod failure;
 mod local_session;
+mod network_session;
 mod read_transaction;
 mod reads;
 mod recorded_settings;
@@ -45,7 +48,9 @@ pub use borrowed_transaction::BorrowedTransaction;
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use failure::{Attempted, Failure};
+pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
+pub use reads::RESULT_BYTES_MAX;
 pub use recorded_settings::{Probe, RecordedSettings};
 pub use route::{Route, Step, WriteId};
 pub use router::Router;

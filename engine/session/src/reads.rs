@@ -19,7 +19,7 @@ use crate::session::Session;
 use crate::workers::Mode;
 
 /// The limit for the result of one query outside a transaction.
-const RESULT_BYTES_MAX: usize = 64 << 20;
+pub const RESULT_BYTES_MAX: usize = 64 << 20;
 
 /// What a read requires of this node's copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl Session {
         })
     }
 
-    /// [`Session::query`] on the calling thread. `None`: it needs [`Session::query_leader`].
+    /// [`Session::query`] on the calling thread. `None`: the session has to run it.
     pub fn query_on_this_thread(
         &self,
         level: ReadLevel,
@@ -131,15 +131,7 @@ impl Session {
     }
 
     /// Runs a statement in the session on the leader.
-    ///
-    /// # Errors
-    /// Those of [`Session::run`].
-    pub async fn query_leader(
-        &self,
-        sql: &str,
-        values: Vec<Value>,
-        mode: Mode,
-    ) -> Result<RowBatch> {
+    async fn query_leader(&self, sql: &str, values: Vec<Value>, mode: Mode) -> Result<RowBatch> {
         let work = Work::Query {
             source: Source::text(sql, values),
             limit: RowLimit::Whole {

@@ -4,17 +4,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use ringlite_node::client::Client;
 use ringlite_node::client::interrupter::Interrupter;
-use ringlite_node::client::{Client, ClientError, QueryEnd};
-use ringlite_node::wire::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
+use ringlite_node::wire::Trailer;
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, RequestId, Work, WriteTag};
-use ringlite_syntax::statement_text::may_return_written;
 
 use crate::client_session::{ClientSession, RequestFailure};
 use crate::connection_pool::{Link, PooledConnection, lock};
 use crate::failure::{Attempted, Failure};
-use crate::scope::{Scope, sql_of};
+use crate::scope::Scope;
 use crate::shard_client::ShardClient;
 use crate::workers::{JobQueue, Mode};
 
@@ -268,61 +267,21 @@ impl RemoteSession {
         let Some(connection) = &mut open.connection else {
             unreachable!("a prepared session has a connection");
         };
-        let (client, interrupter) = (&mut connection.client, &connection.interrupter);
         {
             let mut running = lock(&self.running);
             if running.is_cancelled {
                 return Ok(Err(Error::interrupted()));
             }
-            running.interrupter = Some(Arc::clone(interrupter));
+            running.interrupter = Some(Arc::clone(&connection.interrupter));
         }
-        let (sql, mut typed) = (sql_of(&call.work), None);
-        let ended = open.state.run(client, sql, |client| {
-            let ended = client.run_work(&call.work, call.tag, interrupter);
-            self.note_trailer(client.take_trailer(), ended.is_ok());
-            // Now, because the requests that follow a failure replace the client's last error.
-            typed = ended
-                .as_ref()
-                .err()
-                .and_then(|error| reply_of(client, error));
-            ended
-        });
+        let note = |trailer, has_succeeded| self.note_trailer(trailer, has_succeeded);
+        let ended = open.state.run_work(connection, &call.work, call.tag, note);
         lock(&self.running).interrupter = None;
         if open.state.has_just_begun() {
             open.begun_by = Some(call.id);
         }
-        // A statement with RETURNING has committed when it ends between two rows.
-        Ok(match (ended, typed) {
-            (Ok(QueryEnd::Whole(reply)), _) => Ok(reply),
-            (Ok(QueryEnd::Interrupted), _) if may_return_written(sql) => Err(Error::OutcomeUnknown),
-            (Ok(QueryEnd::Interrupted), _) => Err(Error::interrupted()),
-            (Ok(QueryEnd::TooLarge), _) if may_return_written(sql) => {
-                Err(Error::returned_too_much())
-            }
-            (Ok(QueryEnd::TooLarge), _) => Err(Error::result_too_large()),
-            (Err(_), Some(reply)) => reply,
-            (Err(failure), None) => return Err(failure),
-        })
+        ended
     }
-}
-
-/// The leader's reply that an error stands for. `None` if the session has ended.
-fn reply_of(client: &Client, error: &ClientError) -> Option<Result<Reply, Error>> {
-    if error.ends_session() {
-        return None;
-    }
-    Some(match error {
-        ClientError::Failure { code, .. } if *code == CODE_NOT_COMMITTED => Ok(Reply::NotCommitted),
-        ClientError::Failure { code, .. } if *code == CODE_EXPIRED => Ok(Reply::Expired),
-        ClientError::Failure { code, message } => {
-            let (code, message) = (*code, message.clone());
-            Err(client.typed_error(ClientError::Failure { code, message }))
-        }
-        error => Err(Error::misuse(
-            rusqlite::ffi::SQLITE_ERROR,
-            error.to_string(),
-        )),
-    })
 }
 
 #[cfg(test)]

@@ -64,12 +64,17 @@ impl Router {
         shards.get(shard_of(database, shards.len().max(1) as u32) as usize)
     }
 
+    pub(crate) fn wait_for_shard(&self, database: &str) -> Result<&Arc<ShardClient>> {
+        let shards = self.wait_for_shards()?;
+        Ok(&shards[shard_of(database, shards.len() as u32) as usize])
+    }
+
     /// Waits for the cluster to form, as for a leader.
-    fn wait_for_shard(&self, database: &str) -> Result<&Arc<ShardClient>> {
+    pub(crate) fn wait_for_shards(&self) -> Result<&[Arc<ShardClient>]> {
         let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
-            if let Some(shard) = self.shard(database) {
-                return Ok(shard);
+            if let shards @ [_, ..] = self.shards() {
+                return Ok(shards);
             }
             if self.node.has_stopped() {
                 return Err(Error::Stopped);
@@ -162,7 +167,7 @@ impl Session {
 }
 
 /// Runs an operation that needs no session: `local` if this node leads, and otherwise `remote`.
-fn on_leader<T>(
+pub(crate) fn on_leader<T>(
     shard: &ShardClient,
     may_commit: bool,
     local: impl Fn() -> Result<T>,

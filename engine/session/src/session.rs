@@ -111,6 +111,25 @@ impl Session {
         self.derive(SessionOptions::HANDLE, self.scope.settings.get(), others)
     }
 
+    /// A new session with this one's databases, and default PRAGMAs.
+    #[must_use]
+    pub fn fork_with_defaults(&self) -> Self {
+        self.derive(SessionOptions::HANDLE, Settings::NONE, &[])
+    }
+
+    /// A new session with this one's databases, PRAGMAs and options, which `adjust` may change.
+    #[must_use]
+    pub fn fork_with(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
+        let mut options = self.scope.options;
+        adjust(&mut options);
+        self.derive(options, self.scope.settings.get(), &[])
+    }
+
+    /// Whether this node is the leader of its database.
+    pub fn is_on_leader(&self) -> bool {
+        self.shard().leadership().is_serving()
+    }
+
     pub(crate) fn derive(
         &self,
         options: SessionOptions,

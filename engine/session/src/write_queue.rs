@@ -211,7 +211,10 @@ impl WriteQueue {
 
     /// Gives the permit to the next thread, unless that has already happened.
     fn pass_on(self: &Arc<Self>, mut handoff: Handoff) {
-        let is_old = |borrowed: &mut Borrowed| borrowed.since.elapsed() >= BORROW_TIME_MAX;
+        let is_old = |borrowed: &mut Borrowed| {
+            borrowed.since.elapsed() >= BORROW_TIME_MAX
+                || borrowed.connection.direct().was_exposed()
+        };
         let old = handoff.borrowed.take_if(is_old);
         let mut state = lock(&self.state);
         if state.generation == handoff.generation {

@@ -89,6 +89,8 @@ pub struct PackedRows {
     pub columns: Arc<[Column]>,
     /// Their declared types; empty for an expression.
     pub declared: Vec<String>,
+    /// That of the session after a statement that writes; otherwise 0.
+    pub last_insert_rowid: i64,
     binary_columns: BTreeSet<usize>,
     chunks: Vec<Vec<u8>>,
 }
@@ -99,6 +101,7 @@ impl PackedRows {
         Self {
             columns,
             declared,
+            last_insert_rowid: 0,
             binary_columns: BTreeSet::new(),
             chunks: Vec::new(),
         }

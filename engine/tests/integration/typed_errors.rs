@@ -39,6 +39,7 @@ fn examples() -> Vec<Error> {
         Error::Stopped,
         Error::OutcomeUnknown,
         Error::ResultLost,
+        Error::LeaderRequired,
         stale(20, 10),
         stale(u64::MAX, 0),
         Error::snapshot_too_old(),
@@ -186,8 +187,8 @@ fn older_nodes_get_the_texts_that_they_match() {
             }
             Error::NoDatabaseOpened => assert_eq!(text, "no database opened"),
             Error::NotLeader { .. } | Error::Removed => assert!(text.starts_with("not leader")),
-            // No release has it.
-            Error::ResultLost => continue,
+            // No release has them.
+            Error::ResultLost | Error::LeaderRequired => continue,
             _ => {}
         }
         assert_eq!(Error::from_released_text(Some(error.code()), text), error);

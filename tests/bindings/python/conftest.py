@@ -1,18 +1,23 @@
+import functools
 import subprocess
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import ringlite
+from functions import FUNCTIONS
+
+Connect = Callable[..., ringlite.Connection]
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ringlite.Cluster]:
-    with ringlite.Cluster(tmp_path_factory.mktemp("cluster"), election_timeout="1s") as cluster:
+    directory = tmp_path_factory.mktemp("cluster")
+    with ringlite.Cluster(directory, functions=iter(FUNCTIONS), election_timeout="1s") as cluster:
         yield cluster
 
 
@@ -34,6 +39,22 @@ def db(node: ringlite.Node, name: str) -> Iterator[ringlite.Connection]:
     db.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, name)")
     yield db
     db.close()
+
+
+@pytest.fixture
+def url(cluster: ringlite.Cluster, name: str) -> str:
+    return f"ringlite://{','.join(str(node.address) for node in cluster.nodes.values())}/{name}"
+
+
+@pytest.fixture(params=["leader", "follower", "url"])
+def connect(
+    cluster: ringlite.Cluster, name: str, url: str, request: pytest.FixtureRequest
+) -> Connect:
+    """Opens the test's database, in each of the ways to reach the leader."""
+    if request.param == "url":
+        return functools.partial(ringlite.connect, url)
+    node = cluster.leader() if request.param == "leader" else follower_of(cluster)
+    return functools.partial(node.connect, name)
 
 
 def follower_of(cluster: ringlite.Cluster) -> ringlite.Node:

@@ -20,7 +20,7 @@ def test_connections_to_a_directory_share_a_node_up_to_the_last(tmp_path: Path) 
     with pytest.raises(ringlite.ProgrammingError, match="other settings"):
         ringlite.connect(tmp_path, lease=True)
     with pytest.raises(ringlite.ProgrammingError, match="not a read level"):
-        ringlite.connect(tmp_path, read_level="any")  # type: ignore[arg-type]
+        ringlite.connect(tmp_path, read_level="any")  # type: ignore[call-overload]
     first.close()
     assert ids(second) == [1]
     with pytest.raises(ringlite.OperationalError, match=str(tmp_path)):
@@ -37,12 +37,12 @@ def test_connections_to_a_directory_share_a_node_up_to_the_last(tmp_path: Path) 
 def test_what_means_something_only_to_sqlite3_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ringlite.NotSupportedError, match="name a directory"):
         ringlite.connect(":memory:")
-    with pytest.raises(ringlite.ProgrammingError, match="autocommit=True"):
-        ringlite.connect(tmp_path, isolation_level=None)
+    with pytest.raises(ringlite.ProgrammingError, match="pass it to connect"):
+        ringlite.Node(tmp_path, isolation_level=None)
     with pytest.raises(ringlite.ProgrammingError, match="leave it out"):
         ringlite.connect(tmp_path, factory=None)
     with pytest.raises(AttributeError):
-        ringlite.connect(tmp_path).isolation_level = None  # type: ignore[attr-defined]
+        ringlite.connect(tmp_path).authorizer = None  # type: ignore[attr-defined]
 
 
 def test_a_sqlite_file_is_rejected_with_the_way_to_restore_it(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ use ringlite_tests::scene;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 const DATABASE: &str = "extended";
 
-/// `plus(x)` is x + `ADDEND`, and may be used in an index.
+/// `plus(x)` is x + `ADDEND`, and may be used in an index. It also replaces two built-in functions.
 const SOURCE: &str = r#"
 #include "sqlite3ext.h"
 SQLITE_EXTENSION_INIT1
@@ -22,6 +22,8 @@ static void plus(sqlite3_context *context, int count, sqlite3_value **values) {
 int ENTRY(sqlite3 *db, char **message, const sqlite3_api_routines *api) {
     SQLITE_EXTENSION_INIT2(api)
     int flags = SQLITE_UTF8 | SQLITE_DETERMINISTIC | SQLITE_INNOCUOUS;
+    sqlite3_create_function(db, "reverse", -1, flags, 0, plus, 0, 0);
+    sqlite3_create_function(db, "sqrt", 1, flags, 0, plus, 0, 0);
     return sqlite3_create_function(db, "plus", 1, flags, 0, plus, 0, 0);
 }
 "#;
@@ -148,7 +150,7 @@ fn readers_have_them_and_what_cannot_be_loaded_is_told_at_the_start() {
     ];
     for level in levels {
         let rows = database
-            .query_with(level, "SELECT plus(a) FROM t", ())
+            .query_with(level, "SELECT reverse(sqrt(a - 7)) FROM t", ())
             .unwrap();
         assert_eq!(rows.first().unwrap().get::<i64>(0).unwrap(), 49);
     }

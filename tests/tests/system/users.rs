@@ -338,6 +338,50 @@ fn users_of_rqlite_are_taken_over_and_log_in_over_http() {
 }
 
 #[test]
+fn a_baton_is_useless_to_another_user() {
+    let guarded = Guarded::start(3, &[], &[]);
+    let file = guarded.path().join("auth.json");
+    let users = r#"[{"username": "ada", "password": "a:b", "perms": ["query"]},
+                    {"username": "bob", "password": "c", "perms": ["all"]}]"#;
+    std::fs::write(&file, users).unwrap();
+    guarded
+        .user(&["import", file.to_str().unwrap()])
+        .succeeded();
+    let url = format!("https://{}/v2/pipeline", guarded.nodes.addresses()[1]);
+    let run = |token: &str, baton: &serde_json::Value, sql: &str| {
+        let requests = serde_json::json!([{"type": "execute", "stmt": {"sql": sql}}]);
+        let body = serde_json::json!({"baton": baton, "requests": requests}).to_string();
+        let mut command = Command::new("curl");
+        command.arg("--cacert").arg(guarded.path().join("ca.pem"));
+        command.args([
+            "-s",
+            "-w",
+            "\n%{http_code}",
+            "--oauth2-bearer",
+            token,
+            "-d",
+            &body,
+            &url,
+        ]);
+        process::run(&mut command, b"", Duration::from_secs(60)).succeeded()
+    };
+    let null = serde_json::Value::Null;
+    let begun = wait_until("the follower knows the user", || {
+        let response = run("bob:c", &null, "BEGIN IMMEDIATE");
+        response
+            .strip_suffix("200")
+            .map(str::to_owned)
+            .ok_or(response)
+    });
+    let baton = &begun.parse::<serde_json::Value>().unwrap()["baton"];
+    let create = "CREATE TABLE t (a)";
+    assert!(run("ada:a:b", baton, create).contains("BATON_INVALID"));
+    assert!(run("ada:a:b", &null, create).contains("SQLITE_AUTH"));
+    assert!(run("bob:wrong", baton, create).ends_with("401"));
+    assert!(run("bob:c", baton, create).contains(r#""type":"ok""#));
+}
+
+#[test]
 fn a_revoked_right_ends_at_once() {
     let guarded = Guarded::start(1, &["app"], &[]);
     guarded.user(&["add", "app", "--grant", "all"]).succeeded();

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringlite_node::shard;
+use ringlite_node::sql::functions::Function;
 use ringlite_node::startup::{NodeError, NodeSettings, Timeouts};
 use ringlite_node::tls::TlsFiles;
 use ringlite_raft::{FormatLevel, NodeId};
@@ -410,6 +411,16 @@ impl NodeBuilder {
             path: path.as_ref().to_owned(),
             entry_point: entry_point.map(str::to_owned),
         });
+        self
+    }
+
+    /// Adds an SQL function or a collation to every session.
+    ///
+    /// Nodes may differ, so that one can be added node by node. `ringlite cluster status` warns
+    /// until all have it.
+    #[must_use]
+    pub fn function(mut self, function: Function) -> Self {
+        self.0.functions.push(function);
         self
     }
 

@@ -1,5 +1,7 @@
 //! Finds the parameters in the text of a statement, for one that SQLite compiles elsewhere.
 
+use std::collections::HashSet;
+
 use ringlite_replica::{Error, Result};
 use ringlite_syntax::tokens::tokens;
 
@@ -13,6 +15,7 @@ const PARAMETERS_MAX: usize = 32_766;
 /// In SQLite's words, if there are too many.
 pub(crate) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
     let mut names = Vec::new();
+    let mut seen = HashSet::new();
     let mut has_begun = false;
     for token in tokens(sql) {
         match token.as_bytes() {
@@ -28,7 +31,7 @@ pub(crate) fn names(sql: &str) -> Result<Vec<Option<&str>>> {
                 names.resize(names.len().max(number), None);
                 names[number - 1].get_or_insert(token);
             }
-            [b':' | b'@' | b'$' | b'#', _, ..] if !names.contains(&Some(token)) => {
+            [b':' | b'@' | b'$' | b'#', _, ..] if seen.insert(token) => {
                 names.push(Some(token));
             }
             _ => {}

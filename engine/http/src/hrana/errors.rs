@@ -57,10 +57,21 @@ impl Problem {
 
     /// Go's `database/sql` retries after this code, so it is only for what was not executed.
     pub(super) fn stream_expired() -> Self {
-        let message = "the stream has ended, because it was idle or the leader has changed. Its \
-                       transaction was rolled back, and this request was not executed: retry the \
-                       transaction";
+        let message = "the stream has ended, because it was idle or the leader has changed. This \
+                       request was not executed: retry the transaction, unless its COMMIT was sent";
         Self::new("STREAM_EXPIRED", message)
+    }
+
+    pub(super) fn transaction_aborted() -> Self {
+        let message = "an earlier error has aborted the transaction: send ROLLBACK, and retry it";
+        Self::new("SQLITE_ABORT", message)
+    }
+
+    pub(super) fn baton_reused() -> Self {
+        Self::new(
+            "BATON_REUSED",
+            "the baton was already used: send that of the last response",
+        )
     }
 
     pub(super) fn too_many_streams() -> Self {

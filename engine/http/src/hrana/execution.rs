@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::yield_now;
 use ringlite_api::{StatementKind, StatementText};
@@ -12,8 +13,8 @@ use ringlite_replica::request::{
     Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Nanoseconds,
 };
 use ringlite_replica::rows::{PackedRows, Value};
-use ringlite_session::{Attempted, BatchMemory, Failure, StreamSession};
-use ringlite_syntax::statement_text::{first_keyword, is_script};
+use ringlite_session::{Attempted, BatchMemory, Failure};
+use ringlite_syntax::statement_text::{first_keyword, is_script, may_commit};
 use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use super::errors::Problem;
@@ -27,7 +28,9 @@ use crate::requests::RequestContext;
 const TEXTS_MAX: usize = 1_024;
 const TEXTS_BYTES_MAX: usize = 256 << 10;
 /// Steps that need no shard would otherwise keep the thread from other connections.
-const STEPS_PER_YIELD: usize = 256;
+const YIELD_INTERVAL: Duration = Duration::from_micros(500);
+/// Smaller results share one reservation, because the budget favours small ones.
+const SHARED_RESULT_BYTES_MAX: usize = 1 << 20;
 
 /// The response to one request of a pipeline.
 pub(super) enum Answer {
@@ -44,7 +47,7 @@ pub(super) enum Answer {
 /// What has become of a statement.
 pub(super) struct Outcome {
     pub(super) result: Result<Output, Problem>,
-    _memory: Option<Arc<BatchMemory>>,
+    memory: Option<Arc<BatchMemory>>,
 }
 
 pub(super) struct Output {
@@ -61,14 +64,13 @@ pub(super) struct Description {
     pub(super) is_explain: bool,
     /// Its rows have the columns.
     pub(super) outcome: Outcome,
-    _memory: Reservation,
 }
 
 impl From<Problem> for Outcome {
     fn from(problem: Problem) -> Self {
         Self {
             result: Err(problem),
-            _memory: None,
+            memory: None,
         }
     }
 }
@@ -150,7 +152,13 @@ impl Prepared {
         };
         let result = match answer {
             BatchAnswer::Executed(executed) => Ok(output(None, executed)),
-            BatchAnswer::Rows(rows) => Ok(output(Some(rows), Executed::default())),
+            BatchAnswer::Rows(rows) => {
+                let executed = Executed {
+                    last_insert_rowid: rows.last_insert_rowid,
+                    changes: 0,
+                };
+                Ok(output(Some(rows), executed))
+            }
             BatchAnswer::Failed(error) => {
                 report(&error);
                 Err(error.into())
@@ -158,7 +166,7 @@ impl Prepared {
         };
         Outcome {
             result,
-            _memory: Some(memory),
+            memory: Some(memory),
         }
     }
 }
@@ -219,6 +227,10 @@ pub(super) struct Execution<'a> {
     stream: &'a mut Stream,
     /// Whether a statement has run, so that the request cannot be sent to another node.
     has_run: bool,
+    yielded_at: Instant,
+    /// The size of the small results so far, and their reservation as of the last statement.
+    result_bytes: usize,
+    results: Reservation,
 }
 
 impl<'a> Execution<'a> {
@@ -228,20 +240,33 @@ impl<'a> Execution<'a> {
             context,
             stream,
             has_run: false,
+            yielded_at: Instant::now(),
+            result_bytes: 0,
+            results: Reservation::default(),
         }
     }
 
+    /// Also returns the memory of the small results.
+    ///
     /// # Errors
     /// The session has ended before any statement has run.
-    pub(super) async fn run_all(mut self, requests: &[Request]) -> Attempted<Vec<Answer>> {
+    pub(super) async fn run_all(
+        mut self,
+        requests: &[Request],
+    ) -> Attempted<(Vec<Answer>, Reservation)> {
         let mut answers = Vec::with_capacity(requests.len());
         for request in requests {
             answers.push(self.answer(request).await?);
-            if answers.len().is_multiple_of(STEPS_PER_YIELD) {
-                yield_now().await;
-            }
+            self.yield_if_due().await;
         }
-        Ok(answers)
+        Ok((answers, self.results))
+    }
+
+    async fn yield_if_due(&mut self) {
+        if self.yielded_at.elapsed() >= YIELD_INTERVAL {
+            yield_now().await;
+            self.yielded_at = Instant::now();
+        }
     }
 
     async fn answer(&mut self, request: &Request) -> Attempted<Answer> {
@@ -272,7 +297,7 @@ impl<'a> Execution<'a> {
     }
 
     fn is_autocommit(&self) -> bool {
-        !(self.stream.session.as_ref()).is_some_and(StreamSession::in_transaction)
+        !self.stream.in_transaction()
     }
 
     fn store(&mut self, id: i32, Sql(sql): &Sql) -> Result<(), Problem> {
@@ -318,9 +343,7 @@ impl<'a> Execution<'a> {
                 _ => Some(self.execute(stmt).await?),
             };
             outcomes.push(outcome);
-            if outcomes.len().is_multiple_of(STEPS_PER_YIELD) {
-                yield_now().await;
-            }
+            self.yield_if_due().await;
         }
         Ok(outcomes)
     }
@@ -342,13 +365,13 @@ impl<'a> Execution<'a> {
         let classified = async {
             let sql = self.sql_of(statement)?;
             let text = classify(&sql).await?;
-            let memory = Reservation::new(2 * sql.len() + size_of_val(text.parameters()))?;
-            Ok::<_, Problem>((sql, text, memory))
+            Ok::<_, Problem>((sql, text))
         };
-        let (sql, text, memory) = match classified.await {
+        let (sql, text) = match classified.await {
             Ok(classified) => classified,
             Err(problem) => return Ok(Answer::Failed(problem.into())),
         };
+        let text_bytes = 2 * sql.len() + size_of_val(text.parameters());
         let is_explain = is_one_of(first_keyword(&sql), &["EXPLAIN"]);
         let sql = if begins_read_only(&sql) {
             "BEGIN".into()
@@ -358,18 +381,58 @@ impl<'a> Execution<'a> {
         let outcome = self
             .run(&Prepared::without_values(sql, BatchUse::Check))
             .await?;
+        self.result_bytes += if outcome.result.is_ok() {
+            text_bytes
+        } else {
+            0
+        };
         Ok(match outcome.result {
             Ok(_) => Answer::Describe(Box::new(Description {
                 text,
                 is_explain,
                 outcome,
-                _memory: memory,
             })),
             Err(_) => Answer::Failed(outcome),
         })
     }
 
+    /// Runs a statement if the results so far fit into the memory budget.
     async fn run(&mut self, prepared: &Prepared) -> Attempted<Outcome> {
+        if let Err(exhausted) = self.results.resize(self.result_bytes) {
+            return Ok(Problem::from(exhausted).into());
+        }
+        let mut outcome = match self.stream.is_aborted {
+            true => self.run_aborted(prepared),
+            false => self.run_in_session(prepared).await?,
+        };
+        let is_small = |memory: &mut Arc<BatchMemory>| memory.bytes() <= SHARED_RESULT_BYTES_MAX;
+        self.result_bytes += outcome
+            .memory
+            .take_if(is_small)
+            .map_or(0, |small| small.bytes());
+        self.result_bytes += outcome
+            .result
+            .as_ref()
+            .err()
+            .map_or(0, |error| error.message.len());
+        Ok(outcome)
+    }
+
+    /// Only a rollback succeeds after an error has ended the transaction. The client may already
+    /// have sent more of it, which must not autocommit.
+    fn run_aborted(&mut self, prepared: &Prepared) -> Outcome {
+        use StatementKind::{Commit, Rollback};
+        self.stream.is_aborted = !matches!(prepared.kind, Commit | Rollback);
+        match prepared.kind {
+            Rollback => {
+                let done = (BatchAnswer::Executed(Executed::default()), 0);
+                prepared.outcome(done, Arc::default(), |_| {})
+            }
+            _ => Problem::transaction_aborted().into(),
+        }
+    }
+
+    async fn run_in_session(&mut self, prepared: &Prepared) -> Attempted<Outcome> {
         let Some(session) = &mut self.stream.session else {
             return Ok(Problem::stream_expired().into());
         };
@@ -377,7 +440,12 @@ impl<'a> Execution<'a> {
         if self.stream.is_read_only && batch.usage != BatchUse::Check {
             batch.usage = BatchUse::Query;
         }
+        let was_open = session.in_transaction();
         let ran = session.run(&self.http.batches, batch).await;
+        self.stream.is_aborted = matches!(ran, Ok((BatchAnswer::Failed(_), _)))
+            && was_open
+            && !session.in_transaction()
+            && !may_commit(&prepared.statements[0].sql, true);
         let has_begun =
             prepared.begins_read_only && matches!(ran, Ok((BatchAnswer::Executed(_), _)));
         self.stream.is_read_only =

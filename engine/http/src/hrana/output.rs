@@ -1,9 +1,6 @@
 //! Writes the responses to pipelines and cursors.
 
-use std::sync::Arc;
-
 use ringlite_api::StatementKind;
-use ringlite_node::machine::memory::Reservation;
 use ringlite_replica::rows::{PackedRows, ValueRef};
 
 use super::errors::Problem;
@@ -17,7 +14,7 @@ const NANOSECONDS_PER_MILLISECOND: f64 = 1e6;
 pub(super) fn pipeline(
     baton: Option<Baton>,
     answers: Vec<Answer>,
-    memory: Arc<Reservation>,
+    memory: impl Send + 'static,
 ) -> Response {
     respond(false, |mut out| async move {
         write_baton(&mut out, baton);
@@ -36,7 +33,7 @@ pub(super) fn pipeline(
 pub(super) fn cursor(
     baton: Option<Baton>,
     answers: Vec<Answer>,
-    memory: Arc<Reservation>,
+    memory: impl Send + 'static,
 ) -> Response {
     let Ok([Answer::Batch(outcomes)]) = <[_; 1]>::try_from(answers) else {
         unreachable!("a cursor runs one batch");

@@ -1,7 +1,7 @@
 //! The open streams of this node, and the batons that continue them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::rc::Rc;
 use std::str::FromStr;
@@ -22,6 +22,7 @@ const REPLACEABLE_IDLE_MAX: Duration = Duration::from_secs(10);
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// At the limit, a new stream ends one that has been idle for this long.
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(5);
+const RETIRED_MAX: usize = 4_096;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The client's token for the next request of a stream.
@@ -31,14 +32,27 @@ pub(super) struct Baton {
     id: u128,
     /// The number of the request.
     serial: u64,
-    /// Whether a new stream continues this one if it has ended. Claiming so gains nothing, since
-    /// anyone can open a new stream.
-    is_replaceable: bool,
+    /// A client that lies about it gains nothing.
+    pub(super) state: State,
+}
+
+/// What the last request has left in a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// Nothing, so a new stream continues this one if it has ended.
+    Replaceable,
+    InTransaction,
+    /// Stored SQL, PRAGMAs or temporary tables.
+    Other,
 }
 
 impl fmt::Display for Baton {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = if self.is_replaceable { 'c' } else { 's' };
+        let state = match self.state {
+            State::Replaceable => 'c',
+            State::InTransaction => 't',
+            State::Other => 's',
+        };
         write!(out, "{:032x}-{}-{state}", self.id, self.serial)
     }
 }
@@ -49,13 +63,16 @@ impl FromStr for Baton {
     fn from_str(text: &str) -> Result<Self, Problem> {
         let parse = || {
             let (id, rest) = text.split_once('-')?;
-            let (serial, state) = rest
-                .split_once('-')
-                .filter(|at| matches!(at.1, "c" | "s"))?;
+            let (serial, state) = rest.split_once('-')?;
             Some(Self {
                 id: u128::from_str_radix(id, 16).ok()?,
                 serial: serial.parse().ok()?,
-                is_replaceable: state == "c",
+                state: match state {
+                    "c" => State::Replaceable,
+                    "t" => State::InTransaction,
+                    "s" => State::Other,
+                    _ => return None,
+                },
             })
         };
         let message = "the baton is invalid: send that of the last response, or null";
@@ -70,11 +87,23 @@ pub(super) struct Stream {
     pub(super) texts: HashMap<i32, Arc<str>>,
     /// Whether the open transaction began with `READONLY`.
     pub(super) is_read_only: bool,
+    /// Whether an error has rolled back a transaction that the client has not ended yet.
+    pub(super) is_aborted: bool,
 }
 
 impl Stream {
-    fn is_replaceable(&self) -> bool {
-        self.texts.is_empty() && (self.session.as_ref()).is_some_and(StreamSession::is_replaceable)
+    /// As the client sees it.
+    pub(super) fn in_transaction(&self) -> bool {
+        self.is_aborted || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
+    }
+
+    fn state(&self) -> State {
+        let is_new = (self.session.as_ref()).is_some_and(StreamSession::is_replaceable);
+        match self.in_transaction() {
+            true => State::InTransaction,
+            false if is_new && self.texts.is_empty() => State::Replaceable,
+            false => State::Other,
+        }
     }
 }
 
@@ -89,9 +118,9 @@ struct Slot {
 
 impl Slot {
     fn has_expired(&self, idle_max: Duration, replaceable_idle_max: Duration) -> bool {
-        (self.idle.as_ref()).is_some_and(|(stream, used_at)| match stream.is_replaceable() {
-            true => used_at.elapsed() >= replaceable_idle_max,
-            false => used_at.elapsed() >= idle_max,
+        (self.idle.as_ref()).is_some_and(|(stream, used_at)| match stream.state() {
+            State::Replaceable => used_at.elapsed() >= replaceable_idle_max,
+            _ => used_at.elapsed() >= idle_max,
         })
     }
 }
@@ -99,6 +128,8 @@ impl Slot {
 #[derive(Default)]
 pub(crate) struct Streams {
     slots: RefCell<HashMap<u128, Slot>>,
+    /// The ids that were closed or replaced most recently, whose batons must not open a stream.
+    retired: RefCell<VecDeque<u128>>,
     /// Whether [`Streams::expire`] is running.
     is_watched: Cell<bool>,
 }
@@ -107,6 +138,9 @@ pub(crate) struct Streams {
 pub(super) struct Lease {
     pub(super) stream: Stream,
     place: Option<Place>,
+    streams: Rc<Streams>,
+    /// The id in the request's baton.
+    continued: Option<u128>,
 }
 
 /// Frees a slot unless its stream is back in it.
@@ -133,23 +167,49 @@ impl Streams {
         owner: (Account, &str),
         closes: bool,
     ) -> Result<Lease, Problem> {
-        if let Some(baton) = baton.map(Baton::from_str).transpose()? {
+        let baton = baton.map(Baton::from_str).transpose()?;
+        if let Some(baton) = baton {
             if let Some(stream) = self.take(baton, owner)? {
                 let place = Some(self.place(baton.id));
-                return Ok(Lease { stream, place });
+                return Ok(self.new_lease(stream, place, Some(baton)));
             }
-            if !baton.is_replaceable {
+            if self.retired.borrow().contains(&baton.id) {
+                return Err(Problem::baton_reused());
+            }
+            if baton.state != State::Replaceable {
                 return Err(Problem::stream_expired());
             }
         }
-        Ok(Lease {
-            place: (!closes).then(|| self.add(owner)).transpose()?,
-            stream: Stream {
-                session: Some(StreamSession::new(owner.0, owner.1)),
-                texts: HashMap::new(),
-                is_read_only: false,
-            },
-        })
+        let place = (!closes).then(|| self.add(owner)).transpose()?;
+        let stream = Stream {
+            session: Some(StreamSession::new(owner.0, owner.1)),
+            texts: HashMap::new(),
+            is_read_only: false,
+            is_aborted: false,
+        };
+        Ok(self.new_lease(stream, place, baton))
+    }
+
+    fn new_lease(
+        self: &Rc<Self>,
+        stream: Stream,
+        place: Option<Place>,
+        baton: Option<Baton>,
+    ) -> Lease {
+        Lease {
+            stream,
+            place,
+            streams: Rc::clone(self),
+            continued: baton.map(|baton| baton.id),
+        }
+    }
+
+    fn retire(&self, id: u128) {
+        let mut retired = self.retired.borrow_mut();
+        if retired.len() == RETIRED_MAX {
+            retired.pop_front();
+        }
+        retired.push_back(id);
     }
 
     /// `None` if the stream has ended.
@@ -163,8 +223,7 @@ impl Streams {
             return Err(Problem::new("BATON_INVALID", message));
         }
         let Some((stream, _)) = slot.idle.take_if(|_| slot.serial == baton.serial) else {
-            let message = "the baton was already used: send that of the last response";
-            return Err(Problem::new("BATON_REUSED", message));
+            return Err(Problem::baton_reused());
         };
         slot.serial += 1;
         Ok(Some(stream))
@@ -212,7 +271,14 @@ impl Streams {
 impl Lease {
     /// Returns the next baton, unless the request `closes` the stream.
     pub(super) fn end(self, closes: bool) -> Option<Baton> {
-        let Some(place) = self.place.as_ref().filter(|_| !closes) else {
+        let place = self.place.as_ref().filter(|_| !closes);
+        if let Some(id) = self
+            .continued
+            .filter(|id| place.is_none_or(|place| place.id != *id))
+        {
+            self.streams.retire(id);
+        }
+        let Some(place) = place else {
             self.stream
                 .session
                 .into_iter()
@@ -224,7 +290,7 @@ impl Lease {
         let baton = Baton {
             id: place.id,
             serial: slot.serial,
-            is_replaceable: self.stream.is_replaceable(),
+            state: self.stream.state(),
         };
         // Without a session it still has a baton: after a null one, clients would continue their
         // transaction in a new stream.

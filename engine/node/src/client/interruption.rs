@@ -87,16 +87,36 @@ impl Client {
     /// again on another connection.
     pub(super) fn wait_while_alive(&mut self) -> Result<(), ClientError> {
         let options = self.look_options();
-        let (look_time, tls) = (options.request_timeout, self.tls.clone());
+        let look_time = options.request_timeout;
+        self.watch_alive(options, look_time, look_time, || {})
+    }
+
+    /// The same, with a probe after each `probe_interval` of silence. `poll` is called on the
+    /// waiting thread after each `slice`.
+    #[doc(hidden)]
+    pub fn watch_alive(
+        &mut self,
+        probe_options: ClientOptions,
+        probe_interval: Duration,
+        slice: Duration,
+        poll: impl Fn() + Send + 'static,
+    ) -> Result<(), ClientError> {
+        let tls = self.tls.clone();
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
-        let address = connection.address().to_owned();
+        let (address, mut silence) = (connection.address().to_owned(), Duration::ZERO);
         let is_lost = move || {
-            let asked = Client::dial_to(&address, options.clone(), tls.clone());
+            poll();
+            silence += slice;
+            if silence < probe_interval {
+                return false;
+            }
+            silence = Duration::ZERO;
+            let asked = Client::dial_to(&address, probe_options.clone(), tls.clone());
             asked.and_then(|mut client| client.leader()).is_err()
         };
-        connection.set_patience(Duration::MAX, look_time, Box::new(is_lost))
+        connection.set_patience(Duration::MAX, slice, Box::new(is_lost))
     }
 
     /// The timeouts of a connection on which a silent server is asked.

@@ -62,7 +62,8 @@ impl SourceFile {
     }
 
     /// The next at most `bytes_max` bytes from `offset` on; `None` at the end.
-    pub(super) fn read_chunk(
+    #[doc(hidden)]
+    pub fn read_chunk(
         &mut self,
         offset: u64,
         bytes_max: usize,
@@ -79,7 +80,8 @@ impl SourceFile {
     }
 
     /// Fails if somebody has written the file since it was opened.
-    pub(super) fn check_is_unchanged(&self) -> Result<(), ClientError> {
+    #[doc(hidden)]
+    pub fn check_is_unchanged(&self) -> Result<(), ClientError> {
         let metadata = std::fs::metadata(&self.path)
             .map_err(|source| file_error(&self.path, "examine", source))?;
         let unchanged = metadata.len() == self.bytes && modified(&metadata) == self.modified;
@@ -126,8 +128,11 @@ fn open_reader(path: &Path, is_in_wal_mode: bool, check: bool) -> rusqlite::Resu
         // written that they do not meet now.
         crate::sql::functions::add(&connection)?;
         connection.pragma_update(None, "ignore_check_constraints", true)?;
-        let verdict: String =
-            connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+        let verdict = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0));
+        let verdict: String = match verdict {
+            Err(error) if needs_application(&error) => return Ok(connection),
+            verdict => verdict?,
+        };
         if verdict != "ok" {
             return Err(rusqlite::Error::SqliteFailure(
                 rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT),
@@ -136,6 +141,18 @@ fn open_reader(path: &Path, is_in_wal_mode: bool, check: bool) -> rusqlite::Resu
         }
     }
     Ok(connection)
+}
+
+/// Whether the check cannot run without a function or collation of the application.
+fn needs_application(error: &rusqlite::Error) -> bool {
+    let causes = [
+        "no such collation sequence",
+        "unknown function",
+        "no such function",
+    ];
+    causes
+        .iter()
+        .any(|cause| error.to_string().starts_with(cause))
 }
 
 fn immutable_uri(path: &Path) -> String {

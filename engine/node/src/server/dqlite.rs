@@ -40,9 +40,8 @@ use crate::tls::Stream;
 use crate::users::Rights;
 use crate::wire::read_level::ReadLevel;
 use crate::wire::{
-    CODE_EXPIRED, CODE_NOT_COMMITTED, Dialect, FailureCode, OPEN_EXISTING, OPEN_PLAIN_BEGIN,
-    OPEN_SHARED, OPEN_TELLS, OPEN_TRAILER, OPEN_TRANSACTION, PROTOCOL_LEGACY, PROTOCOL_VERSION,
-    Request, Response, Trailer,
+    CODE_EXPIRED, CODE_NOT_COMMITTED, Dialect, FailureCode, OPEN_EXISTING, OPEN_TELLS,
+    OPEN_TRAILER, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response, Trailer, options_of,
 };
 
 /// Rows that take about so much memory travel in one message.
@@ -261,12 +260,7 @@ impl ClientConnection {
 
     /// Applies the flags of an OPEN.
     fn apply_flags(&mut self, flags: u64) {
-        self.options = SessionOptions {
-            account: self.caller.account,
-            repeats_reads: flags & OPEN_PLAIN_BEGIN == 0,
-            ends_failed_scripts: flags & OPEN_SHARED != 0,
-            is_transaction: flags & OPEN_TRANSACTION != 0,
-        };
+        self.options = options_of(flags, self.caller.account);
         self.dialect = Dialect::of_flags(flags);
         self.sends_trailers = flags & OPEN_TRAILER != 0;
         self.told = (flags & OPEN_TELLS != 0).then_some(TransactionState::None);

@@ -13,6 +13,7 @@ use ringlite_replica::{ClusterSettings, Guidance, Result, ShardPlace, shard_of};
 use super::commands::{Commands, ShardCommand, query};
 use super::positions::Positions;
 use super::readers::Readers;
+use crate::sql::functions::Functions;
 use crate::users::Users;
 use crate::wire::read_level::ReadLevel;
 
@@ -96,9 +97,32 @@ struct Known {
     users: Arc<Users>,
     /// Where the members are reached.
     members: Mutex<Arc<[String]>>,
+    functions: Functions,
+    warnings: Mutex<Vec<String>>,
 }
 
 impl Shards {
+    pub(crate) fn with(functions: Functions) -> Self {
+        Self(Arc::new(Known {
+            functions,
+            ..Known::default()
+        }))
+    }
+
+    /// The functions and collations of the application.
+    pub fn functions(&self) -> &Functions {
+        &self.0.functions
+    }
+
+    /// What an operator should correct.
+    pub fn warnings(&self) -> Vec<String> {
+        lock(&self.0.warnings).clone()
+    }
+
+    pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
+        *lock(&self.0.warnings) = warnings;
+    }
+
     /// Who may do what.
     pub fn users(&self) -> &Arc<Users> {
         &self.0.users

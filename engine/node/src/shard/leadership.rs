@@ -1,7 +1,7 @@
 //! What a shard publishes about its leader, for all other threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ringlite_replica::{Error, NodeAddress};
 
@@ -11,6 +11,8 @@ pub struct Leadership {
     leader: Mutex<Option<NodeAddress>>,
     is_serving: AtomicBool,
     is_stopped: AtomicBool,
+    /// Dropped at the next change of the two flags.
+    watchers: Mutex<Vec<flume::Sender<()>>>,
 }
 
 impl Leadership {
@@ -30,7 +32,9 @@ impl Leadership {
     }
 
     pub(crate) fn set_serving(&self, is_serving: bool) {
-        self.is_serving.store(is_serving, Ordering::Release);
+        if self.is_serving.swap(is_serving, Ordering::AcqRel) != is_serving {
+            self.watchers().clear();
+        }
     }
 
     /// Whether the shard has stopped.
@@ -40,6 +44,20 @@ impl Leadership {
 
     pub(crate) fn set_stopped(&self) {
         self.is_stopped.store(true, Ordering::Release);
+        self.watchers().clear();
+    }
+
+    /// A channel that is disconnected when the shard next gains or loses leadership, or stops.
+    pub fn next_change(&self) -> flume::Receiver<()> {
+        let (watcher, changed) = flume::bounded(0);
+        let mut watchers = self.watchers();
+        watchers.retain(|watcher| !watcher.is_disconnected());
+        watchers.push(watcher);
+        changed
+    }
+
+    fn watchers(&self) -> MutexGuard<'_, Vec<flume::Sender<()>>> {
+        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The error for a request that belongs on another node.

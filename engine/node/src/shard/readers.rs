@@ -33,7 +33,7 @@ use crate::machine::cores::WorkerCores;
 use crate::machine::memory::Reservation;
 use crate::sql::direct::Direct;
 use crate::sql::reader::{ReadFailure, ReadStopper, Reader};
-use crate::sql::settings::ForeignKeysDefault;
+use crate::sql::settings::Environment;
 use crate::sql::{Access, RunLimits};
 use crate::wire::read_level::ReadLevel;
 
@@ -46,7 +46,7 @@ const ATTEMPTS: usize = 3;
 pub struct ReadDatabase {
     id: DatabaseId,
     handle: ringlite_vfs::Database,
-    foreign_keys: ForeignKeysDefault,
+    environment: Environment,
     idle: Mutex<Vec<SharedReader>>,
     /// What each connection is at.
     places: Mutex<Vec<Weak<Place>>>,
@@ -88,15 +88,11 @@ impl Drop for AwaitedRead {
 }
 
 impl ReadDatabase {
-    pub fn new(
-        id: DatabaseId,
-        handle: ringlite_vfs::Database,
-        foreign_keys: ForeignKeysDefault,
-    ) -> Self {
+    pub fn new(id: DatabaseId, handle: ringlite_vfs::Database, environment: Environment) -> Self {
         Self {
             id,
             handle,
-            foreign_keys,
+            environment,
             idle: Mutex::default(),
             places: Mutex::default(),
         }
@@ -126,7 +122,7 @@ impl ReadDatabase {
             }
         }
         let mut reader = Reader::connect(self.id, &self.handle)?;
-        reader.follow(self.foreign_keys.clone());
+        reader.follow(&self.environment)?;
         let place = Arc::new(Place {
             stopper: reader.stopper(),
             read: Mutex::default(),

@@ -123,11 +123,7 @@ impl Shard {
                 format!("there is no database named {name:?} on this node"),
             ));
         };
-        let database = Arc::new(ReadDatabase::new(
-            id,
-            handle.clone(),
-            sql.foreign_keys_default(),
-        ));
+        let database = Arc::new(ReadDatabase::new(id, handle.clone(), sql.environment()));
         self.readers.insert(name, Arc::clone(&database));
         Ok(database)
     }

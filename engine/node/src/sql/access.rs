@@ -15,8 +15,8 @@ use ringlite_replica::{Error, request::Account};
 use rusqlite::hooks::{AuthAction, AuthContext};
 use rusqlite::{Connection, ffi};
 
-use super::joint_commit::{SessionDatabase, schemas};
 use super::pragmas;
+use super::schemas::{SessionDatabase, schemas};
 use crate::users::{Refused, Rights, Users};
 
 /// Somebody from outside for whom SQL runs. What runs for the node itself has none.

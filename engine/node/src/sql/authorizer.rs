@@ -4,11 +4,14 @@
 //! "not authorized". The reason is therefore stored with the connection, for the caller to read
 //! ([`observe`]). A thread-local would not do: a call of SQLite may return on another thread.
 
+mod exposure;
+
 use std::ffi::{CStr, c_int, c_void};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicPtr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub(super) use exposure::Exposure;
 use ringlite_replica::{Error, ShardPlace};
 use ringlite_vfs::PageSize;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
@@ -165,7 +168,11 @@ impl Observed {
                 // statement is an accessor as a trigger is, but is compiled before any trigger
                 // writes.
                 let counts = function_name.eq_ignore_ascii_case("changes");
-                let asks = ["total_changes", "last_insert_rowid"];
+                let asks = [
+                    "total_changes",
+                    "last_insert_rowid",
+                    "ringlite_reset_counts",
+                ];
                 let mut asks = asks.iter();
                 self.asks_session |=
                     counts || asks.any(|asks| function_name.eq_ignore_ascii_case(asks));
@@ -248,6 +255,8 @@ struct Conversation {
     inspected: AtomicPtr<ffi::sqlite3_stmt>,
     /// Whether a SELECT that is compiled during this call needs `read` in every database.
     distrusts_selects: bool,
+    /// Set while application code uses the connection.
+    exposure: Option<Exposure>,
     watch: Arc<Watch>,
 }
 
@@ -265,6 +274,9 @@ impl Conversation {
     fn authorize(&mut self, permissions: &Permissions, context: &AuthContext<'_>) -> Authorization {
         if self.is_recompiling_inspected() {
             return self.deny(Refusal::Recompilation);
+        }
+        if let Some(Err(reason)) = self.exposure.as_mut().map(|at| at.check(context)) {
+            return self.deny(Refusal::Because(reason));
         }
         self.observed.note(context);
         self.observed.classify(&context.action);
@@ -383,6 +395,23 @@ pub(super) fn observe<T>(
     (result, observed)
 }
 
+/// Runs application code that uses the connection. Also returns the last refusal.
+pub(super) fn expose<T>(
+    connection: &Connection,
+    exposure: Exposure,
+    application: impl FnOnce() -> T,
+) -> (T, Option<Refusal>) {
+    let set = |exposure| {
+        if let Some(conversation) = conversation_of(connection) {
+            lock(conversation).exposure = exposure;
+        }
+    };
+    set(Some(exposure));
+    let (result, observed) = observe(connection, Call::Prepare, application);
+    set(None);
+    (result, observed.refusal)
+}
+
 /// Whether the connection may differ from a new one, by its settings or otherwise.
 pub(super) fn has_state(connection: &Connection) -> bool {
     has_private_state(connection) || settings(connection) != Settings::NONE
@@ -486,6 +515,7 @@ pub(super) fn install(
         settings: Settings::NONE,
         inspected: AtomicPtr::default(),
         distrusts_selects: false,
+        exposure: None,
         watch: Arc::clone(&watch),
     }));
     let share = SharedConversation::into_raw(SharedConversation::clone(&conversation));

@@ -9,7 +9,8 @@ use std::time::Duration;
 use ringlite_replica::{
     DatabaseId, Error,
     request::{
-        Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId, Standing, Work, WriteTag,
+        Executed, MayWrite, Outcome, Ran, Reply, RequestId, SessionId, SessionOptions, Standing,
+        Work, WriteTag,
     },
 };
 use ringlite_vfs::Capture;
@@ -147,6 +148,13 @@ impl Sql {
                 ahead: Vec::new(),
             })
         };
+        if let Some(Some(old)) = self.sessions.get(&request.session)
+            && old.was_exposed()
+            && let outcome @ Outcome::Failed(_) =
+                self.connect(request.session, old.database_id, SessionOptions::HANDLE)
+        {
+            return Err(ended(outcome, Standing::default()));
+        }
         let Some(place) = self.sessions.get_mut(&request.session) else {
             let outcome = Outcome::Failed(Error::NoDatabaseOpened);
             return Err(ended(outcome, Standing::default()));

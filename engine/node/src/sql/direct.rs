@@ -245,6 +245,31 @@ impl Direct {
         Some(session)
     }
 
+    /// Calls `work` with the SQLite connection. The session is out of its slot meanwhile, so that
+    /// neither the shard nor another thread can reach it.
+    pub fn with_connection<T>(
+        &self,
+        work: impl FnOnce(&rusqlite::Connection) -> rusqlite::Result<T>,
+    ) -> Result<T, Error> {
+        let in_use = || {
+            let what = "the connection is in use: `with_connection` cannot be nested with other \
+                        calls of the transaction";
+            Error::misuse(ffi::SQLITE_MISUSE, what)
+        };
+        let ((), mut at_hand) = self.run(|_, _| Ok(()))?;
+        let taken = (at_hand.running == 0).then(|| at_hand.take(in_use()));
+        drop(at_hand);
+        let mut session = taken.flatten().ok_or_else(in_use)?;
+        let result = session.0.expose(&self.limits, work);
+        self.lock().session = Ok(session);
+        result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+
+    /// Whether [`Direct::with_connection`] was called, so that no other transaction may follow.
+    pub fn was_exposed(&self) -> bool {
+        (self.lock().session()).is_ok_and(|session| session.was_exposed())
+    }
+
     /// Compiles a statement, which is kept for its first run.
     pub fn prepare(&self, sql: &str) -> Result<(), Error> {
         self.run(|session, limits| session.prepare_here(limits, sql))

@@ -1,94 +1,68 @@
-//! SQLite's math functions (`SQLITE_ENABLE_MATH_FUNCTIONS`), which rusqlite's build omits. The
-//! option can be set only in the build environment, which a crate cannot do for its users.
-//!
-//! As in SQLite, an argument or a result that is not a number gives NULL.
+//! The SQL functions and collations that a connection has in addition to SQLite's.
 
-use std::f64::consts::PI;
+mod application;
+mod declared_types;
+mod library;
+mod math;
+mod registration;
+
 use std::ffi::{CStr, c_int, c_void};
+use std::sync::Arc;
 
+pub use application::{Aggregate, Function, FunctionError, FunctionResult, Functions};
 use rusqlite::{Connection, ffi};
 
-#[derive(Clone, Copy)]
-enum Body {
-    /// A number without arguments.
-    Constant(f64),
-    /// A function of one number.
-    One(fn(f64) -> f64),
-    /// A function of one number that leaves integers as they are.
-    Rounding(fn(f64) -> f64),
-    /// A function of two numbers.
-    Two(fn(f64, f64) -> f64),
-}
+use super::watch::Watch;
 
-/// The name of each in SQL, and what it is.
-static FUNCTIONS: [(&CStr, Body); 30] = [
-    (c"acos", Body::One(f64::acos)),
-    (c"acosh", Body::One(f64::acosh)),
-    (c"asin", Body::One(f64::asin)),
-    (c"asinh", Body::One(f64::asinh)),
-    (c"atan", Body::One(f64::atan)),
-    (c"atan2", Body::Two(f64::atan2)),
-    (c"atanh", Body::One(f64::atanh)),
-    (c"ceil", Body::Rounding(f64::ceil)),
-    (c"ceiling", Body::Rounding(f64::ceil)),
-    (c"cos", Body::One(f64::cos)),
-    (c"cosh", Body::One(f64::cosh)),
-    (c"degrees", Body::One(|x| x * (180.0 / PI))),
-    (c"exp", Body::One(f64::exp)),
-    (c"floor", Body::Rounding(f64::floor)),
-    (c"ln", Body::One(|x| logarithm(x, f64::ln))),
-    (c"log", Body::One(|x| logarithm(x, f64::log10))),
-    (c"log", Body::Two(logarithm_to_base)),
-    (c"log10", Body::One(|x| logarithm(x, f64::log10))),
-    (c"log2", Body::One(|x| logarithm(x, f64::log2))),
-    (c"mod", Body::Two(|x, y| x % y)),
-    (c"pi", Body::Constant(PI)),
-    (c"pow", Body::Two(f64::powf)),
-    (c"power", Body::Two(f64::powf)),
-    (c"radians", Body::One(|x| x * (PI / 180.0))),
-    (c"sin", Body::One(f64::sin)),
-    (c"sinh", Body::One(f64::sinh)),
-    (c"sqrt", Body::One(f64::sqrt)),
-    (c"tan", Body::One(f64::tan)),
-    (c"tanh", Body::One(f64::tanh)),
-    (c"trunc", Body::Rounding(f64::trunc)),
-];
-
-/// NULL where a logarithm has no value, also at 0, where mathematics says minus infinity.
-fn logarithm(x: f64, of: impl Fn(f64) -> f64) -> f64 {
-    if x > 0.0 { of(x) } else { f64::NAN }
-}
-
-/// NULL also for a base of at most 1, as in SQLite.
-fn logarithm_to_base(base: f64, x: f64) -> f64 {
-    if base > 1.0 {
-        logarithm(x, f64::ln) / base.ln()
-    } else {
-        f64::NAN
-    }
-}
-
-/// Adds the functions to a connection.
-pub fn add(connection: &Connection) -> rusqlite::Result<()> {
-    for (name, body) in &FUNCTIONS {
-        let arguments = match body {
-            Body::Constant(_) => 0,
-            Body::One(_) | Body::Rounding(_) => 1,
-            Body::Two(_) => 2,
-        };
-        let body = std::ptr::from_ref(body).cast_mut().cast();
-        // SAFETY: the body is a static, and what `call` takes its user data for.
-        unsafe { register(connection, name, arguments, PURE, call, body)? };
-    }
-    Ok(())
-}
-
-/// What SQLite calls: with the context, and the number of arguments and these.
-pub(super) type Function =
+/// What SQLite calls, with the context, the number of arguments and the arguments.
+pub(super) type Callback =
     unsafe extern "C" fn(*mut ffi::sqlite3_context, c_int, *mut *mut ffi::sqlite3_value);
 
 /// The flags of a function that depends on nothing but its arguments.
 pub(super) const PURE: c_int = ffi::SQLITE_DETERMINISTIC | ffi::SQLITE_INNOCUOUS;
+
+/// The functions that extensions have defined, which take precedence over built-in ones.
+#[derive(Default)]
+pub(super) struct Defined(Vec<(String, c_int)>);
+
+impl Defined {
+    pub(super) fn of(connection: &Connection) -> rusqlite::Result<Self> {
+        let mut defined = Vec::new();
+        connection.pragma_query(None, "function_list", |row| {
+            if !row.get::<_, bool>("builtin")? {
+                defined.push((row.get("name")?, row.get("narg")?));
+            }
+            Ok(())
+        })?;
+        Ok(Self(defined))
+    }
+
+    pub(super) fn has(&self, name: &[u8], arguments: c_int) -> bool {
+        self.0.iter().any(|(own_name, own_arguments)| {
+            own_name.as_bytes().eq_ignore_ascii_case(name)
+                && (*own_arguments == arguments || *own_arguments < 0)
+        })
+    }
+}
+
+/// Adds the built-in functions to a connection that belongs to no session.
+pub fn add(connection: &Connection) -> rusqlite::Result<()> {
+    add_built_in(connection, &Defined::default(), None)
+}
+
+pub(super) fn add_built_in(
+    connection: &Connection,
+    defined: &Defined,
+    watch: Option<&Arc<Watch>>,
+) -> rusqlite::Result<()> {
+    math::add(connection, defined)?;
+    for function in &*library::FUNCTIONS {
+        if !defined.has(function.name.as_bytes(), function.arguments) {
+            function.register(connection, watch)?;
+        }
+    }
+    declared_types::add(connection)
+}
 
 /// Whether one call of this function of SQLite can take long even with values that are small enough
 /// for the shard's core: matching takes up to pattern x text steps. These functions cannot be
@@ -106,7 +80,7 @@ pub(super) unsafe fn register(
     name: &CStr,
     arguments: c_int,
     flags: c_int,
-    function: Function,
+    function: Callback,
     user_data: *mut c_void,
 ) -> rusqlite::Result<()> {
     // SAFETY: the connection is open, the name ends with a NUL, and the caller vouches for the
@@ -128,44 +102,4 @@ pub(super) unsafe fn register(
         ffi::SQLITE_OK => Ok(()),
         code => Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None)),
     }
-}
-
-unsafe extern "C" fn call(
-    context: *mut ffi::sqlite3_context,
-    count: c_int,
-    arguments: *mut *mut ffi::sqlite3_value,
-) {
-    // SAFETY: the user data is the body that `add` gave with this function, a static.
-    let body = unsafe { *ffi::sqlite3_user_data(context).cast::<Body>() };
-    let mut numbers = [0.0; 2];
-    let mut is_integer = false;
-    for (position, number) in (0..count as usize).zip(&mut numbers) {
-        // SAFETY: SQLite passes `count` values.
-        unsafe {
-            let value = *arguments.add(position);
-            is_integer = match ffi::sqlite3_value_numeric_type(value) {
-                ffi::SQLITE_INTEGER => true,
-                ffi::SQLITE_FLOAT => false,
-                // The result is NULL unless it is set.
-                _ => return,
-            };
-            *number = ffi::sqlite3_value_double(value);
-        }
-    }
-    let [x, y] = numbers;
-    let result = match body {
-        Body::Constant(constant) => constant,
-        Body::Rounding(_) if is_integer => {
-            // SAFETY: a rounding function has one argument, which is an integer.
-            unsafe {
-                let value = ffi::sqlite3_value_int64(*arguments);
-                ffi::sqlite3_result_int64(context, value);
-            }
-            return;
-        }
-        Body::One(function) | Body::Rounding(function) => function(x),
-        Body::Two(function) => function(x, y),
-    };
-    // SAFETY: the context is that of this call. SQLite makes NULL of what is no number.
-    unsafe { ffi::sqlite3_result_double(context, result) };
 }

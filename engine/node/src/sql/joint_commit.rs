@@ -1,22 +1,17 @@
-//! Commits of one session in several attached databases.
+//! Decides whether a session may commit, and makes its commits in several databases atomic.
 
-use std::ffi::{CStr, CString};
-use std::sync::atomic::{AtomicPtr, Ordering};
+use std::ffi::CStr;
+use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ringlite_replica::{DatabaseId, Error};
-use ringlite_vfs::{Database, JointCommit};
+use ringlite_replica::Error;
+use ringlite_vfs::JointCommit;
 use rusqlite::{Connection, ffi};
 
+use super::authorizer::{self, Call};
+use super::schemas::SessionDatabase;
+use super::statement::{Statement, Step};
 use super::watch::Watch;
-
-/// A database that a session has: its own one, or one that it has attached.
-pub(super) struct SessionDatabase {
-    /// What SQL calls it.
-    pub(super) schema: CString,
-    pub(super) id: DatabaseId,
-    pub(super) database: Database,
-}
 
 /// Shared by a session and its connection's commit hook.
 ///
@@ -26,6 +21,7 @@ pub(super) struct SessionDatabase {
 pub(super) struct JointCommits {
     watch: Arc<Watch>,
     state: Mutex<JointState>,
+    are_commits_forbidden: AtomicBool,
 }
 
 struct JointState {
@@ -38,6 +34,7 @@ impl JointCommits {
     pub(super) fn new(watch: Arc<Watch>, own: SessionDatabase) -> Self {
         Self {
             watch,
+            are_commits_forbidden: AtomicBool::new(false),
             state: Mutex::new(JointState {
                 databases: [own].into(),
                 begun: None,
@@ -65,6 +62,11 @@ impl JointCommits {
         self.watch.set_attached(has_attached);
     }
 
+    /// Turns every commit into a rollback, or no longer.
+    pub(super) fn forbid_commits(&self, are_forbidden: bool) {
+        (self.are_commits_forbidden).store(are_forbidden, Ordering::Relaxed);
+    }
+
     /// Sets the commit hook of the session's connection.
     pub(super) fn install(self: &Arc<Self>, connection: &mut Connection) -> rusqlite::Result<()> {
         let joint = Arc::clone(self);
@@ -76,7 +78,9 @@ impl JointCommits {
                 // SAFETY: the connection is open while its hook runs, and this only reads a state.
                 unsafe { ffi::sqlite3_txn_state(handle, schema.as_ptr()) == ffi::SQLITE_TXN_WRITE }
             };
-            !joint.begin(is_written)
+            joint.are_commits_forbidden.load(Ordering::Relaxed)
+                || joint.watch.has_failed_comparison()
+                || !joint.begin(is_written)
         }))
     }
 
@@ -107,6 +111,30 @@ impl JointCommits {
         true
     }
 
+    /// Runs a statement of the session to its next row or its end, where it may commit.
+    pub(super) fn step(
+        &self,
+        statement: &mut Statement,
+        connection: &Connection,
+    ) -> Result<Step, Error> {
+        let stepped = statement.step();
+        self.settle(&stepped);
+        if self.watch.has_failed_comparison() {
+            drop(statement.reset());
+            return Err(self.roll_back_failed_comparison(connection));
+        }
+        stepped
+    }
+
+    /// Rolls back the transaction in which a collation has failed, and returns that error.
+    pub(super) fn roll_back_failed_comparison(&self, connection: &Connection) -> Error {
+        // It fails if no transaction is open. The commit hook has then rejected any write.
+        drop(authorizer::observe(connection, Call::Own, || {
+            connection.execute_batch("ROLLBACK")
+        }));
+        self.watch.take_failed_comparison()
+    }
+
     /// A call of SQLite that may have committed has ended.
     pub(super) fn settle<T>(&self, ended: &Result<T, Error>) {
         if !self.has_attached() {
@@ -128,22 +156,11 @@ fn has_lost_commit(error: &Error) -> bool {
     !matches!(error, Error::Sqlite { code, .. } if code & 0xff == ffi::SQLITE_CONSTRAINT)
 }
 
-/// The names of the connection's databases, its own one first.
-pub(super) fn schemas(connection: &Connection) -> Vec<CString> {
-    let names = (0..).map_while(|place| {
-        // SAFETY: the connection is open; the name is valid until a database is attached or
-        // detached, and is copied at once. It is null behind the last database.
-        let name = unsafe { ffi::sqlite3_db_name(connection.handle(), place) };
-        // SAFETY: as above; it is NUL-terminated.
-        (!name.is_null()).then(|| unsafe { CStr::from_ptr(name) }.to_owned())
-    });
-    names.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use ringlite_raft::LogIndex;
-    use ringlite_vfs::{PageSize, Vfs, VfsOptions, create_database_file, first_page};
+    use ringlite_replica::DatabaseId;
+    use ringlite_vfs::{Database, PageSize, Vfs, VfsOptions, create_database_file, first_page};
 
     use super::*;
 

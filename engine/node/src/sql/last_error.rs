@@ -6,7 +6,7 @@ use ringlite_replica::Error;
 use ringlite_vfs::Refusal;
 use rusqlite::{Connection, ffi};
 
-use super::joint_commit::schemas;
+use super::schemas::schemas;
 
 /// The connection's last error, in SQLite's words where they help.
 pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {

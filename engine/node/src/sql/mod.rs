@@ -23,6 +23,7 @@ pub mod progress;
 pub mod reader;
 mod restore;
 mod run;
+mod schemas;
 mod session;
 pub mod settings;
 mod statement;
@@ -43,7 +44,6 @@ pub use access::Access;
 pub(crate) use databases::Hashing;
 pub(crate) use databases::PinnedPages;
 use direct::Direct;
-use joint_commit::SessionDatabase;
 use large::Large;
 use restore::RestoreFile;
 use ringlite_replica::{
@@ -57,14 +57,15 @@ use ringlite_replica::{
 use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
 use run::{Begun, Finished, Stacks};
 pub use run::{Paused, Resumed, Returned};
+use schemas::SessionDatabase;
 use session::SqlSession;
 pub use session::Wanted;
 pub use session::ends_with_its_call;
-use settings::{ForeignKeysDefault, Settings};
+use settings::{Environment, Settings};
 pub(crate) use verb::Verb;
 pub use watch::RunLimits;
 use watch::Stopper;
-pub use watch::cancellation::with_cancellation;
+pub use watch::cancellation::{is_cancelled, with_cancellation};
 use writers::Writers;
 
 use crate::users::Users;
@@ -126,7 +127,7 @@ pub struct Sql {
     vacuum_directory: Option<Arc<Path>>,
     place: ShardPlace,
     users: Arc<Users>,
-    foreign_keys: ForeignKeysDefault,
+    environment: Environment,
 }
 
 impl Sql {
@@ -163,7 +164,7 @@ impl Sql {
             vacuum_directory: None,
             place: ShardPlace::LONE,
             users: Arc::default(),
-            foreign_keys: ForeignKeysDefault::default(),
+            environment: Environment::default(),
         })
     }
 
@@ -185,12 +186,17 @@ impl Sql {
     /// Sets whether foreign keys are enforced in sessions that have not chosen. Open transactions
     /// keep the value that they began with.
     pub fn set_foreign_keys_default(&mut self, is_on: bool) {
-        self.foreign_keys.set(is_on);
+        self.environment.foreign_keys.set(is_on);
     }
 
-    /// That default, for read-only connections.
-    pub(crate) fn foreign_keys_default(&self) -> ForeignKeysDefault {
-        self.foreign_keys.clone()
+    /// Sets the application's functions, for sessions that are opened from now on.
+    pub(crate) fn set_functions(&mut self, functions: functions::Functions) {
+        self.environment.functions = functions;
+    }
+
+    /// What its sessions have in common, for read-only connections.
+    pub(crate) fn environment(&self) -> Environment {
+        self.environment.clone()
     }
 
     /// The sessions whose open transactions have used rights that are revoked. Those that run are
@@ -288,13 +294,14 @@ impl Sql {
     fn connect(&mut self, id: SessionId, database: DatabaseId, options: SessionOptions) -> Outcome {
         let connected = self.database(database).and_then(|handle| {
             let (look_steps, directory) = (self.limits.look_steps, self.vacuum_directory.clone());
-            SqlSession::connect(database, handle, options, look_steps, directory, self.place)
+            let mut session =
+                SqlSession::connect(database, handle, options, look_steps, directory, self.place)?;
+            session.follow(&self.environment).map(|()| session)
         });
         match connected {
             Ok(mut session) => {
                 session.user = Some(self.writers.join(database));
                 session.run_for(Access::of(&self.users, options.account));
-                session.follow(self.foreign_keys.clone());
                 self.sessions.insert(id, Some(Box::new(session)));
                 Outcome::Reply(Reply::Opened)
             }
@@ -313,7 +320,7 @@ impl Sql {
                 SqlSession::connect(database, handle, options, look_steps, None, place).ok()?;
             let mut writer = Box::new(writer);
             writer.becomes_writer();
-            writer.follow(self.foreign_keys.clone());
+            writer.follow(&self.environment).ok()?;
             Some(writer)
         };
         self.writers.take(database, connect)

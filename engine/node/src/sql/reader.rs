@@ -15,7 +15,7 @@ use super::RunLimits;
 use super::access::Access;
 use super::direct::Direct;
 use super::session::{SqlSession, Stop, Wanted, too_many_parameters};
-use super::settings::ForeignKeysDefault;
+use super::settings::Environment;
 use super::watch::Stopper;
 use crate::machine::memory::Reservation;
 
@@ -56,9 +56,9 @@ impl Reader {
         ReadStopper(Arc::clone(self.session.stopper()))
     }
 
-    /// Makes `PRAGMA foreign_keys` report the cluster's default.
-    pub(crate) fn follow(&mut self, default: ForeignKeysDefault) {
-        self.session.follow(default);
+    /// Gives a new reader what all sessions of its node have.
+    pub(crate) fn follow(&mut self, environment: &Environment) -> Result<(), Error> {
+        self.session.follow(environment)
     }
 
     pub fn connect(id: DatabaseId, database: &Database) -> Result<Self, Error> {

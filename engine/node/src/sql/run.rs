@@ -10,7 +10,7 @@ use ringlite_replica::request::{Outcome, RequestId, Standing, StopReason, Work};
 use ringlite_vfs::{Missing, with_disk_wait};
 use stack::Stack;
 
-use super::joint_commit::SessionDatabase;
+use super::schemas::SessionDatabase;
 use super::session::SqlSession;
 use super::watch::Stopper;
 use super::watch::allocations::while_running;
@@ -86,7 +86,8 @@ pub struct Paused {
 //   address of a thread-local at hand, or a lock, and no panic is under way;
 // - it also pauses before a heavy step and where SQLite allocates, which adds the frames of SQL
 //   functions and virtual tables. Ours and SQLite's use no thread-locals, and
-//   `docs/reference/sql.md` requires the same of extensions across their calls of SQLite;
+//   `docs/reference/sql.md` requires the same of extensions across their calls of SQLite. It does
+//   not pause within an application's function (`Watch::call_out`);
 // - the file handles of the VFS are tied to one connection, not to a thread.
 //
 // SAFETY: so nothing on that stack, or reachable from it, is tied to a thread.

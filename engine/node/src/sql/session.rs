@@ -8,6 +8,7 @@ mod configuration;
 mod connection_setup;
 mod cursor;
 mod deletion;
+mod exposure;
 mod internal_statements;
 mod permissions;
 mod prepared;
@@ -48,7 +49,8 @@ use statement_cache::{Home, Ready, StatementCache, TEXT_CACHE_STATEMENTS};
 
 use super::access::{Access, Allowed, Needs};
 use super::authorizer::Permissions;
-use super::joint_commit::{JointCommits, SessionDatabase};
+use super::joint_commit::JointCommits;
+use super::schemas::SessionDatabase;
 use super::statement::{Statement, Step};
 use super::watch::{RunLimits, Stopper, Watch};
 use super::writers::{Counts, User};
@@ -113,6 +115,7 @@ pub(super) struct SqlSession {
     pub(super) is_writer: bool,
     /// Whether a thread of the program has had it last.
     pub(super) was_lent: bool,
+    was_exposed: bool,
     pub(super) user: Option<User>,
     /// For whom it runs, if not for the node itself.
     pub(super) access: Option<Access>,
@@ -165,9 +168,6 @@ impl SqlSession {
         let only_reads = writes_in.is_none();
         let failed = |error: &dyn std::fmt::Display| cannot_open(database, error);
         let mut connection = connection_to(database, only_reads)?;
-        connection
-            .pragma_update(None, "query_only", only_reads)
-            .map_err(|error| failed(&error))?;
         let permissions = Permissions {
             page_bytes: database.page_size().bytes(),
             vacuum_directory,
@@ -175,7 +175,7 @@ impl SqlSession {
         };
         let counts = Arc::new(Counts::default());
         let watch = Watch::new();
-        configure(&mut connection, permissions, Arc::clone(&watch))
+        configure(&mut connection, database, permissions, &watch)
             .and_then(|()| counts.install(&connection))
             .map_err(|error| failed(&error))?;
         ringlite_vfs::accompany(&connection, "main", watch.clone());
@@ -208,6 +208,7 @@ impl SqlSession {
             delegated: None,
             is_writer: false,
             was_lent: false,
+            was_exposed: false,
             user: None,
             access: None,
             allowed: RefCell::default(),
@@ -362,9 +363,7 @@ impl SqlSession {
 
     /// Runs a statement to its next row or its end.
     fn step(&self, statement: &mut Statement) -> Result<Step, Error> {
-        let stepped = statement.step();
-        self.joint.settle(&stepped);
-        stepped
+        self.joint.step(statement, &self.connection)
     }
 
     /// Ends a statement, which commits if it is one that writes, has not come to its end, and is a
@@ -605,8 +604,7 @@ impl SqlSession {
         let Some(cursor) = &mut self.cursor else {
             return Err(Error::misuse(ffi::SQLITE_MISUSE, "no query is running"));
         };
-        let step = cursor.statement.step();
-        self.joint.settle(&step);
+        let step = self.joint.step(&mut cursor.statement, &self.connection);
         let step = step.inspect_err(|_| drop(self.end_query()))?;
         self.fetch_from(step)
     }
@@ -653,9 +651,7 @@ impl SqlSession {
                 failed = Some(too_many_rows(writes));
                 break;
             }
-            let next = cursor.statement.step();
-            self.joint.settle(&next);
-            match next {
+            match self.joint.step(&mut cursor.statement, &self.connection) {
                 Ok(next) => step = next,
                 Err(error) => {
                     failed = Some(error);

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::functions::Functions;
+
 /// The values that a PRAGMA accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Domain {
@@ -222,6 +224,13 @@ impl Settings {
             (current != value).then_some(Setting { index, value })
         })
     }
+}
+
+/// What all sessions of a shard have in common.
+#[derive(Clone, Default)]
+pub struct Environment {
+    pub(super) foreign_keys: ForeignKeysDefault,
+    pub(super) functions: Functions,
 }
 
 /// Whether foreign keys are enforced in sessions that have not chosen. Clones share the value.

@@ -8,12 +8,12 @@ use std::ffi::{CStr, c_int};
 use memchr::memmem;
 use rusqlite::{Connection, ffi};
 
-use super::functions::{Function, PURE, register};
+use super::functions::{Callback, Defined, PURE, register};
 use super::limits::TRIMMED_BYTES_MAX;
 use super::watch::allocations::before_processing;
 
 /// The name of each in SQL, its number of arguments, and what it does.
-static FUNCTIONS: [(&CStr, c_int, Function); 5] = [
+static FUNCTIONS: [(&CStr, c_int, Callback); 5] = [
     (c"instr", 2, instr),
     (c"replace", 3, replace),
     (c"ltrim", 2, trim::<true, false>),
@@ -24,8 +24,11 @@ static FUNCTIONS: [(&CStr, c_int, Function); 5] = [
 type Value = ffi::sqlite3_value;
 
 /// Puts the functions in the place of SQLite's.
-pub(super) fn add(connection: &Connection) -> rusqlite::Result<()> {
+pub(super) fn add(connection: &Connection, defined: &Defined) -> rusqlite::Result<()> {
     for (name, arguments, function) in FUNCTIONS {
+        if defined.has(name.to_bytes(), arguments) {
+            continue;
+        }
         // SAFETY: the function takes no user data.
         unsafe {
             register(
@@ -371,7 +374,7 @@ mod tests {
     #[test]
     fn large_arguments_take_no_time_to_speak_of() {
         let connection = Connection::open_in_memory().unwrap();
-        add(&connection).unwrap();
+        add(&connection, &Defined::default()).unwrap();
         let same = "b".repeat(4 << 20);
         let malformed = |continued| [&[0xc3][..], &vec![0x80; continued]].concat();
         // Characters of many lengths, each of which a text could begin or end with.
@@ -414,7 +417,7 @@ mod tests {
     #[test]
     fn trim_refuses_a_long_list_of_characters() {
         let connection = Connection::open_in_memory().unwrap();
-        add(&connection).unwrap();
+        add(&connection, &Defined::default()).unwrap();
         let trim = |bytes: usize| {
             let call = "SELECT trim('b', ?)";
             connection.query_row(call, ["b".repeat(bytes)], |row| row.get::<_, String>(0))
@@ -446,7 +449,7 @@ mod tests {
                 connection.query_row(&sql, rusqlite::params_from_iter(values), row).unwrap()
             };
             let [own, plain] = [(); 2].map(|()| Connection::open_in_memory().unwrap());
-            add(&own).unwrap();
+            add(&own, &Defined::default()).unwrap();
             prop_assert_eq!(ask(&own), ask(&plain));
         }
     }

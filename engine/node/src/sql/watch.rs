@@ -1,6 +1,7 @@
 //! Decides when a running statement must pause or stop.
 
 pub(super) mod allocations;
+mod callbacks;
 pub(super) mod cancellation;
 mod companion;
 mod notes;
@@ -130,6 +131,9 @@ pub(super) struct Watch {
     /// The large transaction that it is about to commit.
     waiting: Mutex<Option<Arc<Waiting>>>,
     notes: Mutex<Notes>,
+    /// Why a collation has failed in the current step. An index may then be out of order.
+    failed_comparison: Mutex<Option<String>>,
+    has_failed_comparison: AtomicBool,
     /// How many more checks neither pause nor stop a statement that has made a recorded commit.
     grace_checks: AtomicU8,
 }
@@ -169,6 +173,8 @@ impl Watch {
             missing: Mutex::default(),
             waiting: Mutex::default(),
             notes: Mutex::default(),
+            failed_comparison: Mutex::default(),
+            has_failed_comparison: AtomicBool::new(false),
             grace_checks: AtomicU8::new(0),
         })
     }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use ringlite_replica::DatabaseId;
 use rusqlite::{Connection, ffi};
 
-use super::functions::Function;
+use super::functions::Callback;
 use super::session::SqlSession;
 use super::watch::Stopper;
 
@@ -151,11 +151,19 @@ impl Counts {
         self.told().changes = None;
     }
 
-    /// Has the functions `changes` and `total_changes` of SQL tell them.
+    /// Has the functions `changes` and `total_changes` of SQL tell them. A client that reuses a
+    /// session clears them, and the last rowid, with `ringlite_reset_counts`.
     pub(super) fn install(self: &Arc<Self>, connection: &Connection) -> rusqlite::Result<()> {
-        let functions: [(&CStr, Function); 2] =
-            [(c"changes", changes), (c"total_changes", total_changes)];
-        for (name, function) in functions {
+        let functions: [(&CStr, Callback, c_int); 3] = [
+            (c"changes", changes, ffi::SQLITE_INNOCUOUS),
+            (c"total_changes", total_changes, ffi::SQLITE_INNOCUOUS),
+            (
+                c"ringlite_reset_counts",
+                reset_counts,
+                ffi::SQLITE_DIRECTONLY,
+            ),
+        ];
+        for (name, function, flags) in functions {
             let share = Arc::into_raw(Arc::clone(self)).cast_mut();
             // SAFETY: the connection is open; `function` takes its user data for what is given
             // here; the share is given back by the destructor, which SQLite also calls if it fails.
@@ -164,7 +172,7 @@ impl Counts {
                     connection.handle(),
                     name.as_ptr(),
                     0,
-                    ffi::SQLITE_UTF8 | ffi::SQLITE_INNOCUOUS,
+                    ffi::SQLITE_UTF8 | flags,
                     share.cast(),
                     Some(function),
                     None,
@@ -212,4 +220,17 @@ unsafe extern "C" fn total_changes(
 ) {
     // SAFETY: as above.
     unsafe { ffi::sqlite3_result_int64(context, counts_of(context).1) };
+}
+
+unsafe extern "C" fn reset_counts(
+    context: *mut ffi::sqlite3_context,
+    _: c_int,
+    _: *mut *mut ffi::sqlite3_value,
+) {
+    // SAFETY: as in `counts_of`.
+    unsafe {
+        let connection = ffi::sqlite3_context_db_handle(context);
+        (*ffi::sqlite3_user_data(context).cast::<Counts>()).set(connection, (0, 0));
+        ffi::sqlite3_set_last_insert_rowid(connection, 0);
+    }
 }

@@ -357,6 +357,7 @@ fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Resu
         sql.allow_vacuum_into(directory.clone());
     }
     sql.set_limits(setup.settings.limits);
+    sql.set_functions(setup.shards.functions().clone());
     sql.set_place(directory.place());
     sql.set_users(Arc::clone(setup.shards.users()));
     Ok(sql)
@@ -440,6 +441,13 @@ fn meet_members(shard: &Rc<Shard>, setup: &ShardSetup) {
         executor::spawn(Rc::clone(shard).look_for_members(seeds)).detach();
     }
     if shard.place().is_first() {
+        let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());
+        executor::spawn(super::function_checks::watch(
+            shards,
+            address,
+            setup.tls.clone(),
+        ))
+        .detach();
         let introducing = introduce_changes(Rc::clone(shard), setup.introduction.clone());
         executor::spawn(introducing).detach();
         let with_options = Introduction {

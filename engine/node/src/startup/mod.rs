@@ -4,6 +4,7 @@ mod certificate_checks;
 mod default_cores;
 mod error;
 mod extensions;
+mod function_checks;
 mod handle;
 mod lifecycle;
 mod listeners;
@@ -42,6 +43,7 @@ use crate::peers::seeds::{Seeds, Source};
 use crate::server::http::HttpAccess;
 use crate::server::{self, Handoff, Listeners};
 use crate::shard::handles::Shards;
+use crate::sql::functions::Functions;
 use crate::storage::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
 use crate::tls::{Tls, TlsFiles, TlsPolicy};
 
@@ -61,6 +63,7 @@ impl NodeSettings {
         let vacuum_directory = self.vacuum_directory()?;
         let extensions =
             Extensions::read(std::mem::take(&mut self.extensions)).map_err(settings)?;
+        let shards_of_node = Shards::with(Functions::new(&self.functions).map_err(settings)?);
         let tls = self.read_tls()?;
         let at_any_port = listen_at_any_port(&mut self.listen)?;
         let is_port_chosen = at_any_port.is_some();
@@ -91,7 +94,6 @@ impl NodeSettings {
         let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
         let spin = self.spin_or_default(keep_awake, allowed_cores);
         let (started, has_started) = flume::unbounded();
-        let shards_of_node = Shards::default();
         if tls.as_ref().is_some_and(|tls| !tls.allows_plain()) {
             shards_of_node.users().set_protected();
         }

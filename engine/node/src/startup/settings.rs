@@ -19,6 +19,7 @@ pub use self::sources::{CONFIG_VARIABLE, find};
 use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::shard;
+use crate::sql::functions::Function;
 use crate::sql::{self, RunLimits};
 use crate::tls::TlsFiles;
 
@@ -43,6 +44,7 @@ pub struct NodeSettings {
     pub spin: Option<Duration>,
     pub vacuum_directory: Option<PathBuf>,
     pub extensions: Vec<Extension>,
+    pub functions: Vec<Function>,
     pub tls_ca: Option<PathBuf>,
     pub tls_cert: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
@@ -76,6 +78,7 @@ impl NodeSettings {
             spin: None,
             vacuum_directory: None,
             extensions: Vec::new(),
+            functions: Vec::new(),
             tls_ca: None,
             tls_cert: None,
             tls_key: None,

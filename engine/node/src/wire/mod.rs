@@ -36,8 +36,7 @@ pub(crate) use frame::told_transaction;
 pub use frame::{BODY_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader};
 pub use open_flags::OPEN_EXISTING;
 pub(crate) use open_flags::{
-    OPEN_EXTENDED, OPEN_HERE, OPEN_PLAIN_BEGIN, OPEN_SHARED, OPEN_TELLS, OPEN_TRAILER,
-    OPEN_TRANSACTION, flags_of,
+    OPEN_EXTENDED, OPEN_HERE, OPEN_TELLS, OPEN_TRAILER, flags_of, options_of,
 };
 pub use pool::{CODE_EXPIRED, CODE_NOT_COMMITTED, PoolId, PoolRequest};
 pub use principal::{Password, Principal};

@@ -113,13 +113,12 @@ impl Replica {
     pub(super) fn pass_turns(&mut self) {
         let now = self.now;
         let predictor = &self.clients.predictor;
-        let write_wait_ticks = self.config.write_wait_ticks;
         let impatient = self.clients.queues.take_if(|parked| {
             let patience = match predictor.writes(parked.opens_with?) {
-                Some(true) => write_wait_ticks,
-                _ => PATIENCE_TICKS,
+                Some(true) => parked.wait_ticks,
+                _ => PATIENCE_TICKS.min(parked.wait_ticks),
             };
-            Some(parked.deadline + patience <= now + write_wait_ticks)
+            Some(parked.deadline + patience <= now + parked.wait_ticks)
         });
         for parked in impatient {
             self.read(parked);

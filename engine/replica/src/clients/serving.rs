@@ -372,10 +372,13 @@ impl Replica {
             self.refuse_waiting(request, Error::busy(crate::BusyReason::WriterQueueFull));
             return;
         }
+        let own_wait = session.options.write_wait_ticks;
+        let wait_ticks = own_wait.map_or(self.config.write_wait_ticks, |ticks| ticks.get().into());
         self.clients.queues.park(Parked {
             request,
             work,
-            deadline: self.now + self.config.write_wait_ticks,
+            deadline: self.now + wait_ticks,
+            wait_ticks,
             databases: session.databases.clone(),
             opens_with,
         });

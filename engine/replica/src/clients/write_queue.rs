@@ -21,6 +21,8 @@ pub(super) struct Parked {
     pub(super) work: Work,
     /// The tick at which it has waited long enough.
     pub(super) deadline: u64,
+    /// Its session's busy timeout.
+    pub(super) wait_ticks: u64,
     /// The databases of its session.
     pub(super) databases: Vec<DatabaseId>,
     /// Its text, if it is to read first, and need not wait as long as a writer.
@@ -180,7 +182,7 @@ impl WriteQueues {
     pub(super) fn postpone(&mut self, database: DatabaseId, deadline: u64) {
         let waiting = self.parked.values_mut();
         for parked in waiting.filter(|parked| parked.databases.contains(&database)) {
-            parked.deadline = deadline;
+            parked.deadline = parked.deadline.max(deadline);
         }
     }
 
@@ -229,6 +231,7 @@ mod tests {
             },
             work: Work::Continue,
             deadline: session,
+            wait_ticks: 0,
             databases: databases.to_vec(),
             opens_with: None,
         });

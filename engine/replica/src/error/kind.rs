@@ -78,6 +78,8 @@ table! {
     16 DatabaseDropped "database_dropped",
     /// The session's database was replaced by a restore.
     17 DatabaseReplaced "database_replaced",
+    /// The call works only on the leader.
+    18 LeaderRequired "leader_required",
 }
 
 macro_rules! held_by {

@@ -39,7 +39,7 @@ impl StreamSession {
         (self.open.as_ref()).is_some_and(|((session, _), _)| session.in_transaction())
     }
 
-    /// Whether a new session could take its place: it has no transaction, PRAGMA or temporary table.
+    /// Whether a new session could replace it: it has no transaction, PRAGMA or temporary table.
     pub fn is_replaceable(&self) -> bool {
         !self.has_state && !self.in_transaction()
     }

@@ -5,10 +5,13 @@
 use std::time::{Duration, Instant};
 
 use ringlite::local_cluster::free_addresses;
-use ringlite::{Node, ReadLevel};
+use ringlite::{Node, NodeBuilder, ReadLevel};
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const HEARTBEAT: Duration = Duration::from_millis(50);
+/// Long, because many nodes share the cores.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Option<Node>>,
@@ -17,23 +20,26 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start() -> Self {
-        // Many nodes share the cores: nobody is to stand too soon.
-        Self::start_with(Duration::from_secs(1))
+        Self::start_each(|_, builder| builder)
     }
 
     pub(crate) fn start_with(election: Duration) -> Self {
+        Self::start_each(|_, builder| builder.timeouts(HEARTBEAT, election))
+    }
+
+    /// `configure` gets the id and the builder of each node.
+    pub(crate) fn start_each(configure: impl Fn(u64, NodeBuilder) -> NodeBuilder) -> Self {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let members: Vec<_> = (1..).zip(free_addresses(3).unwrap()).collect();
         let nodes = members
             .iter()
             .map(|(id, address)| {
-                let node = Node::builder(directory.path().join(id.to_string()))
+                let builder = Node::builder(directory.path().join(id.to_string()))
                     .id(*id)
                     .listen(address)
                     .cluster(members.clone())
-                    .timeouts(Duration::from_millis(50), election)
-                    .start();
-                Some(node.unwrap())
+                    .timeouts(HEARTBEAT, ELECTION_TIMEOUT);
+                Some(configure(*id, builder).start().unwrap())
             })
             .collect();
         let cluster = Self {

@@ -69,3 +69,35 @@ fn structs_and_variants_keep_their_fields() {
     };
     assert_ne!(Principal::Certificate { name: name() }, user);
 }
+
+/// Applications construct and match these variants, so none may gain or lose a field.
+macro_rules! has_exactly_these_fields {
+    ($type:ident: $($variant:ident { $($field:ident),* },)*) => {
+        const _: fn(&$type) -> bool = |message| {
+            matches!(message, $($type::$variant { $($field: _),* })|*)
+        };
+    };
+}
+
+has_exactly_these_fields! {
+    Request:
+    Client { id }, Open { name, flags, vfs }, Prepare { database, sql, with_tail }, Execute {
+    database, statement, parameters }, Query { database, statement, parameters }, Finalize {
+    database, statement }, ExecuteSql { database, sql, parameters }, QuerySql { database, sql,
+    parameters }, Interrupt { database }, Connect { id, address }, Add { id, address }, Assign {
+    id, role }, Remove { id }, Dump { name }, Cluster { format }, Transfer { id }, Weight { weight
+    }, Digest { database, index_min }, Backup { database, local }, BeginRestore { database,
+    file_bytes, replace }, RestoreChunk { bytes }, CreateDatabase { name, page_size }, DropDatabase
+    { name }, StopWriter { name }, Join { id, incarnation, failure_domain, weight, shards, address,
+    was_member, databases_max, format_level_max }, LeaderOf { database }, LogIn { user, password },
+    ActFor { principal }, Read { level, index_min, staleness_max_ms, database, sql },
+}
+
+has_exactly_these_fields! {
+    Response:
+    Failure { code, message }, Server { id, address }, LegacyServer { address }, Welcome {
+    heartbeat_timeout_ms }, Servers { format, servers }, Database { id }, Statement { database, id,
+    parameters, tail }, Result { last_insert_rowid, changes }, Metadata { failure_domain, weight },
+    Digest { applied, page_count, page_size, digest }, Status { json }, Backup { applied,
+    page_size, page_count }, BackupChunk { bytes }, Joined { cluster, id, shards, members },
+}

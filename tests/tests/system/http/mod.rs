@@ -1,6 +1,7 @@
 //! rqlite's API, as its clients see it: what each path, form and error answers.
 
 mod follower_reads;
+mod hrana;
 mod idempotency;
 mod queues;
 mod reads;

@@ -256,6 +256,8 @@ impl ClientConnection {
             slow_io: requirements::no_ring().map(str::to_owned),
             certificate_days_left: self.certificate_days_left().await,
             losses_survived: None,
+            functions: shards.functions().signatures(),
+            warnings: shards.warnings(),
         };
         for shard in status.shards.iter_mut().chain([&mut status.first]) {
             shard.databases.retain(|name| is_visible(name));

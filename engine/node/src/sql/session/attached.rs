@@ -5,7 +5,7 @@ use ringlite_replica::{DatabaseId, Error, rows::Value};
 use ringlite_syntax::tokens::tokens;
 use rusqlite::ffi;
 
-use super::super::joint_commit::{SessionDatabase, schemas};
+use super::super::schemas::{SessionDatabase, schemas};
 use super::super::statement::{Special, Statement, Step};
 use super::SqlSession;
 

@@ -285,6 +285,9 @@ impl SqlSession {
             });
         }
         rows.finish();
+        if writes {
+            rows.last_insert_rowid = self.connection.last_insert_rowid();
+        }
         Ok((BatchAnswer::Rows(Box::new(rows)), size.bytes))
     }
 }

@@ -5,17 +5,18 @@ use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 
 use super::super::authorizer;
-use super::super::settings::{ForeignKeysDefault, Setting, Settings};
+use super::super::settings::{Environment, Setting, Settings};
 use super::super::statement::{Control, Statement};
 use super::super::subject::Subject;
 use super::SqlSession;
+use super::connection_setup::cannot_open;
 
 /// What a session tracks about its settings. Their values are recorded by the authorizer, because
 /// SQLite applies a PRAGMA when it compiles it.
 #[derive(Default)]
 pub(super) struct Configuration {
-    default: ForeignKeysDefault,
-    /// The default when the open transaction began.
+    pub(super) environment: Environment,
+    /// The default for foreign keys when the open transaction began.
     default_in_transaction: bool,
     /// The settings that have applied to a statement.
     used: Settings,
@@ -25,9 +26,12 @@ pub(super) struct Configuration {
 }
 
 impl SqlSession {
-    /// From now on this default applies unless the session chooses.
-    pub(in super::super) fn follow(&mut self, default: ForeignKeysDefault) {
-        self.configuration.get_mut().default = default;
+    /// Gives a new session what all sessions of its node have.
+    pub(in super::super) fn follow(&mut self, environment: &Environment) -> Result<(), Error> {
+        self.configuration.get_mut().environment = environment.clone();
+        let watch = Some(&self.stopper.watch);
+        let registered = environment.functions.register(&self.connection, watch);
+        registered.map_err(|error| cannot_open(&self.database, &error))
     }
 
     /// Replaces all settings of the connection.
@@ -47,7 +51,7 @@ impl SqlSession {
     /// Whether all settings have the values of a new connection.
     pub(super) fn has_initial_settings(&self) -> bool {
         let settings = authorizer::settings(&self.connection);
-        let default = self.configuration.borrow().default.get();
+        let default = self.configuration.borrow().environment.foreign_keys.get();
         settings == Settings::NONE || settings.iter().all(|at| at.is_initial(default))
     }
 
@@ -56,7 +60,7 @@ impl SqlSession {
     pub(super) fn apply_foreign_keys(&self) -> Result<bool, Error> {
         let mut configuration = self.configuration.borrow_mut();
         if !self.in_transaction() {
-            configuration.default_in_transaction = configuration.default.get();
+            configuration.default_in_transaction = configuration.environment.foreign_keys.get();
         }
         let chosen = authorizer::foreign_keys(&self.connection);
         let is_on = chosen.unwrap_or(configuration.default_in_transaction);

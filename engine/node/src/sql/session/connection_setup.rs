@@ -8,22 +8,29 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ffi};
 
 use super::super::authorizer::{self, Permissions};
+use super::super::functions::Defined;
 use super::super::watch::Watch;
 use super::super::{functions, limits, text_functions};
 
 /// What a session's connection has beyond what the VFS gives it.
 pub(super) fn configure(
     connection: &mut Connection,
+    database: &Database,
     permissions: Permissions,
-    watch: Arc<Watch>,
+    watch: &Arc<Watch>,
 ) -> rusqlite::Result<()> {
+    connection.pragma_update(None, "query_only", permissions.attaches_in.is_none())?;
     limits::set(connection)?;
     // SQL that corrupts the database file on purpose is refused, as writing the tables behind a
     // full-text index.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-    functions::add(connection)?;
-    text_functions::add(connection)?;
-    authorizer::install(connection, permissions, watch)
+    let defined = match database.has_extensions() {
+        true => Defined::of(connection)?,
+        false => Defined::default(),
+    };
+    functions::add_built_in(connection, &defined, Some(watch))?;
+    text_functions::add(connection, &defined)?;
+    authorizer::install(connection, permissions, Arc::clone(watch))
 }
 
 pub(super) fn connection_to(database: &Database, only_reads: bool) -> Result<Connection, Error> {

@@ -202,7 +202,7 @@ impl SqlSession {
         }
     }
 
-    fn begin_here(&mut self, limits: &RunLimits) {
+    pub(super) fn begin_here(&mut self, limits: &RunLimits) {
         let watch = &self.stopper.watch;
         let writes = watch.may_write();
         watch.begin(limits, writes, writes);

@@ -193,6 +193,7 @@ impl SqlSession {
         );
         self.stopper.watch.set_committing(false);
         let mut newest = newest?;
+        newest.follow(&self.configuration.borrow().environment)?;
         // A name that means a temporary table here may mean a forbidden one there.
         newest.run_for(self.access.clone());
         let limits = RunLimits {
@@ -200,6 +201,8 @@ impl SqlSession {
             ..RunLimits::default()
         };
         newest.stopper.watch.begin(&limits, false, false);
+        // It has no coroutine, so a read that calls a slow function counts as changed.
+        newest.stopper.watch.stay();
         let settings = authorizer::settings(&self.connection).for_reads();
         if newest.adopt(&settings).is_err() {
             return Ok(false);
@@ -208,8 +211,11 @@ impl SqlSession {
         // What fails there has not failed here.
         let mut are_same = reads.done.iter();
         let is_checked = !mutation!(ReadsNotRepeated);
-        if is_checked && !are_same.all(|read| read.is_same_on(&newest.connection).unwrap_or(false))
-        {
+        let is_same = |read: &RecordedRead| {
+            read.is_same_on(&newest.connection).unwrap_or(false)
+                && !newest.stopper.watch.has_failed_comparison()
+        };
+        if is_checked && !are_same.all(is_same) {
             return Ok(false);
         }
         self.run_own("COMMIT")?;

@@ -39,7 +39,7 @@ const LEGACY_ALTER_TABLE: DbConfig = DbConfig::SQLITE_DBCONFIG_LEGACY_ALTER_TABL
 pub(super) struct Rebuilds {
     dropped: Vec<DroppedParent>,
     /// Tables as they were named before an ALTER TABLE, with their rowid in `sqlite_schema`.
-    altered: Vec<(TableName, i64)>,
+    pub(super) altered: Vec<(TableName, i64)>,
     /// The open savepoints, if the transaction began with one.
     savepoints: Vec<String>,
 }

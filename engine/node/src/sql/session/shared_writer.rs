@@ -44,7 +44,9 @@ impl SqlSession {
 
     /// Whether another session can use the connection after adopting its own settings.
     pub(in super::super) fn is_shareable(&self) -> bool {
-        !self.in_transaction() && !authorizer::has_private_state(&self.connection)
+        !self.in_transaction()
+            && !self.was_exposed
+            && !authorizer::has_private_state(&self.connection)
     }
 
     /// From now on it writes for all sessions of its database.

@@ -9,9 +9,9 @@ use rusqlite::ffi;
 
 use super::super::access::Needs;
 use super::super::authorizer::{self, Call, Refusal};
-use super::super::joint_commit::schemas;
 use super::super::last_error::last_error;
 use super::super::program::Program;
+use super::super::schemas::schemas;
 use super::{Failure, Statement, Step};
 use crate::users::Rights;
 

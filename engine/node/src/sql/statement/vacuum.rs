@@ -7,7 +7,7 @@ use ringlite_replica::Error;
 use rusqlite::ffi;
 
 use super::super::authorizer::{self, Call};
-use super::super::joint_commit::schemas;
+use super::super::schemas::schemas;
 use super::{Statement, Step, explained};
 use crate::users::Rights;
 

@@ -26,12 +26,17 @@ pub fn with_cancellation<T>(is_cancelled: Option<fn() -> bool>, body: impl FnOnc
     body()
 }
 
+/// Whether the innermost [`with_cancellation`] of this thread wants its statements to stop.
+pub fn is_cancelled() -> bool {
+    (IS_CANCELLED.get()).is_some_and(|is_cancelled| with_cancellation(None, is_cancelled))
+}
+
 impl Watch {
     /// Not inlined: the caller may also be a run that changes threads.
     #[inline(never)]
     pub(super) fn poll_cancellation(&self) {
-        if let Some(is_cancelled) = IS_CANCELLED.get() {
-            if with_cancellation(None, is_cancelled) {
+        if IS_CANCELLED.get().is_some() {
+            if is_cancelled() {
                 self.stop(StopReason::Interrupted);
             }
             self.begin_slice(POLL_INTERVAL);

@@ -110,6 +110,7 @@ fn read_error(reader: &mut BodyReader<'_>, code: u64, message: &str) -> Result<E
         Some(ErrorKind::Stopped) => Error::Stopped,
         Some(ErrorKind::OutcomeUnknown) => Error::OutcomeUnknown,
         Some(ErrorKind::ResultLost) => Error::ResultLost,
+        Some(ErrorKind::LeaderRequired) => Error::LeaderRequired,
         Some(ErrorKind::Busy) => Error::busy(reason.unwrap_or(BusyReason::Other)),
         Some(ErrorKind::WriteLockTimeout) => Error::busy(reason.unwrap_or(BusyReason::WriteLock)),
         Some(ErrorKind::ResultTooLarge) => Error::result_too_large(),

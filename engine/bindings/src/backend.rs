@@ -1,0 +1,127 @@
+//! Where a connection's statements run: on a node of this process, or over the network.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ringlite::internals::BorrowedTransaction;
+use ringlite::{Database, Position, ReadLevel, Result, RowBatch, Value};
+use ringlite_replica::request::{Reply, RowLimit, SessionOptions, Source, Work};
+use ringlite_session::{Mode, NetworkSession, RESULT_BYTES_MAX};
+
+use crate::{Node, Waiting};
+
+/// Cancels the running statement of a session.
+pub(crate) type Interrupt = Box<dyn Fn() + Send>;
+
+pub(crate) enum Backend {
+    /// The node is there to keep it running.
+    Embedded(Database, Node),
+    Network(Box<NetworkSession>),
+}
+
+impl fmt::Debug for Backend {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Backend").finish_non_exhaustive()
+    }
+}
+
+impl Backend {
+    /// A new session with the same PRAGMAs and options, which `adjust` may change.
+    pub(crate) fn fork(&self, adjust: impl FnOnce(&mut SessionOptions)) -> Self {
+        match self {
+            Self::Embedded(database, node) => {
+                let session = database.session().fork_with(adjust);
+                Self::Embedded(session.into(), node.clone())
+            }
+            Self::Network(session) => Self::Network(session.fork_with(adjust).into()),
+        }
+    }
+
+    pub(crate) fn interrupt(&self) -> Interrupt {
+        match self {
+            Self::Embedded(database, _) => {
+                let handle = database.interrupt_handle();
+                Box::new(move || handle.interrupt())
+            }
+            Self::Network(session) => {
+                let handle = session.interrupter();
+                Box::new(move || handle.interrupt())
+            }
+        }
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        match self {
+            Self::Embedded(database, _) => database.in_transaction(),
+            Self::Network(session) => session.in_transaction(),
+        }
+    }
+
+    pub(crate) fn position(&mut self) -> Result<Position> {
+        match self {
+            Self::Embedded(database, _) => database.position(),
+            Self::Network(session) => session.position(),
+        }
+    }
+
+    /// Runs work in the session on the leader. `None`: it was cancelled, and has not ended.
+    pub(crate) fn run(&mut self, work: Work, waiting: &mut Waiting) -> Option<Result<Reply>> {
+        match self {
+            Self::Embedded(database, _) => {
+                let mode = match waiting.skips_polling() {
+                    true => Mode::Blocking,
+                    false => Mode::Async,
+                };
+                let interrupt = || database.interrupt_handle().interrupt();
+                waiting.until(database.session().run(work, mode), interrupt)
+            }
+            Self::Network(session) => Some(waiting.on_this_thread(|| session.run(&work))),
+        }
+    }
+
+    /// Runs a query on this thread if its level allows that, and otherwise on the leader.
+    pub(crate) fn query(
+        &mut self,
+        level: ReadLevel,
+        sql: &str,
+        values: Vec<Value>,
+        waiting: &mut Waiting,
+    ) -> Option<Result<RowBatch>> {
+        if let Self::Embedded(database, _) = self {
+            let read = || database.session().query_on_this_thread(level, sql, &values);
+            if let Some(rows) = waiting.on_this_thread(read) {
+                return Some(rows);
+            }
+        }
+        let work = Work::Query {
+            source: Source::text(sql, values),
+            limit: RowLimit::Whole {
+                bytes_max: RESULT_BYTES_MAX,
+            },
+        };
+        Some(self.run(work, waiting)?.map(Reply::into_rows))
+    }
+
+    /// The open transaction's connection, if it is on this node.
+    pub(crate) fn borrow_transaction(&self) -> Result<Option<BorrowedTransaction>> {
+        match self {
+            Self::Embedded(database, _) => database.session().borrow_transaction(),
+            Self::Network(_) => Ok(None),
+        }
+    }
+
+    /// A job that writes a backup, and does not need the session.
+    pub(crate) fn backup(&self, path: PathBuf) -> Box<dyn FnOnce() -> Result<()> + Send> {
+        match self {
+            Self::Embedded(database, _) => {
+                let database = database.clone();
+                Box::new(move || database.backup(path).map(drop))
+            }
+            Self::Network(session) => {
+                let target = Arc::clone(session.target());
+                Box::new(move || target.backup(&path))
+            }
+        }
+    }
+}

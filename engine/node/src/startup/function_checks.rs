@@ -1,0 +1,58 @@
+//! Warns if other members lack functions or collations of this node's application.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::client::{Client, ClientOptions};
+use crate::executor;
+use crate::shard::handles::Shards;
+use crate::status::NodeStatus;
+use crate::tls::Tls;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Compares the members until the node stops. Each member reports what the others lack, so a node
+/// without functions has nothing to do.
+pub(super) async fn watch(shards: Shards, own_address: String, tls: Option<Arc<Tls>>) {
+    let own = shards.functions().signatures();
+    while !own.is_empty() {
+        executor::sleep(CHECK_INTERVAL).await;
+        let mut warnings = Vec::new();
+        for address in shards.members().iter().filter(|at| **at != own_address) {
+            let (address, tls) = (address.clone(), tls.clone());
+            let status = executor::unblock(move || probe(&address, tls)).await;
+            warnings.extend(status.and_then(|status| warning(&own, &status)));
+        }
+        let known = shards.warnings();
+        for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
+            warn!("{warning}");
+        }
+        shards.set_warnings(warnings);
+    }
+}
+
+fn probe(address: &str, tls: Option<Arc<Tls>>) -> Option<NodeStatus> {
+    let options = ClientOptions {
+        connect_timeout: PROBE_TIMEOUT,
+        request_timeout: PROBE_TIMEOUT,
+        ..ClientOptions::default()
+    };
+    Client::dial_to(address, options, tls)
+        .ok()?
+        .node_status()
+        .ok()
+}
+
+fn warning(own: &[String], other: &NodeStatus) -> Option<String> {
+    let missing = own.iter().filter(|name| !other.functions.contains(name));
+    let missing: Vec<_> = missing.map(String::as_str).collect();
+    (!missing.is_empty()).then(|| {
+        format!(
+            "node {} lacks {}, so SQL that needs it fails there: register the same functions on \
+             all nodes",
+            other.first.id,
+            missing.join(", ")
+        )
+    })
+}

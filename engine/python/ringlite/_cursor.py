@@ -1,0 +1,248 @@
+"""Cursors, as specified by PEP 249."""
+
+import functools
+import itertools
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from . import _converters, _native
+from ._adapters import for_adapters, overridden_types
+from ._errors import ProgrammingError
+from ._sql_text import is_blank
+from ._types import TYPE_CODES, Parameters
+
+if TYPE_CHECKING:
+    from ._connection import Connection
+
+AnyCursor = TypeVar("AnyCursor", bound="Cursor")
+RowFactory = Callable[["Cursor", tuple[Any, ...]], Any]
+Column = tuple[str, str | None, None, None, None, None, None]
+
+_statement = functools.lru_cache(maxsize=128)(_native.Statement)
+_CLOSED = "the cursor is closed: make another one"
+_NO_ROWS: Iterator[tuple[Any, ...]] = iter(())
+
+
+class Cursor:
+    """Runs statements, and holds the rows of the last one. A with block closes it.
+
+    Example:
+        for (name,) in connection.cursor().execute("SELECT name FROM pets"):
+            print(name)
+    """
+
+    _streams = False
+
+    def __init__(self, connection: "Connection") -> None:
+        self.arraysize = 1
+        """How many rows fetchmany gives unless it is told."""
+        try:
+            self.row_factory = connection.row_factory
+            """What it makes of each row."""
+        except AttributeError:
+            kind = type(connection).__name__
+            raise TypeError(f"a cursor needs an initialized connection, not this {kind}") from None
+        self._connection = connection
+        self._is_closed = False
+        self._lastrowid: int | None = None
+        self._forget()
+
+    def _forget(self) -> None:
+        # The column names and the rows, until the description is made of them.
+        self._result: tuple[tuple[str, ...], list[tuple[Any, ...]]] | None = None
+        self._description: tuple[Column, ...] | None = None
+        self._rows = _NO_ROWS
+        self._rowcount = -1
+
+    def _turn(self) -> threading.RLock:
+        if self._is_closed:
+            raise ProgrammingError(_CLOSED)
+        return self._connection._turn()
+
+    @property
+    def connection(self) -> "Connection":
+        """The connection that this cursor belongs to."""
+        return self._connection
+
+    @property
+    def description(self) -> tuple[Column, ...] | None:
+        """The name and the type code of each column; None if the statement has no columns."""
+        if self._result is not None:
+            self._description, self._result = _describe(*self._result), None
+        return self._description
+
+    @property
+    def rowcount(self) -> int:
+        """The number of rows that the last call inserted, updated or deleted; otherwise -1."""
+        return self._rowcount
+
+    @property
+    def lastrowid(self) -> int | None:
+        """The rowid of execute's last INSERT or REPLACE; None after one with RETURNING."""
+        return self._lastrowid
+
+    def execute(self: AnyCursor, sql: str, parameters: Parameters = (), /) -> AnyCursor:
+        """Runs one statement, with a sequence for ? parameters or a mapping for :name."""
+        # Here and in _made_rows, _turn is inlined: a call is measurable in a point read.
+        if self._is_closed:
+            raise ProgrammingError(_CLOSED)
+        connection = self._connection
+        with connection._turn():
+            self._forget()
+            try:
+                statement = _statement(sql)
+            except ProgrammingError:
+                if is_blank(sql):
+                    return self
+                raise
+            session, autocommit = connection._session, bool(connection.autocommit)
+            if connection._trace is not None:
+                connection._trace.statement(sql, statement.changes_rows and not autocommit)
+            if connection._stream is not None:
+                connection._finish_stream()
+            if overridden_types:
+                parameters = for_adapters(parameters)
+            rowid = None
+            if not statement.is_query:
+                self._rowcount, rowid = session.execute(statement, parameters, autocommit)
+            elif self._streams or connection._converts:
+                self._query_with_options(sql, statement, parameters)
+            else:
+                self._result = _, rows = session.query(statement, parameters, autocommit)
+                self._rows = iter(rows)
+                self._rowcount = len(rows) if statement.changes_rows else -1
+            if statement.inserts:
+                self._lastrowid = rowid
+        return self
+
+    def _query_with_options(
+        self, sql: str, statement: _native.Statement, parameters: Parameters
+    ) -> None:
+        """Runs a query with streaming, converters or a text factory."""
+        connection = self._connection
+        session, detect_types = connection._session, connection._detect_types
+        autocommit, streams = bool(connection.autocommit), self._streams and statement.is_select
+        # Preparing another kind of statement, such as a PRAGMA, can have effects.
+        needs_types = detect_types & _converters.PARSE_DECLTYPES and (
+            statement.changes_rows or statement.is_select
+        )
+        # The types are queried last, so that an empty result needs none and a deferred transaction
+        # does not start with a read. But a stream occupies the session, and an error after a commit
+        # would hide that commit.
+        commits = statement.changes_rows and autocommit and not session.in_transaction()
+        declared = None
+        if needs_types and (streams or commits):
+            declared = _converters.declared_types(session, sql)
+        if streams:
+            names, first, is_complete = session.start_stream(statement, parameters)
+            rows = iter(first) if is_complete else connection._open_stream(first)
+        else:
+            names, first = session.query(statement, parameters, autocommit)
+            rows = iter(first)
+        if needs_types and first and declared is None:
+            declared = _converters.declared_types(session, sql)
+        convert = _converters.row_converter(names, declared, detect_types, connection.text_factory)
+        if detect_types & _converters.PARSE_COLNAMES:
+            names = _converters.without_types(names)
+        self._result = names, first
+        self._rows = rows if convert is None else map(convert, rows)
+        self._rowcount = len(first) if statement.changes_rows else -1
+
+    def executemany(self: AnyCursor, sql: str, parameters: Iterable[Parameters], /) -> AnyCursor:
+        """Runs an INSERT, REPLACE, UPDATE or DELETE once for each item, and discards its rows.
+
+        With autocommit and no open transaction, all runs form one transaction.
+        """
+        connection = self._connection
+        with self._turn():
+            self._forget()
+            statement = _statement(sql)
+            if not statement.changes_rows:
+                raise ProgrammingError(
+                    "executemany runs INSERT, REPLACE, UPDATE or DELETE: use execute for others"
+                )
+            session, autocommit = connection._idle_session(), bool(connection.autocommit)
+            if connection._trace:
+                parameters = connection._trace.each(sql, parameters)
+            if overridden_types:
+                parameters = map(for_adapters, parameters)
+            if autocommit and not connection.in_transaction:
+                with connection:
+                    connection.begin()
+                    changes = session.execute_many(statement, parameters, autocommit)
+            else:
+                changes = session.execute_many(statement, parameters, autocommit)
+            self._rowcount = changes
+        return self
+
+    def executescript(self: AnyCursor, script: str, /) -> AnyCursor:
+        """Runs statements until one fails.
+
+        Each commits separately unless the script starts a transaction. Without autocommit, an open
+        transaction is committed first.
+        """
+        with self._turn():
+            self._forget()
+            if not self._connection.autocommit:
+                self._connection.commit()
+            if self._connection._trace:
+                self._connection._trace.report(script)
+            self._connection._idle_session().execute_script(script)
+        return self
+
+    def fetchone(self) -> Any:
+        """Returns the next row, or None after the last one."""
+        return next(self._made_rows(), None)
+
+    def fetchmany(self, size: int | None = None) -> list[Any]:
+        """Returns up to size rows, or arraysize rows by default."""
+        size = self.arraysize if size is None else size
+        return list(itertools.islice(self._made_rows(), size))
+
+    def fetchall(self) -> list[Any]:
+        """Returns all remaining rows."""
+        return list(self._made_rows())
+
+    def _made_rows(self) -> Iterator[Any]:
+        if self._is_closed:
+            raise ProgrammingError(_CLOSED)
+        # Buffered rows need no lock, and a stream takes it.
+        self._connection._turn()
+        if self.row_factory is None:
+            return self._rows
+        return map(functools.partial(self.row_factory, self), self._rows)
+
+    def setinputsizes(self, sizes: object, /) -> None:
+        """Does nothing, as PEP 249 allows."""
+
+    def setoutputsize(self, size: object, column: object = None, /) -> None:
+        """Does nothing, as PEP 249 allows."""
+
+    def close(self) -> None:
+        """Discards the rows. The cursor cannot be used afterwards."""
+        self._connection._check_thread()
+        self._is_closed = True
+        self._description = self.description
+        self._rows = _NO_ROWS
+
+    def __iter__(self: AnyCursor) -> AnyCursor:
+        return self
+
+    def __next__(self) -> Any:
+        return next(self._made_rows())
+
+    def __enter__(self: AnyCursor) -> AnyCursor:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def _describe(columns: Iterable[str], rows: list[tuple[Any, ...]]) -> tuple[Column, ...] | None:
+    """SQLite columns are untyped, so the type code is that of the first non-NULL value."""
+    described: list[Column] = []
+    for place, name in enumerate(columns):
+        codes = (TYPE_CODES[type(row[place])] for row in rows if row[place] is not None)
+        described.append((name, next(codes, None), None, None, None, None, None))
+    return tuple(described) or None

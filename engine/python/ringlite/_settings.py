@@ -1,0 +1,46 @@
+"""A node's directory and settings, in the notation of the command line."""
+
+import datetime
+import os
+from collections.abc import Iterable, Mapping
+
+from ._errors import NotSupportedError, ProgrammingError
+from ._url import is_url
+
+Path = str | os.PathLike[str]
+
+
+def path_of(directory: Path) -> str:
+    """Returns a directory's canonical path, which stays valid after a change of directory."""
+    if directory in ("", ":memory:"):
+        raise NotSupportedError("a node keeps its data on disk: name a directory")
+    if is_url(directory):
+        raise ProgrammingError("a node needs a directory: pass a URL to ringlite.connect")
+    return os.path.realpath(directory)
+
+
+def texts_of(settings: Mapping[str, object]) -> list[tuple[str, str]]:
+    """Converts settings to their command-line notation."""
+    if "isolation_level" in settings:
+        raise ProgrammingError("isolation_level belongs to a connection: pass it to connect")
+    texts = []
+    for name, value in settings.items():
+        if value is None:
+            raise ProgrammingError(f"{name} cannot be None: leave it out")
+        several = value if name == "extension" and isinstance(value, list | tuple) else [value]
+        texts += [(name.replace("_", "-"), _text(one)) for one in several]
+    return texts
+
+
+def _text(value: object) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, str | bytes | os.PathLike):
+        return os.fsdecode(value)
+    if isinstance(value, datetime.timedelta):
+        return f"{value // datetime.timedelta(microseconds=1)}us"
+    if isinstance(value, Mapping):
+        return ",".join(f"{key}={item}" for key, item in value.items())
+    if isinstance(value, Iterable):
+        return ",".join(map(_text, value))
+    return str(value)

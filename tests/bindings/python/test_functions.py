@@ -1,0 +1,53 @@
+"""Functions, aggregates and collations of the application."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+import ringlite
+from conftest import Connect
+from functions import FUNCTIONS, used_by_callbacks
+
+
+def test_each_kind_runs(connect: Connect) -> None:
+    db = connect(autocommit=True)
+    db.executescript("""
+        CREATE TABLE t (n, name COLLATE by_length);
+        CREATE INDEX titles ON t (title(name));
+        INSERT INTO t VALUES (2, 'tea'), (3, 'go'), (7, 'rice')""")
+    titles = db.execute("SELECT title(name) FROM t ORDER BY name").fetchall()
+    assert titles == [("Go",), ("Tea",), ("Rice",)]
+    groups = db.execute("SELECT product(n) FROM t GROUP BY n % 2").fetchall()
+    assert groups == [(2,), (21,)]
+    assert db.execute("SELECT product(n) FROM t WHERE 0").fetchone() == (None,)
+    for value in None, 2**63 - 1, 0.5, "a\0é", b"\0\xff":
+        assert db.execute("SELECT last(1, ?)", [value]).fetchone() == (value,)
+    with pytest.raises(ringlite.OperationalError, match="non-deterministic"):
+        db.execute("CREATE INDEX lasts ON t (last(n))")
+    with pytest.raises(ringlite.OperationalError, match="index out of range"):
+        db.execute("SELECT last()")
+
+
+def test_a_callback_cannot_use_a_connection(connect: Connect) -> None:
+    used_by_callbacks.append(db := connect())
+    for sql in "SELECT reenter()", "SELECT reentrant(1)":
+        for transaction in contextlib.nullcontext, db.begin:
+            transaction()
+            with pytest.raises(ringlite.OperationalError, match="cannot use a connection"):
+                db.execute(sql)
+            db.rollback()
+    assert db.execute("SELECT title('a')").fetchone() == ("A",)
+    used_by_callbacks.pop().close()
+
+
+def test_connections_to_a_directory_share_its_functions(tmp_path: Path) -> None:
+    db = ringlite.connect(tmp_path, functions=FUNCTIONS)
+    for same in FUNCTIONS, []:
+        assert ringlite.connect(tmp_path, functions=same).execute("SELECT last(1)").fetchone()
+    with pytest.raises(ringlite.ProgrammingError, match="other functions"):
+        ringlite.connect(tmp_path, functions=FUNCTIONS[:1])
+    with pytest.raises(ringlite.NotSupportedError, match=r"functions=\[ringlite.Function"):
+        db.create_function("title", 1, str.title)
+    db.close()
+    with pytest.raises(ringlite.ProgrammingError, match="wrap it"):
+        ringlite.Node(tmp_path, functions=[str.title])  # type: ignore[list-item]

@@ -1,0 +1,81 @@
+"""The syntax of URLs. Nothing here opens a connection."""
+
+import contextlib
+import random
+import traceback
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+import ringlite
+from ringlite._url import Remote, parse
+
+HOSTS = ["db", "db-1.example", "127.0.0.1", "[::1]", "[2001:db8::7]"]
+CHARACTERS = "ab1 :/?#[]@%&=+,;\\\n\0é\U0001f600"
+
+
+def test_the_parts_round_trip() -> None:
+    generator = random.Random(1)
+
+    def text() -> str:
+        return "".join(generator.choices(CHARACTERS, k=generator.randint(1, 8)))
+
+    for _ in range(1000):
+        hosts = [
+            (generator.choice(HOSTS), generator.choice([0, generator.randint(1, 65535)]))
+            for _ in range(generator.randint(1, 4))
+        ]
+        database, user, password, ca = text(), text(), text(), text()
+        parts = [quote(part, safe="") for part in (database, user, password, ca)]
+        listed = ",".join(f"{host}:{port}" if port else host for host, port in hosts)
+        addresses = [f"{host}:{port or 9001}" for host, port in hosts]
+        expected = Remote(addresses, database, {"user": user, "password": password, "tls_ca": ca})
+        for template in "{1}:{2}@{h}/{0}?tls_ca={3}", "{h}/{0}?user={1}&password={2}&tls_ca={3}":
+            assert parse("ringlite://" + template.format(*parts, h=listed), "main", {}) == expected
+        assert parse(f"ringlite://{listed}", database, expected.options) == expected
+
+
+def test_an_unencoded_password_is_never_shown() -> None:
+    generator = random.Random(2)
+    for _ in range(3000):
+        password = "".join(generator.choices([*CHARACTERS, "secret", "secret"], k=4))
+        for url in f"ringlite://app:{password}@db/x", f"ringlite://db/x?password={password}":
+            try:
+                shown = repr(parse(url, "main", {}))
+            except ringlite.ProgrammingError as error:
+                shown = "".join(traceback.format_exception(error)) + repr(error.__context__)
+            assert "secret" not in shown, url
+
+
+def test_any_text_is_parsed_or_rejected() -> None:
+    generator = random.Random(3)
+    for _ in range(3000):
+        tail = "".join(generator.choices([*CHARACTERS, *HOSTS, "%ff", "user=", "99999"], k=5))
+        with contextlib.suppress(ringlite.ProgrammingError):
+            assert parse(f"ringlite://{tail}", "main", {}).addresses
+
+
+def test_defaults_and_keywords() -> None:
+    assert parse("RINGLITE://db/", "main", {"user": None}) == Remote(["db:9001"], "main", {})
+    assert parse("ringlite://[fe80::1%252]:7", "a", {}).addresses == ["[fe80::1%2]:7"]
+    assert parse("ringlite://db?tls_ca=a", "main", {"tls_ca": Path("a")}).options == {"tls_ca": "a"}
+
+
+def test_mistakes_are_named() -> None:
+    cases: list[tuple[str, str, dict[str, object], str]] = [
+        ("ringlite:///a", "main", {}, "invalid"),
+        ("ringlite://db,/a", "main", {}, "invalid"),
+        ("ringlite://db:0", "main", {}, "invalid"),
+        ("ringlite://db:65536", "main", {}, "invalid"),
+        ("ringlite://::1", "main", {}, "in brackets"),
+        ("ringlite://db/a", "b", {}, "different databases"),
+        ("ringlite://db?colour=red", "main", {}, "unknown option"),
+        ("ringlite://db", "main", {"shards": 2}, "shards is not an option"),
+        ("ringlite://a@db", "main", {"user": "b"}, "user has two"),
+        ("ringlite://db", "main", {"password": 1}, "must be a string"),
+    ]
+    for url, database, keywords, words in cases:
+        with pytest.raises(ringlite.ProgrammingError, match=words):
+            parse(url, database, keywords)
+    with pytest.raises(ringlite.ProgrammingError, match="needs a directory"):
+        ringlite.Node("ringlite://db")

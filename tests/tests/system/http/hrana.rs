@@ -1,0 +1,215 @@
+//! Hrana on the wire: streams, batons and limits. `tests/clients` runs its real clients.
+
+use std::io::{Read as _, Write as _};
+
+use ringlite_tests::process::{peak_bytes, resident_bytes};
+use serde_json::{Value, json};
+
+use super::{Answer, ask, leader_and_follower, one_node, three_nodes, values};
+
+fn execute(sql: &str) -> Value {
+    json!({"type": "execute", "stmt": {"sql": sql}})
+}
+
+fn post(address: &str, baton: &Value, requests: &[Value]) -> Answer {
+    let body = json!({"baton": baton, "requests": requests});
+    ask(address, "POST", "/v3/pipeline", &body.to_string())
+}
+
+/// Runs statements that must succeed, and returns the next baton.
+fn run(address: &str, baton: &Value, statements: &[&str]) -> Value {
+    let requests: Vec<_> = statements.iter().copied().map(execute).collect();
+    let answer = post(address, baton, &requests);
+    let is_ok = answer.status == 200 && !answer.text().contains("error");
+    assert!(is_ok, "{statements:?}: {}", answer.text());
+    answer.json()["baton"].clone()
+}
+
+fn assert_rejected(answer: &Answer, status: u16, code: &str) {
+    assert_eq!(
+        (answer.status, &answer.json()["code"]),
+        (status, &json!(code)),
+        "{}",
+        answer.text()
+    );
+    assert!(
+        answer
+            .head
+            .lines()
+            .any(|line| line == "content-type: application/json")
+    );
+}
+
+#[test]
+fn a_transaction_continues_at_any_node_and_a_baton_is_good_once() {
+    let (_directory, nodes) = three_nodes();
+    let addresses = nodes.addresses();
+    let mut batons = vec![run(
+        &addresses[0],
+        &Value::Null,
+        &["CREATE TABLE t (a)", "BEGIN"],
+    )];
+    for address in &addresses {
+        batons.push(run(
+            address,
+            &batons[batons.len() - 1],
+            &["INSERT INTO t VALUES (1)"],
+        ));
+    }
+    let (commit, last) = ([execute("COMMIT")], &batons[3]);
+    assert_rejected(
+        &post(&addresses[1], &batons[1], &commit),
+        400,
+        "BATON_REUSED",
+    );
+    assert_rejected(
+        &post(&addresses[1], &json!("x"), &commit),
+        400,
+        "BATON_INVALID",
+    );
+    let body = json!({"baton": last, "requests": commit}).to_string();
+    let elsewhere = ask(&addresses[1], "POST", "/hrana/other/v2/pipeline", &body);
+    assert_rejected(&elsewhere, 400, "BATON_INVALID");
+    assert_eq!(
+        values(&addresses[2], "SELECT count(*) FROM t"),
+        json!([[0]])
+    );
+    run(&addresses[2], last, &["COMMIT"]);
+    assert_eq!(
+        values(&addresses[0], "SELECT count(*) FROM t"),
+        json!([[3]])
+    );
+}
+
+#[test]
+fn after_a_failover_the_rest_of_a_transaction_is_not_executed() {
+    let (_directory, mut nodes) = three_nodes();
+    let (leader, follower) = leader_and_follower(&nodes);
+    let idle = run(&follower, &Value::Null, &["CREATE TABLE t (a)"]);
+    let open = run(
+        &follower,
+        &Value::Null,
+        &["BEGIN", "INSERT INTO t VALUES (1)"],
+    );
+    nodes.kill(leader);
+    let rest = post(&follower, &open, &[execute("INSERT INTO t VALUES (2)")]);
+    assert_rejected(&rest, 400, "STREAM_EXPIRED");
+    run(&follower, &idle, &["INSERT INTO t VALUES (3)"]);
+    assert_eq!(values(&follower, "SELECT a FROM t"), json!([[3]]));
+}
+
+#[test]
+fn nothing_autocommits_after_an_error_has_rolled_the_transaction_back() {
+    let (_directory, _nodes, address) = one_node();
+    let open = run(
+        &address,
+        &Value::Null,
+        &["CREATE TABLE t (a UNIQUE)", "BEGIN"],
+    );
+    let rest = [
+        "INSERT OR ROLLBACK INTO t VALUES (1), (1)",
+        "INSERT INTO t VALUES (2)",
+    ];
+    let aborted = post(&address, &open, &rest.map(execute)).json();
+    assert_eq!(aborted["results"][1]["error"]["code"], "SQLITE_ABORT");
+    let idle = run(&address, &aborted["baton"], &["ROLLBACK"]);
+    let last = [
+        execute("INSERT INTO t VALUES (3)"),
+        json!({"type": "close"}),
+    ];
+    assert_eq!(post(&address, &idle, &last).status, 200);
+    assert_rejected(&post(&address, &idle, &last), 400, "BATON_REUSED");
+    assert_eq!(values(&address, "SELECT a FROM t"), json!([[3]]));
+}
+
+#[test]
+fn many_small_results_count_in_the_memory_budget() {
+    let (_directory, nodes, address) = one_node();
+    let step = json!({"stmt": {"sql": "SELECT zeroblob(1000000)"}});
+    let steps = vec![step; 600];
+    let body = json!({"batch": {"steps": steps}}).to_string();
+    // All steps have run when the body begins.
+    let mut stream = std::net::TcpStream::connect(&address).unwrap();
+    let head = format!("POST /v3/cursor HTTP/1.1\r\nHost: {address}\r\nContent-Length");
+    write!(stream, "{head}: {}\r\n\r\n{body}", body.len()).unwrap();
+    stream.read_exact(&mut [0; 4096]).unwrap();
+    assert!(peak_bytes(nodes.process_of(0)) < 450 << 20);
+}
+
+#[test]
+fn a_cursor_follows_its_conditions_and_a_read_only_transaction_cannot_write() {
+    let (_directory, _nodes, address) = one_node();
+    let step = |sql: &str, condition: Value| json!({"stmt": {"sql": sql}, "condition": condition});
+    let steps = [
+        step("CREATE TABLE t (a INT)", Value::Null),
+        step("BEGIN READONLY", json!({"type": "is_autocommit"})),
+        step("INSERT INTO t VALUES (1)", json!({"type": "ok", "step": 1})),
+        step("COMMIT", json!({"type": "ok", "step": 2})),
+        step(
+            "SELECT x'01' AS b, count(*) FROM t",
+            json!({"type": "error", "step": 3}),
+        ),
+    ];
+    let body = json!({"batch": {"steps": steps}}).to_string();
+    let answer = ask(&address, "POST", "/v3/cursor", &body);
+    let lines = answer.text().lines().skip(5);
+    let lines: Vec<Value> = lines.map(|line| line.parse().unwrap()).collect();
+    let kinds: Vec<_> = lines.iter().map(|line| &line["type"]).collect();
+    assert_eq!(kinds, ["step_error", "step_begin", "row", "step_end"]);
+    let row = json!([{"type": "blob", "base64": "AQ"}, {"type": "integer", "value": "0"}]);
+    assert_eq!((&lines[1]["step"], &lines[2]["row"]), (&json!(4), &row));
+}
+
+#[test]
+fn deep_conditions_and_huge_batches_are_rejected_before_they_run() {
+    let (_directory, nodes, address) = one_node();
+    let batch = |steps: &str| {
+        let create = r#"{"stmt":{"sql":"CREATE TABLE t (a)"}}"#;
+        let body = format!(r#"{{"batch":{{"steps":[{create}{steps}]}}}}"#);
+        let answer = ask(&address, "POST", "/v3/cursor", &body);
+        assert_rejected(&answer, 400, "PROTOCOL_ERROR");
+        answer.text().to_owned()
+    };
+    let nested = |depth: usize, step: usize| {
+        let (open, close) = (r#"{"type":"not","cond":"#.repeat(depth), "}".repeat(depth));
+        format!(r#",{{"stmt":{{}},"condition":{open}{{"type":"ok","step":{step}}}{close}}}"#)
+    };
+    assert!(batch(&nested(40, 0)).contains("nested"));
+    assert!(batch(&nested(100_000, 0)).contains("nested"));
+    assert!(batch(&nested(0, 1)).contains("earlier"));
+    assert!(batch(&r#",{"stmt":{}}"#.repeat(600_000)).contains("split"));
+    assert_eq!(
+        values(&address, "SELECT count(*) FROM sqlite_schema"),
+        json!([[0]])
+    );
+    assert!(resident_bytes(nodes.process_of(0)) < 256 << 20);
+}
+
+#[test]
+fn abandoned_streams_take_bounded_memory_and_expire() {
+    let (_directory, nodes, address) = one_node();
+    let begin = [
+        execute("BEGIN READONLY"),
+        execute("SELECT * FROM sqlite_schema"),
+    ];
+    let first = post(&address, &Value::Null, &begin).json()["baton"].clone();
+    let before = resident_bytes(nodes.process_of(0));
+    let answers = (0..5_000).map(|_| post(&address, &Value::Null, &begin));
+    let rejected: Vec<_> = answers.filter(|answer| answer.status != 200).collect();
+    assert_rejected(&rejected[0], 503, "SQLITE_BUSY");
+    let grown = resident_bytes(nodes.process_of(0)).saturating_sub(before);
+    assert!(grown < 128 << 20, "{grown}");
+    // A request that leaves no stream open is not affected.
+    let closes = [execute("CREATE TABLE t (a)"), json!({"type": "close"})];
+    assert_eq!(post(&address, &Value::Null, &closes).status, 200);
+    ringlite_tests::nodes::wait_until("the first stream has expired", || {
+        post(&address, &Value::Null, &begin);
+        // With a wrong serial number, the probe does not renew the stream.
+        let replayed = json!(first.as_str().unwrap().replace("-0-", "-9-"));
+        let code = post(&address, &replayed, &[]).json()["code"].clone();
+        (code == "STREAM_EXPIRED")
+            .then_some(())
+            .ok_or(code.to_string())
+    });
+    assert_rejected(&post(&address, &first, &[]), 400, "STREAM_EXPIRED");
+}

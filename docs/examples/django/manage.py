@@ -1,0 +1,10 @@
+#!/usr/bin/env python3
+"""Runs Django's commands, such as migrate, createsuperuser and test."""
+
+import os
+
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "mysite.settings")
+    execute_from_command_line()

@@ -1,0 +1,177 @@
+"""The SQLAlchemy 2 dialect, which create_engine finds by the scheme of the URL.
+
+Example:
+    create_engine("ringlite://host1,host2,host3:9001/shop")
+    create_engine("ringlite://user:password@/shop?host=host1:9001&host=host2:9002&tls_ca=ca.pem")
+    create_engine("ringlite:///shop?directory=data")  # a node within this process
+"""
+
+import re
+from typing import Any, cast
+from urllib.parse import quote, urlencode
+
+from sqlalchemy import URL, QueuePool, exc
+from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
+
+import ringlite
+
+# The driver's isolation_level records the level of each connection, without a request.
+_DRIVER_LEVELS = {"SERIALIZABLE": "DEFERRED", "READ COMMITTED": "IMMEDIATE", "AUTOCOMMIT": None}
+
+_FIRST_KEYWORD = re.compile(r"(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(\w*)", re.DOTALL)
+_WRITE_KEYWORD = re.compile(r"\b(?:INSERT|REPLACE(?=\s+INTO)|UPDATE|DELETE)\b", re.IGNORECASE)
+_READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
+_OUTSIDE_TRANSACTIONS = frozenset(
+    {"ATTACH", "DETACH", "VACUUM", "BEGIN", "COMMIT", "END", "ROLLBACK"}
+)
+
+# SQLITE_NOTFOUND and SQLITE_CANTOPEN: the database was dropped, or replaced by a restore.
+_DATABASE_GONE = (12, 14)
+
+
+class RingliteExecutionContext(SQLiteExecutionContext):
+    def create_server_side_cursor(self) -> Any:
+        return self._dbapi_connection.cursor(stream=True)
+
+
+class RingliteDialect(SQLiteDialect):
+    """SQLite's dialect with transactions that also cover reads, DDL and savepoints.
+
+    Its name remains "sqlite", so that Alembic, with_variant and arguments such as sqlite_where
+    apply.
+    """
+
+    driver = "ringlite"
+    execution_ctx_cls = RingliteExecutionContext
+    returns_native_bytes = True
+    supports_server_side_cursors = True
+    supports_statement_cache = True
+
+    @classmethod
+    def import_dbapi(cls) -> Any:
+        return ringlite
+
+    @classmethod
+    def get_pool_class(cls, url: URL) -> type[QueuePool]:
+        return QueuePool
+
+    def retrieve_dbapi_version(self, dbapi: Any) -> Any:
+        # The type and this method are new in SQLAlchemy 2.1.
+        from sqlalchemy.util import VersionInfo
+
+        return VersionInfo(tuple(map(int, re.findall(r"\d+", ringlite.__version__)[:3])))
+
+    def _get_server_version_info(self, connection: Any) -> tuple[int, ...]:
+        return ringlite.sqlite_version_info
+
+    def create_connect_args(self, url: URL) -> tuple[list[str], dict[str, Any]]:
+        addresses = _addresses(url)
+        query = url.difference_update_query(["host"]).query
+        settings: dict[str, Any] = {
+            key: value if isinstance(value, str) else list(value) for key, value in query.items()
+        }
+        options: dict[str, Any] = {"isolation_level": _DRIVER_LEVELS["SERIALIZABLE"]}
+        if "timeout" in settings:
+            options["timeout"] = float(settings.pop("timeout"))
+        directory = settings.pop("directory", None)
+        if bool(directory) == bool(addresses):
+            raise exc.ArgumentError(
+                "a Ringlite URL needs either hosts or a data directory: write "
+                "ringlite://host1,host2:9001/NAME, ringlite:///NAME?host=host1:9001&host=... "
+                "or ringlite:///NAME?directory=PATH"
+            )
+        if directory:
+            return [directory, url.database or "main"], options | settings
+        login = ":".join(quote(part, safe="") for part in (url.username, url.password) if part)
+        target = f"ringlite://{login and login + '@'}{','.join(addresses)}"
+        target += "/" + quote(url.database or "main", safe="")
+        if settings:
+            target += "?" + urlencode(settings, doseq=True, quote_via=quote)
+        return [target], options
+
+    def connect(self, *cargs: Any, **cparams: Any) -> Any:
+        connection = ringlite.connect(*cargs, **cparams)
+        connection._validate_reads()
+        return connection
+
+    def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
+        return list(_DRIVER_LEVELS)
+
+    def get_isolation_level(self, dbapi_connection: Any) -> Any:
+        is_read_committed = dbapi_connection.isolation_level == _DRIVER_LEVELS["READ COMMITTED"]
+        return "READ COMMITTED" if is_read_committed else "SERIALIZABLE"
+
+    def set_isolation_level(self, dbapi_connection: Any, level: str) -> None:
+        dbapi_connection.isolation_level = _DRIVER_LEVELS[level]
+
+    def detect_autocommit_setting(self, dbapi_conn: Any) -> bool:
+        return dbapi_conn.isolation_level is None
+
+    def do_execute(self, cursor: Any, statement: str, parameters: Any, context: Any = None) -> None:
+        _begin_if_needed(cursor.connection, statement, context)
+        cursor.execute(statement, parameters)
+
+    def do_execute_no_params(self, cursor: Any, statement: str, context: Any = None) -> None:
+        self.do_execute(cursor, statement, (), context)
+
+    def do_executemany(
+        self, cursor: Any, statement: str, parameters: Any, context: Any = None
+    ) -> None:
+        _begin_if_needed(cursor.connection, statement, context)
+        cursor.executemany(statement, parameters)
+
+    def do_commit(self, dbapi_connection: Any) -> None:
+        try:
+            dbapi_connection.commit()
+        except ringlite.IntegrityError:
+            # A deferred constraint leaves the transaction open, with the write lock, while
+            # SQLAlchemy considers it ended.
+            dbapi_connection.rollback()
+            raise
+
+    def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
+        """A failover is no disconnect: the connection follows the leader after a rollback."""
+        if isinstance(e, ringlite.ProgrammingError):
+            return connection is not None and _is_closed(connection)
+        if isinstance(e, ringlite.OperationalError):
+            return isinstance(e, ringlite.StoppedError) or e.sqlite_errorcode in _DATABASE_GONE
+        return False
+
+
+def _addresses(url: URL) -> list[str]:
+    """SQLAlchemy parses only one port, which therefore applies to all hosts before it."""
+    hosts = url.host.split(",") if url.host else []
+    port = f":{url.port}" if url.port else ""
+    addresses = [(f"[{host}]" if ":" in host else host) + port for host in hosts]
+    return addresses + list(url.normalized_query.get("host", ()))
+
+
+def _begin_if_needed(connection: ringlite.Connection, statement: str, context: Any) -> None:
+    """Begins at the first statement, which shows whether the write lock is needed."""
+    if connection.isolation_level is None or connection.in_transaction:
+        return
+    keyword = cast("re.Match[str]", _FIRST_KEYWORD.match(statement))[1].upper()
+    if keyword in _OUTSIDE_TRANSACTIONS:
+        return
+    is_read = keyword in _READS or (keyword == "WITH" and not _WRITE_KEYWORD.search(statement))
+    if not is_read or _requests_write_lock(context):
+        connection.begin()
+    elif connection.isolation_level == _DRIVER_LEVELS["SERIALIZABLE"]:
+        connection.execute("BEGIN DEFERRED")
+
+
+def _requests_write_lock(context: Any) -> bool:
+    if context is None:
+        return False
+    # The compile state has the final statement, also for Session.get and Session.refresh.
+    select = getattr(getattr(context.compiled, "compile_state", None), "statement", None)
+    is_for_update = getattr(select, "_for_update_arg", None) is not None
+    return is_for_update or bool(context.execution_options.get("ringlite_write_lock"))
+
+
+def _is_closed(connection: ringlite.Connection) -> bool:
+    try:
+        connection.cursor().close()
+    except ringlite.ProgrammingError:
+        return True
+    return False

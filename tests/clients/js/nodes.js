@@ -1,15 +1,20 @@
 // Starts nodes of Ringlite for tests. The binary is $RINGLITE.
 
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 
 /** How long anything may take that a test waits for, in milliseconds. */
-const PATIENCE = 60_000;
+export const PATIENCE = 60_000;
+
+const RINGLITE = process.env.RINGLITE ?? "ringlite";
 
 /** A leader on a machine with more work than cores is silent for a while now and then. */
 const STEADY = ["--election-timeout", "5s"];
@@ -56,24 +61,41 @@ async function freeAddress() {
   }
 }
 
+/** @param {string} host */
+function addressOf(host) {
+  return new URL(host).host;
+}
+
 /** Three nodes that all vote. */
 export class Cluster {
   #directory = mkdtempSync(join(tmpdir(), "ringlite-clients-"));
   /** @type {Map<string, import("node:child_process").ChildProcess>} */
   #processes = new Map();
+  #hasTls = false;
 
   /** Where clients reach the nodes. */
   get hosts() {
     return [...this.#processes.keys()];
   }
 
-  static async start() {
+  /** The file with the certificate of the CA, in a cluster with TLS. */
+  get authority() {
+    return join(this.#directory, "ca.pem");
+  }
+
+  static async start({ tls = false } = {}) {
     const cluster = new Cluster();
-    for (let number = 0; number < 3; number++) await cluster.#add(number);
+    cluster.#hasTls = tls;
+    if (tls) {
+      const names = ["--host", "127.0.0.1", "--client", "root"];
+      execFileSync(RINGLITE, ["certificates", cluster.#directory, ...names]);
+    }
+    for (let number = 0; number < 3; number++) {
+      cluster.#spawn(number, `${tls ? "https" : "http"}://${await freeAddress()}`);
+    }
     try {
       await until("all nodes vote", async () => {
-        const answer = await fetch(`${cluster.hosts[0]}/nodes`);
-        const nodes = Object.values(await answer.json());
+        const nodes = Object.values(await cluster.#get("/nodes"));
         return nodes.filter((node) => node.voter && node.reachable).length === 3;
       });
     } catch (error) {
@@ -91,24 +113,75 @@ export class Cluster {
     return join(this.#directory, `${number}.log`);
   }
 
-  /** @param {number} number */
-  async #add(number) {
-    const address = await freeAddress();
-    const directory = join(this.#directory, String(number));
-    const command = ["serve", directory, "--listen", address, ...STEADY];
-    if (number) command.push("--join", this.hosts[0].replace("http://", ""));
-    const log = openSync(this.#log(number), "a");
-    // If the tests are killed, so is the node.
-    const dying = ["--pdeathsig", "KILL", process.env.RINGLITE ?? "ringlite"];
-    const node = spawn("setpriv", [...dying, ...command], { stdio: ["ignore", log, log] });
-    closeSync(log);
-    this.#processes.set(`http://${address}`, node);
+  /**
+   * The options that present the certificate with this name.
+   * @param {string} name
+   */
+  #tlsOptions(name) {
+    if (!this.#hasTls) return [];
+    const own = join(this.#directory, name);
+    return ["--tls-ca", this.authority, "--tls-cert", `${own}.pem`, "--tls-key", `${own}.key`];
   }
 
-  /** The host that leads. */
-  async leader() {
-    const answer = await fetch(`${this.hosts[0]}/leader`);
-    return /** @type {string} */ ((await answer.json()).api_addr);
+  /**
+   * @param {number} number
+   * @param {string} host
+   */
+  #spawn(number, host) {
+    const directory = join(this.#directory, String(number));
+    const command = ["serve", directory, "--listen", addressOf(host), ...STEADY];
+    command.push(...this.#tlsOptions("127.0.0.1"));
+    if (number) command.push("--join", addressOf(this.hosts[0]));
+    const log = openSync(this.#log(number), "a");
+    // If the tests are killed, so is the node.
+    const dying = ["--pdeathsig", "KILL", RINGLITE];
+    const node = spawn("setpriv", [...dying, ...command], { stdio: ["ignore", log, log] });
+    closeSync(log);
+    this.#processes.set(host, node);
+  }
+
+  /**
+   * @param {string} path
+   * @returns {Promise<any>}
+   */
+  async #get(path, host = this.hosts[0]) {
+    const request = this.#hasTls
+      ? https.get(host + path, { ca: readFileSync(this.authority) })
+      : http.get(host + path);
+    const [response] = await once(request, "response");
+    return json(response);
+  }
+
+  /**
+   * Runs a subcommand on the cluster, with TLS as the client `root`, and returns its output.
+   * @param {string[]} subcommand
+   * @param {string[]} rest What follows the addresses.
+   */
+  command(subcommand, ...rest) {
+    const addresses = this.hosts.map(addressOf).join();
+    const all = [...subcommand, addresses, ...rest, ...this.#tlsOptions("client-root")];
+    return execFileSync(RINGLITE, all, { encoding: "utf8", stdio: "pipe", timeout: PATIENCE });
+  }
+
+  /** The host that leads, as the host `asked` knows it. */
+  async leader(asked = this.hosts[0]) {
+    const known = async () => (await this.#get("/leader", asked)).api_addr;
+    return /** @type {string} */ (await until("a leader is known", known));
+  }
+
+  /** A host that does not lead. */
+  async follower() {
+    const leader = await this.leader();
+    return this.hosts.filter((host) => host !== leader)[0];
+  }
+
+  /**
+   * Starts a node that was killed, and waits until it is ready.
+   * @param {string} host
+   */
+  async restart(host) {
+    this.#spawn(this.hosts.indexOf(host), host);
+    await until("the node is ready", async () => (await fetch(`${host}/readyz`)).ok);
   }
 
   /** @param {string} host */

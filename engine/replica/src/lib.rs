@@ -229,7 +229,10 @@ impl Replica {
             Input::HandOver => self.hand_over(None, self.successor()),
             Input::Cluster(news) => self.take_news(news),
             Input::Guided(guidance) => self.guided(guidance),
-            Input::Flush => self.flush(),
+            Input::Flush => {
+                self.close_follower_reads();
+                self.flush();
+            }
             Input::Room { bytes } => self.raft.step(ToRaft::Room { bytes }),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             of_files => self.step_of_files(of_files),

@@ -39,6 +39,8 @@ pub(super) struct FollowerReads {
     /// An index that was not applied in time. Until it is, reads do not wait: this node lags, or is
     /// a spare.
     missed: LogIndex,
+    /// Whether the node is about to stop, so that no read may wait.
+    is_closed: bool,
 }
 
 impl FollowerReads {
@@ -53,7 +55,7 @@ impl Replica {
     /// serve as the leader.
     pub(super) fn catch_up_as_follower(&mut self, id: RequestId, index: Option<LogIndex>) {
         let reads = &self.clients.follower_reads;
-        if self.applied < reads.missed || reads.waiting.len() >= WAITING_MAX {
+        if reads.is_closed || self.applied < reads.missed || reads.waiting.len() >= WAITING_MAX {
             return self.refuse(id, self.not_leader());
         }
         let in_flight = reads.waiting.iter().find_map(|read| match read.stage {
@@ -131,6 +133,12 @@ impl Replica {
             }
         }
         self.refuse_reads(|read| read.deadline <= now);
+    }
+
+    /// The node is stopping: all reads go to the leader from now on.
+    pub(crate) fn close_follower_reads(&mut self) {
+        self.clients.follower_reads.is_closed = true;
+        self.refuse_reads(|_| true);
     }
 
     fn refuse_reads(&mut self, is_meant: impl Fn(&WaitingRead) -> bool) {

@@ -647,10 +647,11 @@ fn writes_in_doubt_at_a_failing_log() -> usize {
     }
     process::signal(process, Signal::CONT);
 
-    let told: Vec<_> = writers
-        .iter_mut()
-        .map(|writer| writer.hear().failure())
-        .collect();
+    // The two followers are a quorum, and may respond before the leader's own write has failed.
+    let answers = writers.iter_mut().map(RawConnection::hear);
+    let (committed, failed): (Vec<_>, Vec<_>) =
+        answers.partition(|answer| matches!(answer, Answer::Response(Response::Result { .. })));
+    let told: Vec<_> = failed.into_iter().map(Answer::failure).collect();
     let are = |wanted: FailureCode| {
         told.iter()
             .filter(|(code, _)| *code == wanted as u64)
@@ -660,10 +661,14 @@ fn writes_in_doubt_at_a_failing_log() -> usize {
         are(FailureCode::OutcomeUnknown),
         are(FailureCode::NotLeader),
     );
-    assert_eq!(unknown + refused, writers.len(), "{told:?}");
+    assert_eq!(unknown + refused, told.len(), "{told:?}");
     let rows = scene::persist(&cluster.addresses(), DATABASE, |client| {
         Ok(scene::integer(client, "SELECT count(*) FROM t"))
     });
-    assert!(rows as usize <= unknown, "{rows} rows after {told:?}");
+    let possible = committed.len()..=committed.len() + unknown;
+    assert!(
+        possible.contains(&(rows as usize)),
+        "{rows} rows after {told:?}"
+    );
     unknown
 }

@@ -1,0 +1,516 @@
+//! Signed HTTP requests, retries, and the messages for failed requests.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rusty_s3::{Bucket, Method, UrlStyle};
+use ureq::http::{self, HeaderMap, Response};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::{Agent, Body, SendBody};
+
+use super::credentials::{CredentialSource, Variables};
+use super::payload::Payload;
+use super::xml;
+use crate::activity::Activity;
+use crate::error::StoreError;
+use crate::location::{S3Location, parse_endpoint, parse_region};
+use crate::object::{SMALL_OBJECT_BYTES_MAX, Version};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+const SIGNATURE_LIFETIME_SECONDS: u64 = 3600;
+/// The pause doubles for each retry, so that the pauses add up to between 1.2 and 1.9 s.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const RETRIES_MAX: u32 = 5;
+/// A server that rejects a large body closes the connection, which hides its response. Such a body
+/// is therefore sent only after `100 Continue`.
+const EXPECT_CONTINUE_BYTES_MIN: u64 = 128 << 10;
+const MESSAGE_CHARACTERS_MAX: usize = 300;
+
+pub(crate) struct Request<'a> {
+    method: Method,
+    key: &'a str,
+    /// The request goes to the bucket's URL, and the key only appears in messages.
+    is_for_bucket: bool,
+    // Signing requires both to be sorted.
+    query: BTreeMap<&'static str, String>,
+    headers: BTreeMap<&'static str, String>,
+    payload: Option<&'a Payload>,
+}
+
+impl<'a> Request<'a> {
+    pub(crate) fn new(method: Method, key: &'a str) -> Self {
+        Request {
+            method,
+            key,
+            is_for_bucket: false,
+            query: BTreeMap::new(),
+            headers: BTreeMap::new(),
+            payload: None,
+        }
+    }
+
+    pub(crate) fn for_bucket(method: Method, key: &'a str) -> Self {
+        Request {
+            is_for_bucket: true,
+            ..Request::new(method, key)
+        }
+    }
+
+    pub(crate) fn query(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.query.insert(name, value.into());
+        self
+    }
+
+    /// The name must be in lower case.
+    pub(crate) fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.headers.insert(name, value.into());
+        self
+    }
+
+    pub(crate) fn payload(mut self, payload: &'a Payload) -> Self {
+        self.payload = Some(payload);
+        self.header("content-md5", payload.content_md5())
+    }
+}
+
+/// A response. `code` is S3's error code, or empty.
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    pub(crate) code: String,
+    pub(crate) body: Vec<u8>,
+    /// The unread body of a successful download.
+    pub(crate) stream: Option<Body>,
+    /// An earlier attempt failed, and may have taken effect nevertheless.
+    pub(crate) is_retry: bool,
+    headers: HeaderMap,
+}
+
+impl Reply {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub(crate) fn is_success(&self) -> bool {
+        (200..300).contains(&self.status) && self.code.is_empty()
+    }
+
+    fn is_transient(&self) -> bool {
+        matches!(self.status, 408 | 409 | 429 | 500 | 502..)
+            || matches!(&*self.code, "InternalError" | "SlowDown" | "RequestTimeout")
+    }
+}
+
+/// The retry budget of one request.
+#[derive(Default)]
+pub(crate) struct Backoff {
+    retries: u32,
+    timeouts: u32,
+}
+
+impl Backoff {
+    /// Pauses and returns true if another attempt is allowed. Timeouts take long, so only one is
+    /// retried.
+    pub(crate) fn pause(&mut self, client: &Client, error: Option<&ureq::Error>) -> bool {
+        self.timeouts += u32::from(matches!(error, Some(ureq::Error::Timeout(_))));
+        if self.retries == RETRIES_MAX || self.timeouts > 1 {
+            return false;
+        }
+        let jitter = 0.8 + 0.4 * fastrand::f64();
+        let pause = (FIRST_PAUSE * (1 << self.retries)).mul_f64(jitter);
+        self.retries += 1;
+        client.activity.pause(pause);
+        true
+    }
+}
+
+pub(crate) struct Client {
+    bucket: Bucket,
+    prefix: String,
+    endpoint: String,
+    credentials: CredentialSource,
+    agent: Agent,
+    pub(crate) activity: Arc<Activity>,
+}
+
+impl Client {
+    pub(crate) fn new(
+        location: &S3Location,
+        variable: Variables<'_>,
+        activity: Arc<Activity>,
+    ) -> Result<Client, StoreError> {
+        let bucket = resolve(location, variable).map_err(StoreError::Invalid)?;
+        let credentials = CredentialSource::find(location.credentials.as_deref(), variable)?;
+        let tls = match bucket.base_url().scheme() {
+            "https" => tls_config()?,
+            _ => TlsConfig::default(),
+        };
+        Ok(Client {
+            endpoint: bucket.base_url().origin().ascii_serialization(),
+            bucket,
+            prefix: location.prefix.clone(),
+            credentials,
+            agent: agent_config(tls, None).new_agent(),
+            activity,
+        })
+    }
+
+    /// The key within the bucket.
+    pub(crate) fn full_key(&self, key: &str) -> String {
+        let full_key = format!("{}/{key}", self.prefix);
+        full_key.trim_matches('/').to_owned()
+    }
+
+    pub(crate) fn describe(&self, key: &str) -> String {
+        let url = format!("s3://{}/{}", self.bucket.name(), self.full_key(key));
+        url.trim_end_matches('/').to_owned()
+    }
+
+    /// Interrupts the requests in flight.
+    pub(crate) fn disconnect(&self) {
+        self.agent.clone().shutdown();
+    }
+
+    pub(crate) fn check_cancelled(&self, key: &str) -> Result<(), StoreError> {
+        if self.activity.is_cancelled() {
+            let object = self.describe(key);
+            return Err(StoreError::Cancelled { object });
+        }
+        Ok(())
+    }
+
+    /// Returns the first response that is not a transient failure, with its body in memory.
+    pub(crate) fn send(&self, request: &Request<'_>) -> Result<Reply, StoreError> {
+        self.retry(request, false)
+    }
+
+    pub(crate) fn send_successfully(&self, request: &Request<'_>) -> Result<Reply, StoreError> {
+        self.require_success(request, self.send(request)?)
+    }
+
+    /// Like `send`, but leaves the body of a successful response unread.
+    pub(crate) fn stream(&self, request: &Request<'_>) -> Result<Reply, StoreError> {
+        self.retry(request, true)
+    }
+
+    /// Sends a request whose failure does not matter. After cancellation it gets one brief attempt.
+    pub(crate) fn clean_up(&self, request: &Request<'_>) {
+        if let Err(StoreError::Cancelled { .. }) = self.send(request) {
+            let config = self.agent.config();
+            let brief = agent_config(config.tls_config().clone(), Some(CLEANUP_TIMEOUT));
+            let _ = self.attempt(&brief.new_agent(), request);
+        }
+    }
+
+    fn retry(&self, request: &Request<'_>, is_streamed: bool) -> Result<Reply, StoreError> {
+        let mut backoff = Backoff::default();
+        loop {
+            self.check_cancelled(request.key)?;
+            let response = self.attempt(&self.agent, request);
+            let failure = match response.and_then(|it| receive(request, it, is_streamed)) {
+                Ok(reply) if !reply.is_transient() => {
+                    let is_retry = backoff.retries > 0;
+                    return Ok(Reply { is_retry, ..reply });
+                }
+                failure => failure,
+            };
+            if !backoff.pause(self, failure.as_ref().err()) {
+                self.check_cancelled(request.key)?;
+                return Err(match failure {
+                    Ok(reply) => self.rejected(request, &reply),
+                    Err(error) => self.unreachable(request, &error),
+                });
+            }
+        }
+    }
+
+    fn attempt(&self, agent: &Agent, request: &Request<'_>) -> Result<Response<Body>, ureq::Error> {
+        self.activity.count_request();
+        let mut builder = http::Request::builder()
+            .method(request.method.to_str())
+            .uri(self.sign(request));
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
+        }
+        let Some(payload) = request.payload else {
+            return agent.run(builder.body(())?);
+        };
+        builder = builder.header("content-length", payload.bytes());
+        if payload.bytes() >= EXPECT_CONTINUE_BYTES_MIN {
+            builder = builder.header("expect", "100-continue");
+        }
+        agent.run(builder.body(SendBody::from_reader(&mut payload.reader()?))?)
+    }
+
+    fn sign(&self, request: &Request<'_>) -> String {
+        let url = match request.is_for_bucket {
+            true => self.bucket.base_url().clone(),
+            false => self.bucket.object_url(&self.full_key(request.key)),
+        };
+        let credentials = self.credentials.current();
+        let signed = rusty_s3::signing::sign(
+            &jiff::Timestamp::now(),
+            request.method,
+            url,
+            credentials.key(),
+            credentials.secret(),
+            credentials.token(),
+            self.bucket.region(),
+            SIGNATURE_LIFETIME_SECONDS,
+            (request.query.iter()).map(|(name, value)| (*name, value.as_str())),
+            (request.headers.iter()).map(|(name, value)| (*name, value.as_str())),
+        );
+        signed.into()
+    }
+
+    pub(crate) fn require_success(
+        &self,
+        request: &Request<'_>,
+        reply: Reply,
+    ) -> Result<Reply, StoreError> {
+        match reply.is_success() {
+            true => Ok(reply),
+            false => Err(self.rejected(request, &reply)),
+        }
+    }
+
+    pub(crate) fn version(
+        &self,
+        request: &Request<'_>,
+        reply: &Reply,
+    ) -> Result<Version, StoreError> {
+        let version = reply.header("etag").map(|etag| Version(etag.to_owned()));
+        version.ok_or_else(|| self.malformed(request, "an ETag"))
+    }
+
+    pub(crate) fn failed(&self, request: &Request<'_>, cause: String) -> StoreError {
+        StoreError::Failed {
+            action: match request.method {
+                Method::Get if request.is_for_bucket => "list",
+                Method::Get | Method::Head => "read",
+                Method::Delete => "delete",
+                _ => "write",
+            },
+            object: self.describe(request.key),
+            cause,
+        }
+    }
+
+    pub(crate) fn malformed(&self, request: &Request<'_>, expected: &str) -> StoreError {
+        let endpoint = &self.endpoint;
+        let cause =
+            format!("{endpoint} did not return {expected}; check that it is an S3 endpoint");
+        self.failed(request, cause)
+    }
+
+    pub(crate) fn unreachable(&self, request: &Request<'_>, error: &ureq::Error) -> StoreError {
+        let cause = match error {
+            ureq::Error::Io(error) => printable(&error.to_string()),
+            // This error quotes the signed URL.
+            ureq::Error::BadUri(_) => "invalid URL".to_owned(),
+            error => printable(&error.to_string()),
+        };
+        let remedy = match cause.contains("certificate") {
+            true => "check the server's certificate, or set SSL_CERT_FILE to the file of its CA",
+            false => "check the endpoint's scheme, host and port, and the network",
+        };
+        let cause = format!("request to {} failed: {cause}; {remedy}", self.endpoint);
+        self.failed(request, cause)
+    }
+
+    pub(crate) fn rejected(&self, request: &Request<'_>, reply: &Reply) -> StoreError {
+        if reply.code == "NoSuchBucket" {
+            return StoreError::NoBucket {
+                bucket: self.bucket.name().to_owned(),
+                endpoint: self.endpoint.clone(),
+            };
+        }
+        let field = |name| xml::field(&reply.body, "Error", name);
+        let region = reply.header("x-amz-bucket-region").map(str::to_owned);
+        let region = (region.or_else(|| field("Region")))
+            .filter(|region| region != self.bucket.region() && parse_region(region).is_ok());
+        let for_region = region.map(|region| format!("add region={region} to the location"));
+        let remedy = match (reply.status, &*reply.code, &for_region) {
+            (300..=400, _, Some(remedy)) => remedy,
+            (300..400, ..) => "redirects are not followed, so correct the region or the endpoint",
+            (_, "AuthorizationQueryParametersError" | "InvalidRegion", _) => {
+                "add the bucket's region to the location as region=NAME"
+            }
+            (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => "check the credentials",
+            (_, "ExpiredToken" | "InvalidToken", _) => "renew the credentials",
+            (_, "RequestTimeTooSkewed", _) => "correct this machine's clock",
+            (401 | 403, ..) => {
+                "check the credentials, this machine's clock, and the permissions s3:GetObject, \
+                 s3:PutObject, s3:DeleteObject, s3:ListBucket and s3:AbortMultipartUpload"
+            }
+            _ if reply.is_transient() => "retries failed too, so check the state of the store",
+            _ => "check the bucket name, and that the endpoint is an S3 API",
+        };
+        let message = field("Message").map(|message| format!(" ({})", printable(&message)));
+        let status = format!("{} {}", reply.status, printable(&reply.code));
+        let (status, message) = (status.trim_end(), message.unwrap_or_default());
+        let cause = format!("{} returned {status}{message}; {remedy}", self.endpoint);
+        self.failed(request, cause)
+    }
+}
+
+fn receive(
+    request: &Request<'_>,
+    response: Response<Body>,
+    is_streamed: bool,
+) -> Result<Reply, ureq::Error> {
+    let (head, mut body) = response.into_parts();
+    let mut reply = Reply {
+        status: head.status.as_u16(),
+        code: String::new(),
+        body: Vec::new(),
+        stream: None,
+        is_retry: false,
+        headers: head.headers,
+    };
+    if is_streamed && reply.is_success() {
+        reply.stream = Some(body);
+        return Ok(reply);
+    }
+    reply.body = (body.with_config().limit(SMALL_OBJECT_BYTES_MAX)).read_to_vec()?;
+    // The completion of a multipart upload can fail after its status 200 was sent.
+    if !reply.is_success() || request.method == Method::Post {
+        reply.code = xml::error(&reply.body).unwrap_or_default();
+    }
+    Ok(reply)
+}
+
+/// Shortens a server's text, and cuts it where it begins to quote a signed URL.
+fn printable(text: &str) -> String {
+    let end = [
+        "X-Amz-Algorithm=",
+        "X-Amz-Security-Token=",
+        "X-Amz-Signature=",
+    ]
+    .iter();
+    let end = end.filter_map(|name| text.find(name)).min();
+    let characters = text[..end.unwrap_or(text.len())].chars();
+    let characters = characters.filter(|character| !character.is_control());
+    characters.take(MESSAGE_CHARACTERS_MAX).collect()
+}
+
+/// Completes a location from the environment.
+fn resolve(location: &S3Location, variable: Variables<'_>) -> Result<Bucket, String> {
+    fn first<T>(
+        given: Option<T>,
+        names: [&str; 2],
+        variable: Variables<'_>,
+        parse: fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, String> {
+        let found = names.iter().find_map(|name| Some((name, variable(name)?)));
+        match (given, found) {
+            (None, Some((name, value))) => match parse(&value) {
+                Ok(parsed) => Ok(Some(parsed)),
+                Err(cause) => Err(format!("invalid {name}: {cause}")),
+            },
+            (given, _) => Ok(given),
+        }
+    }
+    let names = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+    let region = first(location.region.clone(), names, variable, parse_region)?;
+    let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+    let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
+    let endpoint = first(location.endpoint.clone(), names, variable, parse_endpoint)?;
+    // The wildcard certificate of AWS matches only a bucket name that is a single DNS label.
+    let name = &location.bucket;
+    let is_label = !name.contains(|it: char| it.is_ascii_uppercase() || "._".contains(it));
+    let style = match location.force_path_style {
+        Some(false) => UrlStyle::VirtualHost,
+        None if endpoint.is_none() && is_label => UrlStyle::VirtualHost,
+        _ => UrlStyle::Path,
+    };
+    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+    let endpoint = match endpoint {
+        Some(endpoint) => endpoint,
+        None => parse_endpoint(&format!("https://s3.{region}.amazonaws.com{suffix}"))?,
+    };
+    Bucket::new(endpoint, style, name.clone(), region).map_err(|_| {
+        format!(
+            "the bucket {name} and its endpoint do not form a host name; add force-path-style=true"
+        )
+    })
+}
+
+fn agent_config(tls: TlsConfig, total_timeout: Option<Duration>) -> ureq::config::Config {
+    Agent::config_builder()
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .proxy(None)
+        .user_agent(concat!("ringlite/", env!("CARGO_PKG_VERSION")))
+        // S3 closes idle connections after about 5 s.
+        .max_idle_age(Duration::from_secs(4))
+        .timeout_resolve(Some(PROGRESS_TIMEOUT))
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_per_read(Some(PROGRESS_TIMEOUT))
+        .timeout_per_write(Some(PROGRESS_TIMEOUT))
+        .timeout_global(total_timeout)
+        .tls_config(tls)
+        .build()
+}
+
+#[allow(deprecated, reason = "the alternative, aws-lc-rs, is slow to build")]
+fn tls_config() -> Result<TlsConfig, StoreError> {
+    let found = rustls_native_certs::load_native_certs();
+    if found.certs.is_empty() {
+        let cause = found.errors.first().map(|error| format!(" ({error})"));
+        return Err(StoreError::Invalid(format!(
+            "no CA certificates were found for HTTPS{}; install the package ca-certificates, or \
+             set SSL_CERT_FILE to a PEM file",
+            cause.unwrap_or_default()
+        )));
+    }
+    let roots = found.certs.iter();
+    let roots = Vec::from_iter(roots.map(|der| Certificate::from_der(der).to_owned()));
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .unversioned_rustls_crypto_provider(provider)
+        .build())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::location::{Location, Place};
+
+    /// Computes URLs only, and sends nothing.
+    #[test]
+    fn the_environment_completes_a_location() {
+        let url = |text: &str, set: &[(&str, &str)]| {
+            let Ok(Location(Place::S3(location))) = text.parse() else {
+                panic!("{text}");
+            };
+            let variable = |name: &str| {
+                let found = set.iter().find(|(other, _)| *other == name);
+                found.map(|(_, value)| (*value).to_owned())
+            };
+            resolve(&location, &variable).map_or_else(|error| error, |it| it.base_url().to_string())
+        };
+        let regions = [("AWS_DEFAULT_REGION", "r2"), ("AWS_REGION", "r1")];
+        let endpoints = [("AWS_ENDPOINT_URL", "h2"), ("AWS_ENDPOINT_URL_S3", "h1")];
+        assert_eq!(url("s3://b", &[]), "https://b.s3.us-east-1.amazonaws.com/");
+        assert_eq!(
+            url("s3://b.c", &regions),
+            "https://s3.r1.amazonaws.com/b.c/"
+        );
+        assert_eq!(
+            url("s3://b", &regions[..1]),
+            "https://b.s3.r2.amazonaws.com/"
+        );
+        assert_eq!(url("s3://b", &endpoints), "https://h1/b/");
+        assert_eq!(url("s3://b", &endpoints[..1]), "https://h2/b/");
+        assert_eq!(
+            url("s3://b?endpoint=h&forcePathStyle=0", &endpoints),
+            "https://b.h/"
+        );
+        assert!(url("s3://b?endpoint=127.0.0.1&forcePathStyle=0", &[]).contains("style=true"));
+        assert!(url("s3://b", &[("AWS_REGION", "a/b")]).contains("invalid AWS_REGION"));
+    }
+}

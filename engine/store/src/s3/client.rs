@@ -24,9 +24,10 @@ const SIGNATURE_LIFETIME_SECONDS: u64 = 3600;
 /// The pause doubles for each retry, so that the pauses add up to between 1.2 and 1.9 s.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const RETRIES_MAX: u32 = 5;
-/// A server that rejects a large body closes the connection, which hides its response. Such a body
-/// is therefore sent only after `100 Continue`.
-const EXPECT_CONTINUE_BYTES_MIN: u64 = 128 << 10;
+/// A server that rejects a large body may close the connection, which hides its response. The retry
+/// then waits for `100 Continue`. Other attempts do not, because `ureq` stalls on a rejection in
+/// place of `100 Continue` if the connection stays open.
+const EXPECT_CONTINUE_BYTES_MIN: u64 = 64 << 10;
 const MESSAGE_CHARACTERS_MAX: usize = 300;
 
 pub(crate) struct Request<'a> {
@@ -200,15 +201,17 @@ impl Client {
         if let Err(StoreError::Cancelled { .. }) = self.send(request) {
             let config = self.agent.config();
             let brief = agent_config(config.tls_config().clone(), Some(CLEANUP_TIMEOUT));
-            let _ = self.attempt(&brief.new_agent(), request);
+            let _ = self.attempt(&brief.new_agent(), request, false);
         }
     }
 
     fn retry(&self, request: &Request<'_>, is_streamed: bool) -> Result<Reply, StoreError> {
         let mut backoff = Backoff::default();
+        let mut was_disconnected = false;
         loop {
             self.check_cancelled(request.key)?;
-            let response = self.attempt(&self.agent, request);
+            let response = self.attempt(&self.agent, request, was_disconnected);
+            was_disconnected = matches!(response, Err(ureq::Error::Io(_)));
             let failure = match response.and_then(|it| receive(request, it, is_streamed)) {
                 Ok(reply) if !reply.is_transient() => {
                     let is_retry = backoff.retries > 0;
@@ -226,7 +229,12 @@ impl Client {
         }
     }
 
-    fn attempt(&self, agent: &Agent, request: &Request<'_>) -> Result<Response<Body>, ureq::Error> {
+    fn attempt(
+        &self,
+        agent: &Agent,
+        request: &Request<'_>,
+        was_disconnected: bool,
+    ) -> Result<Response<Body>, ureq::Error> {
         self.activity.count_request();
         let mut builder = http::Request::builder()
             .method(request.method.to_str())
@@ -238,7 +246,7 @@ impl Client {
             return agent.run(builder.body(())?);
         };
         builder = builder.header("content-length", payload.bytes());
-        if payload.bytes() >= EXPECT_CONTINUE_BYTES_MIN {
+        if was_disconnected && payload.bytes() >= EXPECT_CONTINUE_BYTES_MIN {
             builder = builder.header("expect", "100-continue");
         }
         agent.run(builder.body(SendBody::from_reader(&mut payload.reader()?))?)

@@ -150,6 +150,7 @@ impl Shared {
             client.write_all(
                 b"HTTP/1.1 500 Injected\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
             )?;
+            client.shutdown(Shutdown::Write)?;
             // Closing with unread input would reset the connection and discard the response.
             return io::copy(&mut input, &mut io::sink()).map(drop);
         }

@@ -4,7 +4,7 @@
 # A program or file, and the Debian package that provides it.
 PREREQUISITES=(
   cc:gcc c++:g++ git:git pkg-config:pkg-config /usr/include/sqlite3.h:libsqlite3-dev
-  ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
+  age:age ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
   mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck go:golang-go npm:npm
   /usr/share/zoneinfo/Europe/Berlin:tzdata
 )
@@ -25,6 +25,25 @@ install_packages() {
   export DEBIAN_FRONTEND=noninteractive
   apt-get update -qq || true
   apt-get install -y -qq --no-install-recommends "${missing[@]}" || true
+}
+
+# A program that Debian lacks, and the conda-forge package that provides it.
+CONDA_PREREQUISITES=(minio:minio-server litestream:litestream)
+
+# install_conda_packages DIRECTORY: installs each missing program into DIRECTORY/bin. It does
+# nothing without micromamba, and a failure is no error.
+install_conda_packages() {
+  local entry program
+  for entry in "${CONDA_PREREQUISITES[@]}"; do
+    program=${entry%:*}
+    if command -v "$program" >/dev/null; then continue; fi
+    if ! command -v micromamba >/dev/null; then
+      echo "cannot install without micromamba: ${entry#*:}"
+    elif micromamba create -y -q -p "$1/$program" -c conda-forge "${entry#*:}"; then
+      mkdir -p "$1/bin"
+      ln -sf "../$program/bin/$program" "$1/bin/"
+    fi
+  done
 }
 
 # require PREREQUISITE COMMAND...: if COMMAND fails, reports the calling function as omitted and

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::changed_pages::ChangedPages;
 use crate::epoch::Epoch;
 use crate::error::VfsError;
 use crate::frames::{FrameFault, Image};
@@ -55,6 +56,8 @@ pub(crate) struct DatabaseInner {
     pub(crate) acts: Mutex<()>,
     pub(crate) history: Mutex<History>,
     pub(crate) current: RwLock<Arc<Epoch>>,
+    /// For the continuous backup. Taken after `history`.
+    pub(crate) changed_pages: Mutex<ChangedPages>,
     /// How often SQLite asked for recovery, which it never should.
     pub(crate) recovery_requests: AtomicU64,
     /// The first damaged page that was read from the file since it was last known to be right.
@@ -96,6 +99,7 @@ impl DatabaseInner {
             acts: Mutex::new(()),
             history: Mutex::new(History::new(header)),
             current: RwLock::new(Arc::new(Epoch::first(page_size, &header))),
+            changed_pages: Mutex::new(ChangedPages::default()),
             recovery_requests: AtomicU64::new(0),
             damage: Mutex::new(None),
         })

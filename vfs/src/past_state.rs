@@ -9,6 +9,7 @@ use crate::error::VfsError;
 use crate::frames::{FrameFault, NewestFrame};
 use crate::header::CommitPoint;
 use crate::page::PageNumber;
+use crate::page_set::PageSet;
 use crate::pin::Pin;
 
 /// Pages whose images are looked up at once when a whole database is read, so that writers wait
@@ -22,6 +23,15 @@ pub struct PastState {
     epoch: Arc<Epoch>,
     /// The pages that are in the WAL, by number.
     newest: Vec<NewestFrame>,
+}
+
+impl PastState {
+    /// The pages whose image in this state has not been checkpointed yet.
+    pub fn pages_only_in_wal(&self) -> PageSet {
+        let checkpointed = self.epoch.live.index.backfilled();
+        let newer = self.newest.iter().filter(|it| it.frame > checkpointed);
+        newer.map(|entry| entry.number).collect()
+    }
 }
 
 impl Database {
@@ -82,6 +92,16 @@ impl Database {
             true => Err(inner.ended(FrameFault::Poisoned)),
             false => Ok(()),
         }
+    }
+
+    /// Reads a page from the database file, whatever the WAL has. It needs no pin: the result is an
+    /// intact image from some checkpoint, or zeros beyond the end of the file.
+    pub fn read_checkpointed_page(
+        &self,
+        number: PageNumber,
+        into: &mut [u8],
+    ) -> Result<(), VfsError> {
+        self.inner.read_file_page(number, into).map(drop)
     }
 
     fn read_file_pages(

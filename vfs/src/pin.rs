@@ -6,6 +6,7 @@ use crate::database::Database;
 use crate::error::VfsError;
 use crate::header::CommitPoint;
 use crate::lock;
+use crate::page_set::PageSet;
 use crate::wal_position::WalPosition;
 
 /// Keeps a commit readable by [`Database::read_pages_at`] until it is dropped: no backfill goes
@@ -53,6 +54,22 @@ impl Database {
 }
 
 impl Pin {
+    /// The database of the pinned commit.
+    pub fn database(&self) -> &Database {
+        &self.database
+    }
+
+    /// The pages that were written after the commit of the previous call, up to the pinned one. The
+    /// first call starts the tracking, and returns all pages.
+    ///
+    /// A database may have only one caller. Its pins must be committed for good, and in order.
+    pub fn take_changed_pages(&self) -> Result<PageSet, VfsError> {
+        let inner = &*self.database.inner;
+        let taken = lock(&inner.changed_pages).take(&inner.epoch(), self.at.position.frame);
+        let taken = taken.map_err(|fault| inner.ended(fault))?;
+        Ok(taken.unwrap_or_else(|| PageSet::all(self.at.page_count())))
+    }
+
     /// The commit that is pinned, by the position that it has today: the last commit before a
     /// restart of the WAL is frame 0 after it.
     pub fn at(&self) -> &CommitPoint {

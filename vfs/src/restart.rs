@@ -52,6 +52,7 @@ impl Database {
         if !is_all_in_file(&epoch, &history) {
             return false;
         }
+        lock(&inner.changed_pages).before_restart(&epoch, history.committed.max_frame());
         let header = history.committed.restarted();
         let generation = history.generation() + 1;
         let frames = epoch.restart(&header, generation);

@@ -183,6 +183,33 @@ impl Drop for UnnamedFile {
     }
 }
 
+/// An anonymous file for background work on a node's disk. It leaves space for the log, and is
+/// written back and freed gradually, so that commits do not wait for it.
+pub struct ScratchFile(UnnamedFile);
+
+impl ScratchFile {
+    /// Creates an empty one in `directory`.
+    pub fn create(directory: &Path) -> io::Result<Self> {
+        let modest_bytes = LASTING_BYTES;
+        UnnamedFile::make(directory, Owner::Statement { modest_bytes }).map(Self)
+    }
+
+    /// Fails with [`io::ErrorKind::StorageFull`] before the disk is full.
+    pub fn write(&self, offset: u64, from: &[u8]) -> io::Result<()> {
+        self.0.write(offset, from)
+    }
+
+    /// Fills `into`. The bytes are certain only if [`ScratchFile::check`] succeeds afterwards.
+    pub fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.0.file.read_exact_at(into, offset)
+    }
+
+    /// Fails if the disk has lost any data of this file.
+    pub fn check(&self) -> io::Result<()> {
+        self.0.check_write_back()
+    }
+}
+
 /// Gives the blocks of a file back that nobody needs, but for the last ones, which go with it.
 ///
 /// It blocks, for some seconds for each GiB. A disk that is told of all of them at once, as by a

@@ -38,6 +38,8 @@ pub struct NodeStatus {
     /// The functions and collations of the node's application.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub functions: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
     /// What an operator should correct.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -162,6 +164,20 @@ pub struct StoredSettings {
     pub voter_gone_after_ms: u64,
     pub spread: bool,
     pub foreign_keys: bool,
+}
+
+/// The continuous backup, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupStatus {
+    pub destination: String,
+    /// The time since the backup was last complete; `None` while other nodes write it.
+    pub age_seconds: Option<f64>,
+    /// Why the last attempt has failed.
+    pub error: Option<String>,
+    /// Requests to the store since the node started.
+    pub requests: u64,
+    pub uploaded_bytes: u64,
 }
 
 /// A long-running write transaction.

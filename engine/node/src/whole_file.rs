@@ -61,6 +61,11 @@ impl WholeFile {
         self.file.write_all(bytes)
     }
 
+    /// The partial file, for writes at offsets.
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
     /// Gives it its name, durably. A file that had the name is replaced.
     pub fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;

@@ -1,15 +1,17 @@
-//! Reads a consistent copy of a database, concurrently with writes.
+//! Gives backups consistent states of databases, concurrently with writes.
 //!
-//! The copy is of one applied index. Its pages are located at the start, and then read in slices,
+//! A copy is of one applied index. Its pages are located at the start, and then read in slices,
 //! which bounds memory, by threads that may block on the disk.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringlite_raft::LogIndex;
 use ringlite_replica::{
-    Error, Result,
+    BusyReason, DatabaseId, Error, Replica, Result,
     request::{Admin, Request, SessionOptions},
 };
+use ringlite_vfs::Pin;
 
 use super::Shard;
 use crate::executor;
@@ -18,6 +20,29 @@ use crate::wire::backup_head::BackupHead;
 
 /// About how long a slice is, in bytes.
 const SLICE_BYTES: usize = 256 << 10;
+
+/// All databases of a shard, pinned at one applied index.
+pub struct PinnedShard {
+    pub applied: LogIndex,
+    pub databases: Vec<(DatabaseId, Pin)>,
+}
+
+impl Shard {
+    /// Pins the committed state of every database.
+    pub(super) fn pin_databases(&self) -> Result<PinnedShard> {
+        let incomplete = || Error::busy(BusyReason::DatabaseIncomplete);
+        let all = self.with_replica(Replica::all_databases);
+        let sql = self.sql.borrow();
+        let pins = all.ok_or_else(incomplete)?.into_iter().map(|status| {
+            let pin = sql.database(status.id)?.pin(&status.commit_point);
+            Ok((status.id, pin.map_err(|_| incomplete())?))
+        });
+        Ok(PinnedShard {
+            applied: self.with_replica(|replica| replica.status().applied),
+            databases: pins.collect::<Result<_>>()?,
+        })
+    }
+}
 
 /// A copy under way.
 pub(crate) struct Backup {

@@ -11,7 +11,7 @@ use ringlite_replica::{
 };
 
 use super::Shard;
-use super::backup::Backup;
+use super::backup::{Backup, PinnedShard};
 use super::long_work::LongWork;
 use super::pending_requests::Asker;
 use super::readers::ReadDatabase;
@@ -67,6 +67,8 @@ pub enum ShardCommand {
         database: String,
         pieces: flume::Sender<Result<BackupPiece>>,
     },
+    /// Pins what this node has applied, for the continuous backup.
+    PinDatabases(flume::Sender<Result<PinnedShard>>),
     /// Replies when the disk has taken the chunks of restores that have arrived so far.
     AwaitRestoreWrites(flume::Sender<()>),
     /// Ends the transactions that have used rights which are revoked.
@@ -126,6 +128,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::DeltaCounts(_)
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
+            | ShardCommand::PinDatabases(_)
             | ShardCommand::AwaitRestoreWrites(_)
             | ShardCommand::CheckNewcomer { .. }
             // A shard looks at that when it starts.
@@ -173,6 +176,7 @@ impl Shard {
                     let backup = back_up(Rc::clone(self), database, true, pieces);
                     executor::spawn(backup).detach();
                 }
+                ShardCommand::PinDatabases(reply) => drop(reply.send(self.pin_databases())),
                 ShardCommand::AwaitRestoreWrites(reply) => {
                     let shard = Rc::clone(self);
                     let written = async move {

@@ -8,13 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringlite_raft::{LogIndex, NodeId};
+use ringlite_replica::request::Account;
 use ringlite_replica::{ClusterSettings, Guidance, Result, ShardPlace, shard_of};
 
 use super::commands::{Commands, ShardCommand, query};
 use super::positions::Positions;
 use super::readers::Readers;
 use crate::sql::functions::Functions;
-use crate::users::Users;
+use crate::status::BackupStatus;
+use crate::users::{Rights, Users};
 use crate::wire::read_level::ReadLevel;
 
 /// A shard as other threads reach it.
@@ -99,6 +101,7 @@ struct Known {
     members: Mutex<Arc<[String]>>,
     functions: Functions,
     warnings: Mutex<Vec<String>>,
+    backup: OnceLock<Box<dyn Fn() -> BackupStatus + Send + Sync>>,
 }
 
 impl Shards {
@@ -116,10 +119,34 @@ impl Shards {
 
     /// What an operator should correct.
     pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.function_warnings();
+        if self.0.backup.get().is_some_and(|it| it().error.is_some()) {
+            warnings.push("the continuous backup is failing: the node's log has the cause".into());
+        }
+        warnings
+    }
+
+    pub(crate) fn function_warnings(&self) -> Vec<String> {
         lock(&self.0.warnings).clone()
     }
 
-    pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
+    /// The status of the continuous backup, if this node has one. Its error may name databases, so
+    /// an account needs permissions in all of them to see it.
+    pub fn backup(&self, account: Account) -> Option<BackupStatus> {
+        let mut status = self.0.backup.get()?();
+        if !self.users().rights(account, None).has(Rights::READ) {
+            status.error = status.error.map(|_| "see the node's log".into());
+        }
+        Some(status)
+    }
+
+    /// Registers the source of [`Shards::backup`]. To be called once.
+    pub fn set_backup(&self, status: impl Fn() -> BackupStatus + Send + Sync + 'static) {
+        let registered = self.0.backup.set(Box::new(status));
+        debug_assert!(registered.is_ok(), "a node has one backup");
+    }
+
+    pub(crate) fn set_function_warnings(&self, warnings: Vec<String>) {
         *lock(&self.0.warnings) = warnings;
     }
 

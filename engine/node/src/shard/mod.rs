@@ -5,7 +5,7 @@
 //! the peers' sockets, and then entries to the log. Nothing on that path blocks: a long-running
 //! statement moves to a worker thread.
 
-pub(crate) mod backup;
+pub mod backup;
 mod bases;
 mod clock;
 pub mod commands;

@@ -28,6 +28,11 @@ impl Positions {
         }
     }
 
+    /// The low 64 bits of the cluster's id.
+    pub fn cluster(&self) -> u64 {
+        self.cluster
+    }
+
     /// A leader has responded, with this commit index unless its version is older.
     pub fn acknowledge(&self, index: Option<u64>) {
         self.raise(index.unwrap_or(0));

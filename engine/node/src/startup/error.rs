@@ -46,6 +46,12 @@ pub enum NodeError {
         /// The cause.
         reason: String,
     },
+    /// The backup that the node was to start from cannot be restored.
+    #[error("cannot start from the backup: {reason}")]
+    Restore {
+        /// The cause.
+        reason: String,
+    },
     /// No leader was found in time.
     #[error("no leader after {waited:?}: is a majority of the members running?")]
     NoLeader {

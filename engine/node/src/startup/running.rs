@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::error::NodeError;
 use super::handle::NodeHandle;
 use super::lifecycle::{self, OtherShards, ShardThread};
-use super::shutdown::{StopStep, Stopping};
+use super::shutdown::{StopShards, StopStep, Stopping};
 use crate::server::Handoff;
 use crate::server::http::HttpCaller;
 
@@ -36,6 +36,12 @@ impl RunningNode {
     /// The steps of a stop that the HTTP thread performs. To be called once.
     pub fn stop_steps(&self) -> flume::Receiver<StopStep> {
         self.stopping.subscribe()
+    }
+
+    /// Has a clean stop call `task` before the shards stop, which they do when it drops its
+    /// argument. The task must not block. To be called once.
+    pub fn before_stop(&self, task: impl FnOnce(StopShards) + Send + 'static) {
+        self.stopping.set_last_task(task);
     }
 
     /// Returns a function that stops the node from any thread.

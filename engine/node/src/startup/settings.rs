@@ -54,6 +54,7 @@ pub struct NodeSettings {
     pub log_level: &'static str,
     pub log_format: &'static str,
     pub shard: ShardSettings,
+    pub backup: BackupSettings,
 }
 
 impl NodeSettings {
@@ -88,6 +89,7 @@ impl NodeSettings {
             log_level: "info",
             log_format: "text",
             shard: ShardSettings::default(),
+            backup: BackupSettings::default(),
         }
     }
 
@@ -138,6 +140,36 @@ impl Default for ShardSettings {
             read_time: Duration::from_secs(30),
             write_wait: Duration::from_secs(5),
             idle_time: Duration::from_secs(10),
+        }
+    }
+}
+
+/// The settings of the continuous backup, which `ringlite-archive` validates and applies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSettings {
+    pub destination: Option<String>,
+    pub key_file: Option<PathBuf>,
+    pub interval: Duration,
+    pub fine_retention: Duration,
+    pub coarse_interval: Duration,
+    pub full_interval: Duration,
+    pub retention: Duration,
+    pub restore_from: Option<String>,
+    pub restore_at: Option<String>,
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        Self {
+            destination: None,
+            key_file: None,
+            interval: Duration::from_secs(10),
+            fine_retention: Duration::from_hours(24),
+            coarse_interval: Duration::from_mins(10),
+            full_interval: Duration::from_hours(24),
+            retention: Duration::from_hours(7 * 24),
+            restore_from: None,
+            restore_at: None,
         }
     }
 }

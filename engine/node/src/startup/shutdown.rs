@@ -1,7 +1,7 @@
-//! The order of a clean stop: HTTP drains its write queues, the shards stop, and then HTTP delivers
-//! the responses that are still in flight.
+//! The order of a clean stop: HTTP drains its write queues, the backup uploads the last changes,
+//! the shards stop, and then HTTP delivers the responses that are still in flight.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use crate::shard::commands::{Commands, ShardCommand};
@@ -17,32 +17,67 @@ pub enum StopStep {
     Close(flume::Sender<()>),
 }
 
-/// Stops the shards when it is dropped.
-pub struct StopShards(Commands);
+/// Work between the last writes and the stop of the shards.
+#[derive(Default)]
+enum LastTask {
+    #[default]
+    None,
+    Waiting(Box<dyn FnOnce(StopShards) + Send>),
+    /// The task stops the shards, however often a stop is requested.
+    Started,
+}
+
+/// Continues the stop of the shards when it is dropped.
+pub struct StopShards {
+    commands: Commands,
+    last_task: Arc<Mutex<LastTask>>,
+}
 
 impl Drop for StopShards {
     fn drop(&mut self) {
-        // The shards may have stopped already.
-        drop(self.0.send(ShardCommand::Stop));
+        let last_task = std::mem::replace(&mut *lock(&self.last_task), LastTask::Started);
+        match last_task {
+            // The shards may have stopped already.
+            LastTask::None => drop(self.commands.send(ShardCommand::Stop)),
+            LastTask::Waiting(task) => task(Self {
+                commands: self.commands.clone(),
+                last_task: Arc::default(),
+            }),
+            LastTask::Started => {}
+        }
     }
 }
 
-/// Coordinates a node's stop with its HTTP thread, if it has one.
+fn lock(task: &Mutex<LastTask>) -> MutexGuard<'_, LastTask> {
+    task.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Coordinates a node's stop with its HTTP thread and its backup, if it has them.
 #[derive(Clone, Default)]
-pub(super) struct Stopping(Arc<OnceLock<flume::Sender<StopStep>>>);
+pub(super) struct Stopping {
+    http: Arc<OnceLock<flume::Sender<StopStep>>>,
+    last_task: Arc<Mutex<LastTask>>,
+}
 
 impl Stopping {
     /// Registers the HTTP thread. To be called once.
     pub(super) fn subscribe(&self) -> flume::Receiver<StopStep> {
         let (steps, receiver) = flume::unbounded();
-        let registered = self.0.set(steps);
+        let registered = self.http.set(steps);
         debug_assert!(registered.is_ok(), "HTTP is served once");
         receiver
     }
 
+    pub(super) fn set_last_task(&self, task: impl FnOnce(StopShards) + Send + 'static) {
+        *lock(&self.last_task) = LastTask::Waiting(Box::new(task));
+    }
+
     /// Starts the stop, without blocking. `commands` are those of the first shard.
     pub(super) fn begin(&self, commands: &Commands) {
-        self.send(StopStep::Drain(StopShards(commands.clone())));
+        self.send(StopStep::Drain(StopShards {
+            commands: commands.clone(),
+            last_task: Arc::clone(&self.last_task),
+        }));
     }
 
     /// Waits for HTTP to deliver its last responses, after the shards have stopped.
@@ -55,7 +90,7 @@ impl Stopping {
 
     /// Without an HTTP thread the step is dropped here, which completes it.
     fn send(&self, step: StopStep) {
-        if let Some(steps) = self.0.get() {
+        if let Some(steps) = self.http.get() {
             drop(steps.send(step));
         }
     }

@@ -25,7 +25,7 @@ use super::identity::{self, Identity};
 use super::manifest;
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
-use super::{StorageError, database_mark, directory, segment};
+use super::{StorageError, database_mark, directory, predecessors, segment};
 
 /// A shard of a directory that is going to be a cluster of its own. Nothing is changed before
 /// [`ForcedRecovery::carry_out_all`]; no node can use the directory meanwhile.
@@ -238,6 +238,7 @@ impl ForcedRecovery {
         for (shard, kept) in shards.into_iter().zip(kept) {
             done(shard.place(), &shard.carry_out(kept)?);
         }
+        predecessors::add(&root, identity.cluster.unwrap_or(0) as u64)?;
         identity.secede(u128::from_le_bytes(directory::random(&root)?).max(1));
         identity.is_half_forced = false;
         identity.save(&root)

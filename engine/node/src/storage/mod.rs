@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DATA/identity                whose directory this is
+//! DATA/predecessors            the clusters whose backup this one may continue
 //! DATA/lock                    held while a node uses the directory
 //! DATA/tmp/                    temporary files of SQLite that outgrow memory, already unlinked,
 //!                              and files of restores that are not whole; DATA/shard-K/tmp/ for
@@ -26,6 +27,7 @@ mod level_tracker;
 mod log;
 mod manifest;
 mod manifest_file;
+pub mod predecessors;
 mod recovery;
 mod redundant_copies;
 mod segment;

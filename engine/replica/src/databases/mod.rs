@@ -136,6 +136,15 @@ impl Replica {
         names.filter_map(|name| self.database(name)).collect()
     }
 
+    /// As [`Replica::databases`], but `None` if any of them cannot be read yet.
+    pub fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
+        if self.databases.snapshots.is_switching() {
+            return None;
+        }
+        let names = self.databases.catalogue.names();
+        names.map(|name| self.database(name)).collect()
+    }
+
     /// The database of this name at the applied index of this node, if there is one. Not to be
     /// asked within a turn.
     pub fn database(&self, name: &str) -> Option<DatabaseStatus> {

@@ -257,6 +257,7 @@ impl ClientConnection {
             certificate_days_left: self.certificate_days_left().await,
             losses_survived: None,
             functions: shards.functions().signatures(),
+            backup: shards.backup(self.caller.account),
             warnings: shards.warnings(),
         };
         for shard in status.shards.iter_mut().chain([&mut status.first]) {

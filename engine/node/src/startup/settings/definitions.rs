@@ -196,6 +196,31 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Maximum bytes per second for sending a snapshot to a member
     "snapshot-rate": "SIZE" = Size(MIB, TIB, |it| &mut it.shard.snapshot_bytes_per_second);
 
+    ["Continuous backup"]
+    /// Back up all databases and users continuously: s3://BUCKET/PREFIX, or a directory
+    ///
+    /// Set it on all nodes. S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+    /// or from a credentials file. For other S3 servers, append ?endpoint=https://HOST:PORT.
+    "backup-to": "URL" = Location(|it| &mut it.backup.destination);
+    /// Encrypt the backup with this key, which `ringlite archive keygen` creates
+    "backup-key": "FILE" = Path(|it, path| it.backup.key_file = Some(path));
+    /// Maximum time until changes are backed up; at least 1s
+    "backup-interval": "TIME" = Time(|it| &mut it.backup.interval);
+    /// How far back the backup can be restored
+    "backup-retention": "TIME" = Time(|it| &mut it.backup.retention);
+    /// How far back it can be restored to within --backup-interval
+    "backup-fine-retention": "TIME" = Time(|it| &mut it.backup.fine_retention);
+    /// Time between the restorable moments before that, and between compactions
+    "backup-coarse-interval": "TIME" = Time(|it| &mut it.backup.coarse_interval);
+    /// Time between full copies of a database that has changed
+    "backup-full-interval": "TIME" = Time(|it| &mut it.backup.full_interval);
+    /// If the data directory is new, bootstrap a cluster with the databases and users of a backup
+    ///
+    /// Set it on one node, and start the others with --join or --discover once that one serves.
+    "restore-from": "URL" = Location(|it| &mut it.backup.restore_from);
+    /// With --restore-from: the moment to restore, such as 2030-01-31T14:05:00Z
+    "restore-at": "TIME" = Text(|it| &mut it.backup.restore_at), default "the latest";
+
     ["Cores and shards"]
     /// Number of shards; the same on all nodes, and fixed at bootstrap
     ///

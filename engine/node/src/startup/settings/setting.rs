@@ -28,6 +28,8 @@ pub(super) enum Field {
     Choice(&'static [&'static str], Accessor<&'static str>),
     Text(Accessor<Option<String>>),
     Path(Setter<PathBuf>),
+    /// A URL or a path.
+    Location(Accessor<Option<String>>),
     List(Accessor<Vec<String>>),
     /// A list that [`NodeSettings::set`] extends.
     AllowList(Accessor<Vec<String>>),
@@ -102,6 +104,12 @@ impl Setting {
         matches!(self.field, Field::Path(_) | Field::Extensions(_))
     }
 
+    /// Whether this value of it is a path, which a configuration file resolves.
+    pub(super) fn is_path_value(&self, value: &str) -> bool {
+        let is_url = || value.split('/').next().is_some_and(|it| it.ends_with(':'));
+        self.is_path() || (matches!(self.field, Field::Location(_)) && !is_url())
+    }
+
     /// Whether it takes several values.
     pub fn is_list(&self) -> bool {
         let is_replaced = matches!(
@@ -140,7 +148,9 @@ impl Setting {
             Field::Time(field) => *field(settings) = parse::time(text()?, Duration::MAX)?,
             Field::OptionalTime(max, set) => set(settings, parse::time(text()?, max)?),
             Field::Choice(choices, field) => *field(settings) = parse::choice(text()?, choices)?,
-            Field::Text(field) => *field(settings) = Some(parse::string(text()?)?),
+            Field::Text(field) | Field::Location(field) => {
+                *field(settings) = Some(parse::string(text()?)?);
+            }
             Field::Path(set) => set(settings, parse::path(value)?),
             Field::List(field) | Field::AllowList(field) => {
                 field(settings).extend(parse::list(text()?, parse::string)?);

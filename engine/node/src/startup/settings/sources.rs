@@ -186,7 +186,7 @@ fn syntax_error(error: &toml_span::Error) -> FileError {
 /// Converts a TOML value to the notation of the command line.
 fn text_of(value: &Value<'_>, setting: &Setting, directory: &Path) -> Parsed<OsString> {
     Ok(match value.as_ref() {
-        ValueInner::String(path) if setting.is_path() && !path.is_empty() => {
+        ValueInner::String(path) if setting.is_path_value(path) && !path.is_empty() => {
             if path.starts_with('~') {
                 return Err("starts with ~, which is not expanded: write the full path".into());
             }

@@ -1,0 +1,30 @@
+//! The clusters from which a data directory descends, by forced recovery or by a restore. Only
+//! their backups may be continued, so that an unrelated cluster never takes over a destination.
+
+use std::path::Path;
+
+use super::StorageError;
+use crate::whole_file::WholeFile;
+
+/// The name of the file. Each line has the low 64 bits of a cluster id, in hexadecimal.
+pub const FILE: &str = "predecessors";
+
+/// Reads the ids. Without a readable file there are none.
+pub fn load(data: &Path) -> Vec<u64> {
+    let text = std::fs::read_to_string(data.join(FILE)).unwrap_or_default();
+    let id = |line| u64::from_str_radix(line, 16).ok();
+    text.lines().filter_map(id).collect()
+}
+
+/// Adds an id durably.
+pub fn add(data: &Path, cluster: u64) -> Result<(), StorageError> {
+    let path = data.join(FILE);
+    let write = || {
+        let mut file = WholeFile::create(&path)?;
+        for id in load(data).into_iter().chain([cluster]) {
+            file.write(format!("{id:016x}\n").as_bytes())?;
+        }
+        file.finish()
+    };
+    write().map_err(|source| StorageError::io("write", &path, source))
+}

@@ -9,6 +9,7 @@ use ringlite::wire::Role;
 use ringlite::{Client, ClientError, Database};
 use ringlite_node::status::NodeStatus;
 use ringlite_replica::BusyReason;
+use ringlite_replica::request::Account;
 use serde_json::json;
 
 use crate::process::{OfProcess, claim_process};
@@ -65,6 +66,7 @@ impl Node {
                 let shards = &node.internals().1.node().shards;
                 let status = NodeStatus {
                     functions: shards.functions().signatures(),
+                    backup: shards.backup(Account::NODE),
                     warnings: shards.warnings(),
                     ..NodeStatus::of_replicas(&replicas)
                 };

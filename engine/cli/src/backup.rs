@@ -1,6 +1,8 @@
 //! `ringlite backup` and `ringlite restore`.
 
+use std::fs::DirBuilder;
 use std::io::{self, IsTerminal, Write};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use ringlite_node::client::{Client, ClientError, ClientOptions, SourceFile};
@@ -14,7 +16,7 @@ use super::{Nodes, dump_file, tell, tls};
 /// How often a copy or an upload is begun anew because the leader has changed.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Back up a database to a SQLite file without blocking writes
+/// Back up a database, or all of them, to SQLite files without blocking writes
 ///
 /// The backup is a consistent snapshot that includes everything committed before the command
 /// started. It is written to FILE.partial and renamed when complete.
@@ -23,13 +25,16 @@ pub(crate) struct BackupArgs {
     #[command(flatten)]
     nodes: Nodes,
     /// The database name
-    #[arg(value_name = "DB")]
-    database: String,
+    #[arg(value_name = "DB", required_unless_present = "all")]
+    database: Option<String>,
     /// The output file, replaced if it exists; - for standard output
     ///
     /// A backup on standard output is complete only if the exit status is 0.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "all")]
+    file: Option<PathBuf>,
+    /// Back up all databases and the users, one after another, to files in this directory
+    #[arg(long, value_name = "DIR", conflicts_with = "database")]
+    all: Option<PathBuf>,
     /// Back up from the first listed node instead of the leader; recent commits may be missing
     #[arg(long)]
     local: bool,
@@ -63,21 +68,21 @@ impl BackupArgs {
     pub(super) fn new(nodes: &Nodes, database: &str, file: &str, local: bool) -> Self {
         Self {
             nodes: nodes.clone(),
-            database: database.to_owned(),
-            file: file.into(),
+            database: Some(database.to_owned()),
+            file: Some(file.into()),
+            all: None,
             local,
         }
     }
 }
 
 impl RestoreArgs {
-    /// What `.restore` of the shell asks.
-    pub(super) fn replacing(nodes: &Nodes, database: &str, file: &str) -> Self {
+    pub(super) fn new(nodes: Nodes, database: &str, file: PathBuf, replace: bool) -> Self {
         Self {
-            nodes: nodes.clone(),
+            nodes,
             database: database.to_owned(),
-            file: file.into(),
-            replace: true,
+            file,
+            replace,
             no_check: false,
         }
     }
@@ -97,13 +102,12 @@ pub(crate) enum RestoreError {
     OutcomeUnknown(#[source] ClientError),
 }
 
-/// Copies a database into a file.
+/// Copies a database into a file, or all of them into a directory.
 ///
 /// # Errors
 /// Those of the connection, the cluster and the file. The caller prints it.
 pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
-    let is_piped = is_standard_stream(&args.file);
-    if is_piped && io::stdout().is_terminal() {
+    if args.file.as_deref().is_some_and(is_standard_stream) && io::stdout().is_terminal() {
         let reason = "it is a terminal; redirect it to a file or a pipe";
         return Err(stdout_error(io::Error::other(reason)));
     }
@@ -114,15 +118,43 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
     } else {
         args.nodes.leader()?
     };
+    match (&args.database, &args.file, &args.all) {
+        (Some(database), Some(file), _) => back_up(&mut client, database, file, args.local),
+        (.., Some(directory)) => {
+            create_directory(directory)?;
+            let mut names = client.databases()?.into_iter().map(|it| it.name);
+            names.try_for_each(|it| back_up(&mut client, &it, &directory.join(&it), args.local))
+        }
+        _ => unreachable!("the arguments require a destination"),
+    }
+}
+
+/// Creates a directory for backups, which only its owner can read, unless it exists.
+pub(super) fn create_directory(path: &Path) -> Result<(), ClientError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.map_err(|source| ClientError::File {
+        path: path.to_owned(),
+        action: "create",
+        source,
+    })
+}
+
+fn back_up(
+    client: &mut Client,
+    database: &str,
+    file: &Path,
+    local: bool,
+) -> Result<(), ClientError> {
+    let is_piped = is_standard_stream(file);
     let mut attempts_left = ATTEMPTS_MAX;
     let head = loop {
         attempts_left -= 1;
-        let progress = Progress::begin(&format!("backing up {}", args.database));
+        let progress = Progress::begin(&format!("backing up {database}"));
         let advance = |done, total| progress.advance(done, total);
         let copied = match is_piped {
             // What has been written cannot be taken back.
-            true => backup_to_stdout(&mut client, args, || attempts_left = 0, advance),
-            false => client.backup(&args.database, args.local, &args.file, advance),
+            true => backup_to_stdout(client, database, local, || attempts_left = 0, advance),
+            false => client.backup(database, local, file, advance),
         };
         match copied {
             Ok(head) => break head,
@@ -139,8 +171,8 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<(), ClientError> {
         head.page_count, head.page_size, head.applied.0
     );
     match is_piped {
-        true => report(format_args!("{}: {summary}", args.database)),
-        false => tell(format_args!("{}: {summary}", args.file.display())),
+        true => report(format_args!("{database}: {summary}")),
+        false => tell(format_args!("{}: {summary}", file.display())),
     }
     Ok(())
 }
@@ -151,7 +183,8 @@ fn is_standard_stream(file: &Path) -> bool {
 
 fn backup_to_stdout(
     client: &mut Client,
-    args: &BackupArgs,
+    database: &str,
+    local: bool,
     mut on_write: impl FnMut(),
     progress: impl FnMut(u64, u64),
 ) -> Result<BackupHead, ClientError> {
@@ -160,7 +193,7 @@ fn backup_to_stdout(
         on_write();
         out.write_all(bytes).map_err(stdout_error)
     };
-    let head = client.stream_backup(&args.database, args.local, write, progress)?;
+    let head = client.stream_backup(database, local, write, progress)?;
     out.flush().map_err(stdout_error)?;
     Ok(head)
 }

@@ -3,6 +3,7 @@
 #[macro_use]
 extern crate ringlite_node;
 
+mod archive;
 mod backup;
 mod certificates;
 mod check;
@@ -64,6 +65,7 @@ enum Command {
     Cluster(cluster::ClusterArgs),
     Backup(backup::BackupArgs),
     Restore(backup::RestoreArgs),
+    Archive(archive::ArchiveArgs),
     Inspect(inspect::InspectArgs),
     Recover(recover::RecoverArgs),
     User(user::UserArgs),
@@ -105,6 +107,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
         Command::Cluster(args) => cluster::run(args).map_err(Into::into),
         Command::Backup(args) => backup::run_backup(&args).map_err(Into::into),
         Command::Restore(args) => backup::run_restore(&args).map_err(Into::into),
+        Command::Archive(args) => archive::run(args),
         Command::Inspect(args) => inspect::run(&args).map_err(Into::into),
         Command::Recover(args) => recover::run(&args).map_err(Into::into),
         Command::User(args) => user::run(args).map_err(Into::into),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use ringlite_node::client::{ClientError, ClientOptions};
 use ringlite_node::stages::StageTimes;
 use ringlite_node::status::{
-    LongWork, MemberStatus, NodeStatus, Probe, ShardStatus, StoredSettings,
+    BackupStatus, LongWork, MemberStatus, NodeStatus, Probe, ShardStatus, StoredSettings,
 };
 use serde_json::{Value, json};
 
@@ -84,6 +84,7 @@ pub(crate) fn print_status(
             "stages",
             "shards",
             "warnings",
+            "backup",
         ];
         fields.retain(|name, _| !tables.contains(&name.as_str()));
     }
@@ -97,6 +98,7 @@ pub(crate) fn print_status(
     let stages = status.first.stages.as_deref().unwrap_or_default();
     print_columns(out, &MEMBER_COLUMNS, &status.first.members)?;
     print_columns(out, &WORK_COLUMNS, long_work)?;
+    print_columns(out, &BACKUP_COLUMNS, status.backup.as_slice())?;
     print_object_table(out, &json)?;
     print_columns(out, &SETTING_COLUMNS, status.settings.as_slice())?;
     print_columns(out, &STAGE_COLUMNS, stages)?;
@@ -130,6 +132,15 @@ const SHARD_COLUMNS: [Column<ShardStatus>; 11] = [
         text(if shard.follows? { "yes" } else { "not yet" })
     }),
     ("format", |shard| text(shard.format_level)),
+];
+
+const BACKUP_COLUMNS: [Column<BackupStatus>; 4] = [
+    ("backup to", |backup| text(&backup.destination)),
+    ("age", |backup| {
+        Some(format!("{:.0} s", backup.age_seconds?))
+    }),
+    ("uploaded", |backup| size(Some(backup.uploaded_bytes))),
+    ("error", |backup| backup.error.clone()),
 ];
 
 const SETTING_COLUMNS: [Column<StoredSettings>; 5] = [

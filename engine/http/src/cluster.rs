@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use ringlite_node::executor;
 use ringlite_node::status::{MemberStatus, ShardStatus};
 use ringlite_replica::Status;
+use ringlite_replica::request::Account;
 use serde_json::{Value, json};
 
 use super::parameters::Parameters;
@@ -104,7 +105,7 @@ pub(super) async fn leader(http: &Http) -> Option<Value> {
     Some(json!(node(http, member)))
 }
 
-pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
+pub(super) async fn status(http: &Http, account: Account, parameters: &Parameters) -> Value {
     let status = http.node.shard_status(0).await;
     let extensions = http
         .node
@@ -113,6 +114,7 @@ pub(super) async fn status(http: &Http, parameters: &Parameters) -> Value {
         .filter_map(|extension| extension.path.file_name());
     let extensions: Vec<_> = extensions.map(|name| name.to_string_lossy()).collect();
     let all = json!({
+        "backup": http.node.shards.backup(account),
         "build": {"version": env!("CARGO_PKG_VERSION")},
         "extensions": {"names": extensions},
         "http": {"tls": http.node.tls.is_some()},

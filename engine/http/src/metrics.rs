@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use ringlite_node::executor;
 use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
 use ringlite_node::stages::Stage;
-use ringlite_node::status::ShardStatus;
+use ringlite_node::status::{BackupStatus, ShardStatus};
 use ringlite_node::storage;
 use ringlite_node::users::Rights;
 use ringlite_node::wire::DatabaseEntry;
@@ -34,6 +34,9 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     put_deltas(&mut metrics, &measured.deltas);
     put_follower_reads(&mut metrics, http.node.shards.all().unwrap_or_default());
     put_databases(&mut metrics, http, account, &measured.databases);
+    if let Some(backup) = http.node.shards.backup(account) {
+        put_backup(&mut metrics, &backup);
+    }
     put_process(&mut metrics, http).await;
     put_security(&mut metrics, http).await;
     metrics
@@ -68,6 +71,27 @@ fn put_follower_reads(metrics: &mut Metrics, shards: &[ShardHandle]) {
     put("ringlite_follower_reads_forwarded_total", help, |it| {
         &it.forwarded
     });
+}
+
+fn put_backup(metrics: &mut Metrics, backup: &BackupStatus) {
+    let help = "Time since the continuous backup was last complete, reported by its writer.";
+    let age = metrics.begin("ringlite_backup_age_seconds", Kind::Gauge, help);
+    if let Some(seconds) = backup.age_seconds {
+        age.put(&[], seconds);
+    }
+    let help = "Whether this node's last attempt to write or maintain the backup has failed.";
+    let is_failing = number(backup.error.is_some());
+    metrics.one("ringlite_backup_failing", Kind::Gauge, help, is_failing);
+    let (name, help) = (
+        "ringlite_backup_requests_total",
+        "Requests to the backup's store.",
+    );
+    metrics.one(name, Kind::Counter, help, backup.requests as f64);
+    let (name, help) = (
+        "ringlite_backup_uploaded_bytes_total",
+        "Bytes written to that store.",
+    );
+    metrics.one(name, Kind::Counter, help, backup.uploaded_bytes as f64);
 }
 
 /// Databases in which the account has no permission are added up, without their names.

@@ -144,7 +144,7 @@ async fn serve_other(
             "/readyz" => return readiness::ready(http, &context.parameters).await,
             "/leader" => cluster::leader(http).await,
             "/nodes" => Some(cluster::nodes(http, &context.parameters).await),
-            "/status" => Some(cluster::status(http, &context.parameters).await),
+            "/status" => Some(cluster::status(http, context.account, &context.parameters).await),
             _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
         },
         _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),

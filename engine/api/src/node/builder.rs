@@ -59,7 +59,23 @@ impl NodeBuilder {
     /// # Errors
     /// Fails if the settings are invalid, or the address or the data directory cannot be used.
     pub fn start(self) -> Result<Node, NodeError> {
-        self.0.start().map(Node::new)
+        #[cfg(feature = "backup")]
+        return ringlite_archive::start(self.0).map(Node::new);
+        #[cfg(not(feature = "backup"))]
+        match self.0.backup == ringlite_node::startup::BackupSettings::default() {
+            true => self.0.start().map(Node::new),
+            false => Err(NodeError::Settings {
+                what: "the backup settings need the Cargo feature `backup` of ringlite".into(),
+            }),
+        }
+    }
+
+    /// Backs up all databases and users continuously, to `s3://BUCKET/PREFIX` or a directory. The
+    /// other backup settings are [set by name](Self::set). It needs the Cargo feature `backup`.
+    #[must_use]
+    pub fn backup_to(mut self, location: impl Into<String>) -> Self {
+        self.0.backup.destination = Some(location.into());
+        self
     }
 
     /// Sets a setting by the name and in the notation of `ringlite serve`, such as `"wal-size"` and

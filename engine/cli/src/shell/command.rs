@@ -206,7 +206,12 @@ impl Shell {
             let wanted = BackupArgs::new(nodes, database, path, self.level == Level::Local);
             return Ok(backup::run_backup(&wanted).map_err(StatementError::Failed)?);
         }
-        backup::run_restore(&RestoreArgs::replacing(nodes, database, path))?;
+        backup::run_restore(&RestoreArgs::new(
+            nodes.clone(),
+            database,
+            path.into(),
+            true,
+        ))?;
         // The session has ended with the database that it was in.
         Ok(self.session.reconnect()?)
     }

@@ -1,0 +1,183 @@
+//! Decides whether this node writes a shard's backup, and claims the manifest if so.
+//!
+//! The leader claims it in each term. A follower does if nobody else has after a grace period:
+//! either its directory is not shared with the leader, or the leader cannot reach the store. That
+//! is safe, since any node's committed state is valid, and a claim fences the previous writer.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+use ringlite_node::storage::predecessors;
+use ringlite_node::whole_file::WholeFile;
+use ringlite_raft::MemberRole;
+use ringlite_replica::Status;
+
+use super::context::ShardBackup;
+use crate::error::{Error, Result};
+use crate::layout;
+use crate::manifest::Manifest;
+use crate::moment::Moment;
+
+/// How long followers leave the manifest to a new leader.
+pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+pub(super) struct Claimant<'a> {
+    shard: &'a ShardBackup<'a>,
+    data: &'a Path,
+    predecessors: Vec<u64>,
+    /// The newest term with a leader, and when this node first saw it.
+    term: (u64, Instant),
+    /// Whether another node has claimed the manifest in that term.
+    stands_by: bool,
+    /// Whether the reported age comes from a manifest or a round, and not from the first attempt.
+    knows_age: bool,
+    is_store_checked: bool,
+}
+
+impl<'a> Claimant<'a> {
+    pub(super) fn new(shard: &'a ShardBackup<'a>, data: &'a Path) -> Self {
+        Self {
+            shard,
+            data,
+            predecessors: predecessors::load(data),
+            term: (0, Instant::now()),
+            stands_by: false,
+            knows_age: false,
+            is_store_checked: false,
+        }
+    }
+
+    /// Whether another node writes the backup for the rest of this term.
+    pub(super) fn stands_by(&self) -> bool {
+        self.stands_by
+    }
+
+    /// Returns whether this node is the writer now.
+    pub(super) fn claim(&mut self) -> Result<bool> {
+        let is_writer = self.try_claim()?;
+        if !is_writer {
+            self.shard.release();
+            self.shard.set_complete_at(|_| None);
+            self.knows_age = false;
+        }
+        Ok(is_writer)
+    }
+
+    fn try_claim(&mut self) -> Result<bool> {
+        let status = self.shard.replica_status()?;
+        let leads = status.leader.as_ref().ok_or(Error::Unavailable)?.id == status.id;
+        if self.term.0 != status.term {
+            (self.term, self.stands_by) = ((status.term, Instant::now()), false);
+            self.shard.release();
+        }
+        let waits = self.stands_by || self.term.1.elapsed() < GRACE_PERIOD;
+        if !has_data(&status) || (!leads && waits) {
+            return Ok(false);
+        }
+        if self.shard.manifest().is_none() {
+            self.shard.set_complete_at(|at| at.or(Some(Moment::now())));
+            self.stands_by = !self.claim_stored(&status, leads)?;
+        }
+        Ok(!self.stands_by)
+    }
+
+    fn claim_stored(&mut self, status: &Status, leads: bool) -> Result<bool> {
+        let (shard, store) = (self.shard, &self.shard.context.store);
+        let (mut manifest, version) = match Manifest::load(store, shard.number)? {
+            Some((manifest, version)) => (manifest, Some(version)),
+            None => (self.first_manifest()?, None),
+        };
+        if !std::mem::replace(&mut self.knows_age, true) {
+            shard.set_complete_at(|_| Some(manifest.newest.max(manifest.created)));
+        }
+        if manifest.cluster != self.cluster() {
+            self.succeed(&mut manifest)?;
+        }
+        if !leads && manifest.term == status.term && manifest.writer != status.id.0 {
+            return Ok(false);
+        }
+        self.check_is_current(&manifest, status)?;
+        if !self.is_store_checked {
+            store.check_conditional_writes()?;
+            self.is_store_checked = true;
+        }
+        (manifest.writer, manifest.term) = (status.id.0, status.term);
+        shard.claim(manifest, version.as_ref())?;
+        debug!("this node writes the backup to {}", store.location());
+        Ok(true)
+    }
+
+    fn cluster(&self) -> u64 {
+        self.shard.handle.positions.cluster()
+    }
+
+    /// The first shard decides whether a destination without this shard's manifest is free.
+    fn first_manifest(&self) -> Result<Manifest> {
+        let (shard, store) = (self.shard, &self.shard.context.store);
+        if shard.number > 0 {
+            let (first, _) = Manifest::load(store, 0)?.ok_or(Error::Unavailable)?;
+            if first.cluster != self.cluster() {
+                return Err(self.conflict("it belongs to another cluster"));
+            }
+        } else if !store.list(layout::DATABASES)?.is_empty() {
+            let key = store.describe(&layout::manifest(0));
+            error!("{key} is missing: starting a new backup, which leaves the old files alone");
+        }
+        Ok(Manifest::new(self.cluster(), shard.shards))
+    }
+
+    /// Takes over the backup of a cluster from which this one was restored or recovered. Its
+    /// timelines end with the first state that this cluster backs up.
+    fn succeed(&self, manifest: &mut Manifest) -> Result<()> {
+        let problem = if manifest.former_clusters.contains(&self.cluster()) {
+            "a cluster that was restored or recovered from this one has taken it over"
+        } else if !self.predecessors.contains(&manifest.cluster) {
+            "it belongs to another cluster"
+        } else if manifest.shards != self.shard.shards {
+            "it was written with another number of shards"
+        } else {
+            info!("taking over the backup of the previous cluster, with new timelines");
+            manifest.former_clusters.push(manifest.cluster);
+            (manifest.cluster, manifest.term, manifest.index) = (self.cluster(), 0, 0);
+            manifest.timelines.iter_mut().for_each(|it| it.id = None);
+            return Ok(());
+        };
+        Err(self.conflict(problem))
+    }
+
+    /// A stored state is committed, so a confirmed replica of the same history has applied it.
+    fn check_is_current(&self, manifest: &Manifest, before: &Status) -> Result<()> {
+        block_on(self.shard.handle.catch_up(None)).map_err(|_| Error::Unavailable)?;
+        let status = self.shard.replica_status()?;
+        if status.term != before.term {
+            return Err(Error::Unavailable);
+        }
+        // The refusal is stored, because the log will catch up with another history.
+        let mark = self
+            .data
+            .join(format!("outdated-backup-{}", manifest.created.0));
+        if manifest.index > status.applied.0 || manifest.term > status.term {
+            WholeFile::create(&mark)?.finish()?;
+        }
+        match mark.exists() {
+            true => Err(self.conflict(
+                "it is newer than this cluster, which seems to run on old copies of its disks",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn conflict(&self, problem: &str) -> Error {
+        Error::Conflict(format!(
+            "cannot write to {}, because {problem}: set --backup-to to another prefix or directory",
+            self.shard.context.store.location()
+        ))
+    }
+}
+
+fn has_data(status: &Status) -> bool {
+    let mut members = status.members.iter().map(|it| &it.member);
+    let own = members.find(|member| member.id == status.id);
+    !status.removed && own.is_some_and(|member| member.role != MemberRole::Spare)
+}

@@ -1,0 +1,302 @@
+//! Backs up a shard's committed state, once in each interval.
+//!
+//! A round spools the changed pages of all databases as of one log index, uploads a file for each
+//! database, and then commits them together in the manifest. No pin is held during a request.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use futures_lite::future::block_on;
+use ringlite_node::shard::backup::PinnedShard;
+use ringlite_node::shard::commands::{ShardCommand, query};
+use ringlite_store::StoreError;
+use ringlite_vfs::{Database, PageSet, PastState, VfsError};
+
+use super::claim::{Claimant, GRACE_PERIOD};
+use super::context::{ShardBackup, Task, try_in_parallel};
+use super::tracked::Tracked;
+use crate::error::{Error, Result};
+use crate::manifest::{Manifest, Timeline};
+use crate::moment::Moment;
+use crate::pages::Spool;
+
+/// More than this of the database files is read without pins, which would let the WAL grow.
+const PINNED_FILE_BYTES_MAX: u64 = 4 << 20;
+/// After so many passes without pins the rest is read with them, whatever its size.
+const UNPINNED_PASSES_MAX: usize = 8;
+/// A state that took longer to confirm and pin, as in a paused process, is too old for its moment.
+const PIN_TIME_MAX: Duration = Duration::from_secs(1);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// A clock that is further behind the backup is reported.
+const CLOCK_LAG_MAX: Duration = Duration::from_secs(60);
+
+/// A committed state of the shard.
+#[derive(Clone, Copy)]
+struct State {
+    index: u64,
+    moment: Moment,
+}
+
+/// A database with unread pages, and those of them that its file has.
+struct Unread {
+    id: u64,
+    database: Database,
+    state: PastState,
+    in_file: PageSet,
+}
+
+pub(super) struct Writer<'a> {
+    shard: &'a ShardBackup<'a>,
+    claimant: Claimant<'a>,
+    /// By database id.
+    databases: BTreeMap<u64, Tracked>,
+    /// It outlives a failed upload, so that the next round reads only newer changes.
+    spool: Option<Spool>,
+    /// The moment of the last round. A failed one may have taken the names of its files.
+    attempted: Moment,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(shard: &'a ShardBackup<'a>, data: &'a Path) -> Self {
+        Self {
+            shard,
+            claimant: Claimant::new(shard, data),
+            databases: BTreeMap::new(),
+            spool: None,
+            attempted: Moment(0),
+        }
+    }
+
+    /// Runs until the shard has halted, or for one more round after `stopping` disconnects.
+    pub(super) fn run(mut self, stopping: &flume::Receiver<()>) {
+        let interval = self.shard.context.settings.interval;
+        let leadership = self.shard.handle.readers.leadership();
+        let mut retry_delay = FIRST_RETRY_DELAY;
+        while !leadership.is_stopped() {
+            let (is_last, leadership_changes) =
+                (stopping.is_disconnected(), leadership.next_change());
+            let began = Instant::now();
+            let outcome = self.round();
+            // A conflict only means that the manifest has to be read again.
+            let error = outcome.as_ref().err();
+            if !matches!(error, Some(Error::Store(StoreError::Conflict { .. }))) {
+                self.shard.report(Task::Writing, error);
+            }
+            let delay = match outcome {
+                _ if is_last => return,
+                Ok(Some(moment)) => {
+                    // The next state should be stored within an interval of this one.
+                    let margin = (2 * began.elapsed()).clamp(interval / 10, interval / 2);
+                    (interval - margin).saturating_sub(Moment::now().since(moment))
+                }
+                Ok(None) => GRACE_PERIOD / 2,
+                Err(_) => retry_delay,
+            };
+            retry_delay = match outcome {
+                Ok(_) => FIRST_RETRY_DELAY,
+                Err(_) => (2 * retry_delay).min(interval),
+            };
+            let selector = flume::Selector::new().recv(stopping, drop);
+            let _ = selector.recv(&leadership_changes, drop).wait_timeout(delay);
+        }
+    }
+
+    /// Returns the moment up to which the backup is complete, if this node writes it.
+    fn round(&mut self) -> Result<Option<Moment>> {
+        if !self.claimant.claim()? {
+            if self.claimant.stands_by() {
+                self.forget();
+            }
+            return Ok(None);
+        }
+        let backed_up = self.back_up();
+        match &backed_up {
+            Ok(moment) => self.shard.set_complete_at(|_| Some(*moment)),
+            // The spool may lack pages that count as read.
+            Err(Error::Local(_)) => self.forget(),
+            // Until the manifest can be claimed again, no pages are read.
+            Err(Error::Store(_) | Error::Download { .. }) => self.shard.release(),
+            Err(_) => {}
+        }
+        let moment = backed_up?;
+        let newest = self.shard.manifest().map_or(moment, |it| it.newest);
+        match newest.since(moment) > CLOCK_LAG_MAX {
+            true => Err(Error::Conflict(format!(
+                "this node's clock is behind the backup's newest moment, {newest}, so states are \
+                 stored with wrong times: synchronise the clocks"
+            ))),
+            false => Ok(Some(moment)),
+        }
+    }
+
+    fn forget(&mut self) {
+        (self.databases, self.spool) = (BTreeMap::new(), None);
+    }
+
+    fn back_up(&mut self) -> Result<Moment> {
+        let context = self.shard.context;
+        let manifest = self.shard.manifest().ok_or(Error::Unavailable)?;
+        let open = manifest.timelines.iter().filter(|it| it.end.is_none());
+        let continued: HashMap<_, _> = (open.clone().filter_map(|it| Some((it.id?, it)))).collect();
+        // Another writer may have continued a timeline meanwhile.
+        (self.databases).retain(|id, it| it.tip() == continued.get(id).map(|it| it.tip));
+        let state = match self.read(&continued) {
+            // The database was dropped, or the node has lost its leadership.
+            Err(Error::Database(VfsError::Removed { .. } | VfsError::RolledBack { .. })) => {
+                return Err(Error::Unavailable);
+            }
+            state => state?,
+        };
+        let moment = state.moment.max(manifest.newest.max(self.attempted).next());
+        self.attempted = moment;
+        let has_ended = |it: &Timeline| it.id.is_none_or(|id| !self.databases.contains_key(&id));
+        let has_news = manifest.oldest().is_none() || open.clone().any(has_ended);
+        let changed = self.databases.iter_mut().filter(|(_, it)| it.has_changed());
+        let uploaded = try_in_parallel(changed.collect(), |(id, tracked)| {
+            let spool = self.spool.as_ref().expect("changes are in the spool");
+            tracked.upload(*id, continued.get(id).copied(), moment, spool, context)
+        })?;
+        if has_news || !uploaded.is_empty() {
+            let exists = |id| self.databases.contains_key(&id);
+            self.shard.update(|current| {
+                // Maintenance may have found a timeline damaged meanwhile.
+                if !open_ids(current).eq(open_ids(&manifest)) {
+                    return Err(Error::Unavailable);
+                }
+                commit(current, State { moment, ..state }, uploaded, exists);
+                Ok(())
+            })?;
+        }
+        for tracked in self.databases.values_mut() {
+            tracked.committed(moment, &context.scratch);
+        }
+        self.spool = None;
+        Ok(state.moment)
+    }
+
+    /// Brings all tracked databases to one committed state.
+    ///
+    /// Large amounts are first read from the database files without pins. Only the pages in the
+    /// WAL, and those that have changed meanwhile, are left for the last pass.
+    fn read(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<State> {
+        let context = self.shard.context;
+        let mut passes = 0;
+        loop {
+            let (state, unread, has_changes) = self.pin(continued)?;
+            let file_bytes = |it: &Unread| {
+                u64::from(it.in_file.count()) * u64::from(it.database.page_size().bytes())
+            };
+            let is_small = unread.iter().map(file_bytes).sum::<u64>() <= PINNED_FILE_BYTES_MAX;
+            let is_last = self.databases.values().all(Tracked::is_aligned)
+                && (is_small || passes >= UNPINNED_PASSES_MAX);
+            let spool = match &mut self.spool {
+                _ if !has_changes => return Ok(state),
+                Some(spool) => spool,
+                empty => empty.insert(Spool::create(&context.scratch)?),
+            };
+            let mut unpinned = Vec::new();
+            for it in unread {
+                let tracked = self.databases.get_mut(&it.id).expect("it was just pinned");
+                let in_file = if is_last {
+                    PageSet::default()
+                } else {
+                    it.in_file
+                };
+                if is_last || !tracked.is_aligned() {
+                    tracked.read_pinned((&it.database, &it.state), &in_file, spool, context)?;
+                }
+                unpinned.push((it.id, it.database, in_file));
+            }
+            if is_last {
+                return Ok(state);
+            }
+            for (id, database, pages) in unpinned {
+                let tracked = self.databases.get_mut(&id).expect("it was just pinned");
+                tracked.read_file(&database, &pages, spool, context)?;
+            }
+            self.align(continued)?;
+            passes += 1;
+        }
+    }
+
+    /// Confirms and pins the committed state. Only databases with unread pages stay pinned. Also
+    /// returns whether there is anything to read or upload.
+    fn pin(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<(State, Vec<Unread>, bool)> {
+        let (handle, began) = (&self.shard.handle, Instant::now());
+        let pinned = block_on(async {
+            handle.catch_up(None).await?;
+            query(&handle.commands, ShardCommand::PinDatabases).await?
+        });
+        // After the pins, so that the state has no commit that is later than its moment.
+        let moment = Moment::now();
+        let pinned = pinned.ok().filter(|_| began.elapsed() <= PIN_TIME_MAX);
+        let PinnedShard { applied, databases } = pinned.ok_or(Error::Unavailable)?;
+        let pins: BTreeMap<_, _> = (databases.into_iter().map(|(id, pin)| (id.0.0, pin))).collect();
+        self.databases.retain(|id, _| pins.contains_key(id));
+        let mut unread = Vec::new();
+        for (id, pin) in pins {
+            let tracked = self.databases.entry(id).or_insert_with(|| {
+                let tip = continued.get(&id).map(|timeline| timeline.tip);
+                Tracked::new(&pin, tip, &self.shard.context.scratch)
+            });
+            tracked.advance(&pin)?;
+            if tracked.has_unread_pages() {
+                let state = pin.database().past_state(pin.at())?;
+                unread.push(Unread {
+                    id,
+                    database: pin.database().clone(),
+                    in_file: tracked.unread_in_file(&state),
+                    state,
+                });
+            }
+        }
+        let is_behind = |it: &Tracked| !it.is_aligned() || it.has_changed();
+        let has_changes = !unread.is_empty() || self.databases.values().any(is_behind);
+        let index = applied.0;
+        Ok((State { index, moment }, unread, has_changes))
+    }
+
+    /// Compares the databases that were read for the first time with their timelines.
+    fn align(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<()> {
+        let shard = self.shard;
+        let new = self.databases.iter_mut().filter(|(_, it)| !it.is_aligned());
+        let aligned = try_in_parallel(new.collect(), |(id, tracked)| {
+            let aligned = tracked.align(continued[id], shard.context);
+            if let Err(Error::Damaged(_)) = aligned {
+                shard.update(|manifest| {
+                    manifest.find(continued[id]).map(Timeline::mark_damaged);
+                    Ok(())
+                })?;
+            }
+            aligned
+        });
+        aligned.map(drop)
+    }
+}
+
+fn open_ids(manifest: &Manifest) -> impl Iterator<Item = Option<u64>> {
+    let open = manifest.timelines.iter().filter(|it| it.end.is_none());
+    open.map(|timeline| timeline.id)
+}
+
+/// Adds a state to the manifest. `uploaded` are the timelines with new tips.
+fn commit(
+    manifest: &mut Manifest,
+    state: State,
+    uploaded: Vec<Timeline>,
+    exists: impl Fn(u64) -> bool,
+) {
+    let mut uploaded: BTreeMap<_, _> = uploaded.into_iter().map(|it| (it.id, it)).collect();
+    for timeline in manifest.timelines.iter_mut().filter(|it| it.end.is_none()) {
+        match timeline.id.filter(|id| exists(*id)) {
+            Some(id) => timeline.tip = uploaded.remove(&Some(id)).map_or(timeline.tip, |it| it.tip),
+            None => timeline.end = Some(state.moment),
+        }
+    }
+    manifest.timelines.extend(uploaded.into_values());
+    (manifest.index, manifest.newest) = (state.index, state.moment);
+    if manifest.coarse.is_empty() {
+        (manifest.coarse, manifest.fine_since) = (vec![state.moment], state.moment);
+    }
+}

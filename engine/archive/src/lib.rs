@@ -1,0 +1,56 @@
+//! Continuous backup and point-in-time restore. `docs/internals/backup.md` explains the design.
+//!
+//! Applications use the `ringlite` crate. This one has no stable API.
+
+#![allow(
+    missing_docs,
+    reason = "the items are public only for Ringlite's other crates"
+)]
+
+#[macro_use]
+extern crate ringlite_node;
+
+mod archive;
+mod bootstrap;
+mod chain;
+mod continuous;
+mod error;
+mod layout;
+mod ltx;
+mod manifest;
+mod moment;
+mod pages;
+mod verification;
+
+use ringlite_node::startup::{NodeError, NodeSettings, RunningNode};
+pub use ringlite_store::{Location, generate_key};
+
+pub use self::archive::{Archive, Range, Restored};
+pub use self::error::{Damage, Error};
+pub use self::moment::Moment;
+pub use self::verification::Verified;
+
+/// Starts a node, after the restore and with the backup that its settings ask for.
+///
+/// # Errors
+/// Those of [`NodeSettings::start`], invalid backup settings, and a failed restore.
+pub fn start(settings: NodeSettings) -> Result<RunningNode, NodeError> {
+    let backup = continuous::Backup::prepare(&settings)?;
+    bootstrap::restore_if_new(&settings)?;
+    let node = settings.start()?;
+    if let Some(backup) = backup {
+        backup.start(&node)?;
+    }
+    Ok(node)
+}
+
+/// Parses arbitrary bytes as each of the formats.
+#[cfg(fuzzing)]
+pub fn fuzz(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    drop(ltx::count_pages(bytes));
+    drop(manifest::Manifest::decode(bytes));
+    drop(Moment::parse(&text));
+    let _ = layout::FileName::parse(&text);
+    ringlite_store::fuzz(bytes);
+}

@@ -1,0 +1,167 @@
+//! Verifies a backup: downloads every file that a restorable moment needs, applies it, and compares
+//! the checksums with those of the live database.
+
+use crate::archive::Archive;
+use crate::chain::Chain;
+use crate::error::{Damage, Error, Result};
+use crate::layout::{CHECKSUMMED_PAGES_MIN, FileName, Level};
+use crate::manifest::{Fingerprint, Manifest};
+use crate::moment::Moment;
+use crate::pages::Checksums;
+
+/// The result for one timeline.
+#[derive(Debug)]
+pub struct Verified {
+    pub database: String,
+    pub first: Moment,
+    pub last: Moment,
+    /// The number of files, or the first one that is missing or corrupt.
+    pub files: Result<usize, Damage>,
+}
+
+/// The files that a timeline must have.
+pub(crate) struct Plan {
+    /// Each full copy, followed by the changes up to the next one or the tip.
+    paths: Vec<Vec<FileName>>,
+    /// The retained fine files that coarse ones cover.
+    fine: Vec<FileName>,
+}
+
+impl Plan {
+    pub(crate) fn new(chain: &Chain<'_>, manifest: &Manifest) -> Result<Self> {
+        let timeline = chain.timeline;
+        let oldest = manifest.oldest().unwrap_or_default();
+        let expired = timeline.full_copies.partition_point(|copy| *copy <= oldest);
+        let copies = &timeline.full_copies[expired.saturating_sub(1)..];
+        let mut paths = Vec::new();
+        for (index, copy) in copies.iter().enumerate() {
+            let next = copies.get(index + 1).copied();
+            let mut path = vec![chain.require(FileName::full(*copy))?];
+            path.extend(chain.path(*copy, next.unwrap_or(timeline.compacted), &[Level::Coarse])?);
+            if next.is_none() {
+                path.extend(chain.path(timeline.compacted, timeline.tip.moment, &[Level::Fine])?);
+            }
+            paths.push(path);
+        }
+        let fine_from = chain.state_at(manifest.fine_since.max(timeline.start), true)?;
+        let fine = chain.path(fine_from, timeline.compacted, &[Level::Fine])?;
+        Ok(Self { paths, fine })
+    }
+
+    fn files(&self) -> impl Iterator<Item = FileName> {
+        self.paths.iter().flatten().chain(&self.fine).copied()
+    }
+
+    fn verify(&self, chain: &Chain<'_>, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        let (mut reached, mut done) = (None, 0);
+        for path in &self.paths {
+            let mut checksums = Checksums::new(chain.scratch);
+            for name in path {
+                chain.apply(*name, &mut checksums, |_, _, offset| {
+                    progress(done + offset);
+                    Ok(())
+                })?;
+                if name.level == Level::Full {
+                    check_full_copy(chain, *name, checksums.fingerprint(), reached)?;
+                }
+                done += chain.bytes([*name]);
+            }
+            reached = Some(checksums.fingerprint());
+        }
+        let mut digest = None;
+        for name in &self.fine {
+            let file = chain.open(*name)?;
+            if digest.is_some_and(|before| before != file.header.digest_before) {
+                let problem = "does not continue the file before it";
+                return Err(chain.damage(*name, problem).into());
+            }
+            digest = Some(file.header.digest_after);
+            file.finish()?;
+            done += chain.bytes([*name]);
+            progress(done);
+        }
+        Ok(())
+    }
+}
+
+/// Compares a full copy with the state that earlier files have `reached`, and with its checksums.
+fn check_full_copy(
+    chain: &Chain<'_>,
+    name: FileName,
+    content: Fingerprint,
+    reached: Option<Fingerprint>,
+) -> Result<()> {
+    let stored = (content.page_count >= CHECKSUMMED_PAGES_MIN)
+        .then(|| chain.stored_checksums(name.to).map(|it| it.fingerprint()))
+        .transpose()?;
+    match reached.into_iter().chain(stored).all(|it| it == content) {
+        true => Ok(()),
+        false => Err((chain.damage(name, "differs from the other files of its moment")).into()),
+    }
+}
+
+impl Archive {
+    /// Verifies the timelines of one database, or all. `progress` gets the database, and the bytes
+    /// done and in total. Pages are only hashed, so this needs 8 bytes of disk space for each.
+    ///
+    /// # Errors
+    /// The store fails, or there is nothing to verify.
+    pub fn verify(
+        &mut self,
+        database: Option<&str>,
+        mut progress: impl FnMut(&str, u64, u64),
+    ) -> Result<Vec<Verified>> {
+        // A backup without a first state must not pass.
+        self.databases(None)?;
+        let all = self
+            .timelines()
+            .map(|(_, it)| (it.database.clone(), it.start));
+        let wanted = all.filter(|(name, _)| database.is_none_or(|wanted| wanted == name));
+        let mut wanted: Vec<_> = wanted.collect();
+        if let (Some(database), []) = (database, &wanted[..]) {
+            let what = format!("the backup has no database {database:?}");
+            return Err(Error::NotRestorable(what));
+        }
+        wanted.sort();
+        let mut verified = Vec::new();
+        for (database, start) in wanted {
+            let mut range = None;
+            let files = self.despite_retention(|archive| {
+                archive.verify_timeline(&database, start, &mut range, &mut progress)
+            });
+            let files = match files {
+                Err(Error::Damaged(damage)) => Err(damage),
+                files => Ok(files?),
+            };
+            verified.extend(range.map(|(first, last)| Verified {
+                database,
+                first,
+                last,
+                files,
+            }));
+        }
+        Ok(verified)
+    }
+
+    /// Returns the number of files. `range` becomes `None` if the timeline has expired.
+    fn verify_timeline(
+        &self,
+        database: &str,
+        start: Moment,
+        range: &mut Option<(Moment, Moment)>,
+        progress: &mut impl FnMut(&str, u64, u64),
+    ) -> Result<usize> {
+        let mut all = self.timelines();
+        let found = all.find(|(_, it)| it.database == database && it.start == start);
+        *range = found.and_then(|(manifest, timeline)| manifest.range_of(timeline));
+        let (Some((manifest, timeline)), Some(_)) = (found, range) else {
+            return Ok(0);
+        };
+        let scratch = std::env::temp_dir();
+        let chain = Chain::list(&self.store, timeline, &scratch)?;
+        let plan = Plan::new(&chain, manifest)?;
+        let total = chain.bytes(plan.files());
+        plan.verify(&chain, &mut |done| progress(database, done, total))?;
+        Ok(plan.files().count())
+    }
+}

@@ -1,0 +1,304 @@
+//! `ringlite archive`: reads the continuous backup, without a cluster.
+
+use std::error::Error;
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use bytesize::ByteSize;
+use ringlite_archive::{Archive, Location, Moment, Range, Restored};
+use serde_json::json;
+
+use super::backup::{RestoreArgs, run_restore};
+use super::output::{Format, print_json, print_table, report};
+use super::progress::Progress;
+use super::{Nodes, tell};
+
+type Outcome = Result<(), Box<dyn Error>>;
+
+/// List, verify and restore the continuous backup that `ringlite serve --backup-to` writes
+#[derive(Debug, clap::Args)]
+pub(crate) struct ArchiveArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the restorable moments of each database
+    ///
+    /// In the fine range every backed-up state can be restored. Before it, times are rounded down
+    /// to the coarse interval.
+    List {
+        #[command(flatten)]
+        source: Source,
+        /// Print JSON, even on a terminal
+        #[arg(long)]
+        json: bool,
+    },
+    /// Download and apply all files, and compare the checksums with those of the live databases
+    Verify {
+        #[command(flatten)]
+        source: Source,
+        /// Verify only this database
+        database: Option<String>,
+    },
+    Restore(Restore),
+    /// Create a key for `ringlite serve --backup-key`
+    Keygen {
+        /// The new key file
+        file: PathBuf,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Source {
+    /// The backup: s3://BUCKET/PREFIX, or a directory
+    #[arg(value_name = "URL")]
+    location: String,
+    /// The key of an encrypted backup
+    #[arg(long, value_name = "FILE", env = "RINGLITE_BACKUP_KEY")]
+    key: Option<PathBuf>,
+}
+
+/// Restore a database as it was at a moment, to a SQLite file or into a running cluster
+///
+/// Databases of one shard are consistent with each other if they are restored with --all, or with
+/// the same absolute time within the listed range.
+#[derive(Debug, clap::Args)]
+struct Restore {
+    #[command(flatten)]
+    source: Source,
+    /// The name of the database in the backup
+    #[arg(required_unless_present = "all")]
+    database: Option<String>,
+    /// The SQLite file to create
+    #[arg(required_unless_present_any = ["all", "into"])]
+    file: Option<PathBuf>,
+    /// The moment: "10 minutes ago", 2030-01-31T14:05:00Z, or a local time such as
+    /// "2030-01-31 15:05" [default: the latest]
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, allow_hyphen_values = true)]
+    at: Option<Moment>,
+    /// Restore into the running cluster at these addresses, through a file in TMPDIR
+    #[arg(long, value_name = "ADDR[,ADDR...]", conflicts_with_all = ["file", "all"])]
+    into: Option<String>,
+    /// With --into: the name of the restored database [default: its name in the backup]
+    #[arg(
+        long = "as",
+        value_name = "NAME",
+        requires = "into",
+        conflicts_with = "file"
+    )]
+    name: Option<String>,
+    /// Restore all databases to files in this directory
+    #[arg(long, value_name = "DIR", conflicts_with = "database")]
+    all: Option<PathBuf>,
+    /// Replace an existing file or database
+    #[arg(long)]
+    replace: bool,
+}
+
+pub(crate) fn run(args: ArchiveArgs) -> Outcome {
+    match args.command {
+        Command::List { source, json } => list(source.open()?, json),
+        Command::Verify { source, database } => verify(source.open()?, database.as_deref()),
+        Command::Restore(restore) => restore.run(),
+        Command::Keygen { file } => generate_key(&file),
+    }
+}
+
+impl Source {
+    fn open(&self) -> Result<Archive, Box<dyn Error>> {
+        let location: Location = self.location.parse()?;
+        Ok(Archive::open(&location, self.key.as_deref())?)
+    }
+}
+
+fn list(mut archive: Archive, json: bool) -> Outcome {
+    let ranges = archive.ranges()?;
+    let out = &mut io::stdout().lock();
+    if json || Format::of_stdout() == Format::Json {
+        print_json(out, &ranges.iter().map(range_object).collect())?;
+    } else {
+        let header = [
+            "database",
+            "coarse from",
+            "fine from",
+            "to",
+            "stored",
+            "then",
+        ];
+        print_table(out, &header, ranges.iter().map(range_row))?;
+    }
+    fail_on(ranges.iter().filter_map(|range| range.damage.as_ref()))
+}
+
+fn range_object(range: &Range) -> serde_json::Value {
+    json!({
+        "database": range.database,
+        "location": range.location,
+        "from": range.first.to_string(),
+        "fine_from": range.fine_from.map(|moment| moment.to_string()),
+        "to": range.last.to_string(),
+        "ended": range.has_ended,
+        "stored_bytes": range.stored_bytes,
+        "error": range.damage.as_ref().map(ToString::to_string),
+    })
+}
+
+fn range_row(range: &Range) -> Vec<String> {
+    let cell = |moment: Option<Moment>| moment.map_or("-".to_owned(), |it| it.to_string());
+    let then = if range.has_ended { "ended" } else { "current" };
+    vec![
+        range.database.clone(),
+        cell(Some(range.first).filter(|first| Some(*first) != range.fine_from)),
+        cell(range.fine_from),
+        range.last.to_string(),
+        ByteSize(range.stored_bytes).to_string(),
+        then.to_owned(),
+    ]
+}
+
+fn verify(mut archive: Archive, database: Option<&str>) -> Outcome {
+    let mut bar: Option<(String, Progress)> = None;
+    let verified = archive.verify(database, |name, done, total| {
+        bar.take_if(|(shown, _)| shown != name);
+        let begin = || {
+            (
+                name.to_owned(),
+                Progress::begin(&format!("verifying {name}")),
+            )
+        };
+        bar.get_or_insert_with(begin).1.advance(done, total);
+    });
+    drop(bar);
+    let verified = verified?;
+    for timeline in &verified {
+        if let Ok(files) = timeline.files {
+            let (name, first, last) = (&timeline.database, timeline.first, timeline.last);
+            tell(format_args!(
+                "{name}: ok, {files} files, from {first} to {last}"
+            ));
+        }
+    }
+    fail_on(verified.iter().filter_map(|it| it.files.as_ref().err()))
+}
+
+/// Prints all problems but the last, which becomes the error.
+fn fail_on(problems: impl Iterator<Item = impl ToString>) -> Outcome {
+    let mut problems: Vec<_> = problems.map(|problem| problem.to_string()).collect();
+    let last = problems.pop();
+    for problem in problems {
+        report(format_args!("{problem}"));
+    }
+    last.map_or(Ok(()), |problem| Err(problem.into()))
+}
+
+impl Restore {
+    fn run(&self) -> Outcome {
+        let mut archive = self.source.open()?;
+        match (&self.database, &self.file, &self.into, &self.all) {
+            (Some(database), Some(file), ..) => {
+                self.check_is_free(file)?;
+                self.to_file(&mut archive, database, file)
+            }
+            (Some(database), _, Some(list), _) => {
+                self.to_cluster(&mut archive, database, Nodes { list: list.clone() })
+            }
+            (.., Some(directory)) => {
+                let databases = archive.databases(self.at)?;
+                let files = databases.iter().map(|name| (name, directory.join(name)));
+                files.clone().try_for_each(|it| self.check_is_free(&it.1))?;
+                super::backup::create_directory(directory)?;
+                { files }.try_for_each(|(name, file)| self.to_file(&mut archive, name, &file))
+            }
+            _ => unreachable!("the arguments require a destination"),
+        }
+    }
+
+    fn check_is_free(&self, file: &Path) -> Outcome {
+        match !self.replace && file.exists() {
+            true => Err(format!("{} exists: add --replace to replace it", file.display()).into()),
+            false => Ok(()),
+        }
+    }
+
+    fn to_file(&self, archive: &mut Archive, database: &str, file: &Path) -> Outcome {
+        let restored = self.download(archive, database, file)?;
+        let (file, size) = (file.display(), ByteSize(restored.bytes));
+        let state = self.describe(database, restored);
+        tell(format_args!("{file}: restored {state}, {size}"));
+        Ok(())
+    }
+
+    fn to_cluster(&self, archive: &mut Archive, database: &str, nodes: Nodes) -> Outcome {
+        let name = self.name.as_deref().unwrap_or(database);
+        // Before the download, which may take long.
+        let exists = nodes
+            .leader()?
+            .databases()?
+            .iter()
+            .any(|it| it.name == name);
+        if exists && !self.replace {
+            let remedy = "add --replace to replace it, or choose another name with --as";
+            return Err(format!("the cluster has a database {name:?}: {remedy}").into());
+        }
+        let directory = tempfile::tempdir()?;
+        let file = directory.path().join("restored");
+        let restored = self.download(archive, database, &file)?;
+        run_restore(&RestoreArgs::new(nodes, name, file, self.replace))?;
+        tell(format_args!(
+            "{name} is now {}",
+            self.describe(database, restored)
+        ));
+        Ok(())
+    }
+
+    fn download(
+        &self,
+        archive: &mut Archive,
+        database: &str,
+        file: &Path,
+    ) -> Result<Restored, String> {
+        let progress = Progress::begin(&format!("restoring {database}"));
+        let advance = |done, total| progress.advance(done, total);
+        let restore = |archive: &Archive| archive.restore(database, self.at, file, advance);
+        let restored = match self.all {
+            // All files have to come from the same manifests.
+            Some(_) => restore(archive),
+            None => archive.despite_retention(restore),
+        };
+        restored.map_err(|error| match error {
+            ringlite_archive::Error::Local(error) => {
+                format!("cannot write {}: {error}", file.display())
+            }
+            error => error.to_string(),
+        })
+    }
+
+    /// Names the moment that was restored, and why it is earlier than the requested one.
+    fn describe(&self, database: &str, restored: Restored) -> String {
+        let reason = match self.at {
+            None => "its latest backup".to_owned(),
+            Some(at) if restored.is_rounded => format!("its coarse backup for {at}"),
+            Some(at) => format!("its last backup at or before {at}"),
+        };
+        format!("{database} as of {} ({reason})", restored.moment)
+    }
+}
+
+fn generate_key(path: &Path) -> Outcome {
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create_new(true).mode(0o600).open(path);
+    let written = file.and_then(|mut file| {
+        file.write_all(ringlite_archive::generate_key().as_bytes())?;
+        file.sync_all()
+    });
+    let path = path.display();
+    written.map_err(|error| format!("cannot create {path}: {error}"))?;
+    tell(format_args!(
+        "{path}: give it to all nodes, and keep a copy elsewhere: nothing can be restored without it"
+    ));
+    Ok(())
+}

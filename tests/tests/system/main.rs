@@ -3,6 +3,7 @@
 //! Tests that change or observe a whole process have binaries of their own in the parent directory.
 
 mod any_size;
+mod archive;
 mod attach;
 mod bit_flips;
 mod certificates;

@@ -1,0 +1,207 @@
+#!/usr/bin/env python3
+"""Measures the continuous backup: commit latency, uploaded bytes, memory and requests.
+
+It needs only the `ringlite` binary. The data goes into the current directory.
+"""
+
+import argparse
+import http.client
+import json
+import shutil
+import socket
+import statistics
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+MIB = 1 << 20
+
+
+class Node:
+    """A running `ringlite serve`, and an HTTP connection to it."""
+
+    def __init__(self, process: subprocess.Popen[bytes], address: str) -> None:
+        self.process = process
+        self.address = address
+        self.connection = http.client.HTTPConnection(address)
+
+    def request(self, path: str, body: object = None) -> Any:  # noqa: ANN401
+        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+        self.connection.request(method, path, text)
+        response = self.connection.getresponse().read()
+        if b'"error":"' in response and body is not None:
+            raise RuntimeError(response)
+        return json.loads(response or "null")
+
+    def execute(self, sql: str, database: str = "main.db") -> None:
+        self.request(f"/db/execute?db={database}", [sql])
+
+    def leader(self) -> str:
+        while True:
+            with suppress(OSError), closing(self.connection):
+                if leader := self.request("/leader"):
+                    return str(leader["addr"])
+            time.sleep(0.05)
+
+    def backup(self) -> dict[str, float]:
+        """Waits until the backup has everything that is committed, and returns its status."""
+        start = time.monotonic()
+        while True:
+            time.sleep(0.1)
+            elapsed = time.monotonic() - start
+            status: dict[str, float] = self.request("/status?key=backup")
+            if status["age_seconds"] is not None and status["age_seconds"] < elapsed:
+                return status
+
+    def anonymous_mib(self) -> float:
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        return int(status.split("RssAnon:")[1].split()[0]) / 1024
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+@contextmanager
+def serve(binary: str, data: Path, address: str, options: list[str]) -> Iterator[Node]:
+    command = [binary, "serve", str(data), "--listen", address, "--log-level", "error", *options]
+    with subprocess.Popen(command) as process:
+        try:
+            yield Node(process, address)
+        finally:
+            process.terminate()
+
+
+@contextmanager
+def peak_memory(node: Node, label: str) -> Iterator[None]:
+    samples, done, start = [node.anonymous_mib()], threading.Event(), time.monotonic()
+
+    def sample() -> None:
+        while not done.wait(0.02):
+            samples.append(node.anonymous_mib())
+
+    threading.Thread(target=sample, daemon=True).start()
+    yield
+    done.set()
+    print(f"{label}: {time.monotonic() - start:.1f} s, at most {max(samples):.1f} MiB of memory")
+
+
+def commit_times(node: Node, seconds: float) -> list[float]:
+    """The percentiles of one client's inserts into an indexed table, in microseconds."""
+    node.execute("CREATE TABLE IF NOT EXISTS t (key BLOB UNIQUE, value)")
+    insert = json.dumps(["INSERT INTO t VALUES (randomblob(16), randomblob(100))"])
+    head = f"POST /db/execute HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(insert)}\r\n\r\n"
+    host, port = node.address.split(":")
+    times, end = [], time.perf_counter() + seconds
+    # An HTTP library would take longer than the node.
+    with socket.create_connection((host, int(port))) as stream:
+        while (start := time.perf_counter()) < end:
+            stream.sendall((head + insert).encode())
+            if b"last_insert_id" not in (response := stream.recv(4096)):
+                raise RuntimeError(response)
+            times.append((time.perf_counter() - start) * 1e6)
+    return statistics.quantiles(times, n=100)
+
+
+def latency(arguments: argparse.Namespace, directory: Path, url: str) -> None:
+    """New clusters of three nodes, alternately without and with the backup."""
+
+    def run(options: list[str]) -> list[float]:
+        addresses = [free_address() for _ in range(3)]
+        members = ",".join(f"{index + 1}={address}" for index, address in enumerate(addresses))
+        with ExitStack() as stack:
+            data = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
+            nodes = {}
+            for index, address in enumerate(addresses, 1):
+                own = ["--cluster", members, "--id", str(index), *options]
+                node = serve(arguments.binary, data / str(index), address, own)
+                nodes[address] = stack.enter_context(node)
+            return commit_times(nodes[nodes[addresses[0]].leader()], 20)
+
+    pairs = [
+        (run([]), run(["--backup-to", url.replace("RUN", f"run-{number}")]))
+        for number in range(arguments.repetitions)
+    ]
+    for percentile in (50, 99):
+        ratios = sorted(on[percentile - 1] / off[percentile - 1] for off, on in pairs)
+        base = statistics.median(off[percentile - 1] for off, _ in pairs)
+        spread = f"{ratios[0]:.2f} to {ratios[-1]:.2f}"
+        print(f"p{percentile}: {statistics.median(ratios):.2f} times {base:.0f} us ({spread})")
+
+
+def size(arguments: argparse.Namespace, directory: Path, url: str) -> None:
+    """A database with one row in each page, of which every hundredth changes."""
+    page, address, data = arguments.page_size, free_address(), directory / "node"
+    rows, batch, value = arguments.mebibytes * MIB // page, 8 * MIB // page, page * 7 // 8
+    update = f"UPDATE t SET value = randomblob({value}) WHERE rowid IN (SELECT * FROM changed)"
+    with serve(arguments.binary, data, address, []) as node:
+        node.leader()
+        create = ["cluster", "create", address, "main.db", "--page-size", str(page)]
+        subprocess.run([arguments.binary, *create], check=True, capture_output=True)
+        node.execute("CREATE TABLE t (value)")
+        numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
+        for _ in range(rows // batch):
+            node.execute(f"{numbers.format(batch)} INSERT INTO t SELECT randomblob({value}) FROM n")
+        node.execute(f"CREATE TABLE changed AS {numbers.format(rows // 100)} SELECT 100 * i FROM n")
+    with serve(arguments.binary, data, address, []) as node:
+        node.leader()
+        with peak_memory(node, "the update, without a backup"):
+            node.execute(update)
+            time.sleep(10)
+    with serve(arguments.binary, data, address, ["--backup-to", url]) as node:
+        node.leader()
+        with peak_memory(node, "the full copy"):
+            full = node.backup()["uploaded_bytes"]
+        with peak_memory(node, "the update and its backup"):
+            node.execute(update)
+            changes = node.backup()["uploaded_bytes"] - full
+        share = changes / MIB / arguments.mebibytes
+        print(f"uploaded {full / MIB:.0f} MiB, then {changes / MIB:.1f} MiB ({share:.2%})")
+    with serve(arguments.binary, data, address, ["--backup-to", url]) as node:
+        node.leader()
+        with peak_memory(node, "resuming after a restart"):
+            node.backup()
+    shutil.rmtree(data)
+
+
+def requests(arguments: argparse.Namespace, directory: Path, url: str) -> None:
+    """Requests of rounds in which one database, all of them or none have changed."""
+    names = [f"tenant-{number}" for number in range(arguments.databases)]
+    with serve(arguments.binary, directory / "node", free_address(), ["--backup-to", url]) as node:
+        node.leader()
+        for name in names:
+            node.execute("CREATE TABLE t (value)", name)
+        before = node.backup()["requests"]
+        for changed in (names[:1], names, []):
+            with peak_memory(node, f"a round with {len(changed)} changed"):
+                for name in changed:
+                    node.execute("INSERT INTO t VALUES (1)", name)
+                after = node.backup()["requests"]
+            print(f"{after - before} requests")
+            before = after
+
+
+def main() -> None:
+    measures = {"latency": latency, "size": size, "requests": requests}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary")
+    parser.add_argument("measure", choices=measures)
+    parser.add_argument("--backup-to", help="a URL whose prefix contains RUN; default: a directory")
+    parser.add_argument("--repetitions", type=int, default=7)
+    parser.add_argument("--mebibytes", type=int, default=5120)
+    parser.add_argument("--page-size", type=int, default=4096)
+    parser.add_argument("--databases", type=int, default=1000)
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory(dir=".") as directory:
+        url = arguments.backup_to or f"{directory}/RUN"
+        measures[arguments.measure](arguments, Path(directory), url)
+
+
+if __name__ == "__main__":
+    main()

@@ -58,3 +58,13 @@ groups:
         expr: ringlite_core_held_seconds > 0.05
         annotations:
           summary: "Something has kept a core of {{ $labels.instance }} for {{ $value | humanizeDuration }}"
+      - alert: RingliteBackupOld
+        expr: ringlite_backup_age_seconds > 60
+        for: 5m
+        annotations:
+          summary: "The backup that {{ $labels.instance }} writes is {{ $value | humanizeDuration }} old"
+      - alert: RingliteBackupFailing
+        expr: ringlite_backup_failing == 1
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} cannot write or maintain the backup: see its log"

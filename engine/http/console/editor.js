@@ -1,0 +1,146 @@
+// The SQL editor.
+
+import { RequestError } from "./api.js";
+import { fill, html } from "./dom.js";
+import { messageOf, shorten } from "./format.js";
+import { historyCard } from "./history.js";
+import { outcomeElements } from "./results.js";
+import { runReadOnly, runWriting } from "./sql.js";
+import { highlight, splitStatements } from "./syntax.js";
+import { button, emptyState, errorNotice, loading, notice } from "./widgets.js";
+import { setEnabled, showDialog, sqlBlock } from "./widgets.js";
+
+/** @import { Context, View } from "./routes.js" */
+
+const MODIFIER = /Mac|iPhone|iPad/.test(navigator.userAgent) ? "⌘" : "Ctrl";
+
+/**
+ * @param {string} database
+ * @param {string[]} statements
+ */
+function confirmWrite(database, statements) {
+  const text = html("p", "", "This SQL can change ", html("strong", "", database), ". ");
+  text.append("There is no undo.");
+  const sql = sqlBlock(shorten(statements.map((statement) => `${statement};`).join("\n"), 20_000));
+  return showDialog("Run and write?", [text, sql], { accept: "Run and write" });
+}
+
+/**
+ * @param {unknown} error
+ * @param {boolean} isCancelled
+ * @param {boolean} isWriting
+ */
+function failureNotice(error, isCancelled, isWriting) {
+  const check = "A write may have committed already: check the data before you run it again.";
+  if (isCancelled)
+    return isWriting ? notice("warning", `Cancelled. ${check}`) : notice("info", "Cancelled.");
+  const hasResponse = error instanceof RequestError && error.status !== 0;
+  return errorNotice(isWriting && !hasResponse ? `${messageOf(error)}. ${check}` : error);
+}
+
+class Editor {
+  database = "";
+  /** @type {AbortController | null} */
+  #running = null;
+  #input = html("textarea", {
+    "aria-label": "SQL",
+    placeholder: "SELECT * FROM sqlite_schema",
+    spellcheck: "false",
+    autocapitalize: "off",
+    autocomplete: "off",
+    oninput: () => this.#highlight(),
+    onkeydown: (event) => this.#onKey(event),
+  });
+  /** The text area is transparent, and lies over this highlighted copy of its text. */
+  #mirror = html("pre", { "aria-hidden": "true" });
+  #output = html("div", "stack output");
+  #announcement = html("span", { class: "unseen", role: "status" });
+  #run = button("Run", () => this.#start(false), { icon: "run", kind: "primary" });
+  #explain = button("Explain", () => this.#start(true), { icon: "plan" });
+  #cancel = button("Cancel", () => this.#running?.abort(), { icon: "stop" });
+  #history = historyCard((sql) => {
+    this.#input.value = sql;
+    this.#highlight();
+    this.#input.focus();
+  });
+
+  constructor() {
+    const keys = html("span", "hint keys", html("kbd", "", MODIFIER), html("kbd", "", "Enter"));
+    keys.append("runs the selection, or everything");
+    const source = html("div", "source", html("div", "", this.#mirror, this.#input));
+    const footer = html("footer", "", this.#run, this.#explain, this.#cancel, keys);
+    const work = html("div", "stack", html("section", "card", source, footer), this.#output);
+    this.element = html("div", "editor", work, this.#history.element, this.#announcement);
+    const text = "Queries run immediately. Writes need a confirmation.";
+    fill(this.#output, emptyState("sql", "No results yet", text));
+    this.#setRunning(null);
+  }
+
+  #highlight() {
+    fill(this.#mirror, ...highlight(this.#input.value), "\n");
+  }
+
+  /** @param {KeyboardEvent} event */
+  #onKey(event) {
+    if (event.key === "Escape") this.#running?.abort();
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    this.#start(event.shiftKey);
+  }
+
+  /** @param {AbortController | null} running */
+  #setRunning(running) {
+    this.#running = running;
+    setEnabled(this.#run, !running);
+    setEnabled(this.#explain, !running);
+    if (!running && document.activeElement === this.#cancel) this.#run.focus();
+    this.#cancel.hidden = !running;
+    this.#announcement.textContent = running ? "Running" : "Finished";
+  }
+
+  /** @param {boolean} isPlan */
+  async #start(isPlan) {
+    const { value, selectionStart, selectionEnd } = this.#input;
+    const script = (value.slice(selectionStart, selectionEnd) || value).trim();
+    const statements = splitStatements(script).map((sql) =>
+      isPlan ? `EXPLAIN QUERY PLAN ${sql.replace(/^EXPLAIN\s+(QUERY\s+PLAN\s+)?/i, "")}` : sql,
+    );
+    if (this.#running || statements.length === 0) return;
+    const [database, running] = [this.database, new AbortController()];
+    let isWriting = false;
+    this.#setRunning(running);
+    this.#history.add(script, database);
+    fill(this.#output, loading("Running…"));
+    try {
+      let outcome = await runReadOnly(database, statements, running.signal);
+      if (!outcome) {
+        fill(this.#output);
+        if (!(await confirmWrite(database, statements))) {
+          fill(this.#output, notice("info", "Nothing was changed."));
+          return;
+        }
+        isWriting = true;
+        fill(this.#output, loading("Running…"));
+        outcome = await runWriting(database, statements, running.signal);
+      }
+      fill(this.#output, ...outcomeElements(outcome, statements));
+    } catch (error) {
+      fill(this.#output, failureNotice(error, running.signal.aborted, isWriting));
+    } finally {
+      this.#setRunning(null);
+    }
+  }
+}
+
+/** @type {Editor | undefined} It keeps its text and its statement while another view is shown. */
+let editor;
+
+/**
+ * @param {Context} context
+ * @returns {View}
+ */
+export function editorView({ database }) {
+  editor ??= new Editor();
+  editor.database = database;
+  return { element: editor.element };
+}

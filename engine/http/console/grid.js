@@ -1,0 +1,131 @@
+// Tables of values, with paging and export.
+
+import { html } from "./dom.js";
+import { formatBytes, formatCount, formatNumber, shorten } from "./format.js";
+import { icon } from "./icons.js";
+import { textOf, toCsv, toJson, typeOf } from "./values.js";
+import { button, iconButton, setEnabled, showDialog, table } from "./widgets.js";
+
+/**
+ * @import { Column, Rows, Value } from "./values.js"
+ * @typedef {{index: number, isDescending: boolean}} Order
+ * @typedef {{order: Order | null, onsort: (index: number) => void}} Sorting
+ */
+
+export const PAGE_ROWS = 50;
+const CELL_LENGTH_MAX = 60;
+const DIALOG_LENGTH_MAX = 200_000;
+
+/**
+ * The start of a value's text.
+ * @param {Value} value
+ * @param {number} lengthMax
+ */
+function startOf(value, lengthMax) {
+  const start = value instanceof Uint8Array ? value.subarray(0, lengthMax) : value;
+  return shorten(textOf(start), lengthMax);
+}
+
+/**
+ * A value on one line. If it does not fit, it is a button that shows all of it.
+ * @param {string} column
+ * @param {Value} value
+ */
+export function valueElement(column, value) {
+  const start = startOf(value, CELL_LENGTH_MAX);
+  // Control characters are shown as their symbols, such as ␊.
+  const line = start.replace(/[^ -\uffff]/g, (at) =>
+    String.fromCharCode(0x2400 + at.charCodeAt(0)),
+  );
+  const kind = `value ${typeOf(value)}`;
+  if (line === start && start.length < CELL_LENGTH_MAX) return html("span", kind, line);
+  const onclick = () => {
+    const size =
+      value instanceof Uint8Array
+        ? `BLOB, ${formatBytes(value.length)}`
+        : `TEXT, ${formatBytes(new Blob([textOf(value)]).size)}`;
+    const whole = html("pre", { class: "code", tabindex: "0" }, startOf(value, DIALOG_LENGTH_MAX));
+    showDialog(column, [html("p", "", size), whole], { dismiss: "Close" });
+  };
+  return html("button", { type: "button", class: kind, title: "Show the value", onclick }, line);
+}
+
+/**
+ * @param {Column} column
+ * @param {number} index
+ * @param {boolean} isNumeric
+ * @param {Sorting} [sorting]
+ */
+function heading({ name, type }, index, isNumeric, sorting) {
+  const label = [html("span", "", shorten(name, CELL_LENGTH_MAX)), type && html("small", "", type)];
+  const attributes = { scope: "col", class: isNumeric && "numeric" };
+  if (!sorting) return html("th", attributes, ...label);
+  const order = sorting.order?.index === index ? sorting.order : null;
+  const arrow = order && icon(order.isDescending ? "down" : "up");
+  const onclick = () => sorting.onsort(index);
+  const control = html("button", { type: "button", title: "Sort", onclick }, ...label, arrow);
+  const direction = order ? (order.isDescending ? "descending" : "ascending") : undefined;
+  return html("th", { ...attributes, "aria-sort": direction }, control);
+}
+
+/**
+ * @param {Rows} page
+ * @param {Sorting} [sorting]
+ */
+export function grid({ columns, rows }, sorting) {
+  const areNumeric = columns.map((_, index) => {
+    const types = rows.map((row) => typeOf(row[index])).filter((type) => type !== "null");
+    return types.length > 0 && types.every((type) => type === "integer" || type === "real");
+  });
+  const headings = columns.map((at, index) => heading(at, index, areNumeric[index], sorting));
+  const cells = rows.map((row) =>
+    row.map((value, index) =>
+      html("td", areNumeric[index] ? "numeric" : "", valueElement(columns[index].name, value)),
+    ),
+  );
+  return table("Rows", headings, cells, "grid");
+}
+
+/**
+ * The position within the rows, with buttons for the adjacent pages.
+ * @param {(offset: number) => void} onpage
+ */
+export function pager(onpage) {
+  let [offset, hasMore] = [0, false];
+  const position = html("span", { class: "position", role: "status" });
+  const back = () => offset > 0 && onpage(offset - PAGE_ROWS);
+  const previous = iconButton("previous", "Previous page", back);
+  const next = iconButton("next", "Next page", () => hasMore && onpage(offset + PAGE_ROWS));
+  /** @param {{offset: number, count: number, hasMore: boolean, total: number | null}} page */
+  const show = (page) => {
+    ({ offset, hasMore } = page);
+    const range = `${formatNumber(offset + 1)}–${formatNumber(offset + page.count)}`;
+    const total = page.total === null ? "" : ` of ${formatCount(page.total, "row")}`;
+    const isAll = offset === 0 && !hasMore;
+    position.textContent = isAll || !page.count ? formatCount(page.count, "row") : range + total;
+    previous.hidden = next.hidden = isAll;
+    setEnabled(previous, offset > 0);
+    setEnabled(next, hasMore);
+  };
+  return { element: html("div", "pager", position, previous, next), show };
+}
+
+/**
+ * Buttons that download all rows of a result.
+ * @param {string} name
+ * @param {Rows} result
+ */
+export function exportButtons(name, result) {
+  /** @type {(format: string, type: string, encode: (rows: Rows) => string) => HTMLElement} */
+  const exportButton = (format, type, encode) => {
+    const download = () => {
+      const href = URL.createObjectURL(new Blob([encode(result)], { type }));
+      html("a", { href, download: `${name}.${format.toLowerCase()}` }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    };
+    const control = button(format, download, { icon: "download" });
+    control.ariaLabel = `Export as ${format}`;
+    return control;
+  };
+  return [exportButton("CSV", "text/csv", toCsv), exportButton("JSON", "application/json", toJson)];
+}

@@ -1,0 +1,85 @@
+// SQLite's values, and their exact text in the page and in exports.
+
+/**
+ * An INTEGER is a bigint, and a REAL a number. NaN stands for an infinity of unknown sign.
+ * @typedef {null | bigint | number | string | Uint8Array} Value
+ * @typedef {{name: string, type: string | null}} Column
+ * @typedef {{columns: Column[], rows: Value[][]}} Rows
+ */
+
+/** @param {string} base64 */
+export function decodeBase64(base64) {
+  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+}
+
+/** @param {Uint8Array} bytes */
+function encodeBase64(bytes) {
+  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+}
+
+/** @param {Value} value */
+export function typeOf(value) {
+  if (value === null) return "null";
+  if (typeof value === "bigint") return "integer";
+  if (typeof value === "number") return "real";
+  return typeof value === "string" ? "text" : "blob";
+}
+
+/**
+ * The shortest text that reads back as the same REAL, in SQL and in JSON.
+ * @param {number} real
+ */
+function realText(real) {
+  if (Number.isNaN(real)) return "±9e999";
+  if (!Number.isFinite(real)) return real > 0 ? "9e999" : "-9e999";
+  const text = Object.is(real, -0) ? "-0" : String(real);
+  return /[.e]/.test(text) ? text : `${text}.0`;
+}
+
+/**
+ * TEXT as it is, and any other value as a SQL literal.
+ * @param {Value} value
+ */
+export function textOf(value) {
+  if (value === null) return "NULL";
+  if (typeof value === "number") return realText(value);
+  if (!(value instanceof Uint8Array)) return String(value);
+  return `x'${Array.from(value, (byte) => byte.toString(16).padStart(2, "0")).join("")}'`;
+}
+
+/**
+ * RFC 4180. Only TEXT is quoted and NULL is an empty field, so that the types stay distinct.
+ * @param {Rows} result
+ */
+export function toCsv({ columns, rows }) {
+  /** @param {Value} value */
+  const field = (value) => {
+    if (typeof value === "string") return `"${value.replaceAll('"', '""')}"`;
+    return value === null ? "" : textOf(value);
+  };
+  const lines = [columns.map(({ name }) => name), ...rows];
+  return lines.map((line) => `${line.map(field).join(",")}\r\n`).join("");
+}
+
+/**
+ * An array with an object for each row. A repeated column name gets a suffix, as in `id:1`.
+ * @param {Rows} result
+ */
+export function toJson({ columns, rows }) {
+  const names = new Set();
+  for (const { name } of columns) {
+    let unique = name;
+    for (let number = 1; names.has(unique); number++) unique = `${name}:${number}`;
+    names.add(unique);
+  }
+  const keys = Array.from(names, (name) => JSON.stringify(name));
+  /** @param {Value} value */
+  const json = (value) => {
+    if (value instanceof Uint8Array) return `{"base64": "${encodeBase64(value)}"}`;
+    const isNumber = typeof value === "bigint" || typeof value === "number";
+    if (Number.isNaN(value)) return JSON.stringify(textOf(value));
+    return isNumber ? textOf(value) : JSON.stringify(value);
+  };
+  const objects = rows.map((row) => row.map((value, index) => `${keys[index]}: ${json(value)}`));
+  return `[${objects.map((fields) => `\n  {${fields.join(", ")}}`).join(",")}\n]\n`;
+}

@@ -1,7 +1,8 @@
 //! Bootstraps a cluster from a backup (`--restore-from`).
 //!
 //! A private node without a port restores all databases into a subdirectory, whose files then
-//! become the data directory. No client ever sees a partial restore, or a cluster without its users.
+//! become the data directory. No client ever sees a partial restore, or a cluster without its
+//! users.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};

@@ -83,7 +83,11 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(40), ..Default::default() })]
 
         #[test]
-        fn names_are_read_back(from in 1..u64::MAX / 2, span in 1..u64::MAX / 2, is_directory: bool) {
+        fn names_are_read_back(
+            from in 1..u64::MAX / 2,
+            span in 1..u64::MAX / 2,
+            is_directory: bool,
+        ) {
             let (from, to) = (Moment(from), Moment(from + span));
             let changes = [Level::Fine, Level::Coarse].map(|level| FileName { from, to, level });
             for name in changes.into_iter().chain([FileName::full(to)]) {

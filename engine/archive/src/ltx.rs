@@ -374,13 +374,16 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(40), ..Default::default() })]
 
         #[test]
-        fn pages_are_read_back(pages in prop::collection::btree_map(1..=100_000_u32, 0..=512_usize, 0..9)) {
+        fn pages_are_read_back(
+            pages in prop::collection::btree_map(1..=100_000_u32, 0..=512_usize, 0..9),
+        ) {
             let file = encode(&pages);
             let mut decoder = Decoder::new(&file[..]).unwrap();
             prop_assert_eq!(decoder.header(), &HEADER);
             for (number, random) in pages {
                 let expected = page(random);
-                prop_assert_eq!(decoder.next_page().unwrap(), Some((PageNumber(number), &*expected)));
+                let decoded = decoder.next_page().unwrap();
+                prop_assert_eq!(decoded, Some((PageNumber(number), &*expected)));
             }
             decoder.finish().unwrap();
         }

@@ -298,7 +298,7 @@ fn generate_key(path: &Path) -> Outcome {
     let path = path.display();
     written.map_err(|error| format!("cannot create {path}: {error}"))?;
     tell(format_args!(
-        "{path}: give it to all nodes, and keep a copy elsewhere: nothing can be restored without it"
+        "{path}: give it to all nodes, and keep a copy elsewhere: a restore needs it"
     ));
     Ok(())
 }

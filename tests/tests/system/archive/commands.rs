@@ -35,6 +35,7 @@ fn a_dropped_database_is_restorable_only_before_its_drop() {
     let site = Site::new();
     let nodes = site.start("nodes", 1, &[]);
     let mut client = nodes.leader();
+    wait_for_backup(&mut client);
     let empty = wait_for_backup(&mut client);
     client.create_database("small.db", 512).unwrap();
     write(&nodes, "small.db", &fill(2));

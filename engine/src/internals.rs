@@ -32,6 +32,18 @@ pub fn manifest(bytes: &[u8]) {
     ringlite_node::sql::progress::fuzz(bytes);
 }
 
+/// Reads a stored batch of changes, a cursor, and the PRAGMAs of a stream.
+#[cfg(fuzzing)]
+pub fn changes(bytes: &[u8]) {
+    use ringlite_node::changes::{ChangeBatch, codec, configuration::Command};
+    if let Some(changes) = codec::decode(bytes) {
+        ChangeBatch::new(None, 0, std::time::UNIX_EPOCH, true, changes).to_json();
+    }
+    for name in ["capture_changes", "change_retention", "changes_delivered"] {
+        drop(Command::parse(name, std::str::from_utf8(bytes).ok()));
+    }
+}
+
 /// Reads what a caller of HTTP asks: the parameters of its URL, or its statements.
 #[cfg(fuzzing)]
 pub fn http_request(bytes: &[u8]) {

@@ -28,6 +28,7 @@
 //! | migrate its schema | [`Database::migrate`] |
 //! | reuse code for rusqlite | [`Tx::with_connection`] |
 //! | define SQL functions and collations | [`Function`] |
+//! | follow changes | [`Database::changes`], [`Database::wait_for_change`] |
 //! | run a job on one node | [`Node::wait_for_leadership`] |
 //! | choose the consistency of a read | [`ReadLevel`], [`Position`] |
 //! | handle errors and retries | [`Error`] |
@@ -42,11 +43,15 @@
 pub mod internals;
 
 pub use ringlite_api::{
-    ColumnIndex, Database, Given, Node, NodeBuilder, OpenTransaction, Params, Prepared, Row, Rows,
-    StatementKind, StatementText, Statements, ToValue, Tx, from_sql, params,
+    ChangeStream, Changes, ColumnIndex, Database, Given, Node, NodeBuilder, OpenTransaction,
+    Params, Prepared, Row, Rows, StatementKind, StatementText, Statements, ToValue, Tx, from_sql,
+    params,
 };
 #[doc(hidden)]
 pub use ringlite_api::{Parameters, Transaction};
+pub use ringlite_node::changes::{
+    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
+};
 pub use ringlite_node::client::{Client, ClientError, ClientOptions};
 pub use ringlite_node::local_cluster;
 pub use ringlite_node::machine::{cores::cores, probe};
@@ -62,7 +67,7 @@ pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{
     CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result, ShardPlace, shard_of,
 };
-pub use ringlite_session::InterruptHandle;
+pub use ringlite_session::{ChangeStart, InterruptHandle};
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
 
@@ -71,7 +76,7 @@ pub use rusqlite;
 pub mod cli {
     pub use ringlite_cli::main;
     #[cfg(fuzzing)]
-    pub use ringlite_cli::{fuzz_import, fuzz_script};
+    pub use ringlite_cli::{fuzz_events, fuzz_import, fuzz_script};
 }
 
 /// A blocking client for a Ringlite or dqlite cluster, over one TCP connection.

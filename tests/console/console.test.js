@@ -124,7 +124,7 @@ async function exportsExactValues() {
   assert.deepEqual(await tab.texts(".grid td"), [...numbers, "x'4142'", "NULL", "", '=1;"é"␊']);
   assert.equal(
     await tab.download("Export as CSV", directory, "result.csv"),
-    `"a","a","b,""","c","d","e","f","g"\r\n${numbers},x'4142',,"","=1;""é""\n"\r\n`,
+    `"a","a","b,""","c","d","e","f","g"\r\n${numbers},x'4142',,"","'=1;""é""\n"\r\n`,
   );
   assert.equal(
     await tab.download("Export as JSON", directory, "result.json"),

@@ -49,6 +49,8 @@ pub(crate) struct DatabaseInner {
     pub(crate) jointly_committed: AtomicBool,
     /// What its user calls it: see [`Database::label`].
     pub(crate) label: AtomicU64,
+    /// See [`Database::mark`].
+    pub(crate) marked: AtomicBool,
     /// Held through an apply, a roll-back, a restart, and the begin and the end of a backfill. Lock
     /// tables are per epoch, so their slots alone would not keep two of them apart. It is taken
     /// before WRITE, that before `history`, that before `current`, that before any lock inside an
@@ -96,6 +98,7 @@ impl DatabaseInner {
             parked: AtomicBool::new(false),
             jointly_committed: AtomicBool::new(false),
             label: AtomicU64::new(0),
+            marked: AtomicBool::new(false),
             acts: Mutex::new(()),
             history: Mutex::new(History::new(header)),
             current: RwLock::new(Arc::new(Epoch::first(page_size, &header))),
@@ -277,6 +280,16 @@ impl Database {
     /// Sets the number that [`Database::label`] gives, for all handles.
     pub fn set_label(&self, label: u64) {
         self.inner.label.store(label, Ordering::Relaxed);
+    }
+
+    /// Sets a flag of the user's own, for all handles and for as long as the database is open.
+    pub fn mark(&self) {
+        self.inner.marked.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Database::mark`] was called.
+    pub fn is_marked(&self) -> bool {
+        self.inner.marked.load(Ordering::Acquire)
     }
 
     /// The last commit, of SQL or applied, whether captured or not.

@@ -1,6 +1,7 @@
 //! The public API for a node that is embedded in an application.
 
 mod autocommit;
+mod changes;
 mod closures;
 mod database;
 mod legacy;
@@ -16,6 +17,7 @@ mod statement_text;
 mod statements;
 mod tx;
 
+pub use changes::{ChangeStream, Changes};
 pub use database::Database;
 pub use legacy::Transaction;
 pub use node::{Node, NodeBuilder};

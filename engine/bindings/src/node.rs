@@ -156,7 +156,11 @@ impl Node {
         self.with(|node| Ok(node.internals().1.restore(database, path, replace)?))
     }
 
-    pub(crate) fn database(&self, name: &str) -> Result<Database> {
+    /// Opens a database, and creates it if it does not exist.
+    ///
+    /// # Errors
+    /// Those of [`ringlite::Node::database`].
+    pub fn database(&self, name: &str) -> Result<Database> {
         self.with(|node| Ok(node.database(name)?))
     }
 

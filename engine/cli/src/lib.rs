@@ -11,7 +11,7 @@ mod cluster;
 mod demo;
 mod dump_file;
 mod generated;
-mod health;
+mod http_client;
 pub(crate) mod import;
 mod inspect;
 mod logging;
@@ -29,6 +29,8 @@ mod status;
 mod text_file;
 mod tls;
 mod user;
+mod watch;
+mod webhook;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
@@ -62,6 +64,7 @@ enum Command {
     Serve(serve::ServeArgs),
     Shell(shell::ShellArgs),
     Import(import::ImportArgs),
+    Watch(watch::WatchArgs),
     Cluster(cluster::ClusterArgs),
     Backup(backup::BackupArgs),
     Restore(backup::RestoreArgs),
@@ -98,12 +101,12 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
         // It creates the files that the TLS options name.
         return certificates::run(args).map_err(Into::into);
     }
-    if let Some(files) = arguments.tls.files()? {
-        tls::protect_clients(&files)?;
-    }
+    let files = arguments.tls.files()?;
+    files.iter().try_for_each(tls::protect_clients)?;
     match arguments.command {
         Command::Shell(args) => shell::run(&args).map_err(Into::into),
         Command::Import(args) => import::run(&args),
+        Command::Watch(args) => watch::run(&args, files),
         Command::Cluster(args) => cluster::run(args).map_err(Into::into),
         Command::Backup(args) => backup::run_backup(&args).map_err(Into::into),
         Command::Restore(args) => backup::run_restore(&args).map_err(Into::into),
@@ -188,6 +191,12 @@ fn rows(count: u64) -> String {
 pub fn fuzz_script(bytes: &[u8]) {
     script_file::assert_pieces_do_not_matter(bytes);
     shell::words::assert_read_again(&String::from_utf8_lossy(bytes));
+}
+
+/// Reads a response as `ringlite watch` does.
+#[cfg(fuzzing)]
+pub fn fuzz_events(mut bytes: &[u8]) {
+    while let Ok(Some(_)) = watch::Event::read(&mut bytes) {}
 }
 
 /// Reads a file as an import does.

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use ringlite_api::NodeBuilder;
 use ringlite_node::startup::settings::{CONFIG_VARIABLE, DATA_DEFAULT};
@@ -12,6 +13,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::options::Options;
+use super::webhook::Webhook;
 use super::{LOCAL_ADDRESS, logging, user};
 
 /// Run a node: standalone, or in a cluster that it bootstraps, joins or discovers
@@ -73,13 +75,16 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Box<dyn Error>> {
     // Before the node starts its threads, so that no signal triggers the default action.
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])
         .map_err(|error| format!("cannot install signal handlers: {error}"))?;
-    let data = settings.data.clone();
+    let (data, webhook) = (settings.data.clone(), Webhook::new(&settings.webhook)?);
     let node = NodeBuilder::from_settings(settings).start()?;
     if let Some(address) = node.listens_at() {
         info!("listening on {address}");
     }
     if let Err(error) = ringlite_http::serve(&node) {
         warn!("cannot serve HTTP: {error}");
+    }
+    if let Some(webhook) = webhook {
+        webhook.start(Arc::clone(node.internals().1))?;
     }
     let stop = node.stopper();
     std::thread::spawn(move || {

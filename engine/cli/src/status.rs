@@ -1,19 +1,16 @@
 //! `ringlite cluster status`: probes the members, and prints the status as tables or JSON.
 
-use std::collections::BTreeSet;
 use std::io::{self, Write};
-use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
 use ringlite_node::client::{ClientError, ClientOptions};
 use ringlite_node::stages::StageTimes;
 use ringlite_node::status::{
-    BackupStatus, LongWork, MemberStatus, NodeStatus, Probe, ShardStatus, StoredSettings,
+    BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings,
 };
 use serde_json::{Value, json};
 
-use super::health::{is_reachable, verdict};
 use super::output::{Format, print_json, print_object_table, print_table};
 use super::tls;
 
@@ -36,23 +33,13 @@ pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
             own.extend(work.filter(|work| work.stage != LongWork::CHECKPOINTING));
         }
     }
-    let warnings = Mutex::new(BTreeSet::from_iter(status.warnings));
-    thread::scope(|scope| {
-        for member in &mut status.first.members {
-            scope.spawn(|| {
-                let own = request(&member.address, MEMBER_TIMEOUT).ok();
-                member.probe = Some(Probe {
-                    reachable: own.is_some() && !member.is_silent(),
-                    applied_index: own.as_ref().map(|own| own.first.applied_index),
-                });
-                if let (Some(own), Ok(mut warnings)) = (own, warnings.lock()) {
-                    warnings.extend(own.warnings);
-                }
-            });
-        }
+    let responses = thread::scope(|scope| {
+        let members = status.first.members.iter();
+        let probes = members.map(|it| scope.spawn(|| request(&it.address, MEMBER_TIMEOUT).ok()));
+        let probes = Vec::from_iter(probes).into_iter();
+        Vec::from_iter(probes.filter_map(|probe| probe.join().ok()?))
     });
-    status.warnings = warnings.into_inner().into_iter().flatten().collect();
-    status.losses_survived = Some(status.first.voters(is_reachable).failures_tolerated());
+    status.add_probes(&responses);
     Ok(status)
 }
 
@@ -88,7 +75,7 @@ pub(crate) fn print_status(
         ];
         fields.retain(|name, _| !tables.contains(&name.as_str()));
     }
-    if let Some(verdict) = verdict(status) {
+    if let Some(verdict) = status.verdict() {
         writeln!(out, "{verdict}")?;
     }
     for warning in &status.warnings {

@@ -101,7 +101,7 @@ class Feed {
     /** @type {[string, string][]} */
     const starts = [
       ["From now", "now"],
-      ["From the start", "start"],
+      ["From the start", "oldest"],
     ];
     const start = segmented("Start of the stream", starts, "now", (from) => this.#restart(from));
     const options = tables.map((name) => html("option", { value: name }, shorten(name, 40)));

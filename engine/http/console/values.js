@@ -48,14 +48,15 @@ export function textOf(value) {
 }
 
 /**
- * RFC 4180. Only TEXT is quoted and NULL is an empty field, so that the types stay distinct.
+ * RFC 4180. Only TEXT is quoted and NULL is an empty field, so that the types stay distinct. TEXT
+ * that a spreadsheet would run as a formula gets an apostrophe.
  * @param {Rows} result
  */
 export function toCsv({ columns, rows }) {
   /** @param {Value} value */
   const field = (value) => {
-    if (typeof value === "string") return `"${value.replaceAll('"', '""')}"`;
-    return value === null ? "" : textOf(value);
+    if (typeof value !== "string") return value === null ? "" : textOf(value);
+    return `"${value.replace(/^ *[=+\-@\t\r]/, "'$&").replaceAll('"', '""')}"`;
   };
   const lines = [columns.map(({ name }) => name), ...rows];
   return lines.map((line) => `${line.map(field).join(",")}\r\n`).join("");

@@ -10,7 +10,7 @@ use ringlite_node::machine::memory::{Exhausted, Reservation};
 /// The maximum size of a block of received data.
 const BLOCK_BYTES: usize = 1 << 20;
 /// The maximum size of an outgoing frame: hyper copies each into a buffer that never shrinks.
-const SLICE_BYTES: usize = 64 << 10;
+pub(super) const SLICE_BYTES: usize = 64 << 10;
 
 /// Buffers an incoming body. Its blocks are concatenated only when it is complete, so that memory
 /// use stays close to the body's size.

@@ -23,6 +23,8 @@ use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
 
 use super::client_socket::ClientSocket;
+#[cfg(feature = "console")]
+use super::console;
 use super::io::{Clock, Io};
 use super::parameters::Parameters;
 use super::queries::IDEMPOTENCY_KEY;
@@ -134,8 +136,13 @@ fn deny(http: &Http, caller: &Caller, status: StatusCode, reason: &str) -> Respo
     plain(status, reason)
 }
 
-/// Checks the origin, parses the query string and authenticates the client.
+/// Checks the origin, parses the query string and authenticates the client. The error is the
+/// response to a request that needs no routing.
 async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestContext, Response> {
+    #[cfg(feature = "console")]
+    if let Some(file) = console::file(http, parts) {
+        return Err(file);
+    }
     let (is_open, members) = (
         http.node.shards.users().is_open(),
         http.node.shards.members(),
@@ -147,7 +154,15 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
     }
     let parameters = Parameters::of(parts.uri.query().unwrap_or_default());
     let parameters = parameters.map_err(|error| plain(StatusCode::BAD_REQUEST, error))?;
-    let principal = authenticate(http, caller, &parts.headers).await?;
+    let principal = authenticate(http, caller, &parts.headers).await;
+    #[cfg(feature = "console")]
+    if parts.uri.path() == console::SESSION_PATH && console::has_path(http, parts.uri.path()) {
+        return Err(console::session(
+            http,
+            principal.as_ref().map_err(|it| login_error(caller, it)),
+        ));
+    }
+    let principal = principal?;
     let users = http.node.shards.users();
     let account = users.account(&principal);
     match users.check_known(account) {
@@ -184,6 +199,16 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
         address: caller.address,
         has_created: Cell::default(),
     })
+}
+
+/// What the console tells its user about a rejection by [`authenticate`].
+#[cfg(feature = "console")]
+fn login_error(caller: &Caller, rejection: &Response) -> &'static str {
+    match rejection.status() {
+        _ if !caller.is_protected => "passwords require TLS: use an https:// URL",
+        StatusCode::UNAUTHORIZED => "wrong user name or password",
+        _ => "the node cannot check passwords at the moment: try again",
+    }
 }
 
 /// Whether the caller has the certificate of a cluster member.

@@ -10,6 +10,8 @@
 // | `request_body.rs` | reading and decompressing a request's body |
 // | `routes.rs` | dispatch by path and method |
 // | `queries.rs` | the endpoints that run SQL statements |
+// | `changes.rs` | change streams as Server-Sent Events; waiting for a change |
+// | `console.rs` | the web console: its files and its endpoints |
 // | `hrana.rs` | the protocol of libSQL's clients |
 // | `requests.rs` | the request context; routing to the leader; status codes of errors |
 // | `responses.rs` | response types and constructors |
@@ -38,9 +40,12 @@ extern crate ringlite_node;
 
 mod backups;
 mod bodies;
+mod changes;
 mod client_socket;
 mod cluster;
 mod connection;
+#[cfg(feature = "console")]
+mod console;
 mod dumps;
 mod exposition;
 mod framing;
@@ -91,6 +96,8 @@ use slots::Slots;
 const TRANSFERS_MAX: usize = 8;
 /// Concurrent requests for another node's status. Each blocks a thread.
 const PROBES_MAX: usize = 64;
+/// Consumers of changes that read for themselves at the same time. Each blocks a thread.
+const CHANGE_READS_MAX: usize = 2;
 
 /// The state that all connections share.
 struct Http {
@@ -104,6 +111,8 @@ struct Http {
     shutdown: Shutdown,
     transfers: Slots,
     probes: Slots,
+    feeds: changes::Feeds,
+    change_reads: Slots,
     /// The number of responses by status code.
     status_counts: RefCell<BTreeMap<u16, u64>>,
 }
@@ -139,6 +148,8 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             shutdown: Shutdown::default(),
             transfers: Slots::new(TRANSFERS_MAX, BusyReason::Transfers),
             probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
+            feeds: changes::Feeds::default(),
+            change_reads: Slots::new(CHANGE_READS_MAX, BusyReason::ChangeConsumers),
             status_counts: RefCell::default(),
             node,
         });

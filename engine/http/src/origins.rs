@@ -140,6 +140,7 @@ mod tests {
         let access = HttpAccess {
             hosts: vec!["db.example.".into(), "*.pods.example".into()],
             origins: vec!["https://app.example".into()],
+            ..HttpAccess::default()
         };
         for (host, origin, site, expected) in [
             ("db1.example:9001", None, None, true),

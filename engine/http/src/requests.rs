@@ -32,6 +32,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) const BACKUP_PATH: &str = "/db/backup";
 
 /// The parameters and the identity of a request, which are known before its body is read.
+#[derive(Clone)]
 pub(super) struct RequestContext {
     pub(super) parameters: Parameters,
     pub(super) principal: Principal,
@@ -186,6 +187,7 @@ pub(super) fn error_response(error: &Error) -> Response {
 pub(super) fn status_of(error: &Error) -> StatusCode {
     match (error, error.code() & 0xff) {
         (Error::OutcomeUnknown, _) => StatusCode::CONFLICT,
+        _ if error.kind() == ErrorKind::CursorExpired => StatusCode::GONE,
         (Error::Sqlite { .. } | Error::Misuse { .. }, code) => match code {
             ffi::SQLITE_AUTH => StatusCode::UNAUTHORIZED,
             ffi::SQLITE_NOTFOUND => StatusCode::NOT_FOUND,

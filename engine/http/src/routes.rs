@@ -16,7 +16,8 @@ use super::requests::{BACKUP_PATH, RequestContext, database_of, json_response};
 use super::responses::{Response, build_response, plain};
 use super::uploads::{self, Endpoint};
 use super::{
-    Http, backups, cluster, hrana, membership, metrics, operations, positions, queries, readiness,
+    Http, backups, changes, cluster, hrana, membership, metrics, operations, positions, queries,
+    readiness,
 };
 
 /// The content type of the Prometheus text format.
@@ -76,6 +77,11 @@ pub(super) async fn serve(
     if is("/db/sql") {
         return Box::pin(queries::unchanged(&context, &Forwardable { parts, body })).await;
     }
+    #[cfg(feature = "console")]
+    if super::console::has_path(http, &path) {
+        let request = Forwardable { parts, body };
+        return Box::pin(super::console::serve(http, &context, &request)).await;
+    }
     // Boxed, so that the future of a request that runs statements stays small.
     Box::pin(serve_other(
         http,
@@ -109,6 +115,8 @@ async fn serve_other(
         BACKUP_PATH,
     ];
     let exact_paths = [
+        "/db/changes",
+        "/db/watch",
         "/leader",
         "/livez",
         "/metrics",
@@ -126,6 +134,10 @@ async fn serve_other(
         (&Method::GET, BACKUP_PATH) => {
             return respond(backups::backup(http, &context, &request).await);
         }
+        (&Method::GET, "/db/changes") => {
+            return respond(changes::stream(http, &context, &request.parts.headers).await);
+        }
+        (&Method::GET, "/db/watch") => return respond(changes::watch(http, &context).await),
         (&Method::DELETE, "/remove") => {
             return respond(membership::remove(http, &context, &request).await);
         }

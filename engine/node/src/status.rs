@@ -4,6 +4,8 @@
 //! Nodes of different versions read each other's status, so unknown fields are ignored and missing
 //! ones take their default. Fields that an older version omits are optional.
 
+mod health;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::stages::StageTimes;

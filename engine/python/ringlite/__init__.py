@@ -13,6 +13,7 @@ Example:
 from . import _native
 from ._adapters import PrepareProtocol, adapt, adapters, register_adapter
 from ._blob import Blob
+from ._changes import Change, ChangeBatch, Changes
 from ._cluster import Cluster
 from ._codes import *  # noqa: F403
 from ._connect import connect
@@ -21,6 +22,7 @@ from ._constants import *  # noqa: F403
 from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, converters, register_converter
 from ._cursor import Cursor
 from ._errors import (
+    CursorExpiredError,
     DatabaseError,
     DataError,
     Error,
@@ -65,10 +67,14 @@ __all__ = [
     "Aggregate",
     "Binary",
     "Blob",
+    "Change",
+    "ChangeBatch",
+    "Changes",
     "Cluster",
     "Collation",
     "Connection",
     "Cursor",
+    "CursorExpiredError",
     "DataError",
     "DatabaseError",
     "Date",

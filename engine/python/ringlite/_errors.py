@@ -62,6 +62,10 @@ class StoppedError(OperationalError):
     """The node has stopped, or was removed from its cluster. The call had no effect."""
 
 
+class CursorExpiredError(OperationalError):
+    """A change stream cannot continue from its cursor: start again with a copy."""
+
+
 _BY_KIND: dict[str, type[Error]] = {
     "Constraint": IntegrityError,
     "Retry": RetryableError,

@@ -4,6 +4,7 @@ from typing import Any, final
 
 __all__ = [
     "VERSION",
+    "Changes",
     "Node",
     "Session",
     "Statement",
@@ -13,6 +14,7 @@ __all__ = [
     "next_log_line",
     "sqlite_version",
     "start_log",
+    "wait_for_change",
 ]
 
 VERSION: str
@@ -37,6 +39,16 @@ class Node:
     def transfer_leadership(self, id: int) -> None: ...  # noqa: A002
     def restore(self, database: str, path: str | PathLike[str], replace: bool) -> None: ...
     def stop(self) -> None: ...
+
+@final
+class Changes:
+    def __new__(cls, node: Node, database: str, start: str) -> Changes: ...
+    def cursor(self) -> str | None: ...
+    def next(
+        self, seconds: float
+    ) -> tuple[str | None, int, int, bool, list[dict[str, Any]]] | None: ...
+
+def wait_for_change(node: Node, database: str, after: str, seconds: float) -> str | None: ...
 
 @final
 class Statement:

@@ -4,7 +4,8 @@ import json
 from collections.abc import Callable, Iterable
 from typing import Any, Literal, overload
 
-from . import _process
+from . import _native, _process
+from ._changes import Changes
 from ._connect import create
 from ._connection import AnyConnection, Connection, ReadLevel
 from ._functions import Definition
@@ -73,6 +74,20 @@ class Node(_process.NodeOwner):
         other options.
         """
         return create(factory, self, database, autocommit, read_level, options)
+
+    def changes(self, database: str = "main", start: str = "now") -> Changes:
+        """Iterates over the committed changes of the tables in PRAGMA capture_changes.
+
+        start is "now", "oldest", "copy" for the current rows first, or the cursor of a batch.
+        """
+        return Changes(self, self._native, database, start)
+
+    def wait_for_change(self, database: str, after: str, timeout: float) -> str | None:
+        """Waits until a database has changed after a position, and returns a later position.
+
+        Returns None if timeout seconds pass first. Connection.position gives the first position.
+        """
+        return _native.wait_for_change(self._native, database, after, timeout)
 
     def status(self) -> dict[str, Any]:
         """Returns the node's id and role, and its view of the leader, members and databases."""

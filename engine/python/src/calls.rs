@@ -1,13 +1,13 @@
 //! Runs blocking calls with the GIL released, checks for signals, and converts errors.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use ringlite_bindings::{Error, Result, Waiting};
 
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Converts an error to the exception that `ringlite._errors` selects.
 pub(crate) fn to_exception(py: Python<'_>, error: impl Into<Error>) -> PyErr {
@@ -75,6 +75,23 @@ pub(crate) fn interruptible<T: Send>(
     match SIGNALLED.take() {
         Some(raised) => Err(raised),
         None => result.map_err(|error| to_exception(py, error)),
+    }
+}
+
+/// Waits in slices, between which signal handlers run. Returns `None` on timeout.
+pub(crate) fn in_slices<T: Send>(
+    py: Python<'_>,
+    timeout: Duration,
+    mut wait: impl FnMut(Duration) -> Result<Option<T>> + Send,
+) -> PyResult<Option<T>> {
+    check_process(py)?;
+    let started = Instant::now();
+    loop {
+        let left = timeout.saturating_sub(started.elapsed());
+        match detached(py, || wait(left.min(POLL_INTERVAL)))? {
+            None if !left.is_zero() => py.check_signals()?,
+            result => return Ok(result),
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod calls;
+mod changes;
 mod functions;
 mod log;
 mod node;
@@ -20,6 +21,8 @@ mod _native {
 
     #[pymodule_export]
     use crate::calls::{check_process, sqlite_version};
+    #[pymodule_export]
+    use crate::changes::{Changes, wait_for_change};
     #[pymodule_export]
     use crate::log::{end_log, next_log_line, start_log};
     #[pymodule_export]

@@ -1,12 +1,11 @@
 //! The `Node` class: starting, inspecting and stopping an embedded node.
 
 use std::path::PathBuf;
-use std::time::Instant;
 
 use pyo3::prelude::*;
 use ringlite_bindings::{Result, Settings};
 
-use crate::calls::{POLL_INTERVAL, check_process, detached, on_thread};
+use crate::calls::{check_process, detached, in_slices, on_thread};
 use crate::functions::{Aggregation, Collation, Scalar, aggregate, collation, scalar};
 use crate::values::to_duration;
 
@@ -66,17 +65,9 @@ impl Node {
         self.on_thread(py, move |node| node.wait_for_leader(to_duration(seconds)))
     }
 
-    /// Waits in slices, between which signal handlers run.
     fn wait_for_leadership(&self, py: Python<'_>, leading: bool, seconds: f64) -> PyResult<bool> {
-        let (started, timeout) = (Instant::now(), to_duration(seconds));
-        loop {
-            let left = timeout.saturating_sub(started.elapsed());
-            let wait = || self.0.wait_for_leadership(leading, left.min(POLL_INTERVAL));
-            match detached(py, wait)? {
-                false if !left.is_zero() => py.check_signals()?,
-                is_reached => return Ok(is_reached),
-            }
-        }
+        let reached = |timeout| Ok(self.0.wait_for_leadership(leading, timeout)?.then_some(()));
+        Ok(in_slices(py, to_duration(seconds), reached)?.is_some())
     }
 
     fn add_member(&self, py: Python<'_>, id: u64, address: String) -> PyResult<()> {

@@ -133,6 +133,7 @@ pub(crate) const REPLACED: &str = "replaced by a restored file";
 // the same in all releases.
 const SNAPSHOT_TOO_OLD: &str = "snapshot too old: ";
 const STATEMENT_TIMEOUT: &str = "the statement ran for longer than ";
+const CURSOR_EXPIRED: &str = "the cursor has expired: ";
 
 impl Error {
     /// The kind of this error, which has a stable number and name.
@@ -157,6 +158,9 @@ impl Error {
             Self::DatabaseGone { how: REPLACED, .. } => ErrorKind::DatabaseReplaced,
             Self::DatabaseGone { .. } => ErrorKind::DatabaseDropped,
             Self::AlreadyOpen => ErrorKind::AlreadyOpen,
+            Self::Misuse { what, .. } if what.starts_with(CURSOR_EXPIRED) => {
+                ErrorKind::CursorExpired
+            }
             Self::Misuse { .. } => ErrorKind::Misuse,
             Self::LeaderRequired => ErrorKind::LeaderRequired,
             Self::Stopped => ErrorKind::Stopped,
@@ -313,6 +317,13 @@ impl Error {
                  allows, and was aborted because it blocked a checkpoint; retry it"
             ),
         }
+    }
+
+    /// A change stream cannot continue from its cursor, for this reason.
+    #[doc(hidden)]
+    pub fn cursor_expired(reason: &str) -> Self {
+        let what = format!("{CURSOR_EXPIRED}{reason}; start again with a copy");
+        Self::misuse(rusqlite::ffi::SQLITE_RANGE, what)
     }
 
     /// The request is invalid; `code` is what the client protocols report.

@@ -388,6 +388,11 @@ impl Replica {
         }
     }
 
+    /// The last entry of the log that is on disk, if it is not applied yet.
+    pub fn last_unapplied(&self) -> Option<LogIndex> {
+        Some(self.raft.status().durable).filter(|durable| *durable > self.applied)
+    }
+
     /// What is applied, and whether this node leads and serves.
     pub fn serves_at(&self) -> (LogIndex, bool) {
         (self.applied, self.serving)

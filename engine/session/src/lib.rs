@@ -9,6 +9,7 @@
 //! | [`Route`] | the rule for where a request goes next, and for unknown outcomes |
 //! | [`Session`], [`Transaction`] | stateful sessions, for the Rust API and the bindings |
 //! | [`ReadTransaction`] | queries that stream their rows from the leader |
+//! | [`ChangeReader`] | a consumer of a database's change stream |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
 //! | [`ClientSession`] | a session over a network connection, for followers and the shell |
 //! | [`NetworkSession`] | a session for a process without a node |
@@ -21,6 +22,7 @@ extern crate ringlite_node;
 mod administration;
 mod batches;
 mod borrowed_transaction;
+mod changes;
 mod client_session;
 mod closures;
 mod connection_pool;
@@ -45,6 +47,7 @@ pub use batches::{
     only_selects,
 };
 pub use borrowed_transaction::BorrowedTransaction;
+pub use changes::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker, poll_until};
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use failure::{Attempted, Failure};

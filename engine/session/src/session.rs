@@ -11,6 +11,7 @@ use ringlite_replica::request::{Reply, RequestId, SessionOptions, Work, WriteTag
 use ringlite_replica::{Error, Result};
 use ringlite_syntax::statement_text::may_commit;
 
+use crate::changes::WatchedDatabase;
 use crate::failure::{Attempted, Failure};
 use crate::local_session::{LocalSession, PendingReply, sql_request};
 use crate::remote_session::{RemoteCall, RemoteSession};
@@ -148,6 +149,11 @@ impl Session {
     /// The name of its database.
     pub fn database(&self) -> &str {
         &self.scope.database
+    }
+
+    /// Its database, for a consumer of changes.
+    pub fn watch(&self) -> WatchedDatabase {
+        WatchedDatabase::new(self.shard(), self.database())
     }
 
     /// Whether the last reply left a transaction open.

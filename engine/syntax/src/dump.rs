@@ -15,9 +15,10 @@ use crate::tokens::{all_tokens, tokens};
 use crate::virtual_table::{Content, Module, is_of_extension, shadow_pattern, shadows, sizes};
 
 /// The tables with a statement of their own: plain ones, then virtual ones, which may be about
-/// plain ones.
+/// plain ones. The change stream is omitted.
 const TABLES: &str = "SELECT name, sql, rootpage = 0 FROM sqlite_schema \
     WHERE type = 'table' AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND {wanted} \
+    AND sql NOT GLOB 'CREATE TABLE _ringlite_changes (id INTEGER PRIMARY KEY, first_id *' \
     ORDER BY rootpage = 0, rowid";
 
 /// Everything else that has a statement, as sqlite3 orders it.

@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "storage",
     "wire",
     "users",
+    "changes",
     "sql",
     "client",
     "peers",

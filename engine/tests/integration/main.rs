@@ -3,6 +3,7 @@
 //! Tests that change or observe a whole process have binaries of their own in the parent directory.
 
 mod callers_thread;
+mod changes;
 mod closures;
 mod databases;
 mod embedded;

@@ -44,6 +44,7 @@ fn examples() -> Vec<Error> {
         stale(u64::MAX, 0),
         Error::snapshot_too_old(),
         Error::statement_timeout(1),
+        Error::cursor_expired("it is too old"),
         Error::NoDatabaseOpened,
         Error::AlreadyOpen,
         Error::database_dropped("app"),

@@ -7,6 +7,7 @@ mod archive;
 mod attach;
 mod bit_flips;
 mod certificates;
+mod changes;
 mod cluster_settings;
 mod concurrency;
 mod configuration;

@@ -73,7 +73,7 @@ fn wrong_hellos(good: Hello) -> [(&'static str, Hello); 9] {
         (
             "a future version",
             Hello {
-                versions: [9, 9],
+                versions: [99, 99],
                 ..good
             },
         ),

@@ -1,5 +1,6 @@
 //! `ringlite demo`: runs a local three-node cluster under load and failures.
 
+mod stay;
 mod writers;
 
 use std::collections::BTreeSet;
@@ -41,6 +42,9 @@ pub(crate) struct DemoArgs {
     /// Keep the data and the nodes' logs afterwards
     #[arg(long)]
     keep: bool,
+    /// Run until Ctrl-C, kill the leader at intervals, and print the address of the web console
+    #[arg(long)]
+    stay: bool,
 }
 
 /// Why the demo failed.
@@ -93,7 +97,10 @@ pub(crate) fn run(args: DemoArgs) -> Result<(), DemoError> {
     let cluster = Arc::new(Mutex::new(cluster));
     let left_behind = (!args.keep).then(|| directory.path().to_owned());
     end_on_interrupt(Arc::clone(&cluster), left_behind).map_err(failed)?;
-    let result = show(&cluster, directory.path());
+    let result = match args.stay {
+        true => stay::run(&cluster),
+        false => show(&cluster, directory.path()),
+    };
     let mut cluster = lock(&cluster);
     let died = cluster.dead_node();
     cluster.kill_all();

@@ -27,11 +27,13 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
 const REJECTED_TIME_MAX: Duration = Duration::from_secs(2);
 const DISCARD_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The host names and web origins that HTTP accepts in addition to the node's own.
+/// The host names and web origins that HTTP accepts in addition to the node's own, and whether it
+/// serves the console.
 #[derive(Clone, Debug, Default)]
 pub struct HttpAccess {
     pub hosts: Vec<String>,
     pub origins: Vec<String>,
+    pub hides_console: bool,
 }
 
 impl HttpAccess {

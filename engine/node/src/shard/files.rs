@@ -59,6 +59,7 @@ impl Shard {
 
     pub(super) fn remove_database(&self, database: DatabaseId) {
         self.readers.forget(database);
+        self.watches.end(Some(database));
         self.unsynced.borrow_mut().push(database);
         let removed = self.sql.borrow_mut().remove_database(database);
         self.tell_done(removed.map(|removed| {

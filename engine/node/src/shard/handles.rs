@@ -14,8 +14,9 @@ use ringlite_replica::{ClusterSettings, Guidance, Result, ShardPlace, shard_of};
 use super::commands::{Commands, ShardCommand, query};
 use super::positions::Positions;
 use super::readers::Readers;
+use super::watches::Watchers;
 use crate::sql::functions::Functions;
-use crate::status::BackupStatus;
+use crate::status::{BackupStatus, NodeStatus};
 use crate::users::{Rights, Users};
 use crate::wire::read_level::ReadLevel;
 
@@ -26,6 +27,7 @@ pub struct ShardHandle {
     pub readers: Arc<Readers>,
     pub positions: Arc<Positions>,
     pub follower_reads: Arc<FollowerReadCounts>,
+    pub watchers: Arc<Watchers>,
 }
 
 /// The reads that have waited for a follower to catch up.
@@ -43,6 +45,7 @@ impl ShardHandle {
             readers,
             positions: Arc::new(Positions::new(cluster, shard)),
             follower_reads: Arc::default(),
+            watchers: Arc::default(),
         }
     }
 
@@ -134,10 +137,28 @@ impl Shards {
     /// an account needs permissions in all of them to see it.
     pub fn backup(&self, account: Account) -> Option<BackupStatus> {
         let mut status = self.0.backup.get()?();
-        if !self.users().rights(account, None).has(Rights::READ) {
-            status.error = status.error.map(|_| "see the node's log".into());
-        }
+        self.restrict_backup(&mut status, account);
         Some(status)
+    }
+
+    fn restrict_backup(&self, status: &mut BackupStatus, account: Account) {
+        if status.error.is_some() && !self.users().rights(account, None).has(Rights::READ) {
+            status.error = Some("see the node's log".into());
+        }
+    }
+
+    /// Removes all that names a database in which the account has no permission.
+    pub fn restrict(&self, status: &mut NodeStatus, account: Account) {
+        let is_visible = |name: &str| self.users().rights(account, Some(name)) != Rights::NONE;
+        for shard in status.shards.iter_mut().chain([&mut status.first]) {
+            shard.databases.retain(|name| is_visible(name));
+        }
+        if let Some(long_work) = &mut status.long_work {
+            long_work.retain(|work| is_visible(&work.database));
+        }
+        if let Some(backup) = &mut status.backup {
+            self.restrict_backup(backup, account);
+        }
     }
 
     /// Registers the source of [`Shards::backup`]. To be called once.

@@ -27,6 +27,7 @@ mod repair;
 pub mod snapshots;
 mod status;
 mod users;
+pub mod watches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -48,6 +49,7 @@ use ringlite_replica::{
 };
 pub(crate) use snapshots::{SNAPSHOT_RATE_DEFAULT, Snapshots};
 use users::UsersDatabase;
+use watches::Watches;
 
 use crate::executor::{self, Signal};
 use crate::machine::awake::Awake;
@@ -95,6 +97,7 @@ pub struct Shard {
     readers: Arc<Readers>,
     /// What the readers were told last: what is applied, whether this node serves, and who leads.
     published: Cell<Option<(LogIndex, bool, Option<NodeId>)>>,
+    watches: Watches,
     writer: LogWriter,
     log: Rc<Log>,
     /// `None` while it is being saved.
@@ -185,6 +188,7 @@ impl Shard {
             give_back: ended,
             readers: Arc::clone(&shards.at(peers.place()).readers),
             published: Cell::new(None),
+            watches: Watches::default(),
             work: Signal::default(),
             times: CommitTimes::new(disk.writer.stages()),
             writer: disk.writer,
@@ -251,6 +255,7 @@ impl Shard {
         })
         .detach();
         executor::spawn(Rc::clone(self).tick()).detach();
+        executor::spawn(Rc::clone(self).follow_commits()).detach();
         snapshots::discard_earlier(self.arrivals());
         let shard = Rc::clone(self);
         executor::spawn(async move {
@@ -436,6 +441,8 @@ impl Shard {
         self.sql.borrow().stop_all();
         self.resume_judged();
         self.readers.stop();
+        self.watches.end(None);
+        self.handle().watchers.applied.end();
         self.awake.end();
         self.refuse_all();
         // The answers leave before the connections end, and before a thread is waited for that may
@@ -614,6 +621,7 @@ impl Shard {
 
     fn perform_in_sql(self: &Rc<Self>, effect: ringlite_replica::DatabaseEffect) {
         self.note_commits(&effect);
+        self.watches.note(&effect);
         let done = self.sql.borrow_mut().perform(effect);
         self.tell_done(done);
     }
@@ -624,6 +632,9 @@ impl Shard {
         for (to, message) in self.driver.borrow_mut().persisted(io) {
             self.peers.send(to, &message);
             self.peers.flush(to);
+        }
+        if self.handle().watchers.exist() && !self.readers.leadership().is_serving() {
+            self.watches.appended.raise();
         }
         self.disturb();
         self.work.raise();

@@ -53,11 +53,16 @@ impl Positions {
             let what = "the leader runs an older version, which reports no positions: upgrade it";
             return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
-        Ok(Position {
+        Ok(self.at(self.acknowledged.load(SeqCst)))
+    }
+
+    /// The position of an index in this shard's log.
+    pub fn at(&self, index: u64) -> Position {
+        Position {
             cluster: self.cluster,
             shard: self.shard,
-            index: self.acknowledged.load(SeqCst),
-        })
+            index,
+        }
     }
 
     /// The index of a position in this shard's log.

@@ -12,6 +12,7 @@ mod threads;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -28,6 +29,7 @@ use threads::{JOBS_MAX, Threads};
 
 use super::clock;
 use super::leadership::Leadership;
+use super::watches::Watch;
 use crate::deadline;
 use crate::machine::cores::WorkerCores;
 use crate::machine::memory::Reservation;
@@ -47,6 +49,7 @@ pub struct ReadDatabase {
     id: DatabaseId,
     handle: ringlite_vfs::Database,
     environment: Environment,
+    watch: Arc<Watch>,
     idle: Mutex<Vec<SharedReader>>,
     /// What each connection is at.
     places: Mutex<Vec<Weak<Place>>>,
@@ -88,14 +91,34 @@ impl Drop for AwaitedRead {
 }
 
 impl ReadDatabase {
-    pub fn new(id: DatabaseId, handle: ringlite_vfs::Database, environment: Environment) -> Self {
+    pub fn new(
+        id: DatabaseId,
+        handle: ringlite_vfs::Database,
+        environment: Environment,
+        watch: Arc<Watch>,
+    ) -> Self {
         Self {
             id,
             handle,
             environment,
+            watch,
             idle: Mutex::default(),
             places: Mutex::default(),
         }
+    }
+
+    /// A restore gives a database a new id.
+    pub fn id(&self) -> DatabaseId {
+        self.id
+    }
+
+    /// Tells of its changes. Unlike the database, it may be kept while waiting.
+    pub fn watch(&self) -> &Arc<Watch> {
+        &self.watch
+    }
+
+    pub fn temporary_directory(&self) -> Arc<Path> {
+        Arc::clone(&self.environment.temporary_directory)
     }
 
     /// Whether a corrupt page has been found in it, and is not repaired yet.

@@ -39,7 +39,10 @@ impl Shard {
                 serving,
             };
             self.readers.publish(published);
+            self.handle().watchers.applied.raise(applied.0);
+            (self.sql.borrow()).set_format_level(self.with_replica(Replica::format_level));
         }
+        self.watches.publish(applied);
         self.guide();
     }
 
@@ -123,7 +126,9 @@ impl Shard {
                 format!("there is no database named {name:?} on this node"),
             ));
         };
-        let database = Arc::new(ReadDatabase::new(id, handle.clone(), sql.environment()));
+        let watch = self.watches.of(id, replica.serves_at().0);
+        let database = ReadDatabase::new(id, handle.clone(), sql.environment(), watch);
+        let database = Arc::new(database);
         self.readers.insert(name, Arc::clone(&database));
         Ok(database)
     }

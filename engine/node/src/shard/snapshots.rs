@@ -181,6 +181,7 @@ impl Shard {
     ) -> std::result::Result<(), Box<dyn std::error::Error>> {
         let mut sql = self.sql.borrow_mut();
         self.readers.replace_all();
+        self.watches.end(None);
         free_blocks(sql.remove_databases()?);
         self.snapshots.arrivals.area().install(manifest)?;
         Ok(())

@@ -5,25 +5,28 @@
 //! ([`observe`]). A thread-local would not do: a call of SQLite may return on another thread.
 
 mod exposure;
+mod permissions;
 
-use std::ffi::{CStr, c_int, c_void};
-use std::path::{Path, PathBuf};
+use std::ffi::{CStr, c_void};
+use std::mem::take;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicPtr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(super) use exposure::Exposure;
-use ringlite_replica::{Error, ShardPlace};
-use ringlite_vfs::PageSize;
+pub(super) use permissions::{Permissions, vacuum_into};
+use ringlite_replica::Error;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
 use rusqlite::{Connection, ffi};
 
 use super::access::{Allowed, Needs};
-use super::pragmas::{self, PragmaVerdict};
+use super::pragmas;
 use super::settings::Settings;
-use super::statement::{Control, Special};
+use super::statement::{CapturePragma, Control, Special};
 use super::subject::Subject;
 use super::verb::Verb;
 use super::watch::Watch;
+use crate::changes::configuration::Command;
 use crate::users::Rights;
 
 /// How many actions of a statement lie between two looks at the clock. Most statements have fewer.
@@ -190,8 +193,8 @@ impl Observed {
     }
 
     /// Notes what else it is than a statement that reads or writes rows.
-    fn classify(&mut self, action: &AuthAction<'_>) {
-        match *action {
+    fn classify(&mut self, context: &AuthContext<'_>) {
+        match context.action {
             AuthAction::Attach { filename } => {
                 self.special = Some(Special::Attach(filename.into()));
             }
@@ -209,6 +212,13 @@ impl Observed {
                 if pragma_name.eq_ignore_ascii_case("adopt_virtual_table") {
                     let value = pragma_value.unwrap_or_default();
                     self.special = Some(Special::AdoptVirtualTable(value.into()));
+                }
+                if Command::is_pragma(pragma_name) {
+                    self.special = Some(Special::Capture(Box::new(CapturePragma {
+                        schema: context.database_name.unwrap_or("main").into(),
+                        name: pragma_name.into(),
+                        value: pragma_value.map(String::from),
+                    })));
                 }
                 self.optimizes |= pragma_name.eq_ignore_ascii_case("optimize");
                 if pragma_name.eq_ignore_ascii_case("delete_database") {
@@ -279,7 +289,7 @@ impl Conversation {
             return self.deny(Refusal::Because(reason));
         }
         self.observed.note(context);
-        self.observed.classify(&context.action);
+        self.observed.classify(context);
         if self.distrusts_selects && context.action == AuthAction::Select {
             self.observed.needs.add(None, Rights::READ);
         }
@@ -388,11 +398,35 @@ pub(super) fn observe<T>(
     let mut conversation = lock(conversation);
     conversation.inspected = AtomicPtr::default();
     conversation.distrusts_selects = false;
-    let observed = std::mem::take(&mut conversation.observed);
+    let observed = take(&mut conversation.observed);
     // Also of a text that is wrong: a PRAGMA may have taken effect before SQLite has seen that.
     let is_compiled = call == Call::Prepare || observed.refusal == Some(Refusal::Changed);
     conversation.has_state |= is_compiled && observed.touches_connection;
     (result, observed)
+}
+
+/// Runs statements of the node's own from within a call of SQLite, which sees nothing of them.
+pub(super) fn nested<T>(connection: &Connection, statements: impl FnOnce() -> T) -> T {
+    let Some(conversation) = conversation_of(connection) else {
+        return statements();
+    };
+    let outer = {
+        let it = &mut *lock(conversation);
+        let taken = (
+            take(&mut it.observed),
+            take(&mut it.inspected),
+            it.exposure.take(),
+        );
+        (it.call, take(&mut it.distrusts_selects), taken)
+    };
+    let result = statements();
+    let it = &mut *lock(conversation);
+    (
+        it.call,
+        it.distrusts_selects,
+        (it.observed, it.inspected, it.exposure),
+    ) = outer;
+    result
 }
 
 /// Runs application code that uses the connection. Also returns the last refusal.
@@ -489,17 +523,6 @@ pub(super) fn allow(connection: &Connection, allowed: Option<Arc<Allowed>>) {
     }
 }
 
-/// What the operator and the database allow a session.
-#[derive(Clone, Debug)]
-pub(super) struct Permissions {
-    /// The size of the database's pages, in bytes.
-    pub(super) page_bytes: u32,
-    /// Where `VACUUM INTO` may write; nowhere if it is `None`.
-    pub(super) vacuum_directory: Option<Arc<Path>>,
-    /// The shard whose other databases may be attached; `None`: none may.
-    pub(super) attaches_in: Option<ShardPlace>,
-}
-
 /// Makes the connection ask for permission, and look at the clock while it compiles. A short text
 /// over views of views takes seconds, in which SQLite hardly calls its progress handler.
 pub(super) fn install(
@@ -543,177 +566,4 @@ pub(super) fn install(
         }
         lock(&conversation).authorize(&permissions, &context)
     }))
-}
-
-impl Permissions {
-    fn decide(&self, call: Call, context: &AuthContext<'_>) -> Result<Authorization, Refusal> {
-        let because = |reason: String| Err(Refusal::Because(reason));
-        match context.action {
-            _ if call == Call::Own => Ok(Authorization::Allow),
-            AuthAction::Attach { filename } => match call {
-                Call::Prepare | Call::Own | Call::Attach => {
-                    let attachable = self.check_attachable(filename);
-                    attachable.map_or_else(because, |()| Ok(Authorization::Allow))
-                }
-                // VACUUM attaches its target while it runs; it is a nameless temporary database
-                // unless INTO names one.
-                _ if filename.is_empty() => Ok(Authorization::Allow),
-                Call::VacuumInto => Ok(Authorization::Allow),
-                Call::Step(_) => Err(match self.vacuum_target(filename) {
-                    Ok(path) => Refusal::VacuumInto(path),
-                    Err(reason) => Refusal::Because(reason),
-                }),
-            },
-            // A name that is no literal is not told, so that the action is unknown.
-            AuthAction::Unknown {
-                code: ffi::SQLITE_ATTACH,
-                ..
-            } => because(
-                "ATTACH is not allowed unless the database name is a literal: parameters and \
-                 expressions are not supported"
-                    .into(),
-            ),
-            AuthAction::Detach { .. }
-            | AuthAction::Unknown {
-                code: ffi::SQLITE_DETACH,
-                ..
-            } => Ok(Authorization::Allow),
-            AuthAction::Unknown { code, .. } => because(unknown(code)),
-            AuthAction::Function { function_name }
-                if function_name.eq_ignore_ascii_case("load_extension") =>
-            {
-                because(
-                    "load_extension() is not allowed: only the operator can load code into the \
-                     node, with --extension"
-                        .into(),
-                )
-            }
-            AuthAction::Pragma {
-                pragma_name,
-                pragma_value,
-            } if self.attaches_in.is_none() && pragmas::sets(pragma_name, pragma_value) => {
-                because(format!(
-                    "PRAGMA {pragma_name} is not allowed: a read at the level `leader` or `local` \
-                     runs on a shared connection"
-                ))
-            }
-            AuthAction::Pragma {
-                pragma_name,
-                pragma_value,
-            } => match pragmas::verdict(pragma_name, pragma_value, self.page_bytes_of(context)) {
-                PragmaVerdict::Allowed => Ok(Authorization::Allow),
-                PragmaVerdict::Ignored => Ok(Authorization::Ignore),
-                PragmaVerdict::Refused(reason) => because(reason),
-            },
-            _ => Ok(Authorization::Allow),
-        }
-    }
-
-    /// The size of the pages that a PRAGMA is about; the largest there are for attached databases,
-    /// whose memory is to be bounded too.
-    fn page_bytes_of(&self, context: &AuthContext<'_>) -> u32 {
-        match context.database_name {
-            None | Some("main" | "temp") => self.page_bytes,
-            Some(_) => PageSize::MAX.bytes(),
-        }
-    }
-
-    /// Whether a database of this name may be attached if it exists, or why it may not.
-    fn check_attachable(&self, name: &str) -> Result<(), String> {
-        let Some(place) = self.attaches_in else {
-            return Err(
-                "ATTACH is not allowed: a read at the level `leader` or `local` covers one database"
-                    .into(),
-            );
-        };
-        ringlite_vfs::validate_database_name(name).map_err(|_| {
-            format!(
-                "ATTACH {name:?} is not allowed: give the name of a database of this cluster; \
-                 paths, URIs and in-memory databases are not replicated"
-            )
-        })?;
-        if !place.owns(name) {
-            return Err(format!(
-                "ATTACH {name:?} is not allowed: it is in another shard than this database, and a \
-                 transaction cannot span two; databases whose names agree up to the first dot are \
-                 in one shard"
-            ));
-        }
-        Ok(())
-    }
-
-    /// The file that `VACUUM INTO` may write, or why it may not.
-    fn vacuum_target(&self, name: &str) -> Result<PathBuf, String> {
-        let Some(directory) = &self.vacuum_directory else {
-            return Err(
-                "VACUUM INTO is not allowed: it writes a file on the node's machine; the operator \
-                 can allow a directory for it with --vacuum-into DIR"
-                    .into(),
-            );
-        };
-        let path = Path::new(name);
-        let inside = path.strip_prefix(directory).unwrap_or(path);
-        let mut parts = inside.components();
-        match (parts.next(), parts.next()) {
-            (Some(std::path::Component::Normal(part)), None) if !name.starts_with("file:") => {
-                Ok(directory.join(part))
-            }
-            _ => Err(format!(
-                "VACUUM INTO {name:?} is not allowed: give a file name without a directory; it is \
-                 written on the leader, in the directory that the operator allows"
-            )),
-        }
-    }
-}
-
-fn unknown(code: c_int) -> String {
-    format!("an action that this node does not know (SQLite's number {code}) is not allowed")
-}
-
-/// The statement that writes the whole database of a schema to `path` with the system's own VFS.
-pub(super) fn vacuum_into(schema: &str, path: &Path) -> String {
-    let mut uri = String::from("file://");
-    for byte in path.as_os_str().as_encoded_bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'/' | b'.' | b'_' | b'-' => {
-                uri.push(char::from(*byte));
-            }
-            other => uri.push_str(&format!("%{other:02X}")),
-        }
-    }
-    let schema = schema.replace('"', "\"\"");
-    format!("VACUUM \"{schema}\" INTO '{uri}?vfs=unix'")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_vacuum_target_is_one_file_in_the_directory() {
-        let permissions = Permissions {
-            page_bytes: 4096,
-            vacuum_directory: Some(Path::new("/var/backup").into()),
-            attaches_in: Some(ShardPlace::LONE),
-        };
-        for (name, expected) in [
-            ("a.db", Some("/var/backup/a.db")),
-            ("/var/backup/a.db", Some("/var/backup/a.db")),
-            ("/var/backup/../a.db", None),
-            ("../a.db", None),
-            ("/etc/a.db", None),
-            ("b/a.db", None),
-            (".", None),
-            ("..", None),
-            ("/var/backup", None),
-            ("file:a.db?vfs=unix", None),
-        ] {
-            let found = permissions.vacuum_target(name).ok();
-            assert_eq!(found.as_deref(), expected.map(Path::new), "{name}");
-        }
-        assert_eq!(
-            vacuum_into("a\"b", Path::new("/var/it's 5%.db")),
-            "VACUUM \"a\"\"b\" INTO 'file:///var/it%27s%205%25.db?vfs=unix'"
-        );
-    }
 }

@@ -74,6 +74,7 @@ impl Sql {
 
     /// Whether SQL may write in any database.
     pub fn set_writable(&mut self, writable: bool) {
+        self.environment.end_leader_period();
         self.writable = writable;
         for database in self.databases.values() {
             database.set_writable(writable);

@@ -22,6 +22,7 @@ pub(super) struct JointCommits {
     watch: Arc<Watch>,
     state: Mutex<JointState>,
     are_commits_forbidden: AtomicBool,
+    is_vetoed: AtomicBool,
 }
 
 struct JointState {
@@ -35,6 +36,7 @@ impl JointCommits {
         Self {
             watch,
             are_commits_forbidden: AtomicBool::new(false),
+            is_vetoed: AtomicBool::new(false),
             state: Mutex::new(JointState {
                 databases: [own].into(),
                 begun: None,
@@ -67,6 +69,11 @@ impl JointCommits {
         (self.are_commits_forbidden).store(are_forbidden, Ordering::Relaxed);
     }
 
+    /// Turns the next commit into a rollback.
+    pub(super) fn veto_commit(&self) {
+        self.is_vetoed.store(true, Ordering::Relaxed);
+    }
+
     /// Sets the commit hook of the session's connection.
     pub(super) fn install(self: &Arc<Self>, connection: &mut Connection) -> rusqlite::Result<()> {
         let joint = Arc::clone(self);
@@ -78,7 +85,8 @@ impl JointCommits {
                 // SAFETY: the connection is open while its hook runs, and this only reads a state.
                 unsafe { ffi::sqlite3_txn_state(handle, schema.as_ptr()) == ffi::SQLITE_TXN_WRITE }
             };
-            joint.are_commits_forbidden.load(Ordering::Relaxed)
+            joint.is_vetoed.swap(false, Ordering::Relaxed)
+                || joint.are_commits_forbidden.load(Ordering::Relaxed)
                 || joint.watch.has_failed_comparison()
                 || !joint.begin(is_written)
         }))

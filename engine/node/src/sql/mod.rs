@@ -8,6 +8,8 @@
 mod access;
 mod authorizer;
 pub mod borrowed_connection;
+mod capture;
+mod counts;
 mod databases;
 pub mod direct;
 pub mod functions;
@@ -46,6 +48,7 @@ pub(crate) use databases::PinnedPages;
 use direct::Direct;
 use large::Large;
 use restore::RestoreFile;
+use ringlite_raft::FormatLevel;
 use ringlite_replica::{
     DatabaseId, Error, ShardPlace,
     payload::RestoreId,
@@ -143,6 +146,7 @@ impl Sql {
         let has_extensions = !options.extensions.is_empty();
         let directory = options.directory.clone();
         let temporary_directory = options.temporary_directory.clone();
+        let environment = Environment::new(&temporary_directory);
         let vfs = Vfs::register(options)?;
         restore::remove_leftovers(&temporary_directory)?;
         Ok(Self {
@@ -164,7 +168,7 @@ impl Sql {
             vacuum_directory: None,
             place: ShardPlace::LONE,
             users: Arc::default(),
-            environment: Environment::default(),
+            environment,
         })
     }
 
@@ -187,6 +191,11 @@ impl Sql {
     /// keep the value that they began with.
     pub fn set_foreign_keys_default(&mut self, is_on: bool) {
         self.environment.foreign_keys.set(is_on);
+    }
+
+    /// Sets the cluster's format level, on which some statements depend.
+    pub fn set_format_level(&self, level: FormatLevel) {
+        self.environment.set_format_level(level);
     }
 
     /// Sets the application's functions, for sessions that are opened from now on.

@@ -7,6 +7,7 @@
 //! program that was written for plain SQLite starts; what would mean something else than it says
 //! is refused with the reason.
 
+use crate::changes::configuration::{Command, DELIVERED};
 use crate::users::Rights;
 
 /// The page cache that one session may ask for, in bytes.
@@ -126,7 +127,7 @@ pub(super) fn sets(name: &str, value: Option<&str>) -> bool {
 /// The PRAGMAs that drivers and frameworks send when they connect mostly do not.
 pub(super) fn changes_session(name: &str, value: Option<&str>) -> bool {
     let is = |known: &str| name.eq_ignore_ascii_case(known);
-    let is_of_database = is("user_version") || is("application_id");
+    let is_of_database = is("user_version") || is("application_id") || Command::is_pragma(name);
     // A PRAGMA with a rule has no effect, affects memory only, or is rejected.
     sets(name, value) && rule_of(name).is_none() && !is_of_database
 }
@@ -150,7 +151,9 @@ pub(super) fn needed(name: &str, value: Option<&str>) -> Rights {
     let changes = ["incremental_vacuum", "optimize"].iter().any(is);
     let sets = ["application_id", "auto_vacuum", "user_version"];
     let reads = ["foreign_key_check", "integrity_check", "quick_check"];
-    if changes || value.is_some() && sets.iter().any(is) {
+    if is(&DELIVERED) {
+        Rights::OPERATE
+    } else if changes || Command::is_pragma(name) || value.is_some() && sets.iter().any(is) {
         Rights::SCHEMA
     } else if reads.iter().any(is) {
         Rights::READ

@@ -4,11 +4,13 @@ mod adoption;
 mod attached;
 mod auto_vacuum;
 mod batch;
+mod change_capture;
 mod configuration;
 mod connection_setup;
 mod cursor;
 mod deletion;
 mod exposure;
+mod first_step;
 mod internal_statements;
 mod permissions;
 mod prepared;
@@ -27,6 +29,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use change_capture::ChangeCapture;
 use configuration::Configuration;
 use connection_setup::{cannot_open, configure, connection_to, damaged};
 pub use cursor::Wanted;
@@ -49,11 +52,12 @@ use statement_cache::{Home, Ready, StatementCache, TEXT_CACHE_STATEMENTS};
 
 use super::access::{Access, Allowed, Needs};
 use super::authorizer::Permissions;
+use super::counts::Counts;
 use super::joint_commit::JointCommits;
 use super::schemas::SessionDatabase;
 use super::statement::{Statement, Step};
 use super::watch::{RunLimits, Stopper, Watch};
-use super::writers::{Counts, User};
+use super::writers::User;
 
 /// How many rows, and bytes of rows, are read between two looks at the clock.
 const PAUSE_ROWS: usize = 64;
@@ -100,6 +104,7 @@ pub(super) struct SqlSession {
     /// Whether that has used state that only this session has.
     has_changed: Cell<bool>,
     configuration: RefCell<Configuration>,
+    capture: ChangeCapture,
     rebuilds: RefCell<Rebuilds>,
     /// Numbers the temporary tables of rebuilds.
     keys_saved: Cell<u64>,
@@ -199,6 +204,7 @@ impl SqlSession {
             recording: None,
             has_changed: Cell::default(),
             configuration: RefCell::default(),
+            capture: ChangeCapture::default(),
             rebuilds: RefCell::default(),
             keys_saved: Cell::default(),
             prepared: PreparedStatements::default(),
@@ -322,7 +328,8 @@ impl SqlSession {
 
     pub(super) fn in_transaction(&self) -> bool {
         // SAFETY: the connection is open.
-        unsafe { ffi::sqlite3_get_autocommit(self.connection.handle()) == 0 }
+        let is_open = unsafe { ffi::sqlite3_get_autocommit(self.connection.handle()) == 0 };
+        is_open && !self.capture.is_implicit()
     }
 
     /// Whether a roll-back, or the end of the database, has made its connection useless.
@@ -363,7 +370,11 @@ impl SqlSession {
 
     /// Runs a statement to its next row or its end.
     fn step(&self, statement: &mut Statement) -> Result<Step, Error> {
-        self.joint.step(statement, &self.connection)
+        let stepped = self.joint.step(statement, &self.connection);
+        if stepped != Ok(Step::Row) {
+            self.end_implicit(statement, stepped.as_ref().err())?;
+        }
+        stepped
     }
 
     /// Ends a statement, which commits if it is one that writes, has not come to its end, and is a
@@ -374,7 +385,8 @@ impl SqlSession {
     fn reset(&self, statement: &mut Statement) -> Result<(), Error> {
         let ended = statement.reset();
         self.joint.settle(&ended);
-        ended
+        self.end_implicit(statement, ended.as_ref().err())
+            .and(ended)
     }
 
     fn abort(&mut self) -> Result<Reply, Error> {
@@ -415,134 +427,6 @@ impl SqlSession {
             step = self.step(statement)?;
         }
         Ok(step)
-    }
-
-    /// Checks that a statement may run now.
-    fn admit(&self, statement: &mut Statement) -> Result<(), Stop> {
-        statement.renew()?;
-        self.check_rights(statement)?;
-        self.check_deletion(statement)?;
-        self.check_transaction_settings(statement)?;
-        if !statement.is_readonly() {
-            if !self.stopper.watch.may_write() {
-                return Err(Stop::NeedsWriteLock);
-            }
-            self.stopper.watch.note_write(statement.verb());
-        }
-        if statement.optimizes() && self.joint.has_attached() {
-            return Err(Stop::Failed(optimizes_beside_attached()));
-        }
-        if statement.creates_view() && self.count_views()? >= VIEWS_MAX {
-            return Err(Stop::Failed(too_many_views()));
-        }
-        Ok(())
-    }
-
-    /// Binds and steps once. What may not write stops before it has done anything.
-    fn start(&self, statement: &mut Statement, parameters: &[Value]) -> Result<Step, Stop> {
-        for _ in 0..START_ATTEMPTS_MAX {
-            if let Some(step) = self.try_start(statement, parameters)? {
-                return Ok(step);
-            }
-        }
-        let what = "the statement was recompiled repeatedly without running: retry it";
-        Err(Error::misuse(ffi::SQLITE_SCHEMA, what).into())
-    }
-
-    /// One attempt of [`SqlSession::start`]. `None` if the statement was reset and has to be
-    /// started again.
-    fn try_start(
-        &self,
-        statement: &mut Statement,
-        parameters: &[Value],
-    ) -> Result<Option<Step>, Stop> {
-        self.has_changed
-            .update(|before| before || statement.uses_session_state());
-        let defers_drops = self.apply_foreign_keys()?;
-        self.admit(statement)?;
-        if statement.special().is_some() {
-            return Ok(Some(self.step_special(statement, parameters)?));
-        }
-        // Binding can move the run off the core, and so can the recompilation that some bindings
-        // cause. Both have to be over before it returns there for the snapshots of a query.
-        let binds_first = self.joint.has_attached()
-            && !self.in_transaction()
-            && statement.is_readonly()
-            && statement.parameters() > 0;
-        if binds_first {
-            statement.bind(parameters)?;
-            statement.compile_for_bindings()?;
-        }
-        let takes_snapshots = self.take_snapshots()?;
-        let was_open = self.in_transaction();
-        let parent = self.before_rebuild_step(statement, defers_drops)?;
-        if !binds_first {
-            statement.bind(parameters)?;
-        }
-        if statement.counts_within() && statement.is_write_of_rows() {
-            // What it asks for is what the connection counts meanwhile.
-            self.counts.note_write();
-        }
-        let times_renewed = statement.times_renewed();
-        let (watch, is_costly) = (&self.stopper.watch, statement.is_costly());
-        let step = || self.step_past_drop_count(statement);
-        let stepped = watch.first_step(&self.connection, is_costly, takes_snapshots, step);
-        self.after_rebuild_step(statement, parent, was_open, stepped.is_ok());
-        // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.
-        let is_renewed = statement.times_renewed() > times_renewed && !self.in_transaction();
-        if takes_snapshots && is_renewed && statement.is_readonly() && self.stopper.watch.is_away()
-        {
-            // The schema has changed. While it was compiled anew the run has left the core, and has
-            // taken its snapshots one after the other. If it writes, nobody else commits meanwhile.
-            drop(self.reset(statement));
-            return Ok(None);
-        }
-        if statement.take_outdated() {
-            drop(self.reset(statement));
-            return match self.is_writer {
-                // Where it runs is judged again.
-                true => Err(Stop::NeedsWriteLock),
-                false => Ok(None),
-            };
-        }
-        if is_outdated_snapshot(&stepped) {
-            drop(self.reset(statement));
-            if self.moves_on()? {
-                return Ok(None);
-            }
-        }
-        self.note_first_step(statement, stepped).map(Some)
-    }
-
-    /// Records the effects of a statement's first step on the session.
-    fn note_first_step(
-        &self,
-        statement: &mut Statement,
-        stepped: Result<Step, Error>,
-    ) -> Result<Step, Stop> {
-        self.reads.borrow_mut().note(statement.control());
-        self.note_deletion(statement.control());
-        let has_run = stepped.is_ok() || !statement.is_expired();
-        let stepped = stepped.map_err(|error| match error {
-            // The write lock is with another session of this node: wait for it.
-            Error::Sqlite {
-                code: ffi::SQLITE_BUSY,
-                ..
-            } if !statement.is_readonly() => Stop::NeedsWriteLock,
-            error => Stop::Failed(error),
-        });
-        if has_run && statement.is_write_of_rows() && !matches!(stepped, Err(Stop::NeedsWriteLock))
-        {
-            self.counts.note_write();
-        }
-        if stepped.is_ok() {
-            self.note_used(statement);
-            self.note_settings(statement)?;
-        }
-        if matches!(stepped, Ok(Step::Done)) {
-            self.take_auto_vacuum(statement)?;
-        }
-        stepped
     }
 
     fn query(&mut self, source: Source, limit: RowLimit) -> Outcome {
@@ -669,7 +553,7 @@ impl SqlSession {
         };
         if batch.complete || failed.is_some() {
             let ended = self.end_query();
-            if is_cut && writes {
+            if (is_cut || batch.complete) && writes {
                 // It commits now, and not if that fails.
                 ended?;
             }
@@ -708,35 +592,6 @@ fn too_many_rows(writes: bool) -> Error {
         true => Error::returned_too_much(),
         false => Error::result_too_large(),
     }
-}
-
-/// Whether a transaction cannot write because others have written since it has read.
-fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
-    let code = stepped.as_ref().err().map(Error::code);
-    code == Some(ffi::SQLITE_BUSY_SNAPSHOT)
-}
-
-/// SQLite goes through views of views by recursion, and counts how deep only for those that it
-/// meets for the first time: some thousands are more than a stack holds.
-const VIEWS_MAX: i64 = 1_000;
-/// How often a statement may start again, as in SQLite after schema changes.
-const START_ATTEMPTS_MAX: usize = 50;
-
-fn too_many_views() -> Error {
-    Error::misuse(
-        ffi::SQLITE_ERROR,
-        format!("there are already {VIEWS_MAX} views, which is the limit"),
-    )
-}
-
-/// Such a statement commits while it runs. With several databases each commit holds the core until
-/// SQLite returns, which may be long after that.
-fn optimizes_beside_attached() -> Error {
-    Error::misuse(
-        ffi::SQLITE_ERROR,
-        "what is called \"optimize\" cannot run while databases are attached: detach them, or use \
-         another session",
-    )
 }
 
 /// The peer reports it with code 0, after which Go's driver takes the connection for broken, three

@@ -4,8 +4,11 @@
 //! transaction of the Rust API, and a new one after a change of leaders. [`Settings`] carries its
 //! PRAGMAs from one connection to the next.
 
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+
+use ringlite_raft::FormatLevel;
 
 use super::functions::Functions;
 
@@ -227,10 +230,48 @@ impl Settings {
 }
 
 /// What all sessions of a shard have in common.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Environment {
     pub(super) foreign_keys: ForeignKeysDefault,
     pub(super) functions: Functions,
+    pub(crate) temporary_directory: Arc<Path>,
+    format_level: Arc<AtomicU16>,
+    leader_period: Arc<AtomicU64>,
+}
+
+impl Environment {
+    pub(super) fn new(temporary_directory: &Path) -> Self {
+        Self {
+            foreign_keys: ForeignKeysDefault::default(),
+            functions: Functions::default(),
+            temporary_directory: temporary_directory.into(),
+            format_level: Arc::default(),
+            leader_period: Arc::default(),
+        }
+    }
+
+    /// Changes whenever the databases become writable or read-only.
+    pub(super) fn leader_period(&self) -> u64 {
+        self.leader_period.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn end_leader_period(&self) {
+        self.leader_period.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn format_level(&self) -> FormatLevel {
+        FormatLevel(self.format_level.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_format_level(&self, level: FormatLevel) {
+        self.format_level.store(level.0, Ordering::Relaxed);
+    }
+}
+
+impl Default for Environment {
+    fn default() -> Self {
+        Self::new(Path::new(""))
+    }
 }
 
 /// Whether foreign keys are enforced in sessions that have not chosen. Clones share the value.

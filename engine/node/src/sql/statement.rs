@@ -34,7 +34,7 @@ pub(super) enum Step {
     Done,
 }
 
-/// A statement that changes which databases there are for the connection.
+/// A statement that SQLite does not carry out by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Special {
     /// It attaches the database of this name.
@@ -45,6 +45,15 @@ pub(super) enum Special {
     DeleteDatabase,
     /// It is `PRAGMA adopt_virtual_table` with this value, which SQLite does not know either.
     AdoptVirtualTable(Box<str>),
+    /// It is a PRAGMA about the change stream, which writes.
+    Capture(Box<CapturePragma>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct CapturePragma {
+    pub(super) schema: String,
+    pub(super) name: String,
+    pub(super) value: Option<String>,
 }
 
 /// What a statement does to the transaction that it runs in, or begins.
@@ -122,6 +131,7 @@ impl Statement {
                 ffi::sqlite3_column_count(raw),
             )
         };
+        let readonly = readonly && !matches!(observed.special, Some(Special::Capture(_)));
         let is_write_of_rows = !readonly && observed.is_write_of_rows();
         let is_vacuum = !readonly && observed.is_silent();
         if is_vacuum {
@@ -190,6 +200,11 @@ impl Statement {
                     .insert(usize::try_from(bytes).unwrap_or(0))
             }
         }
+    }
+
+    /// Tells it from the connection's other statements.
+    pub(super) fn id(&self) -> usize {
+        self.raw.addr()
     }
 
     /// How many parameters it takes.

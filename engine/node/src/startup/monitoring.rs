@@ -1,10 +1,13 @@
 //! The node's data for status pages, metrics and health checks.
 
 use ringlite_replica::deltas::DeltaCounts;
+use ringlite_replica::request::Account;
 
 use super::handle::NodeHandle;
+use crate::machine::requirements::no_ring;
 use crate::shard::commands::ShardCommand;
-use crate::status::ShardStatus;
+use crate::status::{NodeStatus, ShardStatus};
+use crate::tls::certificate_days_left;
 use crate::wire::DatabaseEntry;
 
 /// The source of a node's metrics.
@@ -28,6 +31,30 @@ impl NodeHandle {
     pub async fn shard_status(&self, number: usize) -> Option<ShardStatus> {
         let status = self.shards.all()?.get(number)?.status().await?;
         Some(ShardStatus::from(&status))
+    }
+
+    /// The status for a dashboard, and the databases. No permissions apply.
+    pub async fn overview(&self) -> (NodeStatus, Vec<DatabaseEntry>) {
+        let Measurements {
+            mut shards,
+            databases,
+            ..
+        } = self.measurements().await;
+        let first = shards.first().cloned().unwrap_or_default();
+        if shards.len() == 1 {
+            shards.clear();
+        }
+        let status = NodeStatus {
+            first,
+            shards,
+            long_work: Some(self.shards.query(ShardCommand::LongWork).await.concat()),
+            slow_io: no_ring().map(str::to_owned),
+            certificate_days_left: certificate_days_left(self.tls.clone()).await,
+            backup: self.shards.backup(Account::NODE),
+            warnings: self.shards.warnings(),
+            ..NodeStatus::default()
+        };
+        (status, databases)
     }
 
     pub async fn measurements(&self) -> Measurements {

@@ -55,6 +55,7 @@ pub struct NodeSettings {
     pub log_format: &'static str,
     pub shard: ShardSettings,
     pub backup: BackupSettings,
+    pub webhook: WebhookSettings,
 }
 
 impl NodeSettings {
@@ -90,6 +91,7 @@ impl NodeSettings {
             log_format: "text",
             shard: ShardSettings::default(),
             backup: BackupSettings::default(),
+            webhook: WebhookSettings::default(),
         }
     }
 
@@ -142,6 +144,14 @@ impl Default for ShardSettings {
             idle_time: Duration::from_secs(10),
         }
     }
+}
+
+/// The settings of the webhook, which `ringlite serve` validates and applies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WebhookSettings {
+    pub url: Option<String>,
+    pub database: Option<String>,
+    pub service_id: Option<String>,
 }
 
 /// The settings of the continuous backup, which `ringlite-archive` validates and applies.

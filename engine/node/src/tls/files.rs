@@ -93,8 +93,15 @@ impl TlsFiles {
         self
     }
 
+    /// The user and the password.
+    #[doc(hidden)]
+    pub fn credentials(&self) -> Option<(&str, &str)> {
+        (self.login.as_ref()).map(|login| (login.user.as_str(), login.password.as_str()))
+    }
+
     /// The CA file, then the certificate and key files.
-    pub(crate) fn into_paths(self) -> (PathBuf, Option<(PathBuf, PathBuf)>) {
+    #[doc(hidden)]
+    pub fn into_paths(self) -> (PathBuf, Option<(PathBuf, PathBuf)>) {
         let own = self.own.map(|own| (own.certificate, own.key));
         (self.authority, own)
     }
@@ -396,4 +403,12 @@ impl Tls {
     fn lock(&self) -> MutexGuard<'_, Current> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The whole days until a node's certificate expires.
+pub(crate) async fn certificate_days_left(tls: Option<Arc<Tls>>) -> Option<u64> {
+    let tls = tls?;
+    let expiry = crate::executor::unblock(move || tls.ends()).await;
+    let left = expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok());
+    Some(left.map_or(0, |left| left.as_secs() / (24 * 3_600)))
 }

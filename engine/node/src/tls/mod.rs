@@ -14,6 +14,7 @@ pub use async_io::AsyncStream;
 pub(crate) use blocking::BlockingStream;
 pub use error::TlsError;
 pub use files::TlsFiles;
+pub(crate) use files::certificate_days_left;
 pub use files::{Tls, TlsPolicy};
 pub(crate) use stream::{Detached, connect_as};
 pub use stream::{Stream, connect};

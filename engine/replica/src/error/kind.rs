@@ -80,6 +80,8 @@ table! {
     17 DatabaseReplaced "database_replaced",
     /// The call works only on the leader.
     18 LeaderRequired "leader_required",
+    /// A change stream cannot continue from its cursor.
+    19 CursorExpired "cursor_expired",
 }
 
 macro_rules! held_by {
@@ -125,6 +127,7 @@ table! {
     46 IndexNotApplied "this node has not applied the requested log index",
     47 EarlierAttempt "an earlier attempt of this write is still running",
     48 FormatLevelRising "the cluster is raising its format level",
+    49 ChangeConsumers "too many consumers of changes are catching up",
     // Databases.
     60 DatabaseIncomplete "this node's copy of the database is not complete yet",
     61 DigestsPending "too many pending digest requests",

@@ -175,7 +175,13 @@ fn each_path_takes_its_methods_and_parameters() {
             );
         }
     }
-    for path in ["/", "/db", "/delete-node", "/db/nothing", "/boot/x"] {
+    for path in [
+        "/db",
+        "/console/x",
+        "/delete-node",
+        "/db/nothing",
+        "/boot/x",
+    ] {
         for method in ["GET", "POST"] {
             let answer = ask(&address, method, path, "");
             assert_eq!((answer.status, answer.text()), (404, ""), "{path}");
@@ -350,7 +356,15 @@ fn parameters_change_what_is_told_and_how_long_it_may_take() {
 
 #[test]
 fn each_metric_is_explained() {
-    let (_directory, _nodes, address) = with_rows();
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let backup = directory.path().join("backup");
+    let nodes = Nodes::start(
+        PROGRAM,
+        directory.path(),
+        &["--backup-to", backup.to_str().unwrap()],
+    );
+    let address = nodes.addresses().remove(0);
+    results(&address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
     let metrics = ask(&address, "GET", "/metrics", "");
     let mut explained = Vec::new();
     for line in metrics.text().lines() {

@@ -1,6 +1,6 @@
 //! Requests about the cluster: the leader, the node's status, the members and membership changes.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, MemberRole, NodeId, Role as RaftRole};
 use ringlite_replica::{
@@ -15,13 +15,12 @@ use crate::machine::requirements;
 use crate::peers::joining::Introduction;
 use crate::shard::commands::ShardCommand;
 use crate::status::{NodeStatus, ShardStatus, SnapshotProgress};
-use crate::users::Rights;
+use crate::tls::certificate_days_left;
 use crate::wire::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry};
 
 /// How long a node that is elected and does not serve yet lets a client wait that asks who leads:
 /// it takes a commit.
 const ELECTED_TIMEOUT: Duration = Duration::from_millis(100);
-const DAY_SECONDS: u64 = 24 * 3_600;
 
 impl ClientConnection {
     /// Answers a request about the cluster, and hands any other back.
@@ -237,15 +236,13 @@ impl ClientConnection {
         let levels = self.shard.with_replica(Replica::format_levels);
         let first = ShardStatus::from(&self.shard.status());
         let first = first.with_details(&levels, self.shard.stages(), executor::longest_hold());
-        let (all, mut long_work) = match self.shard.place().count {
+        let (all, long_work) = match self.shard.place().count {
             1 => (Vec::new(), self.shard.long_work()),
             _ => (
                 shards.statuses().await,
                 shards.query(ShardCommand::LongWork).await.concat(),
             ),
         };
-        let is_visible = |name: &str| users.rights(self.caller.account, Some(name)) != Rights::NONE;
-        long_work.retain(|work| is_visible(&work.database));
         let mut status = NodeStatus {
             first,
             shards: all,
@@ -254,15 +251,13 @@ impl ClientConnection {
             users: Some(users.has_any()),
             refusals: Some(users.refusals()),
             slow_io: requirements::no_ring().map(str::to_owned),
-            certificate_days_left: self.certificate_days_left().await,
+            certificate_days_left: certificate_days_left(self.gateway.tls.clone()).await,
             losses_survived: None,
             functions: shards.functions().signatures(),
             backup: shards.backup(self.caller.account),
             warnings: shards.warnings(),
         };
-        for shard in status.shards.iter_mut().chain([&mut status.first]) {
-            shard.databases.retain(|name| is_visible(name));
-        }
+        shards.restrict(&mut status, self.caller.account);
         let snapshots = self.shard.snapshots_sent();
         for member in &mut status.first.members {
             let sent = snapshots.get(&NodeId(member.id));
@@ -272,13 +267,6 @@ impl ClientConnection {
             });
         }
         serde_json::json!(status).to_string()
-    }
-
-    async fn certificate_days_left(&self) -> Option<u64> {
-        let tls = self.gateway.tls.clone()?;
-        let expiry = executor::unblock(move || tls.ends()).await;
-        let left = expiry.and_then(|expiry| expiry.duration_since(SystemTime::now()).ok());
-        Some(left.map_or(0, |left| left.as_secs() / DAY_SECONDS))
     }
 
     fn joined(&self, id: NodeId) -> Response {

@@ -5,21 +5,25 @@ use rusqlite::hooks::{AuthAction, AuthContext};
 
 use super::super::pragmas::switches_auto_vacuum_on;
 use super::super::settings::Setting;
+use crate::changes::configuration::Command;
 
 /// The state of a connection that application code is using.
 pub(in super::super) struct Exposure {
     foreign_keys: bool,
     /// Whether the session would defer the foreign key actions of a DROP (`session/rebuild.rs`).
     defers_drops: bool,
+    /// Whether changes are captured. The session has to see each change of the schema then.
+    captures: bool,
     /// The table whose DROP is being compiled.
     dropping: Option<String>,
 }
 
 impl Exposure {
-    pub(in super::super) fn new(foreign_keys: bool, defers_drops: bool) -> Self {
+    pub(in super::super) fn new(foreign_keys: bool, defers_drops: bool, captures: bool) -> Self {
         Self {
             foreign_keys,
             defers_drops,
+            captures,
             dropping: None,
         }
     }
@@ -46,6 +50,15 @@ impl Exposure {
                 pragma_value,
             } if self.would_ignore(pragma_name, pragma_value) => {
                 through_tx(&format!("this PRAGMA {pragma_name}"))
+            }
+            AuthAction::CreateTable { .. }
+            | AuthAction::AlterTable { .. }
+            | AuthAction::DropTable { .. }
+            | AuthAction::CreateIndex { .. }
+            | AuthAction::DropIndex { .. }
+                if self.captures =>
+            {
+                through_tx("changing tables or indexes while changes are captured")
             }
             AuthAction::DropTable { table_name } if self.defers_drops => {
                 self.dropping = Some(table_name.to_owned());
@@ -76,6 +89,7 @@ impl Exposure {
         is("foreign_keys") && setting.is_some_and(|it| !it.is_initial(self.foreign_keys))
             || is("delete_database")
             || is("adopt_virtual_table")
+            || Command::is_pragma(name)
             || switches_auto_vacuum_on(name, value)
     }
 }

@@ -10,7 +10,7 @@ use super::super::statement::{Special, Statement, Step};
 use super::SqlSession;
 
 impl SqlSession {
-    /// Attaches or detaches a database, or asks for the end of the session's own one.
+    /// Runs a statement that SQLite does not carry out by itself.
     pub(super) fn step_special(
         &self,
         statement: &mut Statement,
@@ -22,6 +22,7 @@ impl SqlSession {
             Some(Special::AdoptVirtualTable(value)) => {
                 return self.adopt_virtual_table(value).map(|()| Step::Done);
             }
+            Some(Special::Capture(pragma)) => return self.configure_capture(statement, pragma),
             Some(Special::Attach(name)) => ("ATTACH", Some(name.clone())),
             _ => ("DETACH", None),
         };
@@ -106,6 +107,7 @@ impl SqlSession {
             });
         }
         self.joint.set_databases(databases.into());
+        self.capture.forget_check();
         self.allow_now();
     }
 

@@ -34,6 +34,10 @@ impl SqlSession {
         registered.map_err(|error| cannot_open(&self.database, &error))
     }
 
+    pub(super) fn environment(&self) -> Environment {
+        self.configuration.borrow().environment.clone()
+    }
+
     /// Replaces all settings of the connection.
     pub(in super::super) fn adopt(&self, wanted: &Settings) -> Result<(), Error> {
         self.configuration.borrow_mut().used = Settings::NONE;

@@ -68,10 +68,9 @@ impl SqlSession {
             true => self.table_names()?,
             false => TableNames::new(),
         };
-        Ok((
-            Exposure::new(foreign_keys.unwrap_or(true), defers_drops),
-            tables,
-        ))
+        let captures = self.begin_exposed_capture()?;
+        let exposure = Exposure::new(foreign_keys.unwrap_or(true), defers_drops, captures);
+        Ok((exposure, tables))
     }
 
     fn table_names(&self) -> Result<TableNames, Error> {

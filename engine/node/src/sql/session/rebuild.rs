@@ -126,10 +126,10 @@ impl SqlSession {
     /// The first step of a statement. With `count_changes`, a DROP returns a row when it has
     /// emptied a parent table. A reset then would commit the deletion and keep the table.
     pub(super) fn step_past_drop_count(&self, statement: &mut Statement) -> Result<Step, Error> {
-        let step = self.step(statement)?;
+        let step = self.joint.step(statement, &self.connection)?;
         let is_drop = matches!(statement.subject(), Some(Subject::DropTable(_)));
         match step == Step::Row && is_drop && !statement.explains() {
-            true => self.step(statement),
+            true => self.joint.step(statement, &self.connection),
             false => Ok(step),
         }
     }
@@ -177,9 +177,9 @@ impl SqlSession {
         }
     }
 
-    /// Runs statements on behalf of a rebuild. If one fails, the transaction stays open and
+    /// Runs statements of the node's own. If one fails, the transaction stays open and
     /// unchanged, as it does for SQLite's own deferred constraints.
-    fn atomically(&self, run: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    pub(super) fn atomically(&self, run: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         let handle = &self.connection;
         // SAFETY: the connection is open, and the counts are its own.
         let counts = unsafe { self.counts.get(handle.handle()) };
@@ -556,7 +556,7 @@ impl SqlSession {
 }
 
 /// The name that an ALTER TABLE gives its table, if it renames it.
-fn new_name(alter: &str) -> Option<String> {
+pub(super) fn new_name(alter: &str) -> Option<String> {
     let mut rest = tokens(alter).skip_while(|token| !token.eq_ignore_ascii_case("RENAME"));
     rest.nth(1).filter(|word| word.eq_ignore_ascii_case("TO"))?;
     rest.next().map(unquoted)

@@ -61,6 +61,8 @@ pub static SETTINGS: &[Setting] = settings! {
     "http-allow-host": "NAME" = AllowList(|it| &mut it.http_access.hosts);
     /// Web origins that may send cross-origin requests (CORS): https://app.example.com, or *
     "http-allow-origin": "ORIGIN" = AllowList(|it| &mut it.http_access.origins);
+    /// Serve the web console at /
+    "console": "BOOL" = Switch(|it, on| it.http_access.hides_console = !on), default "true";
     /// Lowest severity to log: error, warn, info or debug
     ///
     /// The variable RINGLITE_LOG overrides it.
@@ -195,6 +197,17 @@ pub static SETTINGS: &[Setting] = settings! {
     "log-window": "SIZE" = Size(0, u64::MAX, |it| &mut it.shard.log_window_bytes);
     /// Maximum bytes per second for sending a snapshot to a member
     "snapshot-rate": "SIZE" = Size(MIB, TIB, |it| &mut it.shard.snapshot_bytes_per_second);
+
+    ["Webhook"]
+    /// POST the captured changes of a database to this URL, in rqlite's format
+    ///
+    /// Set it on all voters; the leader delivers. USER:PASSWORD@ in the URL is sent as Basic
+    /// authentication.
+    "webhook": "URL" = Text(|it| &mut it.webhook.url);
+    /// The database whose changes the webhook receives
+    "webhook-database": "NAME" = Text(|it| &mut it.webhook.database), default "main.db";
+    /// A text that each request of the webhook carries as service_id
+    "webhook-service-id": "TEXT" = Text(|it| &mut it.webhook.service_id);
 
     ["Continuous backup"]
     /// Back up all databases and users continuously: s3://BUCKET/PREFIX, or a directory

@@ -19,8 +19,16 @@ use crate::startup::error::{NodeError, settings as invalid};
 pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// An embedding application passes its data directory directly, and installs its own logger.
-const ONLY_FOR_SERVE: [&str; 3] = ["data", "log-level", "log-format"];
+/// An embedding application passes its data directory directly, installs its own logger, and
+/// consumes changes itself.
+const ONLY_FOR_SERVE: [&str; 6] = [
+    "data",
+    "log-level",
+    "log-format",
+    "webhook",
+    "webhook-database",
+    "webhook-service-id",
+];
 
 /// A byte offset in the configuration file, and the problem there.
 type FileError = (usize, String);

@@ -38,6 +38,7 @@ fn from_variables(variables: &[(&str, &str)]) -> Result<String, String> {
 /// A valid value that is not the default.
 fn example(setting: &Setting) -> &'static str {
     match setting.value_name {
+        "BOOL" if setting.name == "console" => "false",
         "BOOL" | "on|off" => "true",
         "N" | "CORE" => "2",
         "SIZE" => "3MiB",

@@ -99,7 +99,9 @@ fn read_error(reader: &mut BodyReader<'_>, code: u64, message: &str) -> Result<E
         Some(ErrorKind::Sqlite | ErrorKind::SnapshotTooOld | ErrorKind::StatementTimeout) => {
             sqlite(first)
         }
-        Some(ErrorKind::Misuse) => Error::misuse(result_code(first), message),
+        Some(ErrorKind::Misuse | ErrorKind::CursorExpired) => {
+            Error::misuse(result_code(first), message)
+        }
         Some(ErrorKind::NotLeader) => Error::NotLeader {
             leader: (!text.is_empty()).then(|| NodeAddress {
                 id: NodeId(first),

@@ -1,0 +1,79 @@
+//! The HTTP client of `ringlite watch` and of the webhook.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+use ringlite_node::tls::TlsFiles;
+use ureq::Agent;
+use ureq::config::ConfigBuilder;
+use ureq::tls::{self, Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig};
+use ureq::typestate::AgentScope;
+
+/// It uses no proxy and follows no redirect. A status is never an error.
+pub(super) fn configuration(tls: TlsConfig) -> ConfigBuilder<AgentScope> {
+    Agent::config_builder()
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .proxy(None)
+        .user_agent(concat!("ringlite/", env!("CARGO_PKG_VERSION")))
+        .tls_config(tls)
+}
+
+/// Trusts the system's CA certificates, or those in `SSL_CERT_FILE`.
+pub(super) fn system_tls() -> TlsConfig {
+    let found = rustls_native_certs::load_native_certs().certs;
+    let roots = Vec::from_iter(
+        found
+            .iter()
+            .map(|der| Certificate::from_der(der).to_owned()),
+    );
+    tls_with(&roots, None)
+}
+
+/// Trusts the cluster's CA, and presents the client's certificate if there is one.
+pub(super) fn cluster_tls(files: TlsFiles) -> Result<TlsConfig, String> {
+    let (authority, own) = files.into_paths();
+    let own = own.map(|(certificate, key)| {
+        let key = PrivateKey::from_pem(&read(&key)?)
+            .map_err(|error| format!("{}: {error}", key.display()))?;
+        Ok::<_, String>(ClientCert::new_with_certs(
+            &certificates(&certificate)?,
+            key,
+        ))
+    });
+    Ok(tls_with(&certificates(&authority)?, own.transpose()?))
+}
+
+#[allow(deprecated, reason = "the alternative, aws-lc-rs, is slow to build")]
+fn tls_with(roots: &[Certificate<'static>], own: Option<ClientCert>) -> TlsConfig {
+    TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(roots))
+        .client_cert(own)
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .build()
+}
+
+fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
+    let pem = read(path)?;
+    let certificates = tls::parse_pem(&pem).filter_map(|item| match item {
+        Ok(PemItem::Certificate(certificate)) => Some(certificate),
+        _ => None,
+    });
+    Ok(certificates.collect())
+}
+
+/// Without the byte order mark that some editors add.
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let bytes =
+        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    Ok(bytes
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(&bytes)
+        .to_vec())
+}
+
+/// The `Authorization` header for `USER:PASSWORD`.
+pub(super) fn basic_authorization(credentials: &[u8]) -> String {
+    format!("Basic {}", BASE64.encode(credentials))
+}

@@ -1,0 +1,136 @@
+//! The webhook, against a receiver that the test runs.
+
+use std::net::TcpListener;
+use std::thread;
+
+use super::*;
+
+/// A request's head in lower case, its body, and its connection, which awaits the response.
+type Post = (String, Value, TcpStream);
+
+fn receiver() -> (String, flume::Receiver<Post>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, (sender, posts)) = (listener.local_addr().unwrap(), flume::unbounded());
+    let read = |stream: TcpStream| {
+        let mut input = BufReader::new(&stream);
+        let lines = (&mut input).lines().map_while(Result::ok);
+        let head = Vec::from_iter(lines.take_while(|line| !line.is_empty())).join("\n");
+        let head = head.to_lowercase();
+        let length = head
+            .lines()
+            .find_map(|line| line.strip_prefix("content-length: "))?;
+        let body = serde_json::from_reader(input.take(length.parse().ok()?)).ok()?;
+        Some((head, body, stream))
+    };
+    thread::spawn(move || {
+        listener
+            .incoming()
+            .flatten()
+            .filter_map(read)
+            .try_for_each(|post| sender.send(post))
+    });
+    (address.to_string(), posts)
+}
+
+/// Responds to the next request.
+fn respond(posts: &flume::Receiver<Post>, status: u16) -> (String, Value) {
+    let (head, body, mut stream) = posts.recv_timeout(TIMEOUT).unwrap();
+    // The sender may have been killed.
+    drop(write!(
+        stream,
+        "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+    ));
+    (head, body)
+}
+
+#[test]
+fn requests_have_the_format_and_the_retries_of_rqlite() {
+    let (address, posts) = receiver();
+    let url = format!("http://me:p%40ss@{address}/hook?a=1");
+    let (_directory, nodes) = start(1, &["--webhook", &url, "--webhook-service-id", "s"]);
+    write(
+        &nodes,
+        "CREATE TABLE w (a PRIMARY KEY) WITHOUT ROWID; CREATE TABLE t (id INTEGER PRIMARY KEY, a)",
+    );
+    let changes = "INSERT INTO t VALUES (1, x'01'); UPDATE t SET id = 0, a = 2.0; DELETE FROM t; INSERT INTO w VALUES ('é')";
+    write(
+        &nodes,
+        &format!("PRAGMA capture_changes = '*'; CREATE INDEX i ON t (a); BEGIN; {changes}; COMMIT"),
+    );
+    let (head, body) = respond(&posts, 500);
+    for expected in [
+        "post /hook?a=1 ",
+        "content-type: application/json",
+        "basic bwu6cebzcw==",
+    ] {
+        assert!(head.contains(expected), "{head}");
+    }
+    let (first, second) = (json!({"id": 1, "a": "AQ=="}), json!({"id": 0, "a": 2}));
+    let events = json!([
+        {"op": "INSERT", "table": "t", "new_row_id": 1, "after": first},
+        {"op": "UPDATE", "table": "t", "old_row_id": 1, "before": first, "after": second},
+        {"op": "DELETE", "table": "t", "before": second},
+        {"op": "INSERT", "table": "w", "after": {"a": "é"}},
+    ]);
+    let time = body["payload"][0]["commit_timestamp"].as_u64().unwrap();
+    let cursor = body["payload"][0]["cursor"]
+        .as_str()
+        .filter(|it| it.ends_with("-2"));
+    let commit =
+        json!({"index": 2, "cursor": cursor.unwrap(), "commit_timestamp": time, "events": events});
+    let node_id = nodes.members()[0]["id"].to_string();
+    assert_eq!(
+        body,
+        json!({"service_id": "s", "node_id": node_id, "payload": [commit]})
+    );
+
+    let large = "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) SELECT i, zeroblob(4000) FROM n;";
+    write(
+        &nodes,
+        &format!("{large}{}", "INSERT INTO t (a) VALUES (1);".repeat(11)),
+    );
+    assert_eq!(
+        [respond(&posts, 204).1, respond(&posts, 202).1],
+        [body.clone(), body]
+    );
+    let sizes = |body: Value| {
+        Vec::from_iter(
+            body["payload"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|it| it["events"].as_array().unwrap().len()),
+        )
+    };
+    assert_eq!(
+        sizes(respond(&posts, 200).1),
+        [300, 1, 1, 1, 1, 1, 1, 1, 1, 1]
+    );
+    assert_eq!(sizes(respond(&posts, 200).1), [1, 1]);
+    assert!(!nodes.words(0).contains("p%40ss"));
+}
+
+#[test]
+fn the_next_leader_delivers_what_is_outstanding_and_nothing_older() {
+    let (address, posts) = receiver();
+    let (_directory, mut nodes) = start(3, &["--webhook", &format!("http://{address}")]);
+    write(
+        &nodes,
+        &format!("{CAPTURED_TABLE}; INSERT INTO t VALUES (1, 1)"),
+    );
+    assert_eq!(respond(&posts, 200).1["payload"][0]["index"], 1);
+    wait_until("the position is stored", || {
+        let select = json!(["SELECT 1 FROM _ringlite_changes WHERE id = -1"]);
+        let stored = results(&nodes.addresses()[0], "/db/query", &select);
+        stored[0].get("values").map(drop).ok_or(stored.to_string())
+    });
+    write(&nodes, "INSERT INTO t VALUES (2, 2)");
+    let (_, failed) = respond(&posts, 503);
+    nodes.kill(nodes.at(nodes.leader().address()));
+    let mut later = std::iter::repeat_with(|| respond(&posts, 200).1);
+    let repeated = later
+        .find(|body| body["node_id"] != failed["node_id"])
+        .unwrap();
+    assert_eq!(repeated["payload"], failed["payload"]);
+    assert_eq!(repeated["payload"][0]["index"], 2);
+}

@@ -20,8 +20,8 @@ const READ_BYTES: usize = 64 << 10;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Consumers are woken in groups, so that many of them leave the CPU to commits. Each then gets
 /// more events in one write.
-const GROUP_SIZE: usize = 16;
-const GROUP_INTERVAL: Duration = Duration::from_millis(1);
+const GROUP_SIZE: usize = 8;
+const GROUP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The feeds that have consumers, by their stream.
 #[derive(Default)]

@@ -633,9 +633,6 @@ impl Shard {
             self.peers.send(to, &message);
             self.peers.flush(to);
         }
-        if self.handle().watchers.exist() && !self.readers.leadership().is_serving() {
-            self.watches.appended.raise();
-        }
         self.disturb();
         self.work.raise();
     }

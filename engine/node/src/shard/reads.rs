@@ -43,6 +43,10 @@ impl Shard {
             (self.sql.borrow()).set_format_level(self.with_replica(Replica::format_level));
         }
         self.watches.publish(applied);
+        if !serving && self.handle().watchers.exist() {
+            self.watches
+                .note_log(self.with_replica(Replica::last_unapplied));
+        }
         self.guide();
     }
 

@@ -1,6 +1,6 @@
 //! Wakes the tasks and threads that wait for a database to change.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -116,8 +116,9 @@ pub(super) struct Watches {
     all: RefCell<HashMap<DatabaseId, Arc<Watch>>>,
     /// The databases that have changed in this iteration.
     changed: RefCell<Vec<DatabaseId>>,
-    /// Raised when the log has grown on disk.
-    pub(super) appended: Signal,
+    /// The end of a follower's log on disk, while that is not applied.
+    unapplied: Cell<Option<LogIndex>>,
+    appended: Signal,
 }
 
 impl Watches {
@@ -147,6 +148,12 @@ impl Watches {
     pub(super) fn publish(&self, applied: LogIndex) {
         for database in self.changed.borrow_mut().drain(..) {
             self.of(database, applied).raise(applied.0);
+        }
+    }
+
+    pub(super) fn note_log(&self, unapplied: Option<LogIndex>) {
+        if self.unapplied.replace(unapplied) != unapplied && unapplied.is_some() {
+            self.appended.raise();
         }
     }
 

@@ -5,77 +5,19 @@ It needs only the `ringlite` binary. The data goes into the current directory.
 """
 
 import argparse
-import http.client
-import json
 import shutil
-import socket
 import statistics
 import subprocess
 import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+
+from nodes import Node, Writer, cluster, free_address, serve
 
 MIB = 1 << 20
-
-
-class Node:
-    """A running `ringlite serve`, and an HTTP connection to it."""
-
-    def __init__(self, process: subprocess.Popen[bytes], address: str) -> None:
-        self.process = process
-        self.address = address
-        self.connection = http.client.HTTPConnection(address)
-
-    def request(self, path: str, body: object = None) -> Any:  # noqa: ANN401
-        method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
-        self.connection.request(method, path, text)
-        response = self.connection.getresponse().read()
-        if b'"error":"' in response and body is not None:
-            raise RuntimeError(response)
-        return json.loads(response or "null")
-
-    def execute(self, sql: str, database: str = "main.db") -> None:
-        self.request(f"/db/execute?db={database}", [sql])
-
-    def leader(self) -> str:
-        while True:
-            with suppress(OSError), closing(self.connection):
-                if leader := self.request("/leader"):
-                    return str(leader["addr"])
-            time.sleep(0.05)
-
-    def backup(self) -> dict[str, float]:
-        """Waits until the backup has everything that is committed, and returns its status."""
-        start = time.monotonic()
-        while True:
-            time.sleep(0.1)
-            elapsed = time.monotonic() - start
-            status: dict[str, float] = self.request("/status?key=backup")
-            if status["age_seconds"] is not None and status["age_seconds"] < elapsed:
-                return status
-
-    def anonymous_mib(self) -> float:
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.split("RssAnon:")[1].split()[0]) / 1024
-
-
-def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
-
-
-@contextmanager
-def serve(binary: str, data: Path, address: str, options: list[str]) -> Iterator[Node]:
-    command = [binary, "serve", str(data), "--listen", address, "--log-level", "error", *options]
-    with subprocess.Popen(command) as process:
-        try:
-            yield Node(process, address)
-        finally:
-            process.terminate()
 
 
 @contextmanager
@@ -92,37 +34,14 @@ def peak_memory(node: Node, label: str) -> Iterator[None]:
     print(f"{label}: {time.monotonic() - start:.1f} s, at most {max(samples):.1f} MiB of memory")
 
 
-def commit_times(node: Node, seconds: float) -> list[float]:
-    """The percentiles of one client's inserts into an indexed table, in microseconds."""
-    node.execute("CREATE TABLE IF NOT EXISTS t (key BLOB UNIQUE, value)")
-    insert = json.dumps(["INSERT INTO t VALUES (randomblob(16), randomblob(100))"])
-    head = f"POST /db/execute HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(insert)}\r\n\r\n"
-    host, port = node.address.split(":")
-    times, end = [], time.perf_counter() + seconds
-    # An HTTP library would take longer than the node.
-    with socket.create_connection((host, int(port))) as stream:
-        while (start := time.perf_counter()) < end:
-            stream.sendall((head + insert).encode())
-            if b"last_insert_id" not in (response := stream.recv(4096)):
-                raise RuntimeError(response)
-            times.append((time.perf_counter() - start) * 1e6)
-    return statistics.quantiles(times, n=100)
-
-
 def latency(arguments: argparse.Namespace, directory: Path, url: str) -> None:
-    """New clusters of three nodes, alternately without and with the backup."""
+    """One client's inserts on new clusters, alternately without and with the backup."""
 
     def run(options: list[str]) -> list[float]:
-        addresses = [free_address() for _ in range(3)]
-        members = ",".join(f"{index + 1}={address}" for index, address in enumerate(addresses))
-        with ExitStack() as stack:
-            data = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
-            nodes = {}
-            for index, address in enumerate(addresses, 1):
-                own = ["--cluster", members, "--id", str(index), *options]
-                node = serve(arguments.binary, data / str(index), address, own)
-                nodes[address] = stack.enter_context(node)
-            return commit_times(nodes[nodes[addresses[0]].leader()], 20)
+        with cluster(arguments.binary, directory, 3, options) as (leader, *_):
+            leader.execute("CREATE TABLE t (key BLOB UNIQUE, value)")
+            writer = Writer(leader, ["INSERT INTO t VALUES (randomblob(16), randomblob(100))"])
+            return statistics.quantiles(writer.times(20), n=100)
 
     pairs = [
         (run([]), run(["--backup-to", url.replace("RUN", f"run-{number}")]))

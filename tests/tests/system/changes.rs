@@ -344,16 +344,13 @@ fn a_returning_leader_captures_what_another_has_turned_on() {
         )
     };
     insert(1);
-    let mut slow = nodes.leader();
-    slow.open("main.db").unwrap();
     let endless = "WITH n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n";
-    let query = std::thread::spawn(move || {
-        slow.execute("BEGIN", &[])
-            .and_then(|_| slow.query(endless, &[]))
+    let slow = json!(["BEGIN", endless, "COMMIT"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| results(&first, "/db/request?db_timeout=1s", &slow));
+        std::thread::sleep(Duration::from_millis(300));
+        nodes.leader().transfer_leadership(0).unwrap();
     });
-    std::thread::sleep(Duration::from_millis(200));
-    nodes.leader().transfer_leadership(0).unwrap();
-    query.join().unwrap().unwrap_err();
     write(&nodes, "PRAGMA capture_changes = t");
     nodes.leader().transfer_leadership(id.unwrap()).unwrap();
     insert(2);

@@ -49,9 +49,14 @@ function drawing(points) {
   );
 }
 
-/** @param {Point} point */
-function leaderMark({ x, sample }) {
-  const label = html("span", "", `Node ${sample.newLeader} elected`);
+/**
+ * Only the last election has a label, since several would overlap.
+ * @param {Point} point
+ * @param {number} index
+ * @param {Point[]} all
+ */
+function leaderMark({ x, sample }, index, all) {
+  const label = index === all.length - 1 && html("span", "", `Node ${sample.newLeader} elected`);
   return styled(html("div", x > 50 ? "mark flipped" : "mark", label), { left: `${x}%` });
 }
 

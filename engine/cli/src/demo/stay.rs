@@ -9,8 +9,8 @@ use ringlite_node::local_cluster::LocalCluster;
 
 use super::{DATABASE, DemoError, START_TIMEOUT, lock};
 
-/// It serves the console, so it is never killed.
-const CONSOLE_NODE: usize = 1;
+/// It serves the console, so it is never killed. Elections favour the other two.
+const CONSOLE_NODE: usize = 3;
 const WRITE_INTERVAL: Duration = Duration::from_millis(5);
 const HEALTHY_TIME: Duration = Duration::from_secs(20);
 const DOWN_TIME: Duration = Duration::from_secs(8);

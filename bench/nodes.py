@@ -24,7 +24,7 @@ class Node:
         host, port = self.address.split(":")
         return socket.create_connection((host, int(port)))
 
-    def request(self, path: str, body: object = None) -> Any:  # noqa: ANN401
+    def request(self, path: str, body: object = None) -> Any:
         method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
         self.connection.request(method, path, text)
         response = self.connection.getresponse().read()

@@ -221,7 +221,11 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(41), ..Default::default() })]
 
         #[test]
-        fn only_a_complete_event_is_returned(id in "[0-9a-f-]+", data in "[ -~]*", cut in 1..20_usize) {
+        fn only_a_complete_event_is_returned(
+            id in "[0-9a-f-]+",
+            data in "[ -~]*",
+            cut in 1..20_usize,
+        ) {
             let text = format!("id: {id}\n:\ndata: {data}\n\n");
             let read = |text: &str| Event::read(&mut text.as_bytes()).unwrap();
             prop_assert_eq!(read(&text[..text.len().saturating_sub(cut)]), None);

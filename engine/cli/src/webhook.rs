@@ -165,7 +165,8 @@ impl<'a> Delivery<'a> {
         let reader = match ChangeReader::open(watched(), start) {
             Err(error) if error.kind() == ErrorKind::CursorExpired => {
                 error!(
-                    "the webhook continues with the oldest retained change, so its receiver may lack some: {error}"
+                    "the webhook continues with the oldest retained change, so its receiver may \
+                     lack some: {error}"
                 );
                 ChangeReader::open(watched(), ChangeStart::Oldest)?
             }

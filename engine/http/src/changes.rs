@@ -62,7 +62,8 @@ pub(super) async fn stream(
         copy_slot: None,
     };
     if start == ChangeStart::Copy {
-        consumer.copy_slot = Some(http.transfers.take(context.parameters.timeout()).await?);
+        let timeout = context.parameters.timeout();
+        consumer.copy_slot = Some(http.change_copies.take(timeout).await?);
     }
     let reader = consumer.open(start).await?;
     consumer.unsent = events::ready(reader.cursor());

@@ -98,6 +98,8 @@ const TRANSFERS_MAX: usize = 8;
 const PROBES_MAX: usize = 64;
 /// Consumers of changes that read for themselves at the same time. Each blocks a thread.
 const CHANGE_READS_MAX: usize = 2;
+/// Initial copies that are being sent to such consumers. Each has a temporary file.
+const CHANGE_COPIES_MAX: usize = 16;
 
 /// The state that all connections share.
 struct Http {
@@ -113,6 +115,7 @@ struct Http {
     probes: Slots,
     feeds: changes::Feeds,
     change_reads: Slots,
+    change_copies: Slots,
     /// The number of responses by status code.
     status_counts: RefCell<BTreeMap<u16, u64>>,
 }
@@ -150,6 +153,7 @@ pub fn serve(node: &Node) -> std::io::Result<()> {
             probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
             feeds: changes::Feeds::default(),
             change_reads: Slots::new(CHANGE_READS_MAX, BusyReason::ChangeConsumers),
+            change_copies: Slots::new(CHANGE_COPIES_MAX, BusyReason::ChangeConsumers),
             status_counts: RefCell::default(),
             node,
         });

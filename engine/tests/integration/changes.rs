@@ -381,7 +381,8 @@ fn sql_cannot_alter_the_stream() {
         "CREATE TEMP TRIGGER x AFTER INSERT ON _ringlite_changes BEGIN SELECT 1; END",
         "CREATE TABLE _ringlite_transaction (a)",
         "CREATE VIEW _ringlite_transaction AS SELECT 1",
-        "CREATE TRIGGER y AFTER DELETE ON t BEGIN DELETE FROM _ringlite_changes; END; DELETE FROM t",
+        "CREATE TRIGGER y AFTER DELETE ON t BEGIN DELETE FROM _ringlite_changes; END;
+         DELETE FROM t",
     ] {
         assert!(
             it.error_of(sql).contains("only the node may change"),

@@ -1,16 +1,19 @@
 """Change streams and watches."""
 
 import threading
+from collections.abc import Iterator
 from datetime import datetime, timezone
+from pathlib import Path
 
 import pytest
-
 import ringlite
 from ringlite import Change
 
+Capturing = tuple[ringlite.Node, ringlite.Connection]
+
 
 @pytest.fixture
-def capturing(tmp_path):
+def capturing(tmp_path: Path) -> Iterator[Capturing]:
     with ringlite.Node(tmp_path / "data") as node:
         connection = node.connect(autocommit=True)
         connection.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, a)")
@@ -19,7 +22,7 @@ def capturing(tmp_path):
         yield node, connection
 
 
-def test_a_copy_is_followed_by_changes_and_resumes_at_a_cursor(capturing):
+def test_a_copy_is_followed_by_changes_and_resumes_at_a_cursor(capturing: Capturing) -> None:
     node, connection = capturing
     changes = node.changes(start="copy")
     copy = next(changes)
@@ -35,10 +38,11 @@ def test_a_copy_is_followed_by_changes_and_resumes_at_a_cursor(capturing):
     assert batch.last
     assert batch.cursor == changes.cursor
     assert copy.time < batch.time <= datetime.now(timezone.utc)
+    assert copy.cursor
     assert next(node.changes(start=copy.cursor)) == batch
 
 
-def test_errors_say_what_to_do(capturing):
+def test_errors_say_what_to_do(capturing: Capturing) -> None:
     node, _ = capturing
     with pytest.raises(ringlite.CursorExpiredError, match="start again with a copy"):
         node.changes(start="0123456789abcdef-1")
@@ -52,7 +56,7 @@ def test_errors_say_what_to_do(capturing):
         next(changes)
 
 
-def test_a_watch_returns_after_a_change(capturing):
+def test_a_watch_returns_after_a_change(capturing: Capturing) -> None:
     node, connection = capturing
     position = connection.position
     assert node.wait_for_change("main", position, 0.01) is None

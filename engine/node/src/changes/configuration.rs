@@ -144,7 +144,8 @@ mod tests {
         #[test]
         fn quoted_names_are_read_back(names in prop::collection::vec("off|[a \",*'é]{1,4}", 1..4)) {
             let list = Vec::from_iter(names.iter().map(|name| quoted(name))).join(" , ");
-            prop_assert_eq!(Command::parse(CAPTURE, Some(&list)), Ok(Command::Capture(Some(names))));
+            let parsed = Command::parse(CAPTURE, Some(&list));
+            prop_assert_eq!(parsed, Ok(Command::Capture(Some(names))));
             let trailing_comma = format!("{list},");
             prop_assert!(Command::parse(CAPTURE, Some(&trailing_comma)).is_err());
         }

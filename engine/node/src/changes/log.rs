@@ -138,7 +138,10 @@ mod tests {
         #[test]
         fn each_batch_decodes_alone_after_rollbacks(
             steps in prop::collection::vec(
-                (prop_oneof![0..50_usize, 0..400_000_usize], prop::option::weighted(0.2, 0..8_usize)),
+                (
+                    prop_oneof![0..50_usize, 0..400_000_usize],
+                    prop::option::weighted(0.2, 0..8_usize),
+                ),
                 0..60,
             ),
         ) {

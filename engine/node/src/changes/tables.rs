@@ -66,7 +66,8 @@ impl StoredColumn {
         let evaluate = |default: &str| {
             let scratch = Connection::open_in_memory()?;
             scratch.execute_batch(&format!(
-                "CREATE TABLE t (a); INSERT INTO t VALUES (0); ALTER TABLE t ADD b {kind} DEFAULT {default}"
+                "CREATE TABLE t (a); INSERT INTO t VALUES (0); \
+                 ALTER TABLE t ADD b {kind} DEFAULT {default}"
             ))?;
             scratch.query_row("SELECT b FROM t", [], |row| row.get(0))
         };

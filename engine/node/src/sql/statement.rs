@@ -649,7 +649,7 @@ fn explained((error, refusal): Failure) -> Error {
 /// Has SQLite forget what it knows of the schema if that has changed. It looks only where a name is
 /// missing, and nobody can make a table of this one. No statement that reads would do, as it began
 /// a snapshot in a transaction.
-fn renew_schema(connection: &Connection) {
+pub(super) fn renew_schema(connection: &Connection) {
     let look = c"SELECT 1 FROM sqlite_missing";
     let mut raw = std::ptr::null_mut();
     // SAFETY: the connection is open, the text ends with a NUL, and there may be no place for the

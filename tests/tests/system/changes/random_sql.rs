@@ -7,7 +7,9 @@ pub(super) const SCHEMA: &str = "
     CREATE TABLE child (
         id INTEGER PRIMARY KEY, name REFERENCES parent ON DELETE CASCADE ON UPDATE CASCADE, a REAL
     );
-    CREATE TABLE deferred (id, name REFERENCES parent ON DELETE SET NULL DEFERRABLE INITIALLY DEFERRED, a);
+    CREATE TABLE deferred (
+        id, name REFERENCES parent ON DELETE SET NULL DEFERRABLE INITIALLY DEFERRED, a
+    );
     CREATE TABLE pairs (a, twice AS (id * 2), name, id, PRIMARY KEY (name, id)) WITHOUT ROWID;
     CREATE TABLE words (id TEXT PRIMARY KEY NOT NULL, name, a, size AS (length(a)) STORED);
     CREATE TABLE audit (id, name, a);

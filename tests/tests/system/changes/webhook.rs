@@ -52,7 +52,8 @@ fn requests_have_the_format_and_the_retries_of_rqlite() {
         &nodes,
         "CREATE TABLE w (a PRIMARY KEY) WITHOUT ROWID; CREATE TABLE t (id INTEGER PRIMARY KEY, a)",
     );
-    let changes = "INSERT INTO t VALUES (1, x'01'); UPDATE t SET id = 0, a = 2.0; DELETE FROM t; INSERT INTO w VALUES ('é')";
+    let changes = "INSERT INTO t VALUES (1, x'01'); UPDATE t SET id = 0, a = 2.0;
+                   DELETE FROM t; INSERT INTO w VALUES ('é')";
     write(
         &nodes,
         &format!("PRAGMA capture_changes = '*'; CREATE INDEX i ON t (a); BEGIN; {changes}; COMMIT"),
@@ -84,7 +85,8 @@ fn requests_have_the_format_and_the_retries_of_rqlite() {
         json!({"service_id": "s", "node_id": node_id, "payload": [commit]})
     );
 
-    let large = "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300) SELECT i, zeroblob(4000) FROM n;";
+    let large = "INSERT INTO t WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 300)
+                 SELECT i, zeroblob(4000) FROM n;";
     write(
         &nodes,
         &format!("{large}{}", "INSERT INTO t (a) VALUES (1);".repeat(11)),

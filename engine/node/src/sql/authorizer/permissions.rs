@@ -13,6 +13,9 @@ use super::super::pragmas::{self, PragmaVerdict};
 use super::{Call, Refusal};
 use crate::changes;
 
+const RESERVED: &str = "only the node may change _ringlite_changes and _ringlite_transaction: see \
+    PRAGMA capture_changes";
+
 /// What the operator and the database allow a session.
 #[derive(Clone, Debug)]
 pub(in super::super) struct Permissions {
@@ -33,11 +36,7 @@ impl Permissions {
         let because = |reason: String| Err(Refusal::Because(reason));
         match context.action {
             _ if call == Call::Own => Ok(Authorization::Allow),
-            _ if touches_reserved(call, context) => because(format!(
-                "only the node may change {} and {}: see PRAGMA capture_changes",
-                changes::TABLE,
-                changes::TRANSACTION_TABLE
-            )),
+            _ if touches_reserved(call, context) => because(RESERVED.into()),
             AuthAction::Attach { filename } => match call {
                 Call::Prepare | Call::Own | Call::Attach => {
                     let attachable = self.check_attachable(filename);

@@ -16,8 +16,9 @@ use rusqlite::ffi;
 
 use super::super::capture::{self, OwnStatements, Recorder};
 use super::super::schemas::SessionDatabase;
-use super::super::statement::{CapturePragma, Statement, Step};
+use super::super::statement::{CapturePragma, Statement, Step, renew_schema};
 use super::super::subject::Subject;
+use super::exposure::error_of;
 use super::rebuild::new_name;
 use super::{SqlSession, Stop};
 use crate::changes::configuration::Command;
@@ -64,8 +65,11 @@ impl SqlSession {
         if self.capture.checked_in.get() == Some(period) {
             return Ok(());
         }
+        // A query would take a snapshot, and end a `PRAGMA defer_foreign_keys`.
+        renew_schema(&self.connection);
         for at in self.databases().iter() {
-            if self.has_object(&quoted(&at.schema.to_string_lossy()), TABLE)? {
+            let exists = (self.connection).table_exists(Some(&*at.schema.to_string_lossy()), TABLE);
+            if exists.map_err(|error| error_of(&error, None))? {
                 at.database.mark();
             }
         }
@@ -308,8 +312,8 @@ impl SqlSession {
 }
 
 /// Whether autocommit would keep what a statement has done before this error, as with `OR FAIL`. If
-/// its conflict clause was another, SQLite has undone it already. A type error in a STRICT table has
-/// no such clause, and within a transaction SQLite does not always undo it.
+/// its conflict clause was another, SQLite has undone it already. A type error in a STRICT table
+/// has no such clause, and within a transaction SQLite does not always undo it.
 fn may_keep_changes(error: &Error) -> bool {
     let code = error.code();
     code & 0xff == ffi::SQLITE_CONSTRAINT && code != ffi::SQLITE_CONSTRAINT_DATATYPE
@@ -340,6 +344,6 @@ fn require_hook(recorder: &Recorder) -> Result<()> {
 fn lacks_hook() -> Error {
     let what = "the leader was built without change capture, so it cannot write to a database that \
                 has it on: build it with the Cargo feature `capture` or with \
-                LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_PREUPDATE_HOOK, or run PRAGMA capture_changes = OFF";
+                LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_PREUPDATE_HOOK, or turn capture off";
     rejected(what)
 }

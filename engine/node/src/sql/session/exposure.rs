@@ -133,7 +133,7 @@ fn watch_rollbacks<T>(connection: &Connection, body: impl FnOnce() -> T) -> (T, 
     (result, flag.get())
 }
 
-fn error_of(error: &rusqlite::Error, refusal: Option<Refusal>) -> Error {
+pub(super) fn error_of(error: &rusqlite::Error, refusal: Option<Refusal>) -> Error {
     let failure = match error {
         rusqlite::Error::SqliteFailure(failure, _)
         | rusqlite::Error::SqlInputError { error: failure, .. } => failure,

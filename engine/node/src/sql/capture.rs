@@ -210,7 +210,8 @@ impl Recorder {
     }
 
     /// What a database captured at the last write.
-    pub(super) fn captured(&self, schema: &CStr) -> Option<Rc<Captured>> {
+    #[cfg(capture)]
+    fn captured(&self, schema: &CStr) -> Option<Rc<Captured>> {
         let pending = self.pending.borrow();
         pending
             .iter()

@@ -342,8 +342,8 @@ fn require_hook(recorder: &Recorder) -> Result<()> {
 }
 
 fn lacks_hook() -> Error {
-    let what = "the leader was built without change capture, so it cannot write to a database that \
-                has it on: build it with the Cargo feature `capture` or with \
-                LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_PREUPDATE_HOOK, or turn capture off";
-    rejected(what)
+    rejected(
+        "the leader was built without change capture: build it with the Cargo feature `capture` or \
+         with LIBSQLITE3_FLAGS=-DSQLITE_ENABLE_PREUPDATE_HOOK, or keep PRAGMA capture_changes OFF",
+    )
 }

@@ -24,8 +24,7 @@ impl Database {
     /// loading of others off, and no busy handler, so that a
     /// held lock is reported at once. SQLite does not serialise its use (`SQLITE_OPEN_NOMUTEX`):
     /// it may move between threads but not be shared, as Rust sees to. Other open databases of the
-    /// same [`crate::Vfs`] can be attached by name. Fails if the database is rolled back meanwhile;
-    /// a second attempt is then right.
+    /// same [`crate::Vfs`] can be attached by name.
     ///
     /// Authorisation and limits are the caller's. In particular a URI in `ATTACH` can name another
     /// VFS, which nothing here can refuse.
@@ -51,7 +50,19 @@ impl Database {
         !self.inner.vfs.options.extensions.is_empty()
     }
 
+    /// A rollback on another thread also ends a connection that is still being opened. Each
+    /// further attempt needs another rollback.
     fn connect_as(&self, access: OpenFlags) -> Result<Connection, VfsError> {
+        loop {
+            let epoch = self.inner.epoch();
+            let connected = self.try_connect(access);
+            if connected.is_ok() || Arc::ptr_eq(&epoch, &self.inner.epoch()) {
+                return connected;
+            }
+        }
+    }
+
+    fn try_connect(&self, access: OpenFlags) -> Result<Connection, VfsError> {
         self.inner.require_present()?;
         let vfs_name = &*self.inner.vfs.registered_name;
         let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;

@@ -1,7 +1,10 @@
 //! Roll back: what comes after a commit is gone, whatever old connections still do.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use crate::common::{
-    Node, assert_same_image, assert_sound, content, content_of_image, image, image_at, number,
+    Node, Stop, assert_same_image, assert_sound, content, content_of_image, image, image_at, number,
 };
 use ringlite_vfs::{CommitPoint, Database, Page, PageNumber, PageSize, VfsError, first_page};
 use rusqlite::{Connection, ffi};
@@ -345,4 +348,24 @@ fn writers_on_another_thread_while_epochs_change() {
     let sql = database.connect().unwrap();
     assert_sound(&sql);
     assert_eq!(database.recovery_requests(), 0);
+}
+
+#[test]
+fn connections_open_during_rollbacks() {
+    let node = Node::new();
+    let database = node.leader();
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stop);
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                database.roll_back(&database.commit_point()).unwrap();
+                std::thread::sleep(Duration::from_micros(200));
+            }
+        });
+        for _ in 0..1_000 {
+            database.connect().unwrap();
+            database.connect_committed().unwrap();
+        }
+    });
 }

@@ -33,7 +33,7 @@ def until(what: str, probe: Callable[[], T | None]) -> T:
 def free_address() -> str:
     """Returns an unused address below the ephemeral ports, and apart from other suites' ports."""
     while True:
-        port = random.randrange(2_000, 4_000)
+        port = random.randrange(1_100, 2_000)
         with contextlib.suppress(OSError), socket.socket() as probe:
             probe.bind(("127.0.0.1", port))
             if port not in _used_ports:

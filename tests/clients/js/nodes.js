@@ -42,22 +42,30 @@ export async function until(what, ask) {
 }
 
 /**
- * An address that nobody listens at, below the ports that outgoing connections get.
+ * Returns a listening server, or nothing if the address is in use.
+ * @param {import("node:net").ListenOptions} address
+ */
+async function tryListen(address) {
+  const server = createServer().listen(address).unref();
+  return once(server, "listening").then(
+    () => server,
+    () => undefined,
+  );
+}
+
+/**
+ * Returns an unused address below the ephemeral ports. A node binds it only later, and releases it
+ * when it is killed, so an abstract socket reserves it until this process exits.
  * @returns {Promise<string>}
  */
 async function freeAddress() {
   for (;;) {
     const port = 7_000 + Math.floor(Math.random() * 2_000);
-    const server = createServer();
-    try {
-      server.listen(port, "127.0.0.1");
-      await once(server, "listening");
-      return `127.0.0.1:${port}`;
-    } catch {
-      continue; // somebody listens there
-    } finally {
-      server.close();
-    }
+    if (!(await tryListen({ path: `\0ringlite-test-port-${port}` }))) continue;
+    const probe = await tryListen({ port, host: "127.0.0.1" });
+    if (!probe) continue;
+    await once(probe.close(), "close");
+    return `127.0.0.1:${port}`;
   }
 }
 

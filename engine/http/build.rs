@@ -10,7 +10,9 @@ fn main() -> io::Result<()> {
     for file in fs::read_dir(variable("CARGO_MANIFEST_DIR").join("console"))? {
         let path = file?.path();
         if let (Some(name), Some(kind)) = (path.file_name(), content_type(&path)) {
-            entries.push(format!("({name:?}, {kind:?}, include_bytes!({path:?}))"));
+            // An absolute path would break the build of a checkout that has been moved.
+            let file = format!(r#"concat!(env!("CARGO_MANIFEST_DIR"), "/console/", {name:?})"#);
+            entries.push(format!("({name:?}, {kind:?}, include_bytes!({file}))"));
         }
     }
     entries.sort();

@@ -3,6 +3,7 @@
 mod commands;
 mod damage;
 mod failover;
+mod full_disk;
 mod litestream;
 mod retention;
 mod timelines;

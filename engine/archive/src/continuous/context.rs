@@ -1,6 +1,7 @@
 //! What the threads of a node's backup share.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -57,6 +58,18 @@ impl Context {
             error: lock(&self.errors).values().next().cloned(),
             requests: counts.requests,
             uploaded_bytes: counts.uploaded_bytes,
+        }
+    }
+
+    /// The disk looks far from full once the temporary files are gone, so that case needs a remedy.
+    fn describe(&self, error: &Error) -> String {
+        match error {
+            Error::Local(cause) if cause.kind() == io::ErrorKind::StorageFull => format!(
+                "its temporary files do not fit into {}: free some space; the first upload needs \
+                 as much as the databases",
+                self.scratch.display()
+            ),
+            error => error.to_string(),
         }
     }
 
@@ -145,19 +158,20 @@ impl<'a> ShardBackup<'a> {
         if matches!(error, Some(Error::Unavailable)) || self.context.check_running().is_err() {
             return;
         }
+        let error = error.map(|error| self.context.describe(error));
         let mut errors = lock(&self.context.errors);
         let before = errors.remove(&(self.number, task));
         let what = match task {
             Task::Writing => "the backup",
             Task::Maintenance => "the maintenance of the backup",
         };
-        match (&before, error) {
+        match (&before, &error) {
             (None, None) => {}
             (Some(_), None) => info!("{what} no longer fails on this node"),
             (None, Some(error)) => error!("{what} has failed, and will be retried: {error}"),
             (Some(_), Some(error)) => debug!("{what} still fails: {error}"),
         }
-        errors.extend(error.map(|error| ((self.number, task), error.to_string())));
+        errors.extend(error.map(|error| ((self.number, task), error)));
     }
 }
 

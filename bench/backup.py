@@ -65,8 +65,9 @@ def size(arguments: argparse.Namespace, directory: Path, url: str) -> None:
         subprocess.run([arguments.binary, *create], check=True, capture_output=True)
         node.execute("CREATE TABLE t (value)")
         numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {})"
+        blob = "zeroblob" if arguments.zeros else "randomblob"
         for _ in range(rows // batch):
-            node.execute(f"{numbers.format(batch)} INSERT INTO t SELECT randomblob({value}) FROM n")
+            node.execute(f"{numbers.format(batch)} INSERT INTO t SELECT {blob}({value}) FROM n")
         node.execute(f"CREATE TABLE changed AS {numbers.format(rows // 100)} SELECT 100 * i FROM n")
     with serve(arguments.binary, data, address, []) as node:
         node.leader()
@@ -115,6 +116,7 @@ def main() -> None:
     parser.add_argument("--repetitions", type=int, default=7)
     parser.add_argument("--mebibytes", type=int, default=5120)
     parser.add_argument("--page-size", type=int, default=4096)
+    parser.add_argument("--zeros", action="store_true", help="fill with zeros, for a small backup")
     parser.add_argument("--databases", type=int, default=1000)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=".") as directory:

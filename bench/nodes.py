@@ -27,10 +27,11 @@ class Node:
     def request(self, path: str, body: object = None) -> Any:
         method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
         self.connection.request(method, path, text)
-        response = self.connection.getresponse().read()
-        if b'"error":"' in response and body is not None:
-            raise RuntimeError(response)
-        return json.loads(response or "null")
+        response = self.connection.getresponse()
+        content = response.read()
+        if response.status != http.HTTPStatus.OK or (body is not None and b'"error":"' in content):
+            raise ValueError(f"status {response.status}: {content!r}")
+        return json.loads(content or "null")
 
     def execute(self, sql: str, database: str = "main.db") -> None:
         self.request(f"/db/execute?database={database}", [sql])

@@ -140,7 +140,8 @@ fn wait_for_backup(client: &mut Client) -> Moment {
         let is_newer = backup["age_seconds"]
             .as_f64()
             .is_some_and(|age| age < elapsed);
-        is_newer.then_some(asked).ok_or(backup.to_string())
+        // The state may have been taken while the request was on its way, so after `asked`.
+        is_newer.then(Moment::now).ok_or(backup.to_string())
     })
 }
 

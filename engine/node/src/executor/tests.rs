@@ -362,6 +362,20 @@ fn nothing_that_is_under_way_keeps_an_executor() {
 }
 
 #[test]
+fn an_executor_frees_the_buffer_of_a_blocked_send() {
+    let (buffer, _ends) = run_here(async {
+        let (ours, theirs) = connection().await;
+        let buffer = Rc::new(vec![0; 64 << 20]);
+        let ring = &current().ring;
+        let sending = ring.send(ours.as_fd(), Rc::clone(&buffer), 0..buffer.len());
+        ring.poll();
+        assert!(!sending.has_ended());
+        (buffer, (ours, theirs))
+    });
+    assert_eq!(Rc::strong_count(&buffer), 1);
+}
+
+#[test]
 fn what_writes_files_on_other_threads_has_ended_with_the_executor() {
     let has_written = Arc::new(AtomicBool::new(false));
     let writes = Arc::clone(&has_written);

@@ -77,6 +77,21 @@ impl Uring {
         unsafe { self.push(&entry.user_data(number as u64)) };
     }
 
+    /// Asks the kernel to cancel an operation, which then completes as usual.
+    fn cancel(&self, number: usize) {
+        let entry = opcode::AsyncCancel::new(number as u64).build();
+        // SAFETY: the entry points to nothing.
+        unsafe { self.push(&entry.user_data(UNWATCHED)) };
+    }
+
+    /// The number of a send that has not completed.
+    fn pending_send(&self) -> Option<usize> {
+        let operations = self.operations.borrow();
+        operations.iter().find_map(|(number, operation)| {
+            matches!(operation, Operation::Send(_)).then_some(number)
+        })
+    }
+
     fn take_completions(&self) {
         loop {
             let completion = self.ring.borrow_mut().completion().next();
@@ -220,9 +235,7 @@ impl Ring for Uring {
         if let Some(number) = watched.number.take() {
             // `PollRemove` would fail while the kernel is about to tell something of the
             // descriptor.
-            let entry = opcode::AsyncCancel::new(number as u64).build();
-            // SAFETY: the entry points to nothing.
-            unsafe { self.push(&entry.user_data(UNWATCHED)) };
+            self.cancel(number);
         }
     }
 
@@ -272,11 +285,10 @@ impl Drop for Uring {
     fn drop(&mut self) {
         // A task may have panicked, and the kernel has its buffers.
         self.settle();
-        for operation in self.operations.get_mut().drain() {
-            // Until the kernel has taken the ring apart it may send more of it.
-            if let Operation::Send(transfer) = operation {
-                std::mem::forget(transfer);
-            }
+        // The kernel tears a ring down asynchronously, and could read a send's buffer until then.
+        while let Some(number) = self.pending_send() {
+            self.cancel(number);
+            self.wait();
         }
     }
 }

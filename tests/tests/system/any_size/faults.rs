@@ -4,13 +4,13 @@
 //! which are spread over the time that the work takes; without it, one kind while that is sent.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process;
+use ringlite_tests::small_disk::SmallDisk;
 use rustix::fs::FallocateFlags;
 
 use super::work::{Kind, Work};
@@ -32,8 +32,8 @@ enum Moment {
     WhileSent,
 }
 
-/// File systems of a given size for the three nodes. Dropping them takes them away.
-struct SmallDisks(Vec<PathBuf>);
+/// File systems of a given size for the three nodes.
+struct SmallDisks(Vec<SmallDisk>);
 
 impl SmallDisks {
     fn mount(directory: &Path, bytes: usize) -> Self {
@@ -41,11 +41,10 @@ impl SmallDisks {
             let path = directory.join(format!("node-{node}"));
             let disk = directory.join(format!("disk-{node}"));
             std::fs::create_dir(&disk).unwrap();
-            let mut command = Command::new("mount");
-            command.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "small"]);
-            assert!(command.arg(&disk).status().unwrap().success());
-            std::fs::create_dir(disk.join("data")).unwrap();
-            std::os::unix::fs::symlink(disk.join("data"), path).unwrap();
+            let disk = SmallDisk::mount(disk, bytes);
+            let data = disk.path().join("data");
+            std::fs::create_dir(&data).unwrap();
+            std::os::unix::fs::symlink(data, path).unwrap();
             disk
         };
         Self((0..3).map(mount).collect())
@@ -53,7 +52,7 @@ impl SmallDisks {
 
     /// Takes all of a node's disk but a part of its reserve, until the file is dropped.
     fn fill(&self, node: usize) -> File {
-        let file = tempfile::tempfile_in(&self.0[node]).unwrap();
+        let file = tempfile::tempfile_in(self.0[node].path()).unwrap();
         // Bit by bit, since the node takes some of it meanwhile.
         loop {
             let disk = rustix::fs::fstatvfs(&file).unwrap();
@@ -66,14 +65,6 @@ impl SmallDisks {
             rustix::fs::fallocate(&file, plainly, end, bytes.min(16 << 20)).unwrap();
         }
         file
-    }
-}
-
-impl Drop for SmallDisks {
-    fn drop(&mut self) {
-        for disk in &self.0 {
-            drop(Command::new("umount").arg("--lazy").arg(disk).status());
-        }
     }
 }
 

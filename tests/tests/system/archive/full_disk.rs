@@ -1,26 +1,9 @@
 //! A node without space for the pages that it has to upload.
 
 use ringlite_tests::machine;
+use ringlite_tests::small_disk::SmallDisk;
 
 use super::*;
-
-/// A file system of 1 MiB, until it is dropped.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(path: PathBuf) -> Self {
-        let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", "size=1m", "small", text(&path)]);
-        process::run(&mut command, b"", LIMIT).succeeded();
-        Self(path)
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
-    }
-}
 
 #[test]
 fn the_backup_reports_a_lack_of_space_and_catches_up() {
@@ -28,7 +11,7 @@ fn the_backup_reports_a_lack_of_space_and_catches_up() {
     let site = Site::new();
     let nodes = site.start("nodes", 1, &[]);
     write(&nodes, "main.db", "CREATE TABLE first (a)");
-    let disk = SmallDisk::mount(site.path("nodes/node-0/tmp/backup"));
+    let disk = SmallDisk::mount(site.path("nodes/node-0/tmp/backup"), 1 << 20);
     let mut client = nodes.leader();
     client.open("main.db").unwrap();
     client.execute(&fill(1_000), &[]).unwrap();

@@ -19,6 +19,7 @@ from ._codes import *  # noqa: F403
 from ._connect import connect
 from ._connection import Connection
 from ._constants import *  # noqa: F403
+from ._constants import LEGACY_TRANSACTION_CONTROL
 from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, converters, register_converter
 from ._cursor import Cursor
 from ._errors import (
@@ -59,6 +60,7 @@ from ._types import (
 __all__ = [
     "BINARY",
     "DATETIME",
+    "LEGACY_TRANSACTION_CONTROL",
     "NUMBER",
     "PARSE_COLNAMES",
     "PARSE_DECLTYPES",

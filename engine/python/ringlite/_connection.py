@@ -9,6 +9,7 @@ from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from . import _errors, _native, _process
 from ._blob import Blob
+from ._constants import LEGACY_TRANSACTION_CONTROL
 from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, Converter
 from ._cursor import AnyCursor, Cursor, RowFactory
 from ._dump import dump
@@ -45,6 +46,7 @@ class Connection:
     # So an attribute of sqlite3 that has no effect here cannot be set.
     __slots__ = (
         "__weakref__",
+        "_autocommit",
         "_converts",
         "_detect_types",
         "_is_embedded",
@@ -57,7 +59,6 @@ class Connection:
         "_text_factory",
         "_thread",
         "_trace",
-        "autocommit",
         "row_factory",
     )
 
@@ -77,7 +78,7 @@ class Connection:
         directory: Path | _process.NodeOwner,
         database: str = "main",
         *,
-        autocommit: bool = False,
+        autocommit: bool | int = False,
         read_level: ReadLevel = "linearizable",
         isolation_level: str | None = "",
         timeout: float | None = None,
@@ -90,18 +91,18 @@ class Connection:
     ) -> None:
         check_not_in_callback()
         level = _checked_level(isolation_level)
-        if autocommit and level:
+        is_autocommit = bool(autocommit) and autocommit != LEGACY_TRANSACTION_CONTROL
+        if is_autocommit and level:
             raise ProgrammingError(f"autocommit contradicts isolation_level={level!r}: remove one")
         if detect_types & ~(PARSE_DECLTYPES | PARSE_COLNAMES):
             raise ProgrammingError("detect_types takes only PARSE_DECLTYPES and PARSE_COLNAMES")
         if uri and str(directory).startswith("file:"):
             raise NotSupportedError("file: URIs are not supported: name a directory")
         opened = open_session(directory, database, read_level, functions, settings)
-        self.autocommit = autocommit or level is None
-        """Unless it is set, a transaction begins before an INSERT, REPLACE, UPDATE or DELETE."""
+        self._autocommit = is_autocommit or level is None
         self.row_factory: RowFactory | None = None
         """What new cursors make of each row, such as ringlite.Row. Without it a row is a tuple."""
-        self._isolation_level = level or ""
+        self._isolation_level = level
         self._detect_types = detect_types
         self.text_factory = str
         self._session = opened.session
@@ -188,19 +189,33 @@ class Connection:
             stream.buffer()
 
     @property
+    def autocommit(self) -> bool:
+        """If false, a transaction begins before an INSERT, REPLACE, UPDATE or DELETE.
+
+        Turning it on commits. LEGACY_TRANSACTION_CONTROL leaves the choice to isolation_level.
+        """
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, value: bool | int) -> None:
+        with self._turn():
+            if value == LEGACY_TRANSACTION_CONTROL:
+                value = self._isolation_level is None
+            if value:
+                Connection.commit(self)
+            self._autocommit = bool(value)
+
+    @property
     def isolation_level(self) -> str | None:
         """None with autocommit, and setting None commits. All other levels act as IMMEDIATE."""
-        return None if self.autocommit else self._isolation_level
+        return None if self._autocommit else self._isolation_level or ""
 
     @isolation_level.setter
     def isolation_level(self, level: str | None) -> None:
         level = _checked_level(level)
         with self._turn():
-            if level is None:
-                Connection.commit(self)
-            else:
-                self._isolation_level = level
             self.autocommit = level is None
+            self._isolation_level = level
 
     @property
     def text_factory(self) -> Converter:

@@ -1,5 +1,7 @@
 """SQLite's other constants, so that modules written for sqlite3 can be imported."""
 
+LEGACY_TRANSACTION_CONTROL = -1
+
 SQLITE_DENY = 1
 SQLITE_IGNORE = 2
 

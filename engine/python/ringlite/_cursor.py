@@ -96,7 +96,7 @@ class Cursor:
                 if is_blank(sql):
                     return self
                 raise
-            session, autocommit = connection._session, bool(connection.autocommit)
+            session, autocommit = connection._session, connection._autocommit
             if connection._trace is not None:
                 connection._trace.statement(sql, statement.changes_rows and not autocommit)
             if connection._stream is not None:
@@ -122,7 +122,7 @@ class Cursor:
         """Runs a query with streaming, converters or a text factory."""
         connection = self._connection
         session, detect_types = connection._session, connection._detect_types
-        autocommit, streams = bool(connection.autocommit), self._streams and statement.is_select
+        autocommit, streams = connection._autocommit, self._streams and statement.is_select
         # Preparing another kind of statement, such as a PRAGMA, can have effects.
         needs_types = detect_types & _converters.PARSE_DECLTYPES and (
             statement.changes_rows or statement.is_select
@@ -162,7 +162,7 @@ class Cursor:
                 raise ProgrammingError(
                     "executemany runs INSERT, REPLACE, UPDATE or DELETE: use execute for others"
                 )
-            session, autocommit = connection._idle_session(), bool(connection.autocommit)
+            session, autocommit = connection._idle_session(), connection._autocommit
             if connection._trace:
                 parameters = connection._trace.each(sql, parameters)
             if overridden_types:

@@ -38,6 +38,38 @@ def test_isolation_level_is_another_name_for_autocommit(connect: Connect) -> Non
         db.isolation_level = "SERIALIZABLE"
 
 
+def test_legacy_transaction_control_follows_the_isolation_level(connect: Connect) -> None:
+    db = connect(autocommit=-1)
+    db.execute("CREATE TABLE t (id)")
+    db.execute("INSERT INTO t VALUES (1)")
+    db.rollback()
+    assert ids(db) == []
+    legacy = ringlite.LEGACY_TRANSACTION_CONTROL
+    for level in None, "DEFERRED":
+        other = connect(autocommit=legacy, isolation_level=level)
+        assert other.isolation_level == level
+        for value in True, False:
+            other.autocommit = value
+            other.autocommit = legacy
+            assert other.isolation_level == level
+
+
+def test_turning_autocommit_on_commits(connect: Connect) -> None:
+    db = connect()
+    db.execute("CREATE TABLE t (id PRIMARY KEY, parent REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
+    db.execute("INSERT INTO t VALUES (1, NULL)")
+    db.autocommit = True
+    db.execute("INSERT INTO t VALUES (2, NULL)")
+    db.close()
+    db = connect()
+    assert ids(db) == [1, 2]
+    db.execute("INSERT INTO t VALUES (3, 9)")
+    with pytest.raises(ringlite.IntegrityError):
+        db.autocommit = True
+    assert (db.autocommit, db.in_transaction) == (False, True)
+    db.close()
+
+
 def test_an_option_that_cannot_take_effect_is_an_error(node: ringlite.Node, url: str) -> None:
     cases: list[tuple[dict[str, Any], str]] = [
         ({"autocommit": True, "isolation_level": "DEFERRED"}, "contradicts"),

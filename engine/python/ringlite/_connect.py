@@ -5,7 +5,7 @@ from typing import Any, overload
 
 from ._connection import AnyConnection, Connection, ReadLevel
 from ._errors import ProgrammingError
-from ._settings import Path
+from ._settings import Path, warn_if_address
 
 
 @overload
@@ -45,6 +45,7 @@ def connect(
     With a URL, ringlite://[user:password@]host[:port][,host...]/database, it connects to a running
     cluster. user, password, tls_ca, tls_cert and tls_key are options or query parameters.
     """
+    warn_if_address(directory, options)
     return create(factory, directory, database, autocommit, read_level, options)
 
 

@@ -1,8 +1,9 @@
-"""The syntax of URLs. Nothing here opens a connection."""
+"""The syntax of URLs, and mistyped ones. Nothing here connects to a cluster."""
 
 import contextlib
 import random
 import traceback
+import warnings
 from pathlib import Path
 from urllib.parse import quote
 
@@ -79,3 +80,36 @@ def test_mistakes_are_named() -> None:
             parse(url, database, keywords)
     with pytest.raises(ringlite.ProgrammingError, match="needs a directory"):
         ringlite.Node("ringlite://db")
+
+
+@pytest.mark.parametrize(
+    "start", ["http://", "ringlite:/", "ringlites://", " ringlite://", '"ringlite://']
+)
+def test_a_mistyped_url_creates_no_directory(
+    start: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    text = f"{start}app:secret@127.0.0.1:1/shop"
+    for call in ringlite.connect, ringlite.Node:
+        with pytest.raises(ringlite.ProgrammingError, match=r"ringlite://.*\./") as raised:
+            call(text)
+        assert "secret" not in str(raised.value)
+    assert list(tmp_path.iterdir()) == []
+    ringlite.connect(f"./{text}").close()
+    ringlite.connect(text).close()
+
+
+def test_a_new_directory_named_like_an_address_is_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for text in "127.0.0.1:1", "[::1]:1/shop", "app:secret@a:1,b:2/shop":
+        with pytest.warns(UserWarning, match="ringlite://") as caught:
+            ringlite.connect(text).close()
+        [warning] = caught
+        assert (warning.filename, "secret" in str(warning.message)) == (__file__, False)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        for text in "127.0.0.1:1", "./127.0.0.1:2", "2026-01-02T03:04:05":
+            ringlite.connect(text).close()
+        ringlite.connect("127.0.0.1:3", listen="127.0.0.1:0").close()

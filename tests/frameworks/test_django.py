@@ -62,8 +62,9 @@ def add(text: str) -> None:
 def test_settings() -> None:
     arguments = backend(HOST="a, b:8,[::1]", PORT=7, NAME="db").get_connection_params()
     assert arguments == {"directory": "ringlite://a:7,b:8,[::1]:7/db"}
-    for entry in ({"NAME": "db"}, {"HOST": "a:7"}):
-        with pytest.raises(ImproperlyConfigured, match="needs NAME, and either HOST"):
+    assert backend(HOST="a:7").get_connection_params() == {"directory": "ringlite://a:7/main.db"}
+    for entry in ({"NAME": "db"}, {"OPTIONS": {"directory": "data"}}):
+        with pytest.raises(ImproperlyConfigured, match="needs either HOST"):
             backend(**entry).get_connection_params()
 
 

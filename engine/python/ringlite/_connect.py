@@ -5,13 +5,14 @@ from typing import Any, overload
 
 from ._connection import AnyConnection, Connection, ReadLevel
 from ._errors import ProgrammingError
+from ._open import MAIN
 from ._settings import Path, warn_if_address
 
 
 @overload
 def connect(
     directory: Path,
-    database: str = "main",
+    database: str = MAIN,
     *,
     autocommit: bool | int = False,
     read_level: ReadLevel = "linearizable",
@@ -21,7 +22,7 @@ def connect(
 @overload
 def connect(
     directory: Path,
-    database: str = "main",
+    database: str = MAIN,
     *,
     autocommit: bool | int = False,
     read_level: ReadLevel = "linearizable",
@@ -29,7 +30,7 @@ def connect(
 ) -> Connection: ...
 def connect(
     directory: Path,
-    database: str = "main",
+    database: str = MAIN,
     *,
     autocommit: bool | int = False,
     read_level: ReadLevel = "linearizable",
@@ -43,7 +44,8 @@ def connect(
     node stops when the last of these connections is closed.
 
     With a URL, ringlite://[user:password@]host[:port][,host...]/database, it connects to a running
-    cluster. user, password, tls_ca, tls_cert and tls_key are options or query parameters.
+    cluster, where the default database is main.db. user, password, tls_ca, tls_cert and tls_key are
+    options or query parameters.
     """
     warn_if_address(directory, options)
     return create(factory, directory, database, autocommit, read_level, options)
@@ -64,6 +66,4 @@ def create(
         options["autocommit"] = autocommit
     if read_level != "linearizable":
         options["read_level"] = read_level
-    return (
-        factory(target, **options) if database == "main" else factory(target, database, **options)
-    )
+    return factory(target, **options) if database is MAIN else factory(target, database, **options)

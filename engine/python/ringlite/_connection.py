@@ -15,7 +15,7 @@ from ._cursor import AnyCursor, Cursor, RowFactory
 from ._dump import dump
 from ._errors import Error, NotSupportedError, ProgrammingError
 from ._functions import Definition, callback_threads, check_not_in_callback
-from ._open import open_session
+from ._open import MAIN, open_session
 from ._settings import Path
 from ._stream import Stream
 from ._trace import BEGIN, Trace
@@ -76,7 +76,7 @@ class Connection:
     def __init__(
         self,
         directory: Path | _process.NodeOwner,
-        database: str = "main",
+        database: str = MAIN,
         *,
         autocommit: bool | int = False,
         read_level: ReadLevel = "linearizable",

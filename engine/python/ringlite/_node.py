@@ -9,6 +9,7 @@ from ._changes import Changes
 from ._connect import create
 from ._connection import AnyConnection, Connection, ReadLevel
 from ._functions import Definition
+from ._open import MAIN
 from ._settings import Path, path_of, texts_of
 
 Role = Literal["voter", "standby", "spare"]
@@ -42,7 +43,7 @@ class Node(_process.NodeOwner):
     @overload
     def connect(
         self,
-        database: str = "main",
+        database: str = MAIN,
         *,
         autocommit: bool | int = False,
         read_level: ReadLevel = "linearizable",
@@ -52,7 +53,7 @@ class Node(_process.NodeOwner):
     @overload
     def connect(
         self,
-        database: str = "main",
+        database: str = MAIN,
         *,
         autocommit: bool | int = False,
         read_level: ReadLevel = "linearizable",
@@ -60,7 +61,7 @@ class Node(_process.NodeOwner):
     ) -> Connection: ...
     def connect(
         self,
-        database: str = "main",
+        database: str = MAIN,
         *,
         autocommit: bool | int = False,
         read_level: ReadLevel = "linearizable",

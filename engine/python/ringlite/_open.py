@@ -12,6 +12,14 @@ from ._functions import Definition
 from ._settings import Path, path_of, texts_of
 
 
+class _Default(str):
+    """Distinguishes an omitted argument from an equal string."""
+
+
+MAIN: str = _Default("main")
+"""The default of the database argument. A URL has its own default."""
+
+
 class Opened(NamedTuple):
     session: _native.Session
     is_remote: bool = False
@@ -48,7 +56,7 @@ def open_session(
     if _url.is_url(target):
         if functions:
             raise ProgrammingError("functions run on the cluster's nodes: pass them to each Node")
-        remote = _url.parse(str(target), database, settings)
+        remote = _url.parse(str(target), None if database is MAIN else database, settings)
         options = [(name.replace("_", "-"), value) for name, value in remote.options.items()]
         session = _native.Session.remote(remote.addresses, remote.database, read_level, options)
         return Opened(session, is_remote=True)

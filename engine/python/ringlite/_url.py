@@ -11,6 +11,9 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ._errors import ProgrammingError
 
+DEFAULT_DATABASE = "main.db"
+"""As in the shell, HTTP and Hrana."""
+
 _SCHEME = "ringlite://"
 _DEFAULT_PORT = 9001
 _OPTIONS = ("user", "password", "tls_ca", "tls_cert", "tls_key")
@@ -31,7 +34,7 @@ def is_url(target: object) -> bool:
     return isinstance(target, str) and target[: len(_SCHEME)].lower() == _SCHEME
 
 
-def parse(url: str, database: str, keywords: Mapping[str, object]) -> Remote:
+def parse(url: str, database: str | None, keywords: Mapping[str, object]) -> Remote:
     """Combines a URL with connect's database and keyword arguments."""
     try:
         addresses, named, pairs = _split(url)
@@ -43,7 +46,7 @@ def parse(url: str, database: str, keywords: Mapping[str, object]) -> Remote:
             "the URL is invalid: write ringlite://[user:password@]host[:port][,host...]/database, "
             "with IPv6 addresses in brackets and special characters percent-encoded"
         )
-    if named and database not in ("main", named):
+    if named and database not in (None, named):
         raise ProgrammingError("the URL and the argument name different databases: remove one")
     options: dict[str, str] = {}
     for name, value in pairs + _keyword_pairs(keywords):
@@ -51,7 +54,7 @@ def parse(url: str, database: str, keywords: Mapping[str, object]) -> Remote:
             raise ProgrammingError(f"the URL has an unknown option: use {', '.join(_OPTIONS)}")
         if options.setdefault(name, value) != value:
             raise ProgrammingError(f"{name} has two different values: remove one")
-    return Remote(addresses, named or database, options)
+    return Remote(addresses, named or (DEFAULT_DATABASE if database is None else database), options)
 
 
 def _split(url: str) -> tuple[list[str], str, list[tuple[str, str]]]:

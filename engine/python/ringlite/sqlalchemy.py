@@ -84,7 +84,7 @@ class RingliteDialect(SQLiteDialect):
             return [directory, url.database or "main"], options | settings
         login = ":".join(quote(part, safe="") for part in (url.username, url.password) if part)
         target = f"ringlite://{login and login + '@'}{','.join(addresses)}"
-        target += "/" + quote(url.database or "main", safe="")
+        target += "/" + quote(url.database or "", safe="")
         if settings:
             target += "?" + urlencode(settings, doseq=True, quote_via=quote)
         return [target], options

@@ -47,6 +47,16 @@ def test_a_follower_is_enough(
         assert copy.execute("SELECT id FROM t").fetchall() == [(1,)]
 
 
+def test_a_url_defaults_to_the_database_of_the_shell(cluster: ringlite.Cluster, name: str) -> None:
+    node = cluster.leader()
+    url = f"ringlite://{node.address}"
+    node.connect("main.db").execute(f"CREATE VIEW {name} AS SELECT 'shell'")
+    node.connect().execute(f"CREATE VIEW {name} AS SELECT 'embedded'")
+    connections = ringlite.connect(url), ringlite.Connection(url), ringlite.connect(url, "main")
+    found = [db.execute(f"SELECT * FROM {name}").fetchone()[0] for db in connections]
+    assert found == ["shell", "shell", "embedded"]
+
+
 def test_ctrl_c_stops_a_statement(db: ringlite.Connection) -> None:
     assert_ctrl_c_stops(lambda: db.execute(ENDLESS))
     assert ids(db) == []
@@ -149,7 +159,7 @@ def test_tls_and_users(tmp_path: Path) -> None:
     password = "s3cret/@:?#é"
     (tmp_path / "password").write_text(password)
     with ringlite.Node(tmp_path / "data", listen="127.0.0.1:0", **files("127.0.0.1")) as node:
-        node.connect().execute("CREATE TABLE t (id)")
+        node.connect("main.db").execute("CREATE TABLE t (id)")
         add = (
             "user",
             "add",
@@ -162,7 +172,7 @@ def test_tls_and_users(tmp_path: Path) -> None:
         with ringlite.connect(f"ringlite://{node.address}", **files("client-root")) as root:
             root.execute("INSERT INTO t VALUES (1)")
         root.close()
-        url = f"ringlite://report:{{}}@{node.address}/main?tls_ca={tmp_path}/ca.pem"
+        url = f"ringlite://report:{{}}@{node.address}?tls_ca={tmp_path}/ca.pem"
         report = ringlite.connect(url.format(quote(password, safe="")))
         assert ids(report) == [1]
         with pytest.raises(ringlite.Error, match="not authorized"):

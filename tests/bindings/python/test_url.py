@@ -32,7 +32,7 @@ def test_the_parts_round_trip() -> None:
         addresses = [f"{host}:{port or 9001}" for host, port in hosts]
         expected = Remote(addresses, database, {"user": user, "password": password, "tls_ca": ca})
         for template in "{1}:{2}@{h}/{0}?tls_ca={3}", "{h}/{0}?user={1}&password={2}&tls_ca={3}":
-            assert parse("ringlite://" + template.format(*parts, h=listed), "main", {}) == expected
+            assert parse("ringlite://" + template.format(*parts, h=listed), None, {}) == expected
         assert parse(f"ringlite://{listed}", database, expected.options) == expected
 
 
@@ -42,7 +42,7 @@ def test_an_unencoded_password_is_never_shown() -> None:
         password = "".join(generator.choices([*CHARACTERS, "secret", "secret"], k=4))
         for url in f"ringlite://app:{password}@db/x", f"ringlite://db/x?password={password}":
             try:
-                shown = repr(parse(url, "main", {}))
+                shown = repr(parse(url, None, {}))
             except ringlite.ProgrammingError as error:
                 shown = "".join(traceback.format_exception(error)) + repr(error.__context__)
             assert "secret" not in shown, url
@@ -53,27 +53,27 @@ def test_any_text_is_parsed_or_rejected() -> None:
     for _ in range(3000):
         tail = "".join(generator.choices([*CHARACTERS, *HOSTS, "%ff", "user=", "99999"], k=5))
         with contextlib.suppress(ringlite.ProgrammingError):
-            assert parse(f"ringlite://{tail}", "main", {}).addresses
+            assert parse(f"ringlite://{tail}", None, {}).addresses
 
 
 def test_defaults_and_keywords() -> None:
-    assert parse("RINGLITE://db/", "main", {"user": None}) == Remote(["db:9001"], "main", {})
+    assert parse("RINGLITE://db/", None, {"user": None}) == Remote(["db:9001"], "main.db", {})
     assert parse("ringlite://[fe80::1%252]:7", "a", {}).addresses == ["[fe80::1%2]:7"]
-    assert parse("ringlite://db?tls_ca=a", "main", {"tls_ca": Path("a")}).options == {"tls_ca": "a"}
+    assert parse("ringlite://db?tls_ca=a", None, {"tls_ca": Path("a")}).options == {"tls_ca": "a"}
 
 
 def test_mistakes_are_named() -> None:
-    cases: list[tuple[str, str, dict[str, object], str]] = [
-        ("ringlite:///a", "main", {}, "invalid"),
-        ("ringlite://db,/a", "main", {}, "invalid"),
-        ("ringlite://db:0", "main", {}, "invalid"),
-        ("ringlite://db:65536", "main", {}, "invalid"),
-        ("ringlite://::1", "main", {}, "in brackets"),
+    cases: list[tuple[str, str | None, dict[str, object], str]] = [
+        ("ringlite:///a", None, {}, "invalid"),
+        ("ringlite://db,/a", None, {}, "invalid"),
+        ("ringlite://db:0", None, {}, "invalid"),
+        ("ringlite://db:65536", None, {}, "invalid"),
+        ("ringlite://::1", None, {}, "in brackets"),
         ("ringlite://db/a", "b", {}, "different databases"),
-        ("ringlite://db?colour=red", "main", {}, "unknown option"),
-        ("ringlite://db", "main", {"shards": 2}, "shards is not an option"),
-        ("ringlite://a@db", "main", {"user": "b"}, "user has two"),
-        ("ringlite://db", "main", {"password": 1}, "must be a string"),
+        ("ringlite://db?colour=red", None, {}, "unknown option"),
+        ("ringlite://db", None, {"shards": 2}, "shards is not an option"),
+        ("ringlite://a@db", None, {"user": "b"}, "user has two"),
+        ("ringlite://db", None, {"password": 1}, "must be a string"),
     ]
     for url, database, keywords, words in cases:
         with pytest.raises(ringlite.ProgrammingError, match=words):

@@ -8,6 +8,7 @@ from django.db.backends.sqlite3 import base as sqlite
 from django.utils.asyncio import async_unsafe
 
 import ringlite
+from ringlite._url import DEFAULT_DATABASE
 
 from .client import DatabaseClient
 from .creation import DatabaseCreation
@@ -31,6 +32,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     creation_class = DatabaseCreation  # type: ignore[assignment]
     features_class = DatabaseFeatures
     ops_class = DatabaseOperations
+
+    def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:
+        # The test runner and dbshell also read NAME.
+        if settings_dict["HOST"] and not settings_dict["NAME"]:
+            settings_dict["NAME"] = DEFAULT_DATABASE
+        super().__init__(settings_dict, *arguments, **options)
 
     def get_connection_params(self) -> dict[str, Any]:
         # A deferred transaction can fail at its first write if another one has committed.

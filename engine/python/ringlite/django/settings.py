@@ -28,7 +28,7 @@ def connect_arguments(settings: dict[str, Any]) -> dict[str, Any]:
     hosts = addresses(settings)
     if not settings["NAME"] or bool(hosts) == ("directory" in options):
         raise ImproperlyConfigured(
-            "ringlite.django needs NAME, and either HOST with the addresses of a cluster or "
+            "ringlite.django needs either HOST with the addresses of a cluster, or NAME and "
             'OPTIONS["directory"] for an embedded node: correct settings.DATABASES'
         )
     if not hosts:

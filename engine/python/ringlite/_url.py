@@ -51,7 +51,10 @@ def parse(url: str, database: str | None, keywords: Mapping[str, object]) -> Rem
     options: dict[str, str] = {}
     for name, value in pairs + _keyword_pairs(keywords):
         if name not in _OPTIONS:
-            raise ProgrammingError(f"the URL has an unknown option: use {', '.join(_OPTIONS)}")
+            raise ProgrammingError(
+                f"the URL has an unknown option: it takes {', '.join(_OPTIONS)}; pass others, such "
+                "as timeout, as keyword arguments"
+            )
         if options.setdefault(name, value) != value:
             raise ProgrammingError(f"{name} has two different values: remove one")
     return Remote(addresses, named or (DEFAULT_DATABASE if database is None else database), options)

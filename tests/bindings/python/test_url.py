@@ -71,6 +71,7 @@ def test_mistakes_are_named() -> None:
         ("ringlite://::1", None, {}, "in brackets"),
         ("ringlite://db/a", "b", {}, "different databases"),
         ("ringlite://db?colour=red", None, {}, "unknown option"),
+        ("ringlite://db?timeout=5", None, {}, "timeout, as keyword arguments"),
         ("ringlite://db", None, {"shards": 2}, "shards is not an option"),
         ("ringlite://a@db", None, {"user": "b"}, "user has two"),
         ("ringlite://db", None, {"password": 1}, "must be a string"),

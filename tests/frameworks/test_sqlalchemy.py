@@ -67,6 +67,20 @@ def test_a_url_needs_hosts_or_a_directory(url: str) -> None:
         sa.create_engine(url)
 
 
+@pytest.mark.parametrize("start", ["ringlite:///db?directory=d", "ringlite:///db?host=a:7"])
+def test_connection_options_in_a_url_are_typed(start: str) -> None:
+    engine = sa.create_engine(f"{start}&autocommit=false&check_same_thread=false&detect_types=1")
+    assert engine.dialect.create_connect_args(engine.url)[1] == {
+        "isolation_level": "DEFERRED",
+        "check_same_thread": False,
+        "detect_types": 1,
+    }
+    with pytest.raises(exc.ArgumentError, match='isolation_level="AUTOCOMMIT"'):
+        sa.create_engine(f"{start}&autocommit=true")
+    with pytest.raises(exc.ArgumentError, match="invalid value for timeout"):
+        sa.create_engine(f"{start}&timeout=soon")
+
+
 def test_an_embedded_node(tmp_path: Path) -> None:
     engine = sa.create_engine(f"ringlite:///shop?directory={tmp_path}&busy_timeout=30s")
     metadata.create_all(engine)

@@ -7,16 +7,27 @@ Example:
 """
 
 import re
+from collections.abc import Callable
 from typing import Any, cast
 from urllib.parse import quote, urlencode
 
-from sqlalchemy import URL, QueuePool, exc
+from sqlalchemy import URL, QueuePool, exc, util
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 
 import ringlite
 
 # The driver's isolation_level records the level of each connection, without a request.
 _DRIVER_LEVELS = {"SERIALIZABLE": "DEFERRED", "READ COMMITTED": "IMMEDIATE", "AUTOCOMMIT": None}
+
+# The options of a connection that are not strings. Nodes parse their own settings.
+_OPTION_TYPES: dict[str, Callable[[str], object]] = {
+    "autocommit": util.asbool,
+    "cached_statements": int,
+    "check_same_thread": util.asbool,
+    "detect_types": int,
+    "timeout": float,
+    "uri": util.asbool,
+}
 
 _FIRST_KEYWORD = re.compile(r"(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(\w*)", re.DOTALL)
 _WRITE_KEYWORD = re.compile(r"\b(?:INSERT|REPLACE(?=\s+INTO)|UPDATE|DELETE)\b", re.IGNORECASE)
@@ -70,9 +81,7 @@ class RingliteDialect(SQLiteDialect):
         settings: dict[str, Any] = {
             key: value if isinstance(value, str) else list(value) for key, value in query.items()
         }
-        options: dict[str, Any] = {"isolation_level": _DRIVER_LEVELS["SERIALIZABLE"]}
-        if "timeout" in settings:
-            options["timeout"] = float(settings.pop("timeout"))
+        options = _pop_options(settings)
         directory = settings.pop("directory", None)
         if bool(directory) == bool(addresses):
             raise exc.ArgumentError(
@@ -136,6 +145,21 @@ class RingliteDialect(SQLiteDialect):
         if isinstance(e, ringlite.OperationalError):
             return isinstance(e, ringlite.StoppedError) or e.sqlite_errorcode in _DATABASE_GONE
         return False
+
+
+def _pop_options(settings: dict[str, Any]) -> dict[str, Any]:
+    """Removes a connection's options from a URL's query, and returns them as keyword arguments."""
+    options: dict[str, Any] = {"isolation_level": _DRIVER_LEVELS["SERIALIZABLE"]}
+    for name in _OPTION_TYPES.keys() & settings.keys():
+        try:
+            options[name] = _OPTION_TYPES[name](settings.pop(name))
+        except (TypeError, ValueError) as error:
+            raise exc.ArgumentError(f"the URL has an invalid value for {name}: {error}") from None
+    if options.pop("autocommit", False):
+        raise exc.ArgumentError(
+            'a URL cannot turn autocommit on: pass isolation_level="AUTOCOMMIT" to create_engine'
+        )
+    return options
 
 
 def _addresses(url: URL) -> list[str]:

@@ -68,6 +68,13 @@ def test_settings() -> None:
             backend(**entry).get_connection_params()
 
 
+def test_a_password_never_becomes_the_user() -> None:
+    arguments = backend(HOST="127.0.0.1:1", NAME="db", PASSWORD="secret").get_connection_params()
+    assert arguments == {"directory": "ringlite://:secret@127.0.0.1:1/db"}
+    with pytest.raises(ringlite.ProgrammingError, match="both a user and a password"):
+        ringlite.connect(**arguments)
+
+
 def test_an_embedded_node(tmp_path: Path) -> None:
     options = {"directory": tmp_path, "init_command": "PRAGMA recursive_triggers = ON"}
     embedded = backend(NAME="shop", OPTIONS=options)

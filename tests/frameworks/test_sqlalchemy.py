@@ -53,6 +53,7 @@ def insert(engine: sa.Engine, key: int) -> None:
         ("a,b:7/db", "a:7,b:7/db"),
         ("[::1]:7", "[::1]:7/"),
         ("u:p%40@/db?host=a:7&host=b:8&tls_ca=/c+d", "u:p%40@a:7,b:8/db?tls_ca=%2Fc%20d"),
+        (":secret@a:7/db", ":secret@a:7/db"),
         ("a:7/db?host=b:8,c:9&timeout=2", "a:7,b:8,c:9/db"),
     ],
 )

@@ -7,7 +7,7 @@ import dataclasses
 import os
 import re
 from collections.abc import Mapping
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 from ._errors import ProgrammingError
 
@@ -32,6 +32,12 @@ class Remote:
 def is_url(target: object) -> bool:
     """Whether connect's first argument is a URL."""
     return isinstance(target, str) and target[: len(_SCHEME)].lower() == _SCHEME
+
+
+def build(user: str | None, password: str | None, hosts: str, database: str | None) -> str:
+    """Returns a URL without options. Only the hosts are required."""
+    login = quote(user or "", safe="") + (f":{quote(password, safe='')}" if password else "")
+    return f"{_SCHEME}{login and login + '@'}{hosts}/{quote(database or '', safe='')}"
 
 
 def parse(url: str, database: str | None, keywords: Mapping[str, object]) -> Remote:

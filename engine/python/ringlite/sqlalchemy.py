@@ -15,6 +15,7 @@ from sqlalchemy import URL, QueuePool, exc, util
 from sqlalchemy.dialects.sqlite.base import SQLiteDialect, SQLiteExecutionContext
 
 import ringlite
+from ringlite import _url
 
 # The driver's isolation_level records the level of each connection, without a request.
 _DRIVER_LEVELS = {"SERIALIZABLE": "DEFERRED", "READ COMMITTED": "IMMEDIATE", "AUTOCOMMIT": None}
@@ -91,9 +92,7 @@ class RingliteDialect(SQLiteDialect):
             )
         if directory:
             return [directory, url.database or "main"], options | settings
-        login = ":".join(quote(part, safe="") for part in (url.username, url.password) if part)
-        target = f"ringlite://{login and login + '@'}{','.join(addresses)}"
-        target += "/" + quote(url.database or "", safe="")
+        target = _url.build(url.username, url.password, ",".join(addresses), url.database)
         if settings:
             target += "?" + urlencode(settings, doseq=True, quote_via=quote)
         return [target], options

@@ -1,9 +1,10 @@
 """Translation of an entry of DATABASES into the arguments of ringlite.connect."""
 
 from typing import Any
-from urllib.parse import quote
 
 from django.core.exceptions import ImproperlyConfigured
+
+from ringlite import _url
 
 # The backend handles these options of Django's SQLite backend itself.
 _BACKEND_OPTIONS = ("init_command", "transaction_mode")
@@ -33,6 +34,5 @@ def connect_arguments(settings: dict[str, Any]) -> dict[str, Any]:
         )
     if not hosts:
         return options | {"database": settings["NAME"]}
-    login = ":".join(quote(settings[key], safe="") for key in ("USER", "PASSWORD") if settings[key])
-    url = f"ringlite://{login and login + '@'}{hosts}/{quote(settings['NAME'], safe='')}"
+    url = _url.build(settings["USER"], settings["PASSWORD"], hosts, settings["NAME"])
     return options | {"directory": url}

@@ -183,6 +183,17 @@ def test_dates_and_time_zones() -> None:
 
 
 @pytest.mark.usefixtures("choice")
+def test_a_datetime_column_with_another_output_field_has_a_value() -> None:
+    stored = MOMENT.replace(tzinfo=None)
+    assert Question.objects.values_list(
+        models.ExpressionWrapper(models.F("published"), models.DateField()),
+        models.ExpressionWrapper(models.F("published"), models.TimeField()),
+        models.ExpressionWrapper(models.Value(None), models.DateField()),
+        functions.Cast("published", models.DateField()),
+    ).get() == (stored, stored.time(), None, stored.date())
+
+
+@pytest.mark.usefixtures("choice")
 def test_regex_lookups_and_functions() -> None:
     assert Question.objects.filter(text__regex=r"^Tea\b.*\?$", text__iregex="COFFEE").exists()
     assert not Question.objects.filter(text__regex="^tea").exists()

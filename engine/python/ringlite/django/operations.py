@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from django.db.backends.sqlite3 import operations as sqlite
+from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 
 class DatabaseOperations(sqlite.DatabaseOperations):
@@ -17,6 +18,16 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def force_group_by(self) -> list[str]:
         return []
+
+    # Django's parsers return None for the text of a datetime. Its SQLite backend never passes them
+    # one from a column, because sqlite3 has already converted it by the declared type.
+    def convert_datefield_value(self, value: Any, expression: Any, connection: Any) -> Any:
+        return (parse_date(value) or parse_datetime(value)) if isinstance(value, str) else value
+
+    def convert_timefield_value(self, value: Any, expression: Any, connection: Any) -> Any:
+        if not isinstance(value, str):
+            return value
+        return parse_time(value) or ((moment := parse_datetime(value)) and moment.time())
 
 
 def _literal(value: object) -> str:

@@ -8,6 +8,9 @@ from ._sql_text import quoted
 
 Select = Callable[[str], list[tuple[Any, ...]]]
 
+# quote() truncates TEXT at a NUL, so TEXT is only marked, with a leading apostrophe.
+_VALUE = "CASE typeof({0}) WHEN 'text' THEN '''' || {0} ELSE quote({0}) END"
+
 
 def dump(select: Select) -> Iterator[str]:
     """Yields the tables with their rows, and then the indexes, triggers and views."""
@@ -30,6 +33,14 @@ def dump(select: Select) -> Iterator[str]:
 def _inserts(select: Select, table: str) -> Iterator[str]:
     # table_info omits generated columns, as INSERT does.
     columns = select(f"PRAGMA main.table_info({quoted(table)})")
-    values = ", ".join(f"quote({quoted(column[1])})" for column in columns)
+    values = ", ".join(_VALUE.format(quoted(column[1])) for column in columns)
     for row in select(f"SELECT {values} FROM main.{quoted(table)}"):
-        yield f"INSERT INTO {quoted(table)} VALUES({','.join(row)});"
+        yield f"INSERT INTO {quoted(table)} VALUES({','.join(map(_literal, row))});"
+
+
+def _literal(value: str | bytes) -> str:
+    """Converts a result of _VALUE, which is bytes for TEXT that is not UTF-8."""
+    if isinstance(value, bytes) or "\0" in value:
+        data = value if isinstance(value, bytes) else value.encode()
+        return f"CAST(X'{data[1:].hex().upper()}' AS TEXT)"
+    return "'" + value[1:].replace("'", "''") + "'" if value.startswith("'") else value

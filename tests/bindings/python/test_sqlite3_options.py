@@ -213,6 +213,19 @@ def test_sqlite3_loads_a_dump(db: ringlite.Connection, tmp_path: Path) -> None:
     copy.close()
 
 
+def test_a_dump_keeps_text_with_nul_or_invalid_utf8(connect: Connect, url: str) -> None:
+    db = connect()
+    db.execute("CREATE TABLE t (a)")
+    values = [b"\xe9", b"a\0b", b"\0", b"'\xff\0", b"", b"'", b"NULL", "é\r\n".encode()]
+    with db:
+        db.executemany("INSERT INTO t VALUES (CAST(?1 AS TEXT)), (?1)", zip(values))
+    sql = "SELECT typeof(a), hex(a) FROM t"
+    for copy in sqlite3.connect(":memory:"), ringlite.connect(f"{url}.copy"):
+        copy.executescript("\n".join(db.iterdump()))
+        assert copy.execute(sql).fetchall() == db.execute(sql).fetchall()
+        copy.close()
+
+
 def test_complete_statement_agrees_with_sqlite3() -> None:
     generator = random.Random(1)
     words = [";", ";", ";", "; end;", "create trigger x", "explain create temp trigger y", "end"]

@@ -4,6 +4,7 @@
 //! a session could keep neither statements nor partly read results. This is a minimal wrapper of
 //! `sqlite3_stmt`.
 
+mod bindings;
 mod inspection;
 mod rows;
 mod vacuum;
@@ -14,10 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use inspection::Inspection;
-use ringlite_replica::{
-    Error,
-    rows::{Column, Value},
-};
+use ringlite_replica::{Error, rows::Column};
 use rusqlite::{Connection, ffi};
 
 use super::access::{Needs, not_authorized};
@@ -74,6 +72,8 @@ pub(super) struct Statement {
     raw: *mut ffi::sqlite3_stmt,
     connection: Rc<Connection>,
     parameters: u32,
+    /// The positions of the parameters that are bound to a TEXT or BLOB.
+    bound_buffers: Vec<c_int>,
     kind: Kind,
     returns_rows: bool,
     special: Option<Special>,
@@ -142,6 +142,7 @@ impl Statement {
             raw,
             connection: Rc::clone(connection),
             parameters: u32::try_from(parameters).unwrap_or(0),
+            bound_buffers: Vec::new(),
             kind: Kind {
                 is_readonly: readonly && !observed.optimizes,
                 is_lone_write: is_write_of_rows && !observed.touches_connection,
@@ -380,36 +381,6 @@ impl Statement {
         text.to_str().ok().map(Arc::from)
     }
 
-    /// The values of its parameters in their order: by their names, and of those without one from
-    /// `positional`, of which it takes as many as it needs.
-    ///
-    /// # Errors
-    /// If there are too few.
-    pub(super) fn arrange(
-        &self,
-        positional: &mut impl Iterator<Item = Value>,
-        named: &[(String, Value)],
-    ) -> Result<Vec<Value>, Error> {
-        let mut given = 0;
-        let value = |position: c_int| {
-            // SAFETY: the statement is live, and the name is valid as long, and copied here.
-            let name = unsafe { text_at(ffi::sqlite3_bind_parameter_name(self.raw, position)) };
-            let name = name.as_ref().and_then(|name| name.get(1..));
-            let known = name.and_then(|name| named.iter().find(|(known, _)| known == name));
-            let value = known.map(|(_, value)| value.clone());
-            given += 1;
-            value.or_else(|| positional.next()).ok_or(given - 1)
-        };
-        let count = c_int::try_from(self.parameters).unwrap_or(c_int::MAX);
-        let values = (1..=count).map(value).collect::<Result<_, c_int>>();
-        values.map_err(|given| {
-            Error::misuse(
-                ffi::SQLITE_RANGE,
-                format!("not enough args to execute query: want {count} got {given}"),
-            )
-        })
-    }
-
     /// The declared types of its columns; empty for expressions.
     pub(super) fn declared_types(&self) -> Vec<String> {
         // SAFETY: as in `columns`.
@@ -425,45 +396,6 @@ impl Statement {
     pub(super) fn explains(&self) -> bool {
         // SAFETY: the statement is live.
         unsafe { ffi::sqlite3_stmt_isexplain(self.raw) != 0 }
-    }
-
-    /// Binds the parameters from the first on; those that are not given are NULL.
-    pub(super) fn bind(&mut self, values: &[Value]) -> Result<(), Error> {
-        // SAFETY: the statement is live and not stepping (`reset` comes before every bind).
-        unsafe { ffi::sqlite3_clear_bindings(self.raw) };
-        for (position, value) in (1..).zip(values) {
-            // SAFETY: as above; SQLite copies text and blobs (SQLITE_TRANSIENT) before it
-            // returns, and the lengths are those of the slices.
-            let code = unsafe {
-                match value {
-                    Value::Null => ffi::sqlite3_bind_null(self.raw, position),
-                    Value::Integer(value) => ffi::sqlite3_bind_int64(self.raw, position, *value),
-                    Value::Real(value) => ffi::sqlite3_bind_double(self.raw, position, *value),
-                    Value::Text(text) => ffi::sqlite3_bind_text64(
-                        self.raw,
-                        position,
-                        text.as_ptr().cast(),
-                        text.len() as u64,
-                        ffi::SQLITE_TRANSIENT(),
-                        ffi::SQLITE_UTF8 as u8,
-                    ),
-                    Value::Blob(blob) if blob.is_empty() => {
-                        ffi::sqlite3_bind_zeroblob(self.raw, position, 0)
-                    }
-                    Value::Blob(blob) => ffi::sqlite3_bind_blob64(
-                        self.raw,
-                        position,
-                        blob.as_ptr().cast(),
-                        blob.len() as u64,
-                        ffi::SQLITE_TRANSIENT(),
-                    ),
-                }
-            };
-            if code != ffi::SQLITE_OK {
-                return Err(last_error(&self.connection, code));
-            }
-        }
-        Ok(())
     }
 
     /// Recompiles it now instead of in the next step, if its plan depends on the bindings.
@@ -520,10 +452,7 @@ impl Statement {
             // It tells what the step has.
             ffi::sqlite3_reset(self.raw)
         };
-        match code {
-            ffi::SQLITE_OK => Ok(()),
-            code => Err(last_error(&self.connection, code)),
-        }
+        self.check(code)
     }
 
     fn step_as(&mut self, call: Call) -> Result<Step, Failure> {
@@ -562,9 +491,12 @@ impl Statement {
     pub(super) fn reset(&mut self) -> Result<(), Error> {
         // SAFETY: the statement is live.
         let code = unsafe { ffi::sqlite3_reset(self.raw) };
-        // SAFETY: the statement is live. The values that were bound, which can be large, would stay
-        // until others are.
-        unsafe { ffi::sqlite3_clear_bindings(self.raw) };
+        let result = self.check(code);
+        self.free_bound_buffers();
+        result
+    }
+
+    fn check(&self, code: c_int) -> Result<(), Error> {
         match code {
             ffi::SQLITE_OK => Ok(()),
             code => Err(last_error(&self.connection, code)),

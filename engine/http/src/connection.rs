@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_lite::FutureExt as _;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -25,6 +25,7 @@ use ringlite_replica::request::WriteTag;
 use super::client_socket::ClientSocket;
 #[cfg(feature = "console")]
 use super::console;
+use super::hrana;
 use super::io::{Clock, Io};
 use super::parameters::Parameters;
 use super::queries::IDEMPOTENCY_KEY;
@@ -154,7 +155,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
     }
     let parameters = Parameters::of(parts.uri.query().unwrap_or_default());
     let parameters = parameters.map_err(|error| plain(StatusCode::BAD_REQUEST, error))?;
-    let principal = authenticate(http, caller, &parts.headers).await;
+    let principal = authenticate(http, caller, parts).await;
     #[cfg(feature = "console")]
     if parts.uri.path() == console::SESSION_PATH && console::has_path(http, parts.uri.path()) {
         return Err(console::session(
@@ -169,7 +170,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
         Err(Refused::Because(reason)) if !routes::is_health_check(parts.uri.path()) => {
             let who = format!("{} from {}", users.name(account), caller.address);
             http.logins.refusals.tell(&who, &reason);
-            return Err(plain(StatusCode::UNAUTHORIZED, ""));
+            return Err(unauthorized(parts));
         }
         // Users are not loaded yet, and may exist. A node without TLS has none.
         Err(Refused::Starting)
@@ -226,11 +227,8 @@ fn write_tag(http: &Http, caller: &Caller, value: &HeaderValue) -> Option<WriteT
 }
 
 /// Authenticates the caller.
-async fn authenticate(
-    http: &Http,
-    caller: &Caller,
-    headers: &HeaderMap,
-) -> Result<Principal, Response> {
+async fn authenticate(http: &Http, caller: &Caller, parts: &Parts) -> Result<Principal, Response> {
+    let headers = &parts.headers;
     let own = match &caller.subject {
         None => Principal::Stranger,
         Some(subject) => Principal::Certificate {
@@ -260,7 +258,15 @@ async fn authenticate(
         Err(error @ Error::Busy { .. }) => {
             Err(plain(StatusCode::SERVICE_UNAVAILABLE, error.to_string()))
         }
-        Err(_) => Err(plain(StatusCode::UNAUTHORIZED, "")),
+        Err(_) => Err(unauthorized(parts)),
+    }
+}
+
+/// The response to missing or wrong credentials. That of rqlite has no body.
+fn unauthorized(parts: &Parts) -> Response {
+    match hrana::has_path(parts.uri.path()) {
+        true => hrana::unauthorized(),
+        false => plain(StatusCode::UNAUTHORIZED, ""),
     }
 }
 
@@ -272,7 +278,10 @@ fn starting() -> Response {
 
 /// Parses the user and password of HTTP Basic authentication, or of `Bearer USER:PASSWORD`.
 fn credentials(value: &HeaderValue) -> Option<(String, String)> {
-    let (kind, text) = value.to_str().ok()?.split_once(' ')?;
+    // JavaScript sends headers in Latin-1.
+    let latin1 = |_| value.as_bytes().iter().copied().map(char::from).collect();
+    let value = String::from_utf8(value.as_bytes().to_vec()).unwrap_or_else(latin1);
+    let (kind, text) = value.split_once(' ')?;
     let text = match kind.to_ascii_lowercase().as_str() {
         "basic" => {
             let decoded = data_encoding::BASE64.decode(text.trim().as_bytes());

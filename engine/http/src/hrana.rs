@@ -7,6 +7,7 @@ mod errors;
 mod execution;
 mod output;
 mod request;
+mod script;
 mod streams;
 
 use std::collections::HashMap;
@@ -43,6 +44,11 @@ enum Endpoint {
 pub(super) fn has_path(path: &str) -> bool {
     let first = path.split('/').find(|segment| !segment.is_empty());
     matches!(first, Some("v2" | "v3" | "hrana"))
+}
+
+/// The response to a request without valid credentials.
+pub(super) fn unauthorized() -> Response {
+    Problem::unauthorized().response()
 }
 
 /// The database and the endpoint of a path. Some clients double its slashes.
@@ -181,7 +187,8 @@ impl Call<'_> {
         let Some(single) = &self.single else {
             return Box::pin(self.attempt_in_stream()).await;
         };
-        let (context, (batch, memory)) = (self.context, single.batch());
+        let (context, (mut batch, memory)) = (self.context, single.batch());
+        batch.resets_counts = true;
         let (owner, level) = ((context.account, self.database), BatchLevel::Linearizable);
         let run = (self.http.batches).run(owner, &batch, level, tag, &context.has_created);
         let Some(result) = run.await?.pop() else {

@@ -415,6 +415,8 @@ pub struct Batch {
     pub time_max: Option<Nanoseconds>,
     /// Whether a transaction may stay open for the session's next batch, as in a long script.
     pub keeps_transaction: bool,
+    /// Whether `last_insert_rowid()` and `changes()` start at 0, for a session's new client.
+    pub resets_counts: bool,
     /// Counts the memory of their rows and error messages.
     pub meter: Option<Arc<dyn MemoryMeter>>,
     /// How far they have come.
@@ -431,6 +433,7 @@ impl Batch {
             names_tables: false,
             time_max: None,
             keeps_transaction: false,
+            resets_counts: false,
             meter: None,
             progress: BatchProgress::default(),
         }

@@ -23,8 +23,13 @@ pub fn may_commit(sql: &str, mut in_transaction: bool) -> bool {
 
 /// Whether these statements may begin or end a transaction, if all of them succeed.
 pub fn may_change_transaction(sql: &str) -> bool {
+    statement_starts(sql).any(controls_transaction)
+}
+
+/// Whether the first statement begins or ends a transaction or savepoint.
+pub fn controls_transaction(sql: &str) -> bool {
     let keywords = ["BEGIN", "SAVEPOINT", "ROLLBACK", "COMMIT", "END", "RELEASE"];
-    statement_starts(sql).any(|start| is_one_of(first_keyword(start), &keywords))
+    is_one_of(first_keyword(sql), &keywords)
 }
 
 /// Whether one of these statements is a `COMMIT`, or a `ROLLBACK` of the whole transaction.

@@ -341,7 +341,7 @@ fn users_of_rqlite_are_taken_over_and_log_in_over_http() {
 fn a_baton_is_useless_to_another_user() {
     let guarded = Guarded::start(3, &[], &[]);
     let file = guarded.path().join("auth.json");
-    let users = r#"[{"username": "ada", "password": "a:b", "perms": ["query"]},
+    let users = r#"[{"username": "ada", "password": "ä:b", "perms": ["query"]},
                     {"username": "bob", "password": "c", "perms": ["all"]}]"#;
     std::fs::write(&file, users).unwrap();
     guarded
@@ -375,9 +375,10 @@ fn a_baton_is_useless_to_another_user() {
     });
     let baton = &begun.parse::<serde_json::Value>().unwrap()["baton"];
     let create = "CREATE TABLE t (a)";
-    assert!(run("ada:a:b", baton, create).contains("BATON_INVALID"));
-    assert!(run("ada:a:b", &null, create).contains("SQLITE_AUTH"));
+    assert!(run("ada:ä:b", baton, create).contains("BATON_INVALID"));
+    assert!(run("ada:ä:b", &null, create).contains("SQLITE_AUTH"));
     assert!(run("bob:wrong", baton, create).ends_with("401"));
+    assert!(run("c", baton, create).contains("USER:PASSWORD"));
     assert!(run("bob:c", baton, create).contains(r#""type":"ok""#));
 }
 

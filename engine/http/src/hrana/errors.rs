@@ -55,6 +55,14 @@ impl Problem {
         }
     }
 
+    pub(super) fn unauthorized() -> Self {
+        let message = "the token is missing or wrong: it must be USER:PASSWORD";
+        Self {
+            status: StatusCode::UNAUTHORIZED,
+            ..Error::misuse(ffi::SQLITE_AUTH, message).into()
+        }
+    }
+
     /// Go's `database/sql` retries after this code, so it is only for what was not executed.
     pub(super) fn stream_expired() -> Self {
         let message = "the stream has ended, because it was idle or the leader has changed. This \

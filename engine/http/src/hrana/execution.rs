@@ -14,19 +14,20 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::rows::{PackedRows, Value};
 use ringlite_session::{Attempted, BatchMemory, Failure};
-use ringlite_syntax::statement_text::{first_keyword, is_script, may_commit};
+use ringlite_syntax::statement_text::{first_keyword, is_script};
 use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use super::errors::Problem;
 use super::request::{Condition, NamedArgument, Request, Sql, Statement, Step};
+use super::script::{Part, next_part};
 use super::streams::Stream;
 use crate::Http;
 use crate::queries::LARGE_BODY_BYTES;
 use crate::requests::RequestContext;
 
-/// The limits for the stored SQL of a stream.
+/// The limits for the stored SQL of a stream. `@libsql/client` stores up to 450 KB unasked.
 const TEXTS_MAX: usize = 1_024;
-const TEXTS_BYTES_MAX: usize = 256 << 10;
+const TEXTS_BYTES_MAX: usize = 512 << 10;
 /// Steps that need no shard would otherwise keep the thread from other connections.
 const YIELD_INTERVAL: Duration = Duration::from_micros(500);
 /// Smaller results share one reservation, because the budget favours small ones.
@@ -275,12 +276,7 @@ impl<'a> Execution<'a> {
             Request::Execute(statement) => Answer::Execute(self.execute(statement).await?),
             Request::Batch(steps) => Answer::Batch(self.batch(steps).await?),
             Request::Sequence(statement) => match self.sql_of(statement) {
-                Ok(sql) => {
-                    match (self.run(&Prepared::without_values(sql, BatchUse::Execute))).await? {
-                        outcome if outcome.result.is_ok() => Answer::Done("sequence"),
-                        outcome => Answer::Failed(outcome),
-                    }
-                }
+                Ok(sql) => self.sequence(&sql).await?,
                 Err(problem) => failed(problem),
             },
             Request::Describe(statement) => self.describe(statement).await?,
@@ -307,7 +303,7 @@ impl<'a> Execution<'a> {
         }
         let bytes: usize = texts.values().chain([sql]).map(|text| text.len()).sum();
         if texts.len() >= TEXTS_MAX || bytes > TEXTS_BYTES_MAX {
-            let message = "a stream stores at most 1024 texts of 256 KiB in total: close some";
+            let message = "a stream stores at most 1024 texts of 512 KiB in total: close some";
             return Err(Problem::new("SQL_STORE_TOO_MANY", message));
         }
         texts.insert(id, Arc::clone(sql));
@@ -346,6 +342,26 @@ impl<'a> Execution<'a> {
             self.yield_if_due().await;
         }
         Ok(outcomes)
+    }
+
+    /// Runs a script until a statement fails.
+    async fn sequence(&mut self, script: &Arc<str>) -> Attempted<Answer> {
+        let mut from = 0;
+        while let Some((part, end)) = next_part(script, from).await {
+            let prepared = match part {
+                Part::Control(sql) => Prepared::new(&sql, &Statement::default()).await,
+                Part::Other(sql) => Ok(Prepared::without_values(sql, BatchUse::Execute)),
+            };
+            let outcome = match prepared {
+                Ok(prepared) => self.run(&prepared).await?,
+                Err(problem) => problem.into(),
+            };
+            if outcome.result.is_err() {
+                return Ok(Answer::Failed(outcome));
+            }
+            from = end;
+        }
+        Ok(Answer::Done("sequence"))
     }
 
     /// A step that was skipped counts as failed.
@@ -445,7 +461,7 @@ impl<'a> Execution<'a> {
         self.stream.is_aborted = matches!(ran, Ok((BatchAnswer::Failed(_), _)))
             && was_open
             && !session.in_transaction()
-            && !may_commit(&prepared.statements[0].sql, true);
+            && prepared.kind != StatementKind::Commit;
         let has_begun =
             prepared.begins_read_only && matches!(ran, Ok((BatchAnswer::Executed(_), _)));
         self.stream.is_read_only =

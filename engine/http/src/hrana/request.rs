@@ -18,6 +18,8 @@ const OBJECTS_MAX: usize = 1_000_000;
 /// The memory of such an object apart from its texts. A step's includes its result.
 const OBJECT_BYTES: usize = 256;
 const CONDITION_DEPTH_MAX: usize = 32;
+const UNPAIRED_SURROGATE: &str =
+    "a text has an unpaired UTF-16 surrogate: do not cut a string within a character";
 
 /// A valid body. That of a cursor has one request, its batch.
 pub(super) struct Parsed {
@@ -162,7 +164,11 @@ impl TryFrom<ValueFields> for Argument {
             "null" => Some(Value::Null),
             "integer" => json.trim_matches('"').parse().ok().map(Value::Integer),
             "float" => json.parse().ok().map(Value::Real),
-            "text" => serde_json::from_str(json).ok().map(Value::Text),
+            "text" => match serde_json::from_str(json) {
+                // The string's syntax has been checked, except for this.
+                Err(_) if json.starts_with('"') => return Err(UNPAIRED_SURROGATE.into()),
+                text => text.ok().map(Value::Text),
+            },
             "blob" => {
                 let text = required(fields.base64, "base64")?;
                 let bytes = BASE64_NOPAD.decode(text.trim_end_matches('=').as_bytes());
@@ -214,15 +220,31 @@ fn too_deep() -> Problem {
     ))
 }
 
-/// At least the number of objects that parsing will keep. Within a string, a quote is escaped.
+/// At least the number of objects that parsing will keep.
 fn count_objects(body: &[u8]) -> usize {
-    let next = |at: usize| body[at + 1..].trim_ascii_start().first();
-    let braces =
-        memchr::memchr_iter(b'{', body).filter(|at| matches!(next(*at), Some(b'"' | b'}')));
-    // serde also reads an array as a struct.
-    let brackets =
-        memchr::memchr_iter(b'[', body).filter(|at| matches!(next(*at), Some(b'"' | b'n')));
-    braces.count() + brackets.count()
+    let (mut rest, mut count) = (body, 0);
+    while let Some(at) = memchr::memchr3(b'{', b'[', b'"', rest) {
+        let found = rest[at];
+        rest = &rest[at + 1..];
+        match (found, rest.trim_ascii_start().first()) {
+            (b'"', _) => rest = after_string(rest),
+            // serde also reads an array as a struct.
+            (b'{', _) | (b'[', Some(b'"' | b'n')) => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+/// What follows the closing quote of a JSON string.
+fn after_string(mut rest: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
+        if rest[at] == b'"' {
+            return &rest[at + 1..];
+        }
+        rest = rest.get(at + 2..).unwrap_or_default();
+    }
+    &[]
 }
 
 pub(super) fn parse(body: &[u8], is_cursor: bool) -> Result<Parsed, Problem> {

@@ -282,6 +282,11 @@ impl SqlSession {
     }
 
     fn run_work(&mut self, mut work: Work) -> Outcome {
+        if let Work::Batch(batch) = &mut work
+            && std::mem::take(&mut batch.resets_counts)
+        {
+            self.set_counts(shared_writer::SessionCounts::default());
+        }
         if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work {
             if let Err(error) = self.end_query() {
                 return Outcome::Failed(error);

@@ -44,7 +44,8 @@ impl StreamSession {
         !self.has_state && !self.in_transaction()
     }
 
-    /// Runs a batch of one statement or script, which may leave a transaction open.
+    /// Runs a batch of one statement or script, which may leave a transaction open. A failed
+    /// statement may have rolled back the transaction, so the caller has to check that.
     ///
     /// # Errors
     /// The session has ended, and its transaction with it. Nothing more may run in it.
@@ -58,8 +59,9 @@ impl StreamSession {
             _ => Some(runner.begin_write(&self.key.database)?),
         };
         batch.keeps_transaction = true;
-        let (was_replaceable, was_in_transaction) = (self.is_replaceable(), self.in_transaction());
+        let was_replaceable = self.is_replaceable();
         loop {
+            batch.resets_counts = self.open.is_none();
             let is_new = self.open(runner).await?;
             let Some(((session, _), _)) = &self.open else {
                 unreachable!("it was just opened");
@@ -88,10 +90,7 @@ impl StreamSession {
                     (self.open, self.has_state) = (None, false);
                 }
                 Error::NoDatabaseOpened => return Err(Failure::NotExecuted),
-                // The client would take what follows to be part of its transaction.
-                Error::Sqlite { .. } | Error::Misuse { .. } | Error::Busy { .. }
-                    if self.in_transaction() || !was_in_transaction =>
-                {
+                Error::Sqlite { .. } | Error::Misuse { .. } | Error::Busy { .. } => {
                     return Ok((BatchAnswer::Failed(error), 0));
                 }
                 error => return Err(error.into()),

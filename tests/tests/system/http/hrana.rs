@@ -2,10 +2,11 @@
 
 use std::io::{Read as _, Write as _};
 
+use ringlite_tests::nodes::Nodes;
 use ringlite_tests::process::{peak_bytes, resident_bytes};
 use serde_json::{Value, json};
 
-use super::{Answer, ask, leader_and_follower, one_node, three_nodes, values};
+use super::{Answer, PROGRAM, ask, leader_and_follower, one_node, three_nodes, values};
 
 fn execute(sql: &str) -> Value {
     json!({"type": "execute", "stmt": {"sql": sql}})
@@ -120,6 +121,81 @@ fn nothing_autocommits_after_an_error_has_rolled_the_transaction_back() {
     assert_eq!(post(&address, &idle, &last).status, 200);
     assert_rejected(&post(&address, &idle, &last), 400, "BATON_REUSED");
     assert_eq!(values(&address, "SELECT a FROM t"), json!([[3]]));
+}
+
+/// The error code of each request, or null if it has succeeded.
+fn codes(answer: &Answer) -> Value {
+    let json = answer.json();
+    let results = json["results"].as_array().expect(answer.text());
+    let codes = results.iter().map(|result| result["error"]["code"].clone());
+    codes.collect()
+}
+
+#[test]
+fn a_script_follows_the_transaction_rules_of_single_statements() {
+    let (_directory, _nodes, address) = one_node();
+    let script = |sql: &str| json!({"type": "sequence", "sql": sql});
+    let requests = [
+        script(
+            "CREATE TABLE t (a); CREATE TRIGGER positive BEFORE INSERT ON t WHEN new.a < 0
+             BEGIN SELECT raise(ROLLBACK, 'negative'); END; BEGIN; INSERT INTO t VALUES (1)",
+        ),
+        script("SAVEPOINT s; INSERT INTO t VALUES (-1); RELEASE s"),
+        execute("INSERT INTO t VALUES (2)"),
+        script("ROLLBACK; INSERT INTO t VALUES (3); -- done"),
+        script("BEGIN TRANSACTION READONLY; INSERT INTO t VALUES (4); COMMIT"),
+        script("COMMIT; BEGIN READONLY; END; INSERT INTO t VALUES (5)"),
+    ];
+    let (aborted, read_only) = ("SQLITE_ABORT", "SQLITE_READONLY");
+    assert_eq!(
+        codes(&post(&address, &Value::Null, &requests)),
+        json!([null, "SQLITE_CONSTRAINT", aborted, null, read_only, null])
+    );
+    assert_eq!(values(&address, "SELECT a FROM t"), json!([[3], [5]]));
+}
+
+#[test]
+fn a_rollback_succeeds_after_the_idle_timeout() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let options = ["--idle-transaction-timeout", "50ms"];
+    let nodes = Nodes::start(PROGRAM, directory.path(), &options);
+    let address = &nodes.addresses()[0];
+    let begin = ["CREATE TABLE t (a)", "BEGIN", "INSERT INTO t VALUES (1)"];
+    let idle = run(address, &Value::Null, &begin);
+    run(address, &Value::Null, &["INSERT INTO t VALUES (2)"]);
+    let rest = ["INSERT INTO t VALUES (3)", "INSERT INTO t VALUES (4)"];
+    let aborted = post(address, &idle, &rest.map(execute));
+    assert_eq!(codes(&aborted), json!(["SQLITE_ABORT", "SQLITE_ABORT"]));
+    let retry = ["ROLLBACK", "INSERT INTO t VALUES (5)"];
+    run(address, &aborted.json()["baton"], &retry);
+    assert_eq!(values(address, "SELECT a FROM t"), json!([[2], [5]]));
+}
+
+#[test]
+fn a_new_stream_does_not_see_the_last_rowid_of_another() {
+    let (_directory, _nodes, address) = one_node();
+    run(&address, &Value::Null, &["CREATE TABLE t (a)"]);
+    let result = |statements: &[&str]| {
+        let mut requests: Vec<_> = statements.iter().copied().map(execute).collect();
+        requests.push(json!({"type": "close"}));
+        let answer = post(&address, &Value::Null, &requests).json();
+        answer["results"][statements.len() - 1]["response"]["result"].clone()
+    };
+    let (insert, update) = ("INSERT INTO t VALUES (1)", "UPDATE t SET a = 2");
+    assert_eq!(result(&[insert])["last_insert_rowid"], "1");
+    assert_eq!(result(&[update])["last_insert_rowid"], Value::Null);
+    assert_eq!(result(&[insert, update])["last_insert_rowid"], "2");
+    let counts = "SELECT last_insert_rowid() + total_changes()";
+    assert_eq!(result(&["SELECT 1", counts])["rows"][0][0]["value"], "0");
+}
+
+#[test]
+fn braces_in_a_text_are_not_counted_as_values() {
+    let (_directory, _nodes, address) = one_node();
+    let text = json!({"type": "text", "value": r#"\"{}"#.repeat(1_100_000)});
+    let request = json!({"type": "execute", "stmt": {"sql": "SELECT 1 WHERE ?", "args": [text]}});
+    let answer = post(&address, &Value::Null, &[request]);
+    assert_eq!(codes(&answer), json!([null]));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use super::statement_cache::{SHARED_CACHE_STATEMENTS, StatementCache};
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
 /// What SQLite counts for a connection.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(in super::super) struct SessionCounts {
     pub(super) last_insert_rowid: i64,
     /// `changes()` and `total_changes()`.

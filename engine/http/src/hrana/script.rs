@@ -1,0 +1,40 @@
+//! Splits a script at its transaction control statements.
+//!
+//! A stream has to see each of those to know whether its transaction is read-only, and whether an
+//! error has aborted it. The statements between them go to the shard together.
+
+use std::sync::Arc;
+
+use ringlite_node::executor;
+use ringlite_syntax::statement_text::{controls_transaction, statement_starts};
+
+use crate::queries::LARGE_BODY_BYTES;
+
+pub(super) enum Part {
+    /// One statement that begins or ends a transaction or savepoint.
+    Control(Arc<str>),
+    /// Consecutive statements that do not.
+    Other(Arc<str>),
+}
+
+/// The first part from the offset `from`, and the offset of its end.
+pub(super) async fn next_part(script: &Arc<str>, from: usize) -> Option<(Part, usize)> {
+    let (is_long, script) = (script.len() - from > LARGE_BODY_BYTES, Arc::clone(script));
+    let split = move || {
+        let mut starts = statement_starts(&script[from..]);
+        let first = starts.next()?;
+        let is_control = controls_transaction(first);
+        let next = starts.find(|start| is_control || controls_transaction(start));
+        let rest_bytes = next.map_or(0, str::len);
+        let sql = first[..first.len() - rest_bytes].into();
+        let part = match is_control {
+            true => Part::Control(sql),
+            false => Part::Other(sql),
+        };
+        Some((part, script.len() - rest_bytes))
+    };
+    match is_long {
+        true => executor::unblock(split).await,
+        false => split(),
+    }
+}

@@ -98,6 +98,25 @@ fn check(settings: &BackupSettings) -> Result<(), &'static str> {
     if settings.retention.is_zero() {
         return Err("--backup-retention must be more than 0: give a long time to keep everything");
     }
+    let default = BackupSettings::default();
+    // The default gives way to a shorter retention.
+    if settings.fine_retention > settings.retention
+        && settings.fine_retention != default.fine_retention
+    {
+        return Err("--backup-fine-retention exceeds --backup-retention: raise that one too");
+    }
+    let times = |it: &BackupSettings| {
+        [
+            it.interval,
+            it.coarse_interval,
+            it.full_interval,
+            it.fine_retention,
+            it.retention,
+        ]
+    };
+    if settings.destination.is_none() && times(settings) != times(&default) {
+        return Err("the intervals and retention of a backup need --backup-to");
+    }
     let has_backup = settings.destination.is_some() || settings.restore_from.is_some();
     match settings.key_file.is_some() && !has_backup {
         true => Err("--backup-key needs --backup-to or --restore-from"),

@@ -26,6 +26,9 @@ pub(crate) struct Manifest {
     /// The newest backed-up state: its log index and its moment.
     pub(crate) index: u64,
     pub(crate) newest: Moment,
+    /// The term of the entry at `index`, which tells this history from another of equal length.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) index_term: Option<u64>,
     /// Every backed-up state from here on can be restored.
     pub(crate) fine_since: Moment,
     /// The moments at which compaction has ended, ascending. Only these can be restored before

@@ -3,14 +3,16 @@
 //! The leader claims it in each term. A follower does if nobody else has after a grace period:
 //! either its directory is not shared with the leader, or the leader cannot reach the store. That
 //! is safe, since any node's committed state is valid, and a claim fences the previous writer.
+//! The other followers watch such a writer, and one takes over if it makes no progress.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::storage::predecessors;
 use ringlite_node::whole_file::WholeFile;
-use ringlite_raft::MemberRole;
+use ringlite_raft::{LogIndex, MemberRole};
 use ringlite_replica::Status;
 
 use super::context::ShardBackup;
@@ -22,6 +24,14 @@ use crate::moment::Moment;
 /// How long followers leave the manifest to a new leader.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// What a follower saw when it last checked another follower's backup.
+#[derive(Clone, Copy)]
+struct Observation {
+    at: Instant,
+    applied_index: u64,
+    stored_index: u64,
+}
+
 pub(super) struct Claimant<'a> {
     shard: &'a ShardBackup<'a>,
     data: &'a Path,
@@ -30,6 +40,10 @@ pub(super) struct Claimant<'a> {
     term: (u64, Instant),
     /// Whether another node has claimed the manifest in that term.
     stands_by: bool,
+    /// Set while that node is a follower, whose stop causes no new term.
+    observed: Option<Observation>,
+    /// The time between two observations. Each takeover doubles it, so that a long upload ends.
+    patience: Duration,
     /// Whether the reported age comes from a manifest or a round, and not from the first attempt.
     knows_age: bool,
     is_store_checked: bool,
@@ -43,14 +57,21 @@ impl<'a> Claimant<'a> {
             predecessors: predecessors::load(data),
             term: (0, Instant::now()),
             stands_by: false,
+            observed: None,
+            patience: Duration::ZERO,
             knows_age: false,
             is_store_checked: false,
         }
     }
 
-    /// Whether another node writes the backup for the rest of this term.
+    /// Whether another node writes the backup.
     pub(super) fn stands_by(&self) -> bool {
         self.stands_by
+    }
+
+    /// Whether this node writes the backup, or has been trying to.
+    pub(super) fn is_responsible(&self) -> bool {
+        self.knows_age
     }
 
     /// Returns whether this node is the writer now.
@@ -69,9 +90,11 @@ impl<'a> Claimant<'a> {
         let leads = status.leader.as_ref().ok_or(Error::Unavailable)?.id == status.id;
         if self.term.0 != status.term {
             (self.term, self.stands_by) = ((status.term, Instant::now()), false);
+            (self.observed, self.patience) = (None, 2 * self.shard.context.settings.interval);
             self.shard.release();
         }
-        let waits = self.stands_by || self.term.1.elapsed() < GRACE_PERIOD;
+        let is_due = self.is_check_due(&status);
+        let waits = (self.stands_by && !is_due) || self.term.1.elapsed() < GRACE_PERIOD;
         if !has_data(&status) || (!leads && waits) {
             return Ok(false);
         }
@@ -80,6 +103,35 @@ impl<'a> Claimant<'a> {
             self.stands_by = !self.claim_stored(&status, leads)?;
         }
         Ok(!self.stands_by)
+    }
+
+    /// Whether it is time to check the follower that writes. An idle shard needs no request.
+    fn is_check_due(&self, status: &Status) -> bool {
+        let is_due = |it: Observation| {
+            it.at.elapsed() >= self.patience && status.applied.0 > it.stored_index
+        };
+        self.observed.is_some_and(is_due)
+    }
+
+    /// Whether the node that has claimed the manifest in this term should keep it.
+    fn defers_to_writer(&mut self, manifest: &Manifest, status: &Status) -> bool {
+        let earlier = self.observed.take();
+        if (status.leader.as_ref()).is_some_and(|leader| leader.id.0 == manifest.writer) {
+            return true;
+        }
+        let is_stalled = |it: Observation| {
+            it.stored_index == manifest.index && it.applied_index > manifest.index
+        };
+        if earlier.is_some_and(is_stalled) {
+            self.patience = self.patience.saturating_mul(2);
+            return false;
+        }
+        self.observed = Some(Observation {
+            at: Instant::now(),
+            applied_index: status.applied.0,
+            stored_index: manifest.index,
+        });
+        true
     }
 
     fn claim_stored(&mut self, status: &Status, leads: bool) -> Result<bool> {
@@ -94,9 +146,11 @@ impl<'a> Claimant<'a> {
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;
         }
-        if !leads && manifest.term == status.term && manifest.writer != status.id.0 {
+        let is_claimed = manifest.term == status.term && manifest.writer != status.id.0;
+        if !leads && is_claimed && self.defers_to_writer(&manifest, status) {
             return Ok(false);
         }
+        (self.stands_by, self.observed) = (false, None);
         self.check_is_current(&manifest, status)?;
         if !self.is_store_checked {
             store.check_conditional_writes()?;
@@ -140,6 +194,7 @@ impl<'a> Claimant<'a> {
             info!("taking over the backup of the previous cluster, with new timelines");
             manifest.former_clusters.push(manifest.cluster);
             (manifest.cluster, manifest.term, manifest.index) = (self.cluster(), 0, 0);
+            manifest.index_term = None;
             manifest.timelines.iter_mut().for_each(|it| it.id = None);
             return Ok(());
         };
@@ -157,15 +212,25 @@ impl<'a> Claimant<'a> {
         let mark = self
             .data
             .join(format!("outdated-backup-{}", manifest.created.0));
-        if manifest.index > status.applied.0 || manifest.term > status.term {
+        let is_newer = manifest.index > status.applied.0 || manifest.term > status.term;
+        if is_newer || self.has_diverged(manifest)? {
             WholeFile::create(&mark)?.finish()?;
         }
         match mark.exists() {
             true => Err(self.conflict(
-                "it is newer than this cluster, which seems to run on old copies of its disks",
+                "it has commits that this cluster lacks, which seems to run on old copies of its \
+                 disks",
             )),
             false => Ok(()),
         }
+    }
+
+    /// Whether this node's log has another entry at the index of the stored state.
+    fn has_diverged(&self, manifest: &Manifest) -> Result<bool> {
+        let command = |reply| ShardCommand::TermAt(LogIndex(manifest.index), reply);
+        let own = block_on(query(&self.shard.handle.commands, command));
+        let terms = (own.map_err(|_| Error::Unavailable)?).zip(manifest.index_term);
+        Ok(terms.is_some_and(|(own, stored)| own != stored))
     }
 
     fn conflict(&self, problem: &str) -> Error {

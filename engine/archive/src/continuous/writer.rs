@@ -35,6 +35,7 @@ const CLOCK_LAG_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy)]
 struct State {
     index: u64,
+    term: Option<u64>,
     moment: Moment,
 }
 
@@ -55,6 +56,8 @@ pub(super) struct Writer<'a> {
     spool: Option<Spool>,
     /// The moment of the last round. A failed one may have taken the names of its files.
     attempted: Moment,
+    /// Whether the node is stopping, so that this round is the last.
+    is_last_round: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -65,6 +68,7 @@ impl<'a> Writer<'a> {
             databases: BTreeMap::new(),
             spool: None,
             attempted: Moment(0),
+            is_last_round: false,
         }
     }
 
@@ -74,8 +78,8 @@ impl<'a> Writer<'a> {
         let leadership = self.shard.handle.readers.leadership();
         let mut retry_delay = FIRST_RETRY_DELAY;
         while !leadership.is_stopped() {
-            let (is_last, leadership_changes) =
-                (stopping.is_disconnected(), leadership.next_change());
+            self.is_last_round = stopping.is_disconnected();
+            let leadership_changes = leadership.next_change();
             let began = Instant::now();
             let outcome = self.round();
             // A conflict only means that the manifest has to be read again.
@@ -84,7 +88,10 @@ impl<'a> Writer<'a> {
                 self.shard.report(Task::Writing, error);
             }
             let delay = match outcome {
-                _ if is_last => return,
+                Err(error) if self.is_last_round && self.claimant.is_responsible() => {
+                    return warn!("stopping before the last changes are backed up: {error}");
+                }
+                _ if self.is_last_round => return,
                 Ok(Some(moment)) => {
                     // The next state should be stored within an interval of this one.
                     let margin = (2 * began.elapsed()).clamp(interval / 10, interval / 2);
@@ -104,7 +111,9 @@ impl<'a> Writer<'a> {
 
     /// Returns the moment up to which the backup is complete, if this node writes it.
     fn round(&mut self) -> Result<Option<Moment>> {
-        if !self.claimant.claim()? {
+        // The other nodes may have stopped first, and a claim needs a leader.
+        let keeps_claim = self.is_last_round && self.shard.manifest().is_some();
+        if !keeps_claim && !self.claimant.claim()? {
             if self.claimant.stands_by() {
                 self.forget();
             }
@@ -225,13 +234,22 @@ impl<'a> Writer<'a> {
     fn pin(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<(State, Vec<Unread>, bool)> {
         let (handle, began) = (&self.shard.handle, Instant::now());
         let pinned = block_on(async {
-            handle.catch_up(None).await?;
+            // Without a quorum, the applied state is still committed, and the newest there is.
+            if !self.is_last_round {
+                handle.catch_up(None).await?;
+            } else if !handle.readers.leadership().is_serving() {
+                drop(handle.catch_up(None).await);
+            }
             query(&handle.commands, ShardCommand::PinDatabases).await?
         });
         // After the pins, so that the state has no commit that is later than its moment.
         let moment = Moment::now();
         let pinned = pinned.ok().filter(|_| began.elapsed() <= PIN_TIME_MAX);
-        let PinnedShard { applied, databases } = pinned.ok_or(Error::Unavailable)?;
+        let PinnedShard {
+            applied,
+            applied_term,
+            databases,
+        } = pinned.ok_or(Error::Unavailable)?;
         let pins: BTreeMap<_, _> = (databases.into_iter().map(|(id, pin)| (id.0.0, pin))).collect();
         self.databases.retain(|id, _| pins.contains_key(id));
         let mut unread = Vec::new();
@@ -253,8 +271,16 @@ impl<'a> Writer<'a> {
         }
         let is_behind = |it: &Tracked| !it.is_aligned() || it.has_changed();
         let has_changes = !unread.is_empty() || self.databases.values().any(is_behind);
-        let index = applied.0;
-        Ok((State { index, moment }, unread, has_changes))
+        let (index, term) = (applied.0, applied_term);
+        Ok((
+            State {
+                index,
+                term,
+                moment,
+            },
+            unread,
+            has_changes,
+        ))
     }
 
     /// Compares the databases that were read for the first time with their timelines.
@@ -295,7 +321,8 @@ fn commit(
         }
     }
     manifest.timelines.extend(uploaded.into_values());
-    (manifest.index, manifest.newest) = (state.index, state.moment);
+    (manifest.index, manifest.index_term) = (state.index, state.term);
+    manifest.newest = state.moment;
     if manifest.coarse.is_empty() {
         (manifest.coarse, manifest.fine_since) = (vec![state.moment], state.moment);
     }

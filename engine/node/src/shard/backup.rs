@@ -24,6 +24,7 @@ const SLICE_BYTES: usize = 256 << 10;
 /// All databases of a shard, pinned at one applied index.
 pub struct PinnedShard {
     pub applied: LogIndex,
+    pub applied_term: Option<u64>,
     pub databases: Vec<(DatabaseId, Pin)>,
 }
 
@@ -37,8 +38,10 @@ impl Shard {
             let pin = sql.database(status.id)?.pin(&status.commit_point);
             Ok((status.id, pin.map_err(|_| incomplete())?))
         });
+        let applied = self.with_replica(|replica| replica.status().applied);
         Ok(PinnedShard {
-            applied: self.with_replica(|replica| replica.status().applied),
+            applied,
+            applied_term: self.with_replica(|replica| replica.term_at(applied)),
             databases: pins.collect::<Result<_>>()?,
         })
     }

@@ -69,6 +69,8 @@ pub enum ShardCommand {
     },
     /// Pins what this node has applied, for the continuous backup.
     PinDatabases(flume::Sender<Result<PinnedShard>>),
+    /// Asks for the term of a log entry.
+    TermAt(LogIndex, flume::Sender<Option<u64>>),
     /// Replies when the disk has taken the chunks of restores that have arrived so far.
     AwaitRestoreWrites(flume::Sender<()>),
     /// Ends the transactions that have used rights which are revoked.
@@ -129,6 +131,7 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::FormatLevels(_)
             | ShardCommand::Databases(_)
             | ShardCommand::PinDatabases(_)
+            | ShardCommand::TermAt(..)
             | ShardCommand::AwaitRestoreWrites(_)
             | ShardCommand::CheckNewcomer { .. }
             // A shard looks at that when it starts.
@@ -177,6 +180,9 @@ impl Shard {
                     executor::spawn(backup).detach();
                 }
                 ShardCommand::PinDatabases(reply) => drop(reply.send(self.pin_databases())),
+                ShardCommand::TermAt(index, reply) => {
+                    let _ = reply.send(self.with_replica(|replica| replica.term_at(index)));
+                }
                 ShardCommand::AwaitRestoreWrites(reply) => {
                     let shard = Rc::clone(self);
                     let written = async move {

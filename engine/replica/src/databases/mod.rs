@@ -136,6 +136,11 @@ impl Replica {
         names.filter_map(|name| self.database(name)).collect()
     }
 
+    /// The term of a log entry, unless it was compacted or does not exist yet.
+    pub fn term_at(&self, index: LogIndex) -> Option<u64> {
+        self.raft.entry_id(index).map(|entry| entry.term.0)
+    }
+
     /// As [`Replica::databases`], but `None` if any of them cannot be read yet.
     pub fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
         if self.databases.snapshots.is_switching() {

@@ -238,6 +238,55 @@ fn each_node_keeps_a_complete_backup_in_its_own_directory() {
 }
 
 #[test]
+fn a_follower_takes_over_from_another_that_has_stopped() {
+    let (own, shared) = (Site::new(), Site::new());
+    let mut nodes = own.start("nodes", 1, &[]);
+    nodes.set_arguments(&shared.options(&[]));
+    let first = nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    write(&nodes, "main.db", &fill(1));
+    shared.assert_current(&nodes, "main.db");
+    let backup_of = |node: usize| {
+        let client = Client::connect_to(&nodes.nodes[node].address);
+        client.unwrap().status().unwrap()["backup"].take()
+    };
+    let writer = wait_until("one follower that writes", || {
+        match [first, first + 1].map(|node| backup_of(node)["age_seconds"].is_number()) {
+            [true, false] => Ok(first),
+            [false, true] => Ok(first + 1),
+            writes => Err(format!("{writes:?}")),
+        }
+    });
+    nodes.stop(writer);
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    shared.assert_current(&nodes, "main.db");
+}
+
+#[test]
+fn a_leader_that_stops_last_backs_up_its_last_commits() {
+    let site = Site::new();
+    let options = ["--backup-to", &site.url, "--backup-interval", "1h"];
+    let mut nodes = Nodes::start(PROGRAM, site.directory.path(), &options);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    wait_until("a first state", || {
+        let status = nodes.leader().status().unwrap();
+        let uploaded = status["backup"]["uploaded_bytes"].as_u64() > Some(0);
+        uploaded.then_some(()).ok_or(status["backup"].to_string())
+    });
+    let mut client = nodes.leader();
+    client.open("main.db").unwrap();
+    client.execute(&fill(3), &[]).unwrap();
+    let leader = nodes.at(client.address());
+    for node in [1, 2, 3] {
+        nodes.stop((leader + node) % 3);
+    }
+    assert_eq!(site.value("main.db", None, "SELECT count(*) FROM t"), "3");
+}
+
+#[test]
 fn a_hanging_store_holds_neither_checkpoints_nor_a_stop() {
     let minio = Minio::start();
     let proxy = minio.proxy();

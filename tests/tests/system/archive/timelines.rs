@@ -3,6 +3,8 @@
 use ringlite_store::testing::Minio;
 use ringlite_tests::certificates;
 
+use rustix::process::Signal;
+
 use super::*;
 
 const FLAG: &str = "SELECT flag FROM t";
@@ -154,6 +156,31 @@ fn an_old_copy_of_a_disk_does_not_supersede_newer_backups() {
 }
 
 #[test]
+fn an_old_copy_of_a_disk_is_recognised_after_its_log_has_caught_up() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "main.db", &fill(1));
+    let (data, copy) = (nodes.nodes[0].data.clone(), site.path("copy"));
+    let mut command = Command::new("cp");
+    nodes.signal(0, Signal::STOP);
+    process::run(command.arg("-a").args([&data, &copy]), b"", LIMIT).succeeded();
+    nodes.signal(0, Signal::CONT);
+    set_flag(&nodes, "newer");
+    nodes.stop(0);
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&copy, &data).unwrap();
+    nodes.set_arguments(&[]);
+    nodes.restart(0);
+    (0..10).for_each(|n| set_flag(&nodes, &format!("forked {n}")));
+    // A clean stop would compact the log.
+    nodes.kill(0);
+    nodes.set_arguments(&site.options(&[]));
+    nodes.restart(0);
+    wait_for_error(&nodes, "old copies of its disks");
+    assert_eq!(site.value("main.db", None, FLAG), "newer");
+}
+
+#[test]
 fn a_start_from_a_backup_that_cannot_work_fails_and_leaves_no_node() {
     let site = Site::new();
     let data = site.path("data");
@@ -182,6 +209,8 @@ fn a_start_from_a_backup_that_cannot_work_fails_and_leaves_no_node() {
         (["--backup-key", "key"], "needs --backup-to"),
         (["--backup-to", "gs://bucket"], "s3://"),
         (["--backup-interval", "10ms"], "at least 1s"),
+        (["--backup-retention", "30days"], "need --backup-to"),
+        (["--backup-fine-retention", "30days"], "raise that one too"),
     ] {
         let refusal = serve(&options);
         assert!(refusal.contains(reason), "{refusal}");

@@ -1,8 +1,8 @@
 //! The parameters of a statement.
 //!
 //! `sqlite3_clear_bindings` is avoided, because it forces a recompilation of every statement whose
-//! plan may depend on a parameter, such as a join or a `LIMIT ?`. When one integer replaces another,
-//! SQLite recompiles only if the plan can change. So numbers stay bound between runs.
+//! plan may depend on a parameter, such as a join or a `LIMIT ?`. When one integer replaces
+//! another, SQLite recompiles only if the plan can change. So numbers stay bound between runs.
 
 use std::ffi::c_int;
 

@@ -142,9 +142,16 @@ fn default_to_local_node(argument: clap::Arg) -> clap::Arg {
 /// Where a command looks for the leader.
 #[derive(Clone, Debug, clap::Args)]
 struct Nodes {
-    /// Comma-separated addresses of one or more nodes, which are used to find the leader
-    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR[,ADDR...]")]
+    /// Comma-separated addresses of one or more nodes of the cluster
+    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR[,ADDR...]", value_parser = address_list)]
     list: String,
+}
+
+fn address_list(text: &str) -> Result<String, &'static str> {
+    match text.contains("://") {
+        true => Err("write HOST:PORT instead of a URL, and add --tls-ca for TLS"),
+        false => Ok(text.to_owned()),
+    }
 }
 
 impl Nodes {

@@ -138,6 +138,9 @@ impl Watcher<'_> {
         }
         let reason = match body.read_to_string().unwrap_or_default().trim() {
             "" => format!("{address} responded with {status}"),
+            text if text.ends_with("use an https:// URL") => {
+                format!("{address} requires TLS: add --tls-ca")
+            }
             text => text.to_owned(),
         };
         match status.is_server_error() {

@@ -194,6 +194,8 @@ impl<'a> Delivery<'a> {
                 unstored = Some(cursor);
             }
             if let Some(cursor) = unstored.take_if(|_| Instant::now() >= store_at) {
+                // This fails if the database has been replaced while the receiver was waited for.
+                self.read(Instant::now(), 0)?;
                 let sql = format!("PRAGMA changes_delivered = '{cursor}'");
                 let session = self.router.connect(&self.webhook.database)?;
                 session.query(ReadLevel::Linearizable, &sql, Vec::new())?;
@@ -227,10 +229,15 @@ impl<'a> Delivery<'a> {
 
     fn next_batch(&mut self, deadline: Instant) -> Result<Option<ChangeBatch>, Error> {
         if self.ready.is_empty() {
-            let batches = poll_until(deadline, || self.reader.poll(READ_BYTES))?;
-            self.ready.extend(batches.into_iter().flatten());
+            self.read(deadline, READ_BYTES)?;
         }
         Ok(self.ready.pop_front())
+    }
+
+    fn read(&mut self, deadline: Instant, bytes_min: usize) -> Result<(), Error> {
+        let batches = poll_until(deadline, || self.reader.poll(bytes_min))?;
+        self.ready.extend(batches.into_iter().flatten());
+        Ok(())
     }
 
     /// Retries until the payload is delivered. Returns false if leadership has ended first.

@@ -41,6 +41,9 @@ pub(super) async fn watch(http: &Http, context: &RequestContext) -> Result<Respo
         .ok()
         .transpose()?;
     check_permission(http, context)?;
+    if changed.is_none() {
+        check_replication(http, context)?;
+    }
     let position = changed.or(after).map(|position| position.to_string());
     let body = json!({"changed": changed.is_some(), "position": position});
     Ok(json_response(parameters, body.to_string()))
@@ -94,6 +97,16 @@ fn check_permission(http: &Http, context: &RequestContext) -> Result<()> {
     )
 }
 
+/// On a node that is cut off or removed, a consumer would take the silence for an idle database.
+fn check_replication(http: &Http, context: &RequestContext) -> Result<()> {
+    let shard = http.node.shards.of(database_of(&context.parameters));
+    let readers = shard.map(|shard| &shard.readers);
+    match readers.is_some_and(|it| it.leadership().leader().is_some() && !it.lags()) {
+        true => Ok(()),
+        false => Err(Error::NotLeader { leader: None }),
+    }
+}
+
 fn watched(http: &Http, context: &RequestContext) -> Result<WatchedDatabase> {
     check_permission(http, context)?;
     let name = database_of(&context.parameters);
@@ -101,7 +114,7 @@ fn watched(http: &Http, context: &RequestContext) -> Result<WatchedDatabase> {
         .router
         .shard(name)
         .ok_or(Error::NotLeader { leader: None })?;
-    Ok(WatchedDatabase::new(shard, name))
+    Ok(WatchedDatabase::new(shard, name).with_leader_timeout(context.parameters.timeout()))
 }
 
 /// A client that reconnects repeats its URL, so the header overrides the parameters.
@@ -179,7 +192,7 @@ impl Consumer {
             Source::Shared(feed, cursor) => match feed.next(cursor).await {
                 Offer::Events(events, cursor) => Ok((events, Source::Shared(feed, cursor))),
                 Offer::Idle => {
-                    self.check_replication()?;
+                    check_replication(&self.http, &self.context)?;
                     Ok((events::KEEP_ALIVE, Source::Shared(feed, cursor)))
                 }
                 Offer::Gone => {
@@ -203,18 +216,5 @@ impl Consumer {
                 (Bytes::new(), Source::Shared(feed, cursor))
             }
         })
-    }
-
-    /// On a node that is cut off, a consumer would take the silence for an idle database.
-    fn check_replication(&self) -> Result<()> {
-        let shard = self
-            .http
-            .node
-            .shards
-            .of(database_of(&self.context.parameters));
-        match shard.is_none_or(|shard| shard.readers.lags()) {
-            true => Err(Error::NotLeader { leader: None }),
-            false => Ok(()),
-        }
     }
 }

@@ -48,6 +48,7 @@ pub struct WatchedDatabase {
     shard: Arc<ShardClient>,
     name: String,
     session: SessionId,
+    leader_timeout: Duration,
     _watcher: Watcher,
 }
 
@@ -58,8 +59,16 @@ impl WatchedDatabase {
             shard: Arc::clone(shard),
             name: name.to_owned(),
             session: shard.new_session_id(),
+            leader_timeout: LEADER_TIMEOUT,
             _watcher: shard.handle.watchers.join(),
         }
+    }
+
+    /// Sets how long the start of a stream waits for a leader.
+    #[must_use]
+    pub fn with_leader_timeout(mut self, timeout: Duration) -> Self {
+        self.leader_timeout = timeout;
+        self
     }
 
     /// The position before any change.
@@ -100,13 +109,17 @@ impl WatchedDatabase {
         }
     }
 
-    /// The cursor that `PRAGMA changes_delivered` has stored.
+    /// The cursor that `PRAGMA changes_delivered` has stored, as one of the current stream. A
+    /// restore starts another stream, but keeps the batches and their numbers.
     ///
     /// # Errors
     /// Those of [`ChangeReader::open`].
     pub fn delivered(&self) -> Result<Option<ChangeCursor>> {
         self.catch_up()?;
-        self.read(&*self.copy()?, |reading, _| tables::delivered(reading))
+        self.read(&*self.copy()?, |reading, origin| {
+            let batch = tables::delivered(reading)?.map(|stored| stored.batch);
+            Ok(batch.map(|batch| ChangeCursor { batch, ..origin }))
+        })
     }
 
     fn copy(&self) -> Result<Arc<ReadDatabase>> {
@@ -115,7 +128,7 @@ impl WatchedDatabase {
 
     /// Waits until this node has all acknowledged writes.
     fn catch_up(&self) -> Result<()> {
-        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
+        let mut route = Route::new(self.leader_timeout, WriteId::None);
         while block_on(self.shard.handle.catch_up(None)).is_err() {
             std::thread::sleep(route.pause(Some(&self.shard))?);
         }

@@ -171,6 +171,62 @@ fn a_watch_responds_at_the_next_change() {
     });
 }
 
+#[test]
+fn a_node_without_a_cluster_does_not_pass_for_an_idle_database() {
+    for is_removed in [true, false] {
+        let (_directory, mut nodes) = start(3, &[]);
+        write(&nodes, CAPTURED_TABLE);
+        let address = &nodes.addresses()[2];
+        let (mut events, _) = Events::open(address, "", "");
+        let watch = |query: &str| Events::request(address, &format!("/db/watch?{query}"), "");
+        let first: Value = serde_json::from_str(&watch("").unwrap().text()).unwrap();
+        if is_removed {
+            nodes.cluster(&["remove", address]).succeeded();
+        } else {
+            (0..2).for_each(|node| nodes.kill(node));
+        }
+        // The rest is comments.
+        assert!(!events.text().contains("data"));
+        let query = format!("after={}&timeout=50ms", first["position"].as_str().unwrap());
+        assert_eq!(watch(&query).unwrap().status, 503);
+    }
+}
+
+#[test]
+fn a_row_with_null_in_its_key_is_identified_by_its_rowid() {
+    let (_directory, nodes) = start(1, &[]);
+    write(
+        &nodes,
+        "CREATE TABLE t (k TEXT PRIMARY KEY); PRAGMA capture_changes = t",
+    );
+    let (mut events, _) = Events::open(&nodes.addresses()[0], "", "");
+    write(&nodes, "INSERT INTO t VALUES ('a'), (NULL)");
+    let changes = events.next().unwrap().data["changes"].take();
+    assert_eq!(changes[0]["key"], json!({"k": "a"}));
+    assert_eq!(changes[1]["key"], json!({"rowid": 2}));
+}
+
+#[test]
+fn retention_applies_to_a_database_with_few_commits() {
+    let (_directory, nodes) = start(1, &[]);
+    write(&nodes, CAPTURED_TABLE);
+    write(&nodes, "PRAGMA change_retention = '1ms'");
+    let first = json!(["SELECT 1 FROM _ringlite_changes WHERE id = 1"]);
+    let is_pruned = (0..20).any(|_| {
+        write(&nodes, "INSERT INTO t (a) VALUES (1)");
+        let rows = results(&nodes.addresses()[0], "/db/query", &first);
+        rows[0].get("values").is_none()
+    });
+    assert!(is_pruned);
+}
+
+#[test]
+fn the_command_rejects_a_url() {
+    let mut command = Command::new(PROGRAM);
+    let finished = process::run(command.args(["watch", "http://127.0.0.1:1"]), b"", TIMEOUT);
+    assert!(finished.stderr.contains("HOST:PORT instead of a URL"));
+}
+
 /// Each of those that never read is owed `MEBIBYTES`, far more than its socket's buffers hold.
 #[test]
 fn consumers_that_never_read_take_bounded_memory() {

@@ -104,6 +104,8 @@ fn retention(value: &str) -> Option<Command> {
     for part in value.split(',').map(str::trim) {
         let (limit, number) = match part.ends_with(['b', 'B']) {
             true => (&mut bytes, part.parse::<ByteSize>().ok()?.as_u64()),
+            // `500M` would be months.
+            false if part.ends_with('M') => return None,
             false => {
                 let time = humantime::parse_duration(part).ok()?;
                 (&mut ms, u64::try_from(time.as_millis()).ok()?)
@@ -133,7 +135,7 @@ mod tests {
             parse(" 2 days,1 kib "),
             retain(Some(1024), Some(172_800_000))
         );
-        for invalid in ["", "5", "0B", "1h, 2h", "1GiB 1h"] {
+        for invalid in ["", "5", "500M", "0B", "1h, 2h", "1GiB 1h"] {
             assert_eq!(parse(invalid), None, "{invalid}");
         }
     }

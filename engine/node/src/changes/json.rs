@@ -61,8 +61,10 @@ fn put_change(out: &mut Vec<u8>, change: &Change) {
 }
 
 fn put_key(out: &mut Vec<u8>, table: &ChangedTable, row: Option<&ChangedRow>) {
+    // SQLite allows NULL in the primary key of a rowid table, also in several rows.
+    let is_unique = |row: &ChangedRow| table.key.iter().all(|at| row.values[*at] != Value::Null);
     match row {
-        Some(row) if !table.key.is_empty() => {
+        Some(row) if !table.key.is_empty() && is_unique(row) => {
             let field = |column: &usize| (&table.columns[*column], &row.values[*column]);
             put_object(out, table.key.iter().map(field));
         }

@@ -43,6 +43,14 @@ fn respond(posts: &flume::Receiver<Post>, status: u16) -> (String, Value) {
     (head, body)
 }
 
+fn wait_for_stored_position(nodes: &Nodes) {
+    wait_until("the position is stored", || {
+        let select = json!(["SELECT 1 FROM _ringlite_changes WHERE id = -1"]);
+        let stored = results(&nodes.addresses()[0], "/db/query", &select);
+        stored[0].get("values").map(drop).ok_or(stored.to_string())
+    });
+}
+
 #[test]
 fn requests_have_the_format_and_the_retries_of_rqlite() {
     let (address, posts) = receiver();
@@ -121,11 +129,7 @@ fn the_next_leader_delivers_what_is_outstanding_and_nothing_older() {
         &format!("{CAPTURED_TABLE}; INSERT INTO t VALUES (1, 1)"),
     );
     assert_eq!(respond(&posts, 200).1["payload"][0]["index"], 1);
-    wait_until("the position is stored", || {
-        let select = json!(["SELECT 1 FROM _ringlite_changes WHERE id = -1"]);
-        let stored = results(&nodes.addresses()[0], "/db/query", &select);
-        stored[0].get("values").map(drop).ok_or(stored.to_string())
-    });
+    wait_for_stored_position(&nodes);
     write(&nodes, "INSERT INTO t VALUES (2, 2)");
     let (_, failed) = respond(&posts, 503);
     nodes.kill(nodes.at(nodes.leader().address()));
@@ -135,4 +139,22 @@ fn the_next_leader_delivers_what_is_outstanding_and_nothing_older() {
         .unwrap();
     assert_eq!(repeated["payload"], failed["payload"]);
     assert_eq!(repeated["payload"][0]["index"], 2);
+}
+
+#[test]
+fn a_restore_does_not_repeat_what_was_delivered() {
+    let (address, posts) = receiver();
+    let (directory, nodes) = start(1, &["--webhook", &format!("http://{address}")]);
+    write(&nodes, CAPTURED_TABLE);
+    write(&nodes, "INSERT INTO t VALUES (1, 1)");
+    respond(&posts, 200);
+    wait_for_stored_position(&nodes);
+    let (address, file) = (&nodes.addresses()[0], directory.path().join("backup.db"));
+    for command in [&["backup"][..], &["restore", "--replace"]] {
+        let mut ringlite = Command::new(PROGRAM);
+        ringlite.args(command).args([address, "main.db"]).arg(&file);
+        process::run(&mut ringlite, b"", TIMEOUT).succeeded();
+    }
+    write(&nodes, "INSERT INTO t VALUES (2, 2)");
+    assert_eq!(respond(&posts, 200).1["payload"][0]["index"], 2);
 }

@@ -1,7 +1,7 @@
 //! Writes to the reserved table: its configuration, new batches, and retention.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ringlite_replica::{Error, Result, rows::Value};
 use rusqlite::ffi;
@@ -18,6 +18,8 @@ use crate::changes::tables::{self, DEFINITION, Queries as _, log_error};
 /// Retention runs with each batch whose id is a multiple of this, and after large transactions.
 const PRUNE_EVERY: i64 = 32;
 const LARGE_BYTES: u64 = 64 << 10;
+/// In a quiet database it also runs with the first batch after this time, or the retention's.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// It deletes at most so many times the batches and bytes that were added, to keep commits short.
 const PRUNE_FACTOR: u64 = 4;
 /// Leaves room for the other columns in a row.
@@ -93,6 +95,7 @@ fn rejected(what: String) -> Error {
 pub(super) struct Appender {
     table: String,
     insert: Statement,
+    pruned_at: Option<Instant>,
 }
 
 impl Appender {
@@ -103,6 +106,7 @@ impl Appender {
         Ok(Self {
             insert: own.prepare(&insert)?,
             table,
+            pruned_at: None,
         })
     }
 
@@ -114,7 +118,9 @@ impl Appender {
     ) -> Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         let now_ms = now.unwrap_or_default().as_millis() as i64;
-        let (mut first, mut is_due) = (None, log.bytes() >= LARGE_BYTES);
+        let interval = PRUNE_INTERVAL.min(Duration::from_millis(configuration.retention_ms));
+        let is_late = self.pruned_at.is_none_or(|at| at.elapsed() >= interval);
+        let (mut first, mut is_due) = (None, is_late || log.bytes() >= LARGE_BYTES);
         for index in 0..log.batch_count() {
             let batch = log.batch(index).map_err(log_error)?;
             if batch.len() > BATCH_BYTES_MAX {
@@ -133,7 +139,10 @@ impl Appender {
             is_due |= id % PRUNE_EVERY == 0;
         }
         match first {
-            Some(first) if is_due => self.prune(log, first, now_ms, configuration, own),
+            Some(first) if is_due => {
+                self.pruned_at = Some(Instant::now());
+                self.prune(log, first, now_ms, configuration, own)
+            }
             _ => Ok(()),
         }
     }

@@ -43,7 +43,7 @@ pub struct Range {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Restored {
-    /// When the restored state was backed up.
+    /// The first restorable moment with this state: its backup, or the next coarse moment.
     pub moment: Moment,
     /// Whether the requested moment was too old for fine retention.
     pub is_rounded: bool,
@@ -93,6 +93,7 @@ impl Archive {
                 continue;
             };
             let chain = Chain::list(&self.store, timeline, &scratch)?;
+            let planned = crate::verification::Plan::new(&chain, manifest);
             ranges.push(Range {
                 database: timeline.database.clone(),
                 location: self.store.describe(&timeline.directory()),
@@ -101,7 +102,7 @@ impl Archive {
                 last,
                 has_ended: timeline.end.is_some(),
                 stored_bytes: chain.bytes(chain.files()),
-                damage: match crate::verification::Plan::new(&chain, manifest) {
+                damage: match planned.map_err(|error| chain.with_last_good(error, manifest)) {
                     Err(Error::Damaged(damage)) => Some(damage),
                     planned => planned.map(|_| None)?,
                 },
@@ -131,29 +132,15 @@ impl Archive {
         let (manifest, timeline, moment) = self.find(database, at)?;
         let scratch = file.parent().filter(|it| !it.as_os_str().is_empty());
         let mut chain = Chain::list(&self.store, timeline, scratch.unwrap_or(Path::new(".")))?;
-        let changed = chain.state_at(moment, manifest.coarse.contains(&moment))?;
-        let mut path = chain.path_to(changed)?;
-        loop {
-            let mut current = path[0];
-            let written = write_file(&chain, &path, file, &mut |name, done, total| {
-                current = name;
-                progress(done, total);
-            });
-            let Err(Error::Damaged(damage)) = written else {
-                return written.map(|bytes| Restored {
-                    moment: changed,
+        let restored =
+            (chain.state_at(moment, manifest.coarse.contains(&moment))).and_then(|state| {
+                Ok(Restored {
+                    moment: manifest.restorable_from(state).unwrap_or(moment),
                     is_rounded: at.is_some_and(|at| at < manifest.fine_since),
-                    bytes,
-                });
-            };
-            // The same changes may be in other files.
-            chain.forget(current);
-            let Ok(detour) = chain.path_to(changed) else {
-                return Err(damage.into());
-            };
-            warn!("{} {}; using other files", damage.object, damage.problem);
-            path = detour;
-        }
+                    bytes: write_state(&mut chain, state, file, &mut progress)?,
+                })
+            });
+        restored.map_err(|error| chain.with_last_good(error, manifest))
     }
 
     /// The timeline of a database at a moment, and the restorable moment for that.
@@ -173,8 +160,13 @@ impl Archive {
         }
         let ranges = own.iter().filter_map(|(_, it)| manifest.range_of(it));
         let ranges = Vec::from_iter(ranges.map(|(first, last)| format!("{first} to {last}")));
+        let when = match at {
+            None => format!("{moment}, the latest backup"),
+            Some(at) if at == moment => at.to_string(),
+            Some(at) => format!("{moment}, the last restorable moment before {at}"),
+        };
         Err(Error::NotRestorable(format!(
-            "{database} did not exist at {moment}; its restorable moments are [{}]",
+            "{database} did not exist at {when}; give --at one of its restorable moments, [{}]",
             ranges.join(", ")
         )))
     }
@@ -234,6 +226,33 @@ fn load_manifests(store: &Store) -> Result<Vec<Manifest>> {
         Ok(manifest)
     });
     std::iter::once(Ok(first)).chain(others).collect()
+}
+
+/// Writes a state to a new file, and returns its size. The chain forgets its damaged files.
+fn write_state(
+    chain: &mut Chain<'_>,
+    state: Moment,
+    file: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<u64> {
+    let mut path = chain.path_to(state)?;
+    loop {
+        let mut current = path[0];
+        let written = write_file(chain, &path, file, &mut |name, done, total| {
+            current = name;
+            progress(done, total);
+        });
+        let Err(Error::Damaged(damage)) = written else {
+            return written;
+        };
+        // The same changes may be in other files.
+        chain.forget(current);
+        let Ok(detour) = chain.path_to(state) else {
+            return Err(damage.into());
+        };
+        warn!("{} {}; using other files", damage.object, damage.problem);
+        path = detour;
+    }
 }
 
 /// Applies a path to a new file, and returns its size. `progress` also gets the current LTX file.

@@ -13,7 +13,7 @@ use ringlite_vfs::PageNumber;
 use crate::error::{Damage, Error, Result};
 use crate::layout::{self, CHECKSUMMED_PAGES_MIN, FileName, Level};
 use crate::ltx::{Decoder, Encoder, Header};
-use crate::manifest::Timeline;
+use crate::manifest::{Manifest, Timeline};
 use crate::moment::Moment;
 use crate::pages::{Checksums, page_checksum};
 
@@ -84,6 +84,10 @@ impl<'a> Chain<'a> {
         let timeline = self.timeline;
         if moment >= timeline.tip.moment {
             return Ok(timeline.tip.moment);
+        }
+        // A later change would have been compacted for that moment.
+        if is_coarse && moment >= timeline.compacted && !timeline.is_damaged {
+            return Ok(timeline.compacted);
         }
         let ends = self.files().map(|name| name.to);
         let ends = ends.chain(timeline.full_copies.iter().copied());
@@ -168,14 +172,35 @@ impl<'a> Chain<'a> {
 
     pub(crate) fn damage(&self, name: FileName, problem: &str) -> Damage {
         let mut copies = self.timeline.full_copies.iter().copied();
-        let last_good = match name.level {
+        let intact = match name.level {
             Level::Full => copies.rfind(|copy| *copy < name.to),
             _ => Some(name.from),
         };
         Damage {
-            last_good: last_good.map(|moment| (self.timeline.database.clone(), moment)),
+            intact: intact.map(|state| state..name.to),
             ..Damage::new(self.store.describe(&self.key(name)), problem)
         }
+    }
+
+    /// Adds the last good moment to an error about damage, such that a restore accepts it.
+    pub(crate) fn with_last_good(&self, error: Error, manifest: &Manifest) -> Error {
+        let Error::Damaged(mut damage) = error else {
+            return error;
+        };
+        if let Some(intact) = damage.intact.take() {
+            let is_good = |moment: &Moment| {
+                let state = self.state_at(*moment, manifest.coarse.contains(moment));
+                self.timeline.covers(*moment)
+                    && state.is_ok_and(|state| state < intact.end && self.path_to(state).is_ok())
+            };
+            let around = [
+                manifest.restorable_from(intact.start),
+                manifest.restorable(intact.start),
+            ];
+            let moment = around.into_iter().flatten().find(is_good);
+            damage.last_good = moment.map(|moment| (self.timeline.database.clone(), moment));
+        }
+        damage.into()
     }
 
     fn key(&self, name: FileName) -> String {
@@ -290,10 +315,10 @@ impl<'a> Chain<'a> {
         let read = read.and_then(|input| Checksums::read(input, self.scratch));
         read.map_err(|source| {
             let object = self.store.describe(&key);
-            let last_good = Some((self.timeline.database.clone(), self.timeline.tip.moment));
+            let tip = self.timeline.tip.moment;
             match problem_of(&source) {
                 Some(problem) => Error::Damaged(Damage {
-                    last_good,
+                    intact: Some(tip..tip.next()),
                     ..Damage::new(object, problem)
                 }),
                 None => Error::Download { object, source },

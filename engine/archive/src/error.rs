@@ -1,5 +1,6 @@
 //! Why a backup or a restore has failed.
 
+use std::ops::Range;
 use std::{fmt, io};
 
 use ringlite_store::StoreError;
@@ -39,6 +40,9 @@ pub struct Damage {
     pub problem: String,
     /// The database, and its last restorable moment before the object.
     pub last_good: Option<(String, Moment)>,
+    /// From the last state known to be intact, to the first one that needs the object. A state's
+    /// moment may not be restorable, so `Chain::with_last_good` turns this into `last_good`.
+    pub(crate) intact: Option<Range<Moment>>,
 }
 
 impl Damage {
@@ -47,6 +51,7 @@ impl Damage {
             object,
             problem: problem.to_string(),
             last_good: None,
+            intact: None,
         }
     }
 }
@@ -60,6 +65,7 @@ impl fmt::Display for Damage {
             Some((database, moment)) => {
                 write!(out, "; the last good moment of {database} is {moment}")
             }
+            None if self.intact.is_some() => Ok(()),
             None => write!(out, "; there is no good moment before it"),
         }
     }

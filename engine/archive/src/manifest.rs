@@ -164,14 +164,18 @@ impl Manifest {
         }
     }
 
+    /// The oldest restorable moment at or after `moment`.
+    pub(crate) fn restorable_from(&self, moment: Moment) -> Option<Moment> {
+        match moment >= self.fine_since {
+            true => Some(moment),
+            false => self.coarse.iter().copied().find(|it| *it >= moment),
+        }
+    }
+
     /// The first and last restorable moment of a timeline, unless all have expired.
     pub(crate) fn range_of(&self, timeline: &Timeline) -> Option<(Moment, Moment)> {
         let last = self.restorable(timeline.end.map_or(self.newest, Moment::previous))?;
-        let mut coarse = self.coarse.iter().copied();
-        let first = match timeline.start >= self.fine_since {
-            true => timeline.start,
-            false => coarse.find(|moment| *moment >= timeline.start)?,
-        };
+        let first = self.restorable_from(timeline.start)?;
         (first <= last).then_some((first, last))
     }
 

@@ -159,9 +159,10 @@ impl Archive {
         };
         let scratch = std::env::temp_dir();
         let chain = Chain::list(&self.store, timeline, &scratch)?;
-        let plan = Plan::new(&chain, manifest)?;
+        let explain = |error| chain.with_last_good(error, manifest);
+        let plan = Plan::new(&chain, manifest).map_err(explain)?;
         let total = chain.bytes(plan.files());
-        plan.verify(&chain, &mut |done| progress(database, done, total))?;
+        (plan.verify(&chain, &mut |done| progress(database, done, total))).map_err(explain)?;
         Ok(plan.files().count())
     }
 }

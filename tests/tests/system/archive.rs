@@ -5,6 +5,7 @@ mod damage;
 mod failover;
 mod full_disk;
 mod litestream;
+mod restore_input;
 mod retention;
 mod timelines;
 

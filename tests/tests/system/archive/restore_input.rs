@@ -1,0 +1,62 @@
+//! The arguments of `ringlite archive`, and the moments and remedies that it prints.
+
+use super::*;
+
+const FLAG: &str = "SELECT flag FROM t";
+
+/// The moment that follows `words` in a message.
+fn moment_after(words: &str, message: &str) -> Moment {
+    let (_, rest) = message.split_once(words).expect(message);
+    Moment::parse(rest.split([' ', ';']).next().unwrap()).unwrap()
+}
+
+/// The files of `main.db` at an LTX level, oldest first.
+fn files_at(site: &Site, level: u8) -> Vec<PathBuf> {
+    let mut files = files_in(&Path::new(&site.url).join("databases/main.db"));
+    files.retain(|file| text(file).contains(&format!("/ltx/{level}/")));
+    files
+}
+
+#[test]
+fn a_printed_moment_restores_the_same_state() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "first.db", &fill(1));
+    let created = write(&nodes, "main.db", &fill(1));
+    let changed = write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    // The next coarse moment is that of this write, so it is none of those of `main.db`.
+    let wanted = write(&nodes, "first.db", "DELETE FROM t").to_string();
+    nodes.stop(0);
+    let options = [
+        "--backup-coarse-interval",
+        "1s",
+        "--backup-fine-retention",
+        "1s",
+    ];
+    nodes.set_arguments(&site.options(&options));
+    nodes.restart(0);
+    let wait_for_expiry = || {
+        wait_until("no fine files", || {
+            let files = files_at(&site, 0);
+            files.is_empty().then_some(()).ok_or(format!("{files:?}"))
+        });
+    };
+    wait_for_expiry();
+    write(&nodes, "main.db", "UPDATE t SET flag = 'c'");
+    wait_for_expiry();
+    nodes.stop(0);
+
+    let file = site.path("file.db");
+    let printed = site.archive("restore", &["main.db", text(&file), "--at", &wanted]);
+    let printed = moment_after(" as of ", &printed.succeeded());
+    assert_eq!(value_in(&file, FLAG), "b");
+    assert_eq!(site.value("main.db", Some(printed), FLAG), "b");
+    for at in [created, changed] {
+        let refusal = site.restore("main.db", Some(at)).unwrap_err();
+        assert!(refusal.contains(&format!("before {at}")), "{refusal}");
+    }
+
+    std::fs::write(files_at(&site, 1).last().unwrap(), b"").unwrap();
+    let good = moment_after("of main.db is ", site.archive("verify", &[]).refusal());
+    assert_eq!(site.value("main.db", Some(good), FLAG), "b");
+}

@@ -237,11 +237,11 @@ impl<'a> Chain<'a> {
         match self.store.read(key) {
             Ok(input) => Ok(Ok(input)),
             Err(StoreError::NotFound { .. }) => Ok(Err(io::ErrorKind::NotFound.into())),
-            // The manifest was readable, so the key is the right one.
+            // The manifest was readable, so a key is given if one is needed. `WrongKey` is not
+            // damage, since the object may be older than a rotation of the key.
             Err(
                 StoreError::Corrupt { .. }
                 | StoreError::KeyRequired { .. }
-                | StoreError::WrongKey { .. }
                 | StoreError::NotEncrypted { .. },
             ) => Ok(Err(io::Error::new(
                 io::ErrorKind::InvalidData,

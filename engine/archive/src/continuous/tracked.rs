@@ -5,11 +5,12 @@
 
 use std::path::Path;
 
+use ringlite_store::StoreError;
 use ringlite_vfs::{Database, PageNumber, PageSet, PageSize, PastState, Pin};
 
 use super::context::Context;
 use crate::chain::Chain;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::layout::{CHECKSUMMED_PAGES_MIN, Level};
 use crate::ltx::{Header, lock_page};
 use crate::manifest::{Timeline, Tip};
@@ -137,7 +138,15 @@ impl Tracked {
                 // Sending all pages is cheaper than the downloads.
                 true => Checksums::new(&context.scratch),
                 false => {
-                    Chain::list(&context.store, timeline, &context.scratch)?.checksums_at_tip()?
+                    let chain = Chain::list(&context.store, timeline, &context.scratch)?;
+                    match chain.checksums_at_tip() {
+                        // A missing old key must not stop the backup.
+                        Err(Error::Store(error @ StoreError::WrongKey { .. })) => {
+                            warn!("uploading all pages of {}: {error}", self.name);
+                            Checksums::new(&context.scratch)
+                        }
+                        stored => stored?,
+                    }
                 }
             };
             self.unread

@@ -60,3 +60,54 @@ fn a_printed_moment_restores_the_same_state() {
     let good = moment_after("of main.db is ", site.archive("verify", &[]).refusal());
     assert_eq!(site.value("main.db", Some(good), FLAG), "b");
 }
+
+#[test]
+fn a_missing_old_key_is_not_damage() {
+    let site = Site::new();
+    let [old, new, both] = ["old", "new", "both"].map(|name| site.path(name));
+    let keys = [&new, &old].map(|key| {
+        ringlite(&["archive", "keygen", text(key)]).succeeded();
+        std::fs::read(key).unwrap()
+    });
+    std::fs::write(&both, keys.concat()).unwrap();
+    let mut nodes = site.start("nodes", 1, &["--backup-key", text(&old)]);
+    // It has enough pages for a new writer to download its checksums.
+    nodes.leader().create_database("main.db", 512).unwrap();
+    write(&nodes, "main.db", &fill(600));
+    nodes.stop(0);
+    nodes.set_arguments(&site.options(&["--backup-key", text(&both)]));
+    nodes.restart(0);
+    wait_for_backup(&mut nodes.leader());
+    nodes.stop(0);
+    nodes.set_arguments(&[]);
+    nodes.restart(0);
+    let mut client = nodes.leader();
+    client.open("main.db").unwrap();
+    client
+        .execute("UPDATE t SET flag = 'b' WHERE id = 1", &[])
+        .unwrap();
+    nodes.stop(0);
+    let often = [
+        "--backup-coarse-interval",
+        "1s",
+        "--backup-full-interval",
+        "1s",
+    ];
+    nodes.set_arguments(&site.options(&[&["--backup-key", text(&new)], &often[..]].concat()));
+    nodes.restart(0);
+    wait_for_backup(&mut nodes.leader());
+    wait_for_error(&nodes, "add the key that encrypted it");
+    assert!(nodes.words(0).contains("uploading all pages of main.db"));
+    nodes.stop(0);
+
+    let verified = site.archive("verify", &["--key", text(&new)]);
+    assert!(verified.refusal().contains("add the key that encrypted it"));
+    let verified = site
+        .archive("verify", &["main.db", "--key", text(&both)])
+        .succeeded();
+    assert_eq!(verified.lines().count(), 1, "one timeline: {verified}");
+    let file = site.path("file.db");
+    site.archive("restore", &["main.db", text(&file), "--key", text(&both)])
+        .succeeded();
+    assert_eq!(value_in(&file, FLAG), "b");
+}

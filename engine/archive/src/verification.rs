@@ -1,13 +1,20 @@
 //! Verifies a backup: downloads every file that a restorable moment needs, applies it, and compares
-//! the checksums with those of the live database.
+//! the checksums with those that were recorded at the time of the backup.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use ringlite_store::StoreError;
 
 use crate::archive::Archive;
 use crate::chain::Chain;
 use crate::error::{Damage, Error, Result};
-use crate::layout::{CHECKSUMMED_PAGES_MIN, FileName, Level};
-use crate::manifest::{Fingerprint, Manifest};
+use crate::layout::{self, CHECKSUMMED_PAGES_MIN, FileName, Level};
+use crate::manifest::{Fingerprint, Manifest, Timeline};
 use crate::moment::Moment;
 use crate::pages::Checksums;
+
+/// How often a repair reads the manifest again because a node has changed it meanwhile.
+const REPAIR_ATTEMPTS_MAX: usize = 10;
 
 /// The result for one timeline.
 #[derive(Debug)]
@@ -17,6 +24,9 @@ pub struct Verified {
     pub last: Moment,
     /// The number of files, or the first one that is missing or corrupt.
     pub files: Result<usize, Damage>,
+    /// Whether the database was dropped or has a newer timeline.
+    pub has_ended: bool,
+    start: Moment,
 }
 
 /// The files that a timeline must have.
@@ -133,14 +143,53 @@ impl Archive {
                 Err(Error::Damaged(damage)) => Err(damage),
                 files => Ok(files?),
             };
+            let has_ended =
+                (self.timeline(&database, start)).is_none_or(|(_, it)| it.end.is_some());
             verified.extend(range.map(|(first, last)| Verified {
                 database,
                 first,
                 last,
                 files,
+                has_ended,
+                start,
             }));
         }
         Ok(verified)
+    }
+
+    /// Marks a timeline as damaged. The node reads the manifest again when its next upload to the
+    /// shard conflicts, and then starts a new timeline with a full copy.
+    ///
+    /// # Errors
+    /// The store fails, or the node could not read a manifest that this user writes.
+    pub fn repair(&self, damaged: &Verified) -> Result<()> {
+        let Some((manifest, timeline)) = self.timeline(&damaged.database, damaged.start) else {
+            return Ok(());
+        };
+        let shard = ringlite_replica::shard_of(&timeline.database, manifest.shards);
+        let key = layout::manifest(shard);
+        if self.store.location().is_directory() {
+            let path = self.store.describe(&key);
+            let user = rustix::process::geteuid().as_raw();
+            if std::fs::metadata(&path).is_ok_and(|file| file.uid() != user) {
+                return Err(Error::Conflict(format!(
+                    "{path} belongs to another user: run --repair as the user of the nodes"
+                )));
+            }
+        }
+        let mut attempts = 1;
+        while let Some((mut manifest, version)) = Manifest::load(&self.store, shard)? {
+            manifest.find(timeline).map(Timeline::mark_damaged);
+            match self.store.swap(&key, Some(&version), &manifest.encode()) {
+                Err(StoreError::Conflict { .. }) if attempts < REPAIR_ATTEMPTS_MAX => attempts += 1,
+                swapped => return Ok(swapped.map(drop)?),
+            }
+        }
+        Err(Damage::new(self.store.describe(&key), "is missing").into())
+    }
+
+    fn timeline(&self, database: &str, start: Moment) -> Option<(&Manifest, &Timeline)> {
+        (self.timelines()).find(|(_, it)| it.database == database && it.start == start)
     }
 
     /// Returns the number of files. `range` becomes `None` if the timeline has expired.
@@ -151,8 +200,7 @@ impl Archive {
         range: &mut Option<(Moment, Moment)>,
         progress: &mut impl FnMut(&str, u64, u64),
     ) -> Result<usize> {
-        let mut all = self.timelines();
-        let found = all.find(|(_, it)| it.database == database && it.start == start);
+        let found = self.timeline(database, start);
         *range = found.and_then(|(manifest, timeline)| manifest.range_of(timeline));
         let (Some((manifest, timeline)), Some(_)) = (found, range) else {
             return Ok(0);

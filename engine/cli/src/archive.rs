@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
-use ringlite_archive::{Archive, Location, Moment, Range, Restored};
+use ringlite_archive::{Archive, Location, Moment, Range, Restored, Verified};
 use serde_json::json;
 
 use super::backup::{RestoreArgs, run_restore};
@@ -37,12 +37,17 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Download and apply all files, and compare the checksums with those of the live databases
+    /// Download and apply all files, and check them against the checksums in the backup
     Verify {
         #[command(flatten)]
         source: Source,
         /// Verify only this database
         database: Option<String>,
+        /// Make the nodes start a new timeline, with a full copy, for each corrupt database
+        ///
+        /// This writes to the backup, so use the nodes' key file, and for a directory their user.
+        #[arg(long)]
+        repair: bool,
     },
     Restore(Restore),
     /// Create a key for `ringlite serve --backup-key`
@@ -102,7 +107,11 @@ struct Restore {
 pub(crate) fn run(args: ArchiveArgs) -> Outcome {
     match args.command {
         Command::List { source, json } => list(source.open()?, json),
-        Command::Verify { source, database } => verify(source.open()?, database.as_deref()),
+        Command::Verify {
+            source,
+            database,
+            repair,
+        } => verify(source.open()?, database.as_deref(), repair),
         Command::Restore(restore) => restore.run(),
         Command::Keygen { file } => generate_key(&file),
     }
@@ -160,7 +169,7 @@ fn range_row(range: &Range) -> Vec<String> {
     ]
 }
 
-fn verify(mut archive: Archive, database: Option<&str>) -> Outcome {
+fn verify(mut archive: Archive, database: Option<&str>, repair: bool) -> Outcome {
     let mut bar: Option<(String, Progress)> = None;
     let verified = archive.verify(database, |name, done, total| {
         bar.take_if(|(shown, _)| shown != name);
@@ -182,7 +191,26 @@ fn verify(mut archive: Archive, database: Option<&str>) -> Outcome {
             ));
         }
     }
-    fail_on(verified.iter().filter_map(|it| it.files.as_ref().err()))
+    let problems = verified.iter().filter_map(|timeline| {
+        let damage = timeline.files.as_ref().err()?;
+        Some(format!("{damage}; {}", remedy(&archive, timeline, repair)))
+    });
+    fail_on(problems)
+}
+
+/// Repairs a damaged timeline if that is requested, and returns what is left to do.
+fn remedy(archive: &Archive, damaged: &Verified, repair: bool) -> String {
+    if damaged.has_ended {
+        return "this timeline has ended, and is reported until it expires".to_owned();
+    }
+    match repair.then(|| archive.repair(damaged)) {
+        None => "add --repair to make the nodes upload a new full copy".to_owned(),
+        Some(Ok(())) => format!(
+            "a new full copy follows the next write to {}, or a restart of the nodes",
+            damaged.database
+        ),
+        Some(Err(error)) => format!("the repair has failed: {error}"),
+    }
 }
 
 /// Prints all problems but the last, which becomes the error.

@@ -111,3 +111,23 @@ fn a_missing_old_key_is_not_damage() {
         .succeeded();
     assert_eq!(value_in(&file, FLAG), "b");
 }
+
+#[test]
+fn a_repair_makes_the_running_node_upload_a_full_copy() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &["--shards", "2"]);
+    write(&nodes, "main.db", &fill(1));
+    write(&nodes, "other.db", &fill(1));
+    std::fs::write(&files_at(&site, 9)[0], b"LTX1").unwrap();
+    assert!(
+        site.archive("verify", &[])
+            .refusal()
+            .contains("add --repair")
+    );
+    let repaired = site.archive("verify", &["--repair"]);
+    assert!(repaired.refusal().contains("the next write to main.db"));
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    assert_eq!(site.value("main.db", None, FLAG), "b");
+    assert!(site.archive("verify", &[]).refusal().contains("has ended"));
+    assert_eq!(site.ranges("other.db").len(), 1);
+}

@@ -112,6 +112,30 @@ impl Archive {
         Ok(ranges)
     }
 
+    /// The locations of the timelines that a lost manifest has left behind.
+    ///
+    /// A timeline that is being uploaded is newer than its shard's manifest, and one that is being
+    /// deleted stays in the manifest until its files are gone.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub fn lost_timelines(&self, database: Option<&str>) -> Result<Vec<String>> {
+        let known = BTreeSet::from_iter(self.timelines().map(|(_, it)| it.directory()));
+        let objects = self.store.list(layout::DATABASES)?;
+        let lost = objects.iter().filter_map(|object| {
+            let (name, rest) = object.key.split_once('/')?;
+            let (start, file) = rest.split_once('/')?;
+            FileName::parse(file)?;
+            let shard = ringlite_replica::shard_of(name, self.manifests[0].shards);
+            let is_older = *start < *self.manifests[shard as usize].created.compact();
+            let directory = format!("{}/{name}/{start}", layout::DATABASES);
+            let is_wanted = database.is_none_or(|wanted| wanted == name);
+            (is_wanted && is_older && !known.contains(&directory)).then_some(directory)
+        });
+        let lost = BTreeSet::from_iter(lost);
+        Ok(lost.iter().map(|it| self.store.describe(it)).collect())
+    }
+
     pub(crate) fn timelines(&self) -> impl Iterator<Item = (&Manifest, &Timeline)> {
         let manifests = self.manifests.iter();
         manifests.flat_map(|manifest| manifest.timelines.iter().map(move |it| (manifest, it)))

@@ -140,6 +140,9 @@ fn list(mut archive: Archive, json: bool) -> Outcome {
         ];
         print_table(out, &header, ranges.iter().map(range_row))?;
     }
+    for problem in lost_timelines(&archive, None)? {
+        report(format_args!("{problem}"));
+    }
     fail_on(ranges.iter().filter_map(|range| range.damage.as_ref()))
 }
 
@@ -195,7 +198,29 @@ fn verify(mut archive: Archive, database: Option<&str>, repair: bool) -> Outcome
         let damage = timeline.files.as_ref().err()?;
         Some(format!("{damage}; {}", remedy(&archive, timeline, repair)))
     });
-    fail_on(problems)
+    fail_on(
+        lost_timelines(&archive, database)?
+            .into_iter()
+            .chain(problems),
+    )
+}
+
+fn lost_timelines(
+    archive: &Archive,
+    database: Option<&str>,
+) -> Result<Vec<String>, Box<dyn Error>> {
+    let describe = |location| {
+        format!(
+            "{location} is a timeline of a lost manifest, which Ringlite neither restores nor \
+             deletes: Litestream can restore it if it is not encrypted; move it out of the backup, \
+             or delete it"
+        )
+    };
+    Ok(archive
+        .lost_timelines(database)?
+        .into_iter()
+        .map(describe)
+        .collect())
 }
 
 /// Repairs a damaged timeline if that is requested, and returns what is left to do.

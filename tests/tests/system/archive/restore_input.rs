@@ -131,3 +131,23 @@ fn a_repair_makes_the_running_node_upload_a_full_copy() {
     assert!(site.archive("verify", &[]).refusal().contains("has ended"));
     assert_eq!(site.ranges("other.db").len(), 1);
 }
+
+#[test]
+fn the_timelines_of_a_lost_manifest_are_reported() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "main.db", &fill(1));
+    let old = site.ranges("main.db")[0]["location"].take();
+    let old = old.as_str().unwrap();
+    std::fs::remove_file(Path::new(&site.url).join("shard-0.manifest")).unwrap();
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    let verified = site.archive("verify", &[]);
+    assert!(verified.refusal().contains(old), "{verified:?}");
+    let listed = site.archive("list", &[]);
+    assert!(listed.stderr.contains(old) && listed.stderr.contains("Litestream"));
+
+    // Now it looks like an upload that is not committed yet.
+    std::fs::rename(old, Path::new(old).with_file_name("29990101T000000000Z")).unwrap();
+    site.archive("verify", &[]).succeeded();
+    assert_eq!(site.archive("list", &[]).stderr, "");
+}

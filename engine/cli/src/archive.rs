@@ -93,7 +93,7 @@ struct Restore {
         long = "as",
         value_name = "NAME",
         requires = "into",
-        conflicts_with = "file"
+        conflicts_with_all = ["file", "all"]
     )]
     name: Option<String>,
     /// Restore all databases to files in this directory
@@ -250,6 +250,16 @@ fn fail_on(problems: impl Iterator<Item = impl ToString>) -> Outcome {
 
 impl Restore {
     fn run(&self) -> Outcome {
+        if self
+            .file
+            .iter()
+            .chain(&self.all)
+            .any(|path| path.as_os_str() == "-")
+        {
+            return Err(
+                "cannot restore to standard output: give a path, or ./- for that name".into(),
+            );
+        }
         let mut archive = self.source.open()?;
         match (&self.database, &self.file, &self.into, &self.all) {
             (Some(database), Some(file), ..) => {
@@ -271,6 +281,10 @@ impl Restore {
     }
 
     fn check_is_free(&self, file: &Path) -> Outcome {
+        if file.is_dir() || file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+            let file = file.display();
+            return Err(format!("{file} is a directory: give the path of a file to create").into());
+        }
         match !self.replace && file.exists() {
             true => Err(format!("{} exists: add --replace to replace it", file.display()).into()),
             false => Ok(()),

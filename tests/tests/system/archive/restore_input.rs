@@ -151,3 +151,29 @@ fn the_timelines_of_a_lost_manifest_are_reported() {
     site.archive("verify", &[]).succeeded();
     assert_eq!(site.archive("list", &[]).stderr, "");
 }
+
+#[test]
+fn unusable_destinations_are_rejected_with_the_reason() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "main.db", &fill(1));
+    let (existing, new) = (site.path("nodes"), site.path("new/"));
+    let (existing, new) = (text(&existing), text(&new));
+    for (arguments, reason) in [
+        (&["--all", new, "--as", "z"][..], "cannot be used with"),
+        (&["main.db", "-"], "standard output"),
+        (&["main.db", existing], "is a directory"),
+        (&["main.db", existing, "--replace"], "is a directory"),
+        (&["main.db", new], "is a directory"),
+    ] {
+        let finished = site.archive("restore", arguments);
+        assert!(
+            finished.code != Some(0) && finished.stderr.contains(reason),
+            "{finished:?}"
+        );
+    }
+    let mut client = nodes.leader();
+    client.drop_database("main.db").unwrap();
+    wait_for_backup(&mut client);
+    assert!(site.restore("main.db", None).unwrap_err().contains("--at"));
+}

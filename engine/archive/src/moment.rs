@@ -26,7 +26,12 @@ impl Moment {
     /// # Errors
     /// Why the text is not one, and how to write it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_at(text, &ZonedDateTime::now())
+        // A machine without any zone is in UTC, but a `TZ` that names none is a mistake.
+        let zone = TimeZone::try_system().unwrap_or_else(|_| match std::env::var_os("TZ") {
+            Some(_) => TimeZone::unknown(),
+            None => TimeZone::UTC,
+        });
+        Self::parse_at(text, &ZonedDateTime::now().with_time_zone(zone))
     }
 
     fn parse_at(text: &str, now: &ZonedDateTime) -> Result<Self, String> {
@@ -97,24 +102,32 @@ fn relative(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     Some(now.checked_add(span).ok().filter(|_| is_past)?.timestamp())
 }
 
-/// RFC 3339, RFC 2822, the output of `date -u`, or seconds since 1970.
+/// RFC 3339, RFC 2822, the output of `date -u` or systemd in UTC, or seconds since 1970.
 fn absolute(text: &str) -> Option<Timestamp> {
     let digits = text.strip_prefix('@');
     let digits = digits.or((text.len() == 10).then_some(text));
     if let Some(seconds) = digits.and_then(|digits| digits.parse().ok()) {
         return Timestamp::from_second(seconds).ok();
     }
-    let from_date = || {
-        let time = strtime::parse("%a %b %e %T UTC %Y", text).ok()?;
+    let formats = [
+        "%a %b %e %T UTC %Y",
+        "%a %b %e %I:%M:%S %p UTC %Y",
+        "%a %F %T UTC",
+    ];
+    let in_utc = |format| {
+        let time = strtime::parse(format, text).ok()?;
         TimeZone::UTC.to_timestamp(time.to_datetime().ok()?).ok()
     };
     let joined = text.replace(" +", "+").replace(" -", "-");
-    (joined.parse().ok())
+    // ISO 8601 reads `14-05` as an hour with an offset.
+    let time = joined.split_once([' ', 'T', 't']).map(|(_, time)| time);
+    let has_only_hour = time.is_some_and(|time| time.find('-') == Some(2));
+    (joined.parse().ok().filter(|_| !has_only_hour))
         .or_else(|| Some(rfc2822::parse(text).ok()?.timestamp()))
-        .or_else(from_date)
+        .or_else(|| formats.into_iter().find_map(in_utc))
 }
 
-/// A date, a time or both, optionally after `today` or `yesterday`, and before a zone's name.
+/// A date, a time or both, optionally after `today` or `yesterday`, and before a zone or an offset.
 fn civil_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     let named = text.rsplit_once(' ').and_then(|(time, name)| {
         let is_utc = ["UTC", "GMT", "Z"].contains(&name.to_uppercase().as_str());
@@ -127,7 +140,8 @@ fn civil_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
             )),
         }
     });
-    let (time, zone) = named.unwrap_or((text, now.time_zone().clone()));
+    let given = named.or_else(|| split_offset(text));
+    let (time, zone) = given.unwrap_or((text, now.time_zone().clone()));
     let today = now.with_time_zone(zone.clone()).date();
     let Some(time) = date_and_time(&time.to_lowercase(), today) else {
         return Err(format!(
@@ -135,12 +149,26 @@ fn civil_time(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
              or \"2030-01-31 15:05\" for local time"
         ));
     };
+    if zone.is_unknown() {
+        return Err(format!(
+            "{text:?} is a local time, but the variable TZ names no known time zone: correct it, \
+             or add the offset from UTC, such as +01:00"
+        ));
+    }
     zone.to_ambiguous_timestamp(time).unambiguous().map_err(|_| {
         format!(
             "{text:?} is skipped or repeated by a change to or from daylight saving time: add the \
              offset from UTC, such as +01:00"
         )
     })
+}
+
+/// A negative offset needs a space before it, since `10:00-11:00` looks like a range.
+fn split_offset(text: &str) -> Option<(&str, TimeZone)> {
+    let (time, offset) = text.split_at(text.rfind('+').or_else(|| text.rfind(" -"))?);
+    let parse = |format| strtime::parse(format, offset.trim_start()).ok()?.offset();
+    let offset = ["%z", "%:::z"].into_iter().find_map(parse)?;
+    Some((time.trim_end(), TimeZone::fixed(offset)))
 }
 
 fn date_and_time(text: &str, today: civil::Date) -> Option<civil::DateTime> {
@@ -193,6 +221,14 @@ mod tests {
             ("2030-07-01 14:15:16 -0700", "07-01T21:15:16.000"),
             ("Mon, 1 Jul 2030 14:15:16 GMT", "07-01T14:15:16.000"),
             ("Mon Jul  1 14:15:16 UTC 2030", "07-01T14:15:16.000"),
+            ("Mon Jul  1 02:15:16 PM UTC 2030", "07-01T14:15:16.000"),
+            ("Mon 2030-07-01 14:15:16 UTC", "07-01T14:15:16.000"),
+            ("2030-07-01 14:15:16-05", "07-01T19:15:16.000"),
+            ("2030-10-27 02:30 +01:00", "10-27T01:30:00.000"),
+            ("yesterday 14:05 +01:00", "11-01T13:05:00.000"),
+            ("yesterday 2pm -0700", "11-01T21:00:00.000"),
+            ("9:40 +02:00", "11-02T07:40:00.000"),
+            ("9:40+02", "11-02T07:40:00.000"),
             ("@1893456000", "01-01T00:00:00.000"),
         ] {
             assert_eq!(parse(text), Ok(format!("2030-{utc}Z")), "{text}");
@@ -207,6 +243,10 @@ mod tests {
             ("10", "cannot read"),
             ("01/07/2030", "cannot read"),
             ("2030-07-01 14:15 CEST", "cannot read"),
+            ("2030-07-01 14-05", "cannot read"),
+            ("2030-07-01T14-05", "cannot read"),
+            ("10:00-11:00", "cannot read"),
+            ("Tue 2030-07-01 14:15:16 UTC", "cannot read"),
             ("14:00", "in the future"),
             ("2030-10-27 02:30", "daylight saving"),
             ("2030-03-31 02:30", "daylight saving"),

@@ -177,3 +177,21 @@ fn unusable_destinations_are_rejected_with_the_reason() {
     wait_for_backup(&mut client);
     assert!(site.restore("main.db", None).unwrap_err().contains("--at"));
 }
+
+#[test]
+fn a_local_time_needs_a_known_zone() {
+    let site = Site::new();
+    for (at, reason) in [
+        ("2020-01-31 14:05", "TZ names no known time zone"),
+        ("2020-01-31 14:05 UTC", "there is no backup"),
+        ("yesterday 14:05 +01:00", "there is no backup"),
+        ("10 minutes ago", "there is no backup"),
+    ] {
+        let mut command = Command::new(PROGRAM);
+        command.args([
+            "archive", "restore", &site.url, "main.db", "file", "--at", at,
+        ]);
+        let finished = process::run(command.env("TZ", "Europe/Berln"), b"", LIMIT);
+        assert!(finished.stderr.contains(reason), "{finished:?}");
+    }
+}

@@ -70,7 +70,7 @@ pub(super) async fn stream(
     }
     let reader = consumer.open(start).await?;
     consumer.unsent = events::ready(reader.cursor());
-    consumer.source = Some(Source::Own(reader));
+    consumer.source = Some(Source::Own(Box::new(reader)));
     let (sender, slices) = flume::bounded(1);
     let send = async move {
         while let Some(slice) = consumer.next_slice().await
@@ -148,7 +148,7 @@ struct Consumer {
 }
 
 enum Source {
-    Own(ChangeReader),
+    Own(Box<ChangeReader>),
     Shared(Rc<Feed>, ChangeCursor),
 }
 
@@ -188,7 +188,7 @@ impl Consumer {
     /// Returns the next events, if there are any, and the source of those after them.
     async fn advance(&mut self, source: Source) -> Result<(Bytes, Source)> {
         match source {
-            Source::Own(reader) => self.read(reader).await,
+            Source::Own(reader) => self.read(*reader).await,
             Source::Shared(feed, cursor) => match feed.next(cursor).await {
                 Offer::Events(events, cursor) => Ok((events, Source::Shared(feed, cursor))),
                 Offer::Idle => {
@@ -197,7 +197,7 @@ impl Consumer {
                 }
                 Offer::Gone => {
                     let reader = self.open(ChangeStart::After(cursor)).await?;
-                    Ok((Bytes::new(), Source::Own(reader)))
+                    Ok((Bytes::new(), Source::Own(Box::new(reader))))
                 }
             },
         }
@@ -209,7 +209,7 @@ impl Consumer {
         let cursor = reader.cursor();
         self.copy_slot.take_if(|_| cursor.is_some());
         Ok(match (polled, cursor) {
-            (Polled::Ready(events), _) => (events::join(&events), Source::Own(reader)),
+            (Polled::Ready(events), _) => (events::join(&events), Source::Own(Box::new(reader))),
             (Polled::Pending(_), None) => unreachable!("a copy is always ready"),
             (Polled::Pending(_), Some(cursor)) => {
                 let feed = self.http.feeds.join(cursor, reader);

@@ -125,8 +125,9 @@ fn nothing_autocommits_after_an_error_has_rolled_the_transaction_back() {
 
 /// The error code of each request, or null if it has succeeded.
 fn codes(answer: &Answer) -> Value {
+    assert_eq!(answer.status, 200, "{}", answer.text());
     let json = answer.json();
-    let results = json["results"].as_array().expect(answer.text());
+    let results = json["results"].as_array().unwrap();
     let codes = results.iter().map(|result| result["error"]["code"].clone());
     codes.collect()
 }

@@ -20,6 +20,7 @@ use ringlite_store::{Location, Store};
 
 use self::context::{Context, ShardBackup};
 use self::writer::Writer;
+use crate::moment::Moment;
 
 /// How long a stopping node waits for the backup of its last changes.
 const LAST_ROUND_TIME_MAX: Duration = Duration::from_secs(3);
@@ -33,6 +34,7 @@ pub(crate) struct Backup {
     store: Store,
     settings: BackupSettings,
     scratch: PathBuf,
+    started: Moment,
 }
 
 impl Backup {
@@ -52,6 +54,7 @@ impl Backup {
             store,
             settings,
             scratch,
+            started: Moment::now(),
         }))
     }
 
@@ -61,7 +64,8 @@ impl Backup {
         };
         clear(&self.scratch).map_err(failed)?;
         let handle = node.handle().clone();
-        let context = Arc::new(Context::new(self.store, self.settings, self.scratch));
+        let context = Context::new(self.store, self.settings, self.scratch, self.started);
+        let context = Arc::new(context);
         let reported = Arc::clone(&context);
         handle.shards.set_backup(move || reported.status());
 

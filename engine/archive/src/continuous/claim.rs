@@ -19,7 +19,6 @@ use super::context::ShardBackup;
 use crate::error::{Error, Result};
 use crate::layout;
 use crate::manifest::Manifest;
-use crate::moment::Moment;
 
 /// How long followers leave the manifest to a new leader.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -44,8 +43,8 @@ pub(super) struct Claimant<'a> {
     observed: Option<Observation>,
     /// The time between two observations. Each takeover doubles it, so that a long upload ends.
     patience: Duration,
-    /// Whether the reported age comes from a manifest or a round, and not from the first attempt.
-    knows_age: bool,
+    /// Whether this node has read the manifest since it last left the backup to another.
+    has_read_manifest: bool,
     is_store_checked: bool,
 }
 
@@ -59,7 +58,7 @@ impl<'a> Claimant<'a> {
             stands_by: false,
             observed: None,
             patience: Duration::ZERO,
-            knows_age: false,
+            has_read_manifest: false,
             is_store_checked: false,
         }
     }
@@ -71,7 +70,7 @@ impl<'a> Claimant<'a> {
 
     /// Whether this node writes the backup, or has been trying to.
     pub(super) fn is_responsible(&self) -> bool {
-        self.knows_age
+        self.has_read_manifest
     }
 
     /// Returns whether this node is the writer now.
@@ -80,7 +79,7 @@ impl<'a> Claimant<'a> {
         if !is_writer {
             self.shard.release();
             self.shard.set_complete_at(|_| None);
-            self.knows_age = false;
+            self.has_read_manifest = false;
         }
         Ok(is_writer)
     }
@@ -99,7 +98,8 @@ impl<'a> Claimant<'a> {
             return Ok(false);
         }
         if self.shard.manifest().is_none() {
-            self.shard.set_complete_at(|at| at.or(Some(Moment::now())));
+            let started = self.shard.context.started;
+            self.shard.set_complete_at(|at| at.or(Some(started)));
             self.stands_by = !self.claim_stored(&status, leads)?;
         }
         Ok(!self.stands_by)
@@ -140,8 +140,8 @@ impl<'a> Claimant<'a> {
             Some((manifest, version)) => (manifest, Some(version)),
             None => (self.first_manifest()?, None),
         };
-        if !std::mem::replace(&mut self.knows_age, true) {
-            shard.set_complete_at(|_| Some(manifest.newest.max(manifest.created)));
+        if !std::mem::replace(&mut self.has_read_manifest, true) && manifest.oldest().is_some() {
+            shard.set_complete_at(|_| Some(manifest.newest));
         }
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;

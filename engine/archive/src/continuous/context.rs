@@ -25,6 +25,8 @@ pub(super) struct Context {
     pub(super) store: Store,
     pub(super) settings: BackupSettings,
     pub(super) scratch: PathBuf,
+    /// When the node started. The age counts from here while no stored state is known.
+    pub(super) started: Moment,
     is_cancelled: AtomicBool,
     /// For each shard that this node is responsible for, when its backup was last complete.
     complete_at: Mutex<BTreeMap<u32, Moment>>,
@@ -38,11 +40,17 @@ pub(super) enum Task {
 }
 
 impl Context {
-    pub(super) fn new(store: Store, settings: BackupSettings, scratch: PathBuf) -> Self {
+    pub(super) fn new(
+        store: Store,
+        settings: BackupSettings,
+        scratch: PathBuf,
+        started: Moment,
+    ) -> Self {
         Self {
             store,
             settings,
             scratch,
+            started,
             is_cancelled: AtomicBool::new(false),
             complete_at: Mutex::default(),
             errors: Mutex::default(),

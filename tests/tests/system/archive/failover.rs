@@ -264,6 +264,25 @@ fn a_follower_takes_over_from_another_that_has_stopped() {
 }
 
 #[test]
+fn a_new_leader_does_not_report_a_backup_that_it_has_not_seen() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 3, &[]);
+    write(&nodes, "main.db", &fill(1));
+    std::fs::rename(&site.url, site.path("moved")).unwrap();
+    std::fs::write(&site.url, b"not a directory").unwrap();
+    let mut client = nodes.leader();
+    client.open("main.db").unwrap();
+    client.execute("DELETE FROM t", &[]).unwrap();
+    let committed = Moment::now();
+    nodes.kill(nodes.at(client.address()));
+    wait_for_error(&nodes, &site.url);
+    let mut client = nodes.leader();
+    let elapsed = Moment::now().since(committed).as_secs_f64();
+    let backup = client.status().unwrap()["backup"].take();
+    assert!(backup["age_seconds"].as_f64() > Some(elapsed), "{backup}");
+}
+
+#[test]
 fn a_leader_that_stops_last_backs_up_its_last_commits() {
     let site = Site::new();
     let options = ["--backup-to", &site.url, "--backup-interval", "1h"];

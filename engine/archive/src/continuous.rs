@@ -46,10 +46,18 @@ impl Backup {
         let Some(destination) = &settings.destination else {
             return Ok(None);
         };
-        let scratch = node.data.join("tmp/backup");
+        let temporary = node.data.join("tmp");
+        let scratch = temporary.join("backup");
         let store = (destination.parse::<Location>())
             .and_then(|location| Store::open(&location, settings.key_file.as_deref(), &scratch))
             .map_err(|error| invalid(format!("--backup-to: {error}")))?;
+        if store.location().is_within(&temporary) {
+            return Err(invalid(format!(
+                "--backup-to: {} is for temporary files, which the node deletes; choose another \
+                 directory",
+                temporary.display()
+            )));
+        }
         Ok(Some(Self {
             store,
             settings,
@@ -108,6 +116,12 @@ fn check(settings: &BackupSettings) -> Result<(), &'static str> {
         && settings.fine_retention != default.fine_retention
     {
         return Err("--backup-fine-retention exceeds --backup-retention: raise that one too");
+    }
+    // Full copies are made at coarse moments.
+    if settings.full_interval < settings.coarse_interval
+        && settings.full_interval != default.full_interval
+    {
+        return Err("--backup-full-interval is below --backup-coarse-interval: lower that one too");
     }
     let times = |it: &BackupSettings| {
         [

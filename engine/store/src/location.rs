@@ -44,6 +44,14 @@ impl Location {
     pub fn is_directory(&self) -> bool {
         matches!(self.0, Place::Directory(_))
     }
+
+    /// Whether this is `directory` or a directory below it. Links are not followed.
+    pub fn is_within(&self, directory: &Path) -> bool {
+        let Place::Directory(path) = &self.0 else {
+            return false;
+        };
+        std::path::absolute(directory).is_ok_and(|directory| path.starts_with(directory))
+    }
 }
 
 impl FromStr for Location {

@@ -45,7 +45,7 @@ fn old_moments_become_coarse_and_then_expire() {
     site.archive("verify", &[]).succeeded();
 
     nodes.stop(0);
-    options.extend(["--backup-retention", "1s", "--backup-full-interval", "1s"]);
+    options.extend(["--backup-retention", "1s", "--backup-full-interval", "2s"]);
     nodes.set_arguments(&site.options(&options));
     nodes.restart(0);
     update(&nodes, 7);

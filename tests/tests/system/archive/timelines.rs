@@ -204,7 +204,10 @@ fn a_start_from_a_backup_that_cannot_work_fails_and_leaves_no_node() {
     std::fs::write(&files_in(Path::new(&site.url))[0], b"").unwrap();
     assert!(serve(&from).contains("is truncated"));
     assert!(!data.join("identity").exists());
+    let temporary = data.join("tmp/backup");
     for (options, reason) in [
+        (["--backup-to", text(&temporary)], "temporary files"),
+        (["--backup-full-interval", "1m"], "lower that one too"),
         (["--restore-at", "now"], "needs --restore-from"),
         (["--backup-key", "key"], "needs --backup-to"),
         (["--backup-to", "gs://bucket"], "s3://"),

@@ -237,7 +237,7 @@ impl Writer<'_> {
         };
         let done = self
             .session
-            .ask_once(|client| client.execute_prepared(&statement, values));
+            .ask_until_stopped(|client| client.execute_prepared(&statement, values));
         self.prepared = Some((places, statement));
         self.inserted += done?.changes;
         Ok(())

@@ -192,15 +192,14 @@ impl Run<'_> {
             };
             let all = format!("SAVEPOINT {SAVEPOINT};{all}\nRELEASE {SAVEPOINT}");
             let session = &mut self.shell.session;
-            let Err(error) = session
-                .stop
-                .check()
-                .and_then(|()| session.execute_all(&all))
-            else {
+            let Err(error) = session.ask_until_stopped(|client| client.execute(&all, &[])) else {
                 return Ok(());
             };
             let undo = format!("ROLLBACK TO {SAVEPOINT}; RELEASE {SAVEPOINT}");
-            let is_undone = session.in_transaction() && session.execute_all(&undo).is_ok();
+            let is_undone = session.in_transaction()
+                && session
+                    .ask_once(|client| client.execute(&undo, &[]))
+                    .is_ok();
             if !is_undone || !error.is_of_statement() {
                 let which = format!("one of {} statements from {first}", inserts.len());
                 return Err(self.failure(*line, &which, error));

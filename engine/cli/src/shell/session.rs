@@ -88,6 +88,12 @@ impl Stop {
             false => Ok(()),
         }
     }
+
+    /// Returns a test for a Ctrl-C after this call. An earlier one must not cancel the cleanup.
+    fn watch(&self) -> impl Fn() -> bool + Send + use<> {
+        let (stop, was_set) = (self.clone(), self.check().is_err());
+        move || !was_set && stop.check().is_err()
+    }
 }
 
 /// A session at the leader, and how it prints.
@@ -174,19 +180,22 @@ impl Session {
             let mut printer = ResultPrinter::new(&mut *out, &self.style);
             let mut written = Ok(());
             let (reads, interrupter) = (&self.reads, &self.interrupter);
+            let is_stopped = self.stop.watch();
             let ran = self.state.run(&mut self.client, sql, |client| match reads {
                 Some((level, database)) => {
-                    let batch = client.query_at(*level, database, sql)?;
-                    written = printer.print(&batch);
+                    let read = |client: &mut Client| client.query_at(*level, database, sql);
+                    written = printer.print(&client.cancellable(interrupter, is_stopped, read)?);
                     Ok(())
                 }
-                None => client.query_each_until(interrupter, sql, parameters, |batch| {
-                    written = printer.print(&batch);
-                    match written {
-                        Ok(()) => ControlFlow::Continue(()),
-                        Err(_) => ControlFlow::Break(()),
-                    }
-                }),
+                None => {
+                    client.query_each_until(interrupter, is_stopped, sql, parameters, |batch| {
+                        written = printer.print(&batch);
+                        match written {
+                            Ok(()) => ControlFlow::Continue(()),
+                            Err(_) => ControlFlow::Break(()),
+                        }
+                    })
+                }
             });
             written.map_err(StatementError::Output)?;
             let has_columns = printer.has_started();
@@ -223,12 +232,6 @@ impl Session {
     /// Runs a statement whose rows nobody wants.
     pub(crate) fn execute(&mut self, sql: &str) -> Result<(), StatementError> {
         self.run(sql, &mut io::sink()).map(drop)
-    }
-
-    /// Runs statements of the open transaction in one request.
-    pub(super) fn execute_all(&mut self, sql: &str) -> Result<(), StatementError> {
-        let interrupter = Arc::clone(&self.interrupter);
-        self.ask_once(|client| client.execute_until(&interrupter, sql))
     }
 
     /// Ends the open transaction after a failure, which is what is told. If this fails too, the
@@ -279,6 +282,16 @@ impl Session {
         self.state
             .run(&mut self.client, "", question)
             .map_err(StatementError::from)
+    }
+
+    /// [`Session::ask_once`] for a write of a longer operation, which Ctrl-C cancels or prevents.
+    pub(crate) fn ask_until_stopped<T>(
+        &mut self,
+        request: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, StatementError> {
+        let (interrupter, is_stopped) = (Arc::clone(&self.interrupter), self.stop.watch());
+        self.stop.check()?;
+        self.ask_once(|client| client.cancellable(&interrupter, is_stopped, request))
     }
 }
 

@@ -128,9 +128,8 @@ impl Table<'_> {
             Module::Rtree { has_reals } => self.fill_tree(session, has_reals)?,
             _ => self.fill_index(session)?,
         }
-        session.execute_all(&format!(
-            "DROP TABLE IF EXISTS {ROWS}; DROP TABLE IF EXISTS {MORE}"
-        ))
+        session.execute(&format!("DROP TABLE IF EXISTS {ROWS}"))?;
+        session.execute(&format!("DROP TABLE IF EXISTS {MORE}"))
     }
 
     fn fill_index(&self, session: &mut Session) -> Result<(), StatementError> {
@@ -169,7 +168,6 @@ impl Table<'_> {
         let others: String = others.iter().map(|name| format!(", {name}")).collect();
         let row = format!("({})", vec!["?"; width].join(","));
         for first in (1..).step_by(LEAVES) {
-            session.stop.check()?;
             let next = format!("SELECT data FROM {MORE} WHERE rowid >= {first} LIMIT {LEAVES}");
             let leaves = session.rows(&next)?.rows.concat();
             let cells = |leaf| leaf_values(leaf, width, has_reals);
@@ -183,7 +181,7 @@ impl Table<'_> {
                 quoted(self.name),
                 vec![row.as_str(); values.len() / width].join(",")
             );
-            session.ask_once(|client| client.execute(&insert, &values))?;
+            session.ask_until_stopped(|client| client.execute(&insert, &values))?;
         }
         Ok(())
     }

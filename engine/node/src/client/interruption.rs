@@ -49,15 +49,25 @@ impl Client {
     #[doc(hidden)]
     pub fn interrupter(&mut self) -> Arc<Interrupter> {
         let interrupter = Arc::default();
-        self.attach(&interrupter);
+        self.attach(&interrupter, || false);
         interrupter
     }
 
     /// An INTERRUPT may be sent only after a whole request, which it could otherwise overtake.
-    fn attach(&mut self, interrupter: &Arc<Interrupter>) {
+    /// `is_cancelled` reports a cancellation that came before then.
+    fn attach(
+        &mut self,
+        interrupter: &Arc<Interrupter>,
+        is_cancelled: impl Fn() -> bool + Send + 'static,
+    ) {
         if let Some(connection) = &mut self.connection {
-            let begins = Arc::clone(interrupter);
-            connection.on_sent(Some(Box::new(move || begins.begin())));
+            let sent = Arc::clone(interrupter);
+            connection.on_sent(Some(Box::new(move || {
+                sent.begin();
+                if is_cancelled() {
+                    sent.interrupt();
+                }
+            })));
             interrupter.connected(connection.second_handle().ok());
         }
     }
@@ -156,57 +166,59 @@ impl Client {
         }
     }
 
-    /// [`Client::query_each`], which `interrupter` can end from another thread.
-    /// It then fails with SQLite's code for that.
+    /// [`Client::query_each`], which can be cancelled like [`Client::cancellable`].
     #[doc(hidden)]
     pub fn query_each_until(
         &mut self,
         interrupter: &Arc<Interrupter>,
+        is_cancelled: impl Fn() -> bool + Send + 'static,
         sql: &str,
         parameters: &[Value],
         each: impl FnMut(RowBatch) -> ControlFlow<()>,
     ) -> Result<(), ClientError> {
-        self.until(interrupter, |client| {
+        self.until(interrupter, is_cancelled, |client| {
             let first = client.send_query(sql, parameters)?;
-            client.each_batch(first, each)
+            let end = client.each_batch(first, each)?;
+            Ok((!matches!(end, QueryEnd::Interrupted)).then_some(()))
         })
     }
 
-    /// [`Client::execute`] without parameters, which `interrupter` can end in the same way.
+    /// Sends a request that has a single response. It fails with `SQLITE_INTERRUPT` if another
+    /// thread uses `interrupter` while it runs, or if `is_cancelled` is true once it has been sent.
     #[doc(hidden)]
-    pub fn execute_until(
+    pub fn cancellable<T>(
         &mut self,
         interrupter: &Arc<Interrupter>,
-        sql: &str,
-    ) -> Result<(), ClientError> {
-        self.until(interrupter, |client| {
-            client.execute(sql, &[]).map(|_| QueryEnd::Whole(()))
+        is_cancelled: impl Fn() -> bool + Send + 'static,
+        request: impl FnOnce(&mut Self) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.until(interrupter, is_cancelled, |client| {
+            request(client).map(Some)
         })
     }
 
-    fn until(
+    /// `request` returns `None` if it has read the response to an INTERRUPT in place of its own.
+    fn until<T>(
         &mut self,
         interrupter: &Arc<Interrupter>,
-        ask: impl FnOnce(&mut Self) -> Result<QueryEnd<()>, ClientError>,
-    ) -> Result<(), ClientError> {
+        is_cancelled: impl Fn() -> bool + Send + 'static,
+        request: impl FnOnce(&mut Self) -> Result<Option<T>, ClientError>,
+    ) -> Result<T, ClientError> {
         self.wait_while_alive()?;
-        self.attach(interrupter);
-        let ended = ask(self);
+        self.attach(interrupter, is_cancelled);
+        let response = request(self).transpose();
         let is_interrupted = interrupter.end();
         interrupter.connected(None);
-        match ended {
-            Ok(QueryEnd::Interrupted) => Err(ClientError::Failure {
+        if is_interrupted && response.is_some() {
+            // If this fails, the connection is lost, which the next request finds out.
+            let _ = self.finish_interrupt();
+        }
+        response.unwrap_or_else(|| {
+            Err(ClientError::Failure {
                 code: rusqlite::ffi::SQLITE_INTERRUPT as u64,
                 message: "interrupted".into(),
-            }),
-            ended => {
-                if is_interrupted {
-                    // If this fails, the connection is lost, which the next request finds out.
-                    let _ = self.finish_interrupt();
-                }
-                ended.map(|_| ())
-            }
-        }
+            })
+        })
     }
 
     /// [`Client::query`], of at most about `bytes_max` bytes of values.

@@ -353,10 +353,15 @@ impl ClientConnection {
         let read = match level {
             Some(level) => {
                 let shard = Rc::clone(&self.shard);
-                // If the client leaves, this is dropped, which ends the read.
+                // Dropping this future ends the read.
                 let account = self.caller.account;
-                let read = async { Ok(shard.read(account, level, database, sql).await) };
-                future::or(read, self.has_left()).await?
+                let read = async { Ok(Some(shard.read(account, level, database, sql).await)) };
+                let interrupt = async { self.next_interrupt().await.map(|()| None) };
+                let Some(read) = future::or(read, interrupt).await? else {
+                    self.write(response_to(Err(Error::interrupted()))).await?;
+                    return self.write(Response::Empty).await;
+                };
+                read
             }
             None => Err(Error::misuse(
                 rusqlite::ffi::SQLITE_MISUSE,
@@ -387,6 +392,14 @@ impl ClientConnection {
         loop {
             self.incoming.read_early(&self.stream).await?;
         }
+    }
+
+    /// Waits for an INTERRUPT and takes it. Fails if the client disconnects.
+    async fn next_interrupt(&mut self) -> std::io::Result<()> {
+        while !self.incoming.take_interrupt() {
+            self.incoming.read_early(&self.stream).await?;
+        }
+        Ok(())
     }
 
     /// Asks the replica. If the answer takes its time, the client may interrupt it, or leave.

@@ -96,35 +96,59 @@ fn a_row_that_is_refused_leaves_nothing_but_whole_batches() {
 }
 
 #[test]
-fn ctrl_c_leaves_nothing_half_done() {
+fn ctrl_c_cancels_the_running_statement_and_leaves_nothing_half_done() {
     let desk = Desk::new();
-    desk.write("t.csv", numbers(100_000));
-    let rows = "INSERT INTO t VALUES (1);\n".repeat(100_000);
+    desk.write("t.csv", numbers(10_000));
+    let rows: String = (1..=10_000).fold(String::new(), |rows, id| {
+        rows + &format!("INSERT INTO t VALUES ({id});\n")
+    });
     desk.write("t.sql", format!("BEGIN;\n{rows}COMMIT;\n"));
-    // Each row takes a while.
-    let slow = "CREATE TABLE t (id CHECK (length(hex(zeroblob(100000 + id))) > 0))";
-    desk.script(slow).succeeded();
-    let mut terminal = Terminal::start(desk.command("exec $R shell $A"));
-    for (line, bar) in [(".import t.csv t", "importing"), (".read t.sql", "loading")] {
-        terminal.press(&format!("{line}\r"));
-        terminal.wait_for(|line| line.starts_with(bar));
+    let endless_row = "CREATE TABLE t (id);
+        CREATE VIEW endless AS
+            WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n;
+        CREATE TRIGGER hang AFTER INSERT ON t WHEN new.id = 9000
+            BEGIN SELECT max(i) FROM endless; END";
+    desk.script(endless_row).succeeded();
+    let interrupt = |terminal: &Terminal| {
+        wait_until("a statement that has run for 1 s", || {
+            let status = desk.node.client().unwrap().status().unwrap();
+            (status["long_work"][0]["seconds"].as_u64() >= Some(1))
+                .then_some(())
+                .ok_or(status["long_work"].to_string())
+        });
         process::signal(terminal.process(), Signal::INT);
-        terminal.wait_for(|line| line == "main.db> ");
-        let counted =
-            terminal.enter("SELECT 'none' FROM (SELECT count(*) AS n FROM t) WHERE n = 0;");
+    };
+
+    let mut shell = Terminal::start(desk.command("exec $R shell $A"));
+    for command in [".import t.csv t", ".read t.sql"] {
+        shell.press(&format!("{command}\r"));
+        shell.wait_for(|line| !line.starts_with("main.db>"));
+        interrupt(&shell);
+        shell.wait_for(|line| line == "main.db> ");
+        let counted = shell.enter("SELECT 'none' FROM (SELECT count(*) AS n FROM t) WHERE n = 0;");
         assert!(counted.contains("1 row"), "{counted}");
     }
-    assert_eq!(terminal.text().matches("interrupted").count(), 2);
+    assert_eq!(shell.text().matches("interrupted").count(), 2);
 
     let mut import = Terminal::open(desk.command("exec $R import $A t.csv"));
     import.wait_for(|line| line.starts_with("importing"));
-    process::signal(import.process(), Signal::INT);
+    interrupt(&import);
     wait_until("the write lock", || {
         let counted = desk.script("BEGIN IMMEDIATE; SELECT count(*) FROM t; COMMIT");
         (counted.stdout == "0\n")
             .then_some(())
             .ok_or(format!("{counted:?}"))
     });
+}
+
+#[test]
+fn a_long_script_shows_its_progress() {
+    let desk = Desk::new();
+    desk.script("CREATE TABLE t (id)").succeeded();
+    let endless_script = "echo 'BEGIN;'; yes 'INSERT INTO t VALUES (1);'";
+    let mut shell =
+        Terminal::open(desk.command(&format!("exec $R shell $A < <({endless_script})")));
+    shell.wait_for(|line| line.contains("loading"));
 }
 
 #[test]

@@ -311,6 +311,39 @@ fn a_statement_can_be_stopped_and_the_session_goes_on() {
     assert_eq!(count.rows, [[Value::Integer(2)]]);
 }
 
+#[test]
+fn a_read_below_linearizable_can_be_interrupted() {
+    let directory = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+    let (_node, writer) = on_node(directory.path());
+    let address = writer.address().to_owned();
+    let client = Client::connect(&[address], ClientOptions::default()).unwrap();
+    let mut session = Session::reading(client, Format::Csv, ReadLevel::Leader, DATABASE);
+    let interrupter = Arc::clone(&session.interrupter);
+    thread::spawn(move || {
+        while !interrupter.interrupt() {
+            thread::sleep(Duration::from_millis(5));
+        }
+    });
+    let error = session.run(FOR_EVER, &mut Vec::new()).unwrap_err();
+    assert!(error.to_string().contains("interrupted"), "{error}");
+    let next = session.rows("SELECT 7").unwrap();
+    assert_eq!(next.rows, [[Value::Integer(7)]]);
+}
+
+#[test]
+fn ctrl_c_just_before_a_request_is_sent_cancels_it() {
+    let directory = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+    let (_node, mut session) = on_node(directory.path());
+    let stop = session.stop.clone();
+    let result = session.ask_until_stopped(|client| {
+        stop.set(true);
+        client.execute(FOR_EVER, &[])
+    });
+    let error = result.unwrap_err();
+    assert!(error.to_string().contains("interrupted"), "{error}");
+    session.execute("SELECT 1").unwrap();
+}
+
 /// What nodes let run for longer than a client waits for an answer was given up, and its outcome
 /// unknown.
 #[test]

@@ -15,7 +15,7 @@ use ringlite_node::whole_file::WholeFile;
 use ringlite_raft::{LogIndex, MemberRole};
 use ringlite_replica::Status;
 
-use super::context::ShardBackup;
+use super::context::{PIN_TIME_MAX, ShardBackup};
 use crate::error::{Error, Result};
 use crate::layout;
 use crate::manifest::Manifest;
@@ -140,11 +140,12 @@ impl<'a> Claimant<'a> {
             Some((manifest, version)) => (manifest, Some(version)),
             None => (self.first_manifest()?, None),
         };
-        if !std::mem::replace(&mut self.has_read_manifest, true) && manifest.oldest().is_some() {
-            shard.set_complete_at(|_| Some(manifest.newest));
-        }
+        let is_first_read = !std::mem::replace(&mut self.has_read_manifest, true);
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;
+        } else if is_first_read && manifest.oldest().is_some() {
+            // A state may lack the commits that were made while it was being pinned.
+            shard.set_complete_at(|_| Some(manifest.newest.minus(PIN_TIME_MAX)));
         }
         let is_claimed = manifest.term == status.term && manifest.writer != status.id.0;
         if !leads && is_claimed && self.defers_to_writer(&manifest, status) {

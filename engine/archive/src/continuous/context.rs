@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_lite::future::block_on;
 use ringlite_node::shard::handles::ShardHandle;
@@ -20,6 +21,8 @@ use crate::moment::Moment;
 
 /// Databases that are uploaded or compacted concurrently, since each request waits for the network.
 const THREADS_MAX: usize = 8;
+/// A state that took longer to confirm and pin, as in a paused process, is too old for its moment.
+pub(super) const PIN_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Context {
     pub(super) store: Store,

@@ -14,7 +14,7 @@ use ringlite_store::StoreError;
 use ringlite_vfs::{Database, PageSet, PastState, VfsError};
 
 use super::claim::{Claimant, GRACE_PERIOD};
-use super::context::{ShardBackup, Task, try_in_parallel};
+use super::context::{PIN_TIME_MAX, ShardBackup, Task, try_in_parallel};
 use super::tracked::Tracked;
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Timeline};
@@ -25,8 +25,6 @@ use crate::pages::Spool;
 const PINNED_FILE_BYTES_MAX: u64 = 4 << 20;
 /// After so many passes without pins the rest is read with them, whatever its size.
 const UNPINNED_PASSES_MAX: usize = 8;
-/// A state that took longer to confirm and pin, as in a paused process, is too old for its moment.
-const PIN_TIME_MAX: Duration = Duration::from_secs(1);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A clock that is further behind the backup is reported.
 const CLOCK_LAG_MAX: Duration = Duration::from_secs(60);
@@ -36,6 +34,9 @@ const CLOCK_LAG_MAX: Duration = Duration::from_secs(60);
 struct State {
     index: u64,
     term: Option<u64>,
+    /// The state has every commit that was acknowledged before this.
+    complete_at: Moment,
+    /// It has no commit that is later than this.
     moment: Moment,
 }
 
@@ -181,7 +182,7 @@ impl<'a> Writer<'a> {
             tracked.committed(moment, &context.scratch);
         }
         self.spool = None;
-        Ok(state.moment)
+        Ok(state.complete_at)
     }
 
     /// Brings all tracked databases to one committed state.
@@ -233,6 +234,7 @@ impl<'a> Writer<'a> {
     /// returns whether there is anything to read or upload.
     fn pin(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<(State, Vec<Unread>, bool)> {
         let (handle, began) = (&self.shard.handle, Instant::now());
+        let complete_at = Moment::now();
         let pinned = block_on(async {
             // Without a quorum, the applied state is still committed, and the newest there is.
             if !self.is_last_round {
@@ -242,7 +244,6 @@ impl<'a> Writer<'a> {
             }
             query(&handle.commands, ShardCommand::PinDatabases).await?
         });
-        // After the pins, so that the state has no commit that is later than its moment.
         let moment = Moment::now();
         let pinned = pinned.ok().filter(|_| began.elapsed() <= PIN_TIME_MAX);
         let PinnedShard {
@@ -276,6 +277,7 @@ impl<'a> Writer<'a> {
             State {
                 index,
                 term,
+                complete_at,
                 moment,
             },
             unread,

@@ -19,6 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
 from django.db import IntegrityError, OperationalError, connection, models, transaction
 from django.db.models import functions
+from django.db.models.expressions import RawSQL
 from django.db.utils import ConnectionHandler
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
@@ -191,6 +192,35 @@ def test_a_datetime_column_with_another_output_field_has_a_value() -> None:
         models.ExpressionWrapper(models.Value(None), models.DateField()),
         functions.Cast("published", models.DateField()),
     ).get() == (stored, stored.time(), None, stored.date())
+
+
+@pytest.mark.usefixtures("choice")
+def test_raw_sql_is_converted_by_declared_types() -> None:
+    stored = MOMENT.replace(tzinfo=None)
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE kinds (a bool, b date, c time, d datetime, e text)")
+        row = (True, stored.date(), stored.time(), stored, "2024-03-10")
+        inserted = cursor.execute("INSERT INTO kinds VALUES (%s, %s, %s, %s, %s) RETURNING *", row)
+        assert inserted.fetchall() == [row]
+        assert repr(cursor.execute("SELECT * FROM kinds").fetchall()) == repr([row])
+    questions: Any = Question.objects
+    raw = questions.raw("SELECT id, published, published AS again FROM polls_question")[0]
+    assert (raw.published, raw.again) == (MOMENT, stored)
+    assert questions.extra(select={"again": "published"}).get().again == stored
+    assert questions.annotate(again=RawSQL("published", [])).get().again == stored
+
+
+def test_the_orm_does_not_ask_for_declared_types(
+    choice: Choice, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("ringlite._converters.declared_types")
+    add("Coffee")
+    choice.votes = models.F("votes") + 1
+    choice.save()
+    assert texts() == ["Tea", "Coffee"]
+    assert Choice.objects.distinct().count() == 2
+    assert Choice.objects.exists()
+    assert Question.objects.all().delete()[0] == 3
 
 
 @pytest.mark.usefixtures("choice")

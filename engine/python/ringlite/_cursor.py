@@ -33,6 +33,8 @@ class Cursor:
     """
 
     _streams = False
+    # In addition to the connection's. The Django backend sets it for each statement.
+    _detect_types = 0
 
     def __init__(self, connection: "Connection") -> None:
         self.arraysize = 1
@@ -106,7 +108,7 @@ class Cursor:
             rowid = None
             if not statement.is_query:
                 self._rowcount, rowid = session.execute(statement, parameters, autocommit)
-            elif self._streams or connection._converts:
+            elif self._streams or self._detect_types or connection._converts:
                 self._query_with_options(sql, statement, parameters)
             else:
                 self._result = _, rows = session.query(statement, parameters, autocommit)
@@ -121,7 +123,7 @@ class Cursor:
     ) -> None:
         """Runs a query with streaming, converters or a text factory."""
         connection = self._connection
-        session, detect_types = connection._session, connection._detect_types
+        session, detect_types = connection._session, connection._detect_types | self._detect_types
         autocommit, streams = connection._autocommit, self._streams and statement.is_select
         # Preparing another kind of statement, such as a PRAGMA, can have effects.
         needs_types = detect_types & _converters.PARSE_DECLTYPES and (

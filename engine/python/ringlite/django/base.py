@@ -6,6 +6,7 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
 from django.utils.asyncio import async_unsafe
+from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 import ringlite
 from ringlite._url import DEFAULT_DATABASE
@@ -18,6 +19,11 @@ from .operations import DatabaseOperations
 from .settings import connect_arguments
 
 ringlite.register_adapter(decimal.Decimal, str)
+ringlite.register_converter("bool", lambda data: data == b"1")
+ringlite.register_converter("date", lambda data: parse_date(data.decode()))
+ringlite.register_converter("time", lambda data: parse_time(data.decode()))
+ringlite.register_converter("datetime", lambda data: parse_datetime(data.decode()))
+ringlite.register_converter("timestamp", lambda data: parse_datetime(data.decode()))
 
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):

@@ -7,6 +7,7 @@ from typing import Any
 
 import ringlite
 
+_DETECT_TYPES = ringlite.PARSE_DECLTYPES | ringlite.PARSE_COLNAMES
 _PLACEHOLDER = re.compile(r"%(?:%|s|\((\w+)\)s)")
 
 
@@ -17,6 +18,12 @@ def _translate(sql: str) -> str:
     )
 
 
+class SqlWithFields(str):
+    """A statement whose result columns all have a Django field, which converts their values."""
+
+    __slots__ = ()
+
+
 class FormatCursor:
     """Translates %s, %(name)s and %% in statements with parameters."""
 
@@ -24,6 +31,7 @@ class FormatCursor:
         self._cursor = cursor
 
     def execute(self, sql: str, params: Any = None) -> "FormatCursor":
+        self._cursor._detect_types = 0 if isinstance(sql, SqlWithFields) else _DETECT_TYPES
         if params is None:
             self._cursor.execute(sql)
         else:

@@ -8,6 +8,8 @@ from django.utils.dateparse import parse_date, parse_datetime, parse_time
 
 
 class DatabaseOperations(sqlite.DatabaseOperations):
+    compiler_module = "ringlite.django.compiler"
+
     def last_executed_query(self, cursor: Any, sql: str, params: Any) -> str:
         """Formats a statement for the log without a request, which could fail in a failover."""
         if not params:

@@ -36,7 +36,9 @@ class SQLAggregateCompiler(compiler.SQLAggregateCompiler):
 
 class SQLInsertCompiler(compiler.SQLInsertCompiler):
     def as_sql(self, *arguments: Any, **options: Any) -> Any:
-        return [(SqlWithFields(sql), params) for sql, params in super().as_sql(*arguments, **options)]
+        return [
+            (SqlWithFields(sql), params) for sql, params in super().as_sql(*arguments, **options)
+        ]
 
 
 class SQLUpdateCompiler(compiler.SQLUpdateCompiler):

@@ -76,8 +76,14 @@ fn a_request_at_level_none_reads_without_a_leader() {
     assert_eq!(found[0]["values"], json!([["here"]]));
     assert_eq!(found[1]["error"], "no such column: missing");
     let path = "/db/request?level=none&timeout=50ms";
-    let write = ask(&follower, "POST", path, "[\"DELETE FROM s\"]");
-    assert_eq!(write.status, 503, "{write:?}");
+    wait_until("a rejected write", || {
+        let write = ask(&follower, "POST", path, "[\"DELETE FROM s\"]");
+        // Until the follower notices that the leader is gone, it forwards the write.
+        let is_rejected = write.status == 503;
+        let is_unknown = write.head.contains("x-ringlite-error: outcome_unknown");
+        assert!(is_rejected || is_unknown, "{write:?}");
+        is_rejected.then_some(()).ok_or(write.head)
+    });
 }
 
 #[test]

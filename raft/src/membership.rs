@@ -33,7 +33,7 @@ pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
     /// The highest level that this version understands. Each has a line in `docs/FORMAT.md`.
-    pub const NEWEST: FormatLevel = FormatLevel(8);
+    pub const NEWEST: FormatLevel = FormatLevel(9);
     /// The level from which on a configuration may have [settings](Configuration::settings).
     pub const SETTINGS: FormatLevel = FormatLevel(4);
     /// The level that adds page deltas, compression and incremental snapshots.
@@ -44,6 +44,8 @@ impl FormatLevel {
     pub const FOLLOWER_READS: FormatLevel = FormatLevel(7);
     /// The level from which on every leader captures the changes of a database that asks for it.
     pub const CHANGE_CAPTURE: FormatLevel = FormatLevel(8);
+    /// The level that adds the data for unattended operation, which `docs/FORMAT.md` lists.
+    pub const UNATTENDED: FormatLevel = FormatLevel(9);
 }
 
 impl std::fmt::Display for FormatLevel {

@@ -68,3 +68,8 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} cannot write or maintain the backup: see its log"
+      - alert: RingliteWarning
+        expr: ringlite_warnings > 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} needs attention: see ringlite cluster status"

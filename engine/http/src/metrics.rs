@@ -37,6 +37,9 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     if let Some(backup) = http.node.shards.backup(account) {
         put_backup(&mut metrics, &backup);
     }
+    let help = "Number of problems that need attention; the node's status describes them.";
+    let warnings = http.node.shards.warnings().len() as f64;
+    metrics.one("ringlite_warnings", Kind::Gauge, help, warnings);
     put_process(&mut metrics, http).await;
     put_security(&mut metrics, http).await;
     metrics

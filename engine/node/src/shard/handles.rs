@@ -103,7 +103,8 @@ struct Known {
     /// Where the members are reached.
     members: Mutex<Arc<[String]>>,
     functions: Functions,
-    warnings: Mutex<Vec<String>>,
+    /// The current warnings of each source.
+    warnings: Mutex<BTreeMap<String, Vec<String>>>,
     backup: OnceLock<Box<dyn Fn() -> BackupStatus + Send + Sync>>,
 }
 
@@ -122,15 +123,24 @@ impl Shards {
 
     /// What an operator should correct.
     pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.function_warnings();
+        let mut warnings = Vec::from_iter(lock(&self.0.warnings).values().flatten().cloned());
         if self.0.backup.get().is_some_and(|it| it().error.is_some()) {
             warnings.push("the continuous backup is failing: the node's log has the cause".into());
         }
         warnings
     }
 
-    pub(crate) fn function_warnings(&self) -> Vec<String> {
-        lock(&self.0.warnings).clone()
+    /// Replaces the warnings of one source, such as `"webhook"`, and logs the new ones. They appear
+    /// in the status, the metrics and the console, and make the cluster's health `degraded`.
+    ///
+    /// Every user can read them, so they must name no database and no secret. The text should stay
+    /// the same while the cause lasts.
+    pub fn set_warnings(&self, source: &str, warnings: Vec<String>) {
+        let known = lock(&self.0.warnings).insert(source.to_owned(), warnings.clone());
+        let known = known.unwrap_or_default();
+        for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
+            warn!("{warning}");
+        }
     }
 
     /// The status of the continuous backup, if this node has one. Its error may name databases, so
@@ -165,10 +175,6 @@ impl Shards {
     pub fn set_backup(&self, status: impl Fn() -> BackupStatus + Send + Sync + 'static) {
         let registered = self.0.backup.set(Box::new(status));
         debug_assert!(registered.is_ok(), "a node has one backup");
-    }
-
-    pub(crate) fn set_function_warnings(&self, warnings: Vec<String>) {
-        *lock(&self.0.warnings) = warnings;
     }
 
     /// Who may do what.

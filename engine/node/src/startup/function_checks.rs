@@ -24,11 +24,7 @@ pub(super) async fn watch(shards: Shards, own_address: String, tls: Option<Arc<T
             let status = executor::unblock(move || probe(&address, tls)).await;
             warnings.extend(status.and_then(|status| warning(&own, &status)));
         }
-        let known = shards.function_warnings();
-        for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
-            warn!("{warning}");
-        }
-        shards.set_function_warnings(warnings);
+        shards.set_warnings("functions", warnings);
     }
 }
 

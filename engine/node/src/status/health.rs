@@ -63,6 +63,11 @@ impl NodeStatus {
             1 => problems.push_str(", 1 shard without a leader"),
             count => problems.push_str(&format!(", {count} shards without a leader")),
         }
+        match self.warnings.len() {
+            0 => {}
+            1 => problems.push_str(", 1 warning"),
+            count => problems.push_str(&format!(", {count} warnings")),
+        }
         let health = match problems.is_empty() && voters.reachable == voters.total {
             true => "healthy",
             false => "degraded",
@@ -130,12 +135,13 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_leader_or_a_removed_node_is_never_healthy() {
+    fn a_missing_leader_a_removed_node_or_a_warning_is_never_healthy() {
         let shards = json!([{"leader": {"id": 1, "address": "a:1"}}, {"leader": null}]);
         for (field, value, start) in [
             ("leader", Value::Null, "unavailable"),
             ("removed", true.into(), "removed"),
             ("shards", shards, "degraded"),
+            ("warnings", json!(["the backup is failing"]), "degraded"),
         ] {
             let mut status = status("VVV");
             status[field] = value;

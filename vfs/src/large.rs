@@ -36,6 +36,12 @@ pub trait Companion: Send + Sync {
     fn note_commit(&self) -> Option<CommitNote> {
         None
     }
+
+    /// Whether the open transaction only removes data: see
+    /// [`Vfs::limit_growth`](crate::Vfs::limit_growth).
+    fn frees_space(&self) -> bool {
+        false
+    }
 }
 
 /// What a connection has done in one database since its companion heard of it last.

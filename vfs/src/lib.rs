@@ -82,6 +82,7 @@ mod ffi_file;
 mod ffi_temporary;
 mod ffi_vfs;
 mod frames;
+mod growth;
 mod header;
 mod history;
 mod joint_commit;

@@ -49,6 +49,7 @@ impl Vfs {
                 databases: Mutex::new(HashMap::new()),
                 damaged: Mutex::new(Vec::new()),
                 pages,
+                growth_limit: Mutex::new(None),
                 raw: RawVfs::new(raw),
             }
         });

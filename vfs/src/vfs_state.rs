@@ -22,7 +22,15 @@ pub(crate) struct VfsInner {
     pub(crate) damaged: Mutex<Vec<u64>>,
     /// What was read of the databases' files lately.
     pub(crate) pages: Arc<PagePool>,
+    pub(crate) growth_limit: Mutex<Option<GrowthLimit>>,
     pub(crate) raw: RawVfs,
+}
+
+/// See [`Vfs::limit_growth`](crate::Vfs::limit_growth).
+pub(crate) struct GrowthLimit {
+    pub(crate) reason: String,
+    /// What is left for transactions that free space.
+    pub(crate) allowance_bytes: u64,
 }
 
 /// The C structure. It is never freed: `sqlite3_close` calls its `xDlClose` for each extension

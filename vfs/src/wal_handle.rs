@@ -111,6 +111,7 @@ impl WalHandle {
                 if !self.activity.writes(&self.epoch) {
                     return Err(Failure::Refused(Refusal::Stopped));
                 }
+                commits.map_or(Ok(()), |page_count| self.admit_size(page_count))?;
                 let Some(slot) = frames.write_page(index, from)? else {
                     return Ok(());
                 };
@@ -119,6 +120,19 @@ impl WalHandle {
                 commits.map_or(Ok(()), |page_count| self.commit(index, page_count))
             }
         }
+    }
+
+    /// Checks that the open transaction may leave the database with this many pages.
+    fn admit_size(&self, page_count: u32) -> Result<(), Failure> {
+        let new_pages = page_count.saturating_sub(self.epoch.live.index.live_header().page_count());
+        if new_pages == 0 {
+            return Ok(());
+        }
+        let bytes = u64::from(new_pages) * u64::from(self.database.page_size.bytes());
+        let companion = self.activity.companion.get();
+        let frees_space = companion.is_some_and(|companion| companion.frees_space());
+        let admitted = self.database.vfs.admit_growth(bytes, frees_space);
+        admitted.map_err(Failure::Refused)
     }
 
     /// How many frames earlier transactions have in the WAL.

@@ -38,6 +38,9 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
     let Some(status) = http.node.shard_status(0).await else {
         return not_ready("[+]store not ready");
     };
+    if http.node.shards.is_superseded() {
+        return not_ready("[+]leader was replaced: see the node's status");
+    }
     if !is_ready(http, &status) {
         return not_ready("[+]leader does not exist");
     }
@@ -53,7 +56,8 @@ pub(super) async fn ready(http: &Http, parameters: &Parameters) -> Response {
 
 /// Whether the node serves requests, locally or by forwarding them.
 pub(super) fn is_ready(http: &Http, first_shard: &ShardStatus) -> bool {
-    first_shard.leader.is_some() && !http.node.shards.users().is_starting()
+    let shards = &http.node.shards;
+    first_shard.leader.is_some() && !shards.users().is_starting() && !shards.is_superseded()
 }
 
 /// Waits until every shard has applied what its leader has committed by now.

@@ -13,6 +13,7 @@ use crate::DatabaseId;
 use crate::Error;
 use crate::bases::Bases;
 use crate::cluster_settings::ClusterSettings;
+use crate::disk_space::DiskSpace;
 use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::member::Member;
 use crate::member::NodeAddress;
@@ -170,11 +171,8 @@ pub enum Input {
     /// The node ends, and takes no more turns: each request gets its answer. `Driver::stop` gives
     /// it.
     Stopped,
-    /// The disk of this node still takes so many bytes.
-    Room {
-        /// How many; 0 if what is left is for what is under way.
-        bytes: u64,
-    },
+    /// The state of this node's disk.
+    DiskSpace(DiskSpace),
     /// The manifest that [`Effect::SaveManifest`] gave is on stable storage.
     ManifestSaved,
     /// [`Effect::Backfill`] is done.
@@ -237,6 +235,8 @@ pub enum ClusterNews {
     VotersOfOtherShards(BTreeSet<NodeId>),
     /// For the other shards: the settings that are in effect in the first one.
     Settings(ClusterSettings),
+    /// The incarnations of the members on which `ringlite recover` was run.
+    Recovered(BTreeSet<u64>),
 }
 
 /// What a replica wants done.
@@ -435,6 +435,8 @@ pub enum DatabaseEffect {
     },
     /// Whether SQL may write at all on this node.
     SetWritable(bool),
+    /// Why no database may grow, or `None` if they may.
+    LimitGrowth(Option<String>),
     /// Open a database that was created in an earlier life; answered by [`Input::Opened`], unless
     /// its file is gone, because what the log has still to say of it is its end.
     Open {

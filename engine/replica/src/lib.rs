@@ -44,6 +44,7 @@ mod config;
 mod database_id;
 mod databases;
 pub mod deltas;
+mod disk_space;
 pub mod driver;
 mod error;
 pub mod file_header;
@@ -79,6 +80,7 @@ pub use database_id::DatabaseId;
 use databases::Databases;
 pub use databases::{DIGESTS_WAITING_MAX, DatabaseStatus, RESTORE_CHUNK_BYTES_MAX};
 use deltas::Deltas;
+pub use disk_space::DiskSpace;
 pub use driver::{Driver, Step};
 pub use error::{BusyReason, CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result};
 pub use files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
@@ -233,7 +235,7 @@ impl Replica {
                 self.close_follower_reads();
                 self.flush();
             }
-            Input::Room { bytes } => self.raft.step(ToRaft::Room { bytes }),
+            Input::DiskSpace(space) => self.disk_measured(space),
             Input::Stopped => drop(self.forget_clients(&Error::Stopped)),
             of_files => self.step_of_files(of_files),
         }
@@ -467,7 +469,7 @@ impl Replica {
     fn tick(&mut self) {
         self.now += 1;
         self.raft.step(ToRaft::Tick);
-        self.look_for_room();
+        self.react_to_full_disks();
         self.expire();
         self.expire_uploads();
         self.expire_snapshots();

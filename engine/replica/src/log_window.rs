@@ -12,6 +12,8 @@ use ringlite_raft::{Entry, LogIndex};
 
 /// How precisely the window is kept: one mark for each such part of it.
 const MARKS: u64 = 256;
+/// Marks are at most this far apart, since a full disk leaves the log much less than the window.
+const MARK_SPACING_BYTES_MAX: u64 = 256 << 10;
 
 /// How long the log is from each of its entries on, and where its last bytes begin.
 #[derive(Debug)]
@@ -45,7 +47,7 @@ impl LogWindow {
         self.marks.truncate(kept);
         self.total_bytes += ringlite_raft::record_bytes(entry.payload.len()) as u64;
         let newest = self.marks.back().map_or(0, |(_, total)| *total);
-        if self.total_bytes - newest >= self.window_bytes / MARKS {
+        if self.total_bytes - newest >= MARK_SPACING_BYTES_MAX.min(self.window_bytes / MARKS) {
             self.marks.push_back((entry.index, self.total_bytes));
         }
     }
@@ -63,7 +65,12 @@ impl LogWindow {
 
     /// What is at or below is outside of the window.
     pub(crate) fn start(&self) -> LogIndex {
-        let is_outside = |(_, total): &(_, u64)| self.total_bytes - total >= self.window_bytes;
+        self.start_of_last(self.window_bytes)
+    }
+
+    /// The newest entry that at least `bytes` of the log follow.
+    pub(crate) fn start_of_last(&self, bytes: u64) -> LogIndex {
+        let is_outside = |(_, total): &(_, u64)| self.total_bytes - total >= bytes;
         match self.marks.partition_point(is_outside) {
             0 => LogIndex::ZERO,
             outside => self.marks[outside - 1].0,

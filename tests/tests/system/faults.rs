@@ -384,15 +384,17 @@ fn of_a_disk_that_is_full_for_a_while() {
         // Not enough for the next segment, which is made while this one is used.
         write_log(client, node, SEGMENT_BYTES / 2);
         fill(path, 1 << 20);
-        let update = "UPDATE t SET a = randomblob(100000) WHERE rowid = 1";
+        let insert = "INSERT INTO t VALUES (randomblob(10000))";
         let refused = loop {
-            if let Err(error) = client.execute(update, &[]) {
+            if let Err(error) = client.execute(insert, &[]) {
                 break error.to_string();
             }
         };
         assert!(refused.contains("disk is nearly full"), "{refused}");
         // All else goes on, and what makes room first of all.
-        let rows = client.query("SELECT length(a) FROM t", &[]).unwrap();
+        let rows = client
+            .query("SELECT length(a) FROM t LIMIT 1", &[])
+            .unwrap();
         assert_eq!(rows.rows, [[Value::Integer(100_000)]]);
         let refused = client.create_database("another", 4096).unwrap_err();
         assert!(
@@ -402,7 +404,7 @@ fn of_a_disk_that_is_full_for_a_while() {
         client.drop_database("other").unwrap();
         std::fs::remove_file(path.join("ballast")).unwrap();
         let deadline = Instant::now() + DECISION_TIMEOUT;
-        while client.execute(update, &[]).is_err() {
+        while client.execute(insert, &[]).is_err() {
             assert!(Instant::now() < deadline, "{}", node.words());
             thread::sleep(Duration::from_millis(10));
         }
@@ -415,11 +417,17 @@ fn of_a_disk_that_is_full_for_a_while() {
 fn of_a_disk_that_has_no_room_for_a_database() {
     on_a_small_disk(|node, client, path| {
         write_log(client, node, 4 * SEGMENT_BYTES);
-        // One commit, so that much more is pending than the file system frees after it is filled.
+        // The reader blocks the checkpoint until the disk is full.
+        let mut reader = node.client().unwrap();
+        reader.open("app").unwrap();
+        reader.execute("BEGIN", &[]).unwrap();
+        reader.query("SELECT count(*) FROM t", &[]).unwrap();
+        // Much more is pending than the ballast and the file system free afterwards.
         let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20) \
                     INSERT INTO t SELECT randomblob(100000) FROM n";
-        write(client, node, rows, 1);
+        write(client, node, rows, 5);
         fill(path, 0);
+        drop(reader);
         let tells = |node: &LoneNode| node.words().matches("stay in memory").count();
         let deadline = Instant::now() + DECISION_TIMEOUT;
         while tells(node) == 0 {
@@ -432,7 +440,7 @@ fn of_a_disk_that_has_no_room_for_a_database() {
         assert_eq!(node.stop().code, Some(0), "{}", node.words());
         let file = rusqlite::Connection::open(path.join("data/shard-0/databases/app")).unwrap();
         let rows = file.query_row("SELECT count(*) FROM t", [], |row| row.get(0));
-        assert_eq!(rows, Ok(21));
+        assert_eq!(rows, Ok(101));
         let sound = file.query_row("PRAGMA integrity_check", [], |row| row.get(0));
         assert_eq!(sound, Ok("ok".to_owned()));
     });
@@ -484,8 +492,8 @@ fn of_the_disks_of_a_majority() {
     with_small_disks(&[1, 3], |cluster, disks| {
         disks.iter().for_each(|disk| fill(disk.path(), 1 << 20));
         let mut client = scene::open(cluster, "app");
-        let update = "UPDATE t SET a = randomblob(100000)";
-        let refused = (0..200).find_map(|_| match client.execute(update, &[]) {
+        let insert = "INSERT INTO t VALUES (randomblob(10000))";
+        let refused = (0..200).find_map(|_| match client.execute(insert, &[]) {
             Ok(_) => None,
             Err(error) if error.is_not_leader() || error.is_connection_lost() => {
                 client = scene::open(cluster, "app");
@@ -499,7 +507,7 @@ fn of_the_disks_of_a_majority() {
             std::fs::remove_file(disk.path().join("ballast")).unwrap();
         }
         let deadline = Instant::now() + DECISION_TIMEOUT;
-        while let Err(error) = client.execute(update, &[]) {
+        while let Err(error) = client.execute(insert, &[]) {
             assert!(Instant::now() < deadline, "{error}");
             thread::sleep(Duration::from_millis(10));
         }

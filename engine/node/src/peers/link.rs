@@ -72,6 +72,7 @@ pub struct PeerLink {
     priority: Cell<Priority>,
     written: Signal,
     connected: Cell<bool>,
+    has_dialled: Cell<bool>,
     /// Raised when the peer connects to this node.
     called: Signal,
     closed: Signal,
@@ -86,6 +87,7 @@ impl PeerLink {
             priority: Cell::new(Priority::Normal),
             written: Signal::default(),
             connected: Cell::new(false),
+            has_dialled: Cell::new(false),
             called: Signal::default(),
             closed: Signal::default(),
         })
@@ -94,6 +96,11 @@ impl PeerLink {
     /// The node at the other end.
     pub(crate) fn peer(&self) -> &NodeAddress {
         &self.peer
+    }
+
+    /// Whether the first attempt to connect has ended.
+    pub(crate) fn has_dialled(&self) -> bool {
+        self.has_dialled.get()
     }
 
     /// Ends the pause before the next attempt to connect, because the peer has just called.
@@ -149,7 +156,12 @@ impl PeerLink {
         let mut outage = Outage::begin();
         loop {
             let asks = peers.hello(self.peer.id, Purpose::Link);
-            match dial(&self.peer, &asks, peers.tls()).await {
+            let dialled = dial(&self.peer, &asks, peers.tls()).await;
+            if let Ok((_, answer)) = &dialled {
+                peers.recovered.note_response(&asks, answer);
+            }
+            self.has_dialled.set(true);
+            match dialled {
                 Ok((stream, answer)) if answer.verdict == Verdict::Welcome => {
                     last_refusal = None;
                     peers.note_home(&answer);

@@ -18,6 +18,7 @@ pub(crate) mod link;
 mod outbox;
 pub(crate) mod pacer;
 mod priority;
+mod recovered;
 pub mod seeds;
 mod speed;
 mod srv;
@@ -34,12 +35,13 @@ use handshake::{Hello, Purpose, Verdict, version_at};
 use inbox::Measurements;
 use link::PeerLink;
 use priority::Ranking;
+use recovered::RecoveredMembers;
 use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
 use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::check_address};
 use seeds::Seed;
 
 use crate::executor::{self, Signal};
-use crate::storage::{Claim, Identity, KnownMember};
+use crate::storage::{Claim, DataDirectory, Hint, Identity, KnownMember};
 use crate::tls::{Stream, Tls};
 
 /// Another node.
@@ -101,6 +103,7 @@ pub struct Peers {
     homes: RefCell<BTreeMap<u64, u32>>,
     homes_changed: Signal,
     recognition: RefCell<Recognition>,
+    recovered: RecoveredMembers,
     ranking: RefCell<Ranking>,
 }
 
@@ -114,6 +117,7 @@ impl Peers {
             homes: RefCell::default(),
             homes_changed: Signal::default(),
             recognition: RefCell::default(),
+            recovered: RecoveredMembers::default(),
             ranking: RefCell::default(),
             identity,
             shard,
@@ -169,13 +173,20 @@ impl Peers {
             }
             stays
         });
+        self.recovered.members_changed();
         new
     }
 
-    /// Starts with the homes that an earlier run has saved.
-    pub(crate) fn with_homes(self, homes: BTreeMap<u64, u32>) -> Self {
-        self.homes.replace(homes);
+    /// Starts with what an earlier run has learned about the members.
+    pub(crate) fn with_hints(self, directory: &DataDirectory) -> Self {
+        self.homes.replace(directory.load_hint(Hint::PeerHomes));
+        let recovered = directory.load_hint(Hint::RecoveredMembers);
+        self.recovered.restore(recovered);
         self
+    }
+
+    pub(crate) fn recovered(&self) -> &RecoveredMembers {
+        &self.recovered
     }
 
     /// Notes where the sender of a welcome lives, and forgets nodes that have left.

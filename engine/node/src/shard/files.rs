@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringlite_raft::{Configuration, LogIndex};
 use ringlite_replica::writes::SavedWrites;
 use ringlite_replica::{
-    BusyReason, DatabaseFile, DatabaseId, Error, Input, Replica, Result,
+    BusyReason, DatabaseFile, DatabaseId, Error, Input, Result,
     request::{Reply, RequestId, TransactionState},
 };
 use ringlite_vfs::{CommitPoint, Database, VfsError};
@@ -25,8 +25,6 @@ const LONG_BACKFILL_SLICE_PAGES: usize = 64;
 /// After so many slices each one is synced by itself, also where a sync is to come later. The log
 /// is on the same disk, and a write of it waits until that has taken what was synced before.
 const UNSYNCED_SLICES_MAX: usize = 4;
-/// A disk that has no more than this free, or than a twentieth of a smaller one, is nearly full.
-const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// Until backfill is tried again where the disk was full.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 /// How often it is looked whether the disk has taken what arrives of a file.
@@ -80,50 +78,6 @@ impl Shard {
                 is_hindered: is_full || self.sql.borrow().is_pinned(database),
             })
         }));
-    }
-
-    /// How much of the disk is free, and how much of it is to stay so; `None` if it does not tell.
-    fn space(&self) -> Option<(u64, u64)> {
-        let space = rustix::fs::statvfs(self.log.directory()).ok()?;
-        if space.f_blocks == 0 {
-            return None;
-        }
-        let bytes = |blocks: u64| blocks.saturating_mul(space.f_frsize);
-        let reserve_bytes = RESERVE_BYTES_MAX.min(bytes(space.f_blocks) / 20);
-        Some((bytes(space.f_bavail), reserve_bytes))
-    }
-
-    /// Tells the replica how much the disk still takes: the reserve is for what is under way. The
-    /// log, and with it the node, would end with the last free byte.
-    pub(super) fn look_for_room(&self) {
-        let Some((free_bytes, reserve_bytes)) = self.space() else {
-            return;
-        };
-        let was_full = self.is_nearly_full.get();
-        let is_full = free_bytes <= reserve_bytes * if was_full { 2 } else { 1 };
-        let bytes = match is_full {
-            true => 0,
-            false => free_bytes - reserve_bytes,
-        };
-        self.answer(Input::Room { bytes });
-        let prefix = self.place().prefix();
-        if self.is_nearly_full.replace(is_full) != is_full {
-            match is_full {
-                true => warn!(
-                    "{prefix}the disk is nearly full, with {free_bytes} bytes left of the {} \
-                     required: free some space",
-                    2 * reserve_bytes
-                ),
-                false => info!("{prefix}the disk has enough free space again"),
-            }
-        }
-        let refusal = self.with_replica(Replica::check_disks).err();
-        if self.refuses_writes.replace(refusal.is_some()) != refusal.is_some() {
-            match refusal {
-                Some(refusal) => error!("{prefix}{refusal}"),
-                None => info!("{prefix}writes are accepted again"),
-            }
-        }
     }
 
     /// Waits until the disk has taken what has arrived of files that are being restored, so that
@@ -290,11 +244,12 @@ impl Shard {
     fn has_met_full_disk(&self, written: std::result::Result<Option<LogIndex>, &VfsError>) -> bool {
         match written {
             Err(error) if error.is_disk_full() => {
+                self.log.release_ballast();
                 if !self.is_disk_full.replace(true) {
                     let prefix = self.place().prefix();
                     error!(
                         "{prefix}{error}: free some space; until then commits stay in memory and \
-                         in the log, and this node stops when the log cannot grow"
+                         in the log"
                     );
                 }
                 return true;

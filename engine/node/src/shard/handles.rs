@@ -4,7 +4,7 @@
 //! databases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringlite_raft::{LogIndex, NodeId};
@@ -28,6 +28,8 @@ pub struct ShardHandle {
     pub positions: Arc<Positions>,
     pub follower_reads: Arc<FollowerReadCounts>,
     pub watchers: Arc<Watchers>,
+    /// Whether the disk has no space for the log.
+    pub(crate) is_log_exhausted: Arc<AtomicBool>,
 }
 
 /// The reads that have waited for a follower to catch up.
@@ -45,6 +47,7 @@ impl ShardHandle {
             readers,
             positions: Arc::new(Positions::new(cluster, shard)),
             follower_reads: Arc::default(),
+            is_log_exhausted: Arc::default(),
             watchers: Arc::default(),
         }
     }
@@ -102,6 +105,7 @@ struct Known {
     users: Arc<Users>,
     /// Where the members are reached.
     members: Mutex<Arc<[String]>>,
+    is_superseded: AtomicBool,
     functions: Functions,
     /// The current warnings of each source.
     warnings: Mutex<BTreeMap<String, Vec<String>>>,
@@ -175,6 +179,15 @@ impl Shards {
     pub fn set_backup(&self, status: impl Fn() -> BackupStatus + Send + Sync + 'static) {
         let registered = self.0.backup.set(Box::new(status));
         debug_assert!(registered.is_ok(), "a node has one backup");
+    }
+
+    /// Whether this node rejects writes, because its cluster was recovered without it.
+    pub fn is_superseded(&self) -> bool {
+        self.0.is_superseded.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_superseded(&self, is_superseded: bool) {
+        self.0.is_superseded.store(is_superseded, Ordering::Relaxed);
     }
 
     /// Who may do what.

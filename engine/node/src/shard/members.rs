@@ -1,6 +1,7 @@
 //! A shard's view of the other members, and its links to them.
 
 mod duplicate_cluster;
+mod recovered;
 mod settings;
 
 use std::rc::Rc;

@@ -10,6 +10,7 @@ mod bases;
 mod clock;
 pub mod commands;
 mod commit_times;
+mod disk_space;
 mod fetch;
 mod files;
 pub mod handles;
@@ -38,6 +39,7 @@ use std::time::{Duration, Instant};
 use bases::Warming;
 use clock::Clock;
 use commit_times::CommitTimes;
+use disk_space::DiskReport;
 use handles::{ShardHandle, Shards};
 use pending_requests::Waiting;
 use readers::Readers;
@@ -128,11 +130,7 @@ pub struct Shard {
     /// Whether reads are answered under leases. Each turn then begins with the ticks that have
     /// passed.
     has_leases: bool,
-    /// Whether only the reserve of the disk is left.
-    is_nearly_full: Cell<bool>,
-    /// Whether the shard has said that writes are refused, because a disk is full here or
-    /// elsewhere.
-    refuses_writes: Cell<bool>,
+    disk_report: DiskReport,
     /// Whether the timer is set to fire once in several ticks.
     is_quiet: Cell<bool>,
     /// Raised when ticks are to come one by one again.
@@ -209,8 +207,7 @@ impl Shard {
             clock,
             users_database,
             has_leases: promise_ticks.is_some(),
-            is_nearly_full: Cell::new(false),
-            refuses_writes: Cell::new(false),
+            disk_report: DiskReport::default(),
             is_quiet: Cell::new(false),
             disturbed: Signal::default(),
             snapshots,
@@ -299,7 +296,6 @@ impl Shard {
         let quiet_ticks = QUIET_TICKS.min(self.with_replica(Replica::heartbeat_ticks));
         let mut before = None;
         let mut is_removed = false;
-        let mut disk_hangs = false;
         while self.halted.borrow().is_none() {
             if !is_removed && self.with_replica(Replica::is_removed) {
                 is_removed = true;
@@ -309,10 +305,6 @@ impl Shard {
                      and can be stopped; to bring it back, start it with an empty data directory \
                      and --join"
                 );
-            }
-            if disk_hangs != self.with_replica(Replica::disk_hangs) {
-                disk_hangs = !disk_hangs;
-                self.tell_of_disk(disk_hangs);
             }
             // What a follower lacks is told to it with the next tick, so that one tick without
             // any change has to pass first.
@@ -333,7 +325,7 @@ impl Shard {
                 before = None;
             }
             self.repair_damaged();
-            self.look_for_room();
+            self.measure_disk();
             self.readers.expire_waiting();
             self.workers.borrow_mut().iter_mut().for_each(Workers::tick);
             if self.has_leases {
@@ -344,18 +336,6 @@ impl Shard {
                 self.writer.tick();
                 self.push_quietly(Input::Tick);
             }
-        }
-    }
-
-    fn tell_of_disk(&self, hangs: bool) {
-        let prefix = self.place().prefix();
-        if hangs {
-            warn!(
-                "{prefix}the disk hangs: a log write has not completed. Until it does, this node \
-                 acknowledges nothing, and the other voters continue without it; check the disk"
-            );
-        } else {
-            info!("{prefix}the disk hangs no longer, and this node has resumed");
         }
     }
 

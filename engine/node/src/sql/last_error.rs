@@ -38,7 +38,7 @@ pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
                 back: make it smaller, or start the nodes with a greater --transaction-size"
                 .into(),
             Some(Refusal::NoRoom) => "the leader's disk is too full for a transaction of this \
-                size: free some space, or make it smaller"
+                size: free some space, or change or delete fewer rows at a time"
                 .into(),
         },
         _ => message,

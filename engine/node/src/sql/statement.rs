@@ -314,6 +314,12 @@ impl Statement {
         self.verb
     }
 
+    /// Whether it is one of the writes that make space on a full disk.
+    pub(super) fn only_removes(&self) -> bool {
+        matches!(self.verb, Verb::Delete | Verb::Drop)
+            || matches!(self.special, Some(Special::Capture(_)))
+    }
+
     /// Whether its rows have columns.
     pub(super) fn has_columns(&self) -> bool {
         // SAFETY: the statement is live.

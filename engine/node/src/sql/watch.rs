@@ -98,6 +98,9 @@ pub(super) struct Watch {
     pages_read_in_vain: AtomicU64,
     pages_rewritten: AtomicU64,
     verb: AtomicU8,
+    /// Whether the transaction has run statements that remove data, and any others that write.
+    has_removed: AtomicBool,
+    has_added: AtomicBool,
     slow_time_ns: AtomicU64,
     stop: AtomicU8,
     /// Whether the shard has forgotten its session, so that no verdict will come.
@@ -154,6 +157,8 @@ impl Watch {
             pages_read_in_vain: AtomicU64::new(0),
             pages_rewritten: AtomicU64::new(0),
             verb: AtomicU8::new(0),
+            has_removed: AtomicBool::new(false),
+            has_added: AtomicBool::new(false),
             slow_time_ns: AtomicU64::new(NEVER),
             stop: AtomicU8::new(0),
             is_abandoned: AtomicBool::new(false),
@@ -236,6 +241,8 @@ impl Watch {
         let begun = self.begun_at.load(Ordering::Relaxed);
         self.transaction_begun_at.store(begun, Ordering::Relaxed);
         self.pages_read.store(0, Ordering::Relaxed);
+        self.has_removed.store(false, Ordering::Relaxed);
+        self.has_added.store(false, Ordering::Relaxed);
     }
 
     /// How long ago that was.
@@ -433,6 +440,14 @@ impl Watch {
     pub(super) fn note_write(&self, verb: Verb) {
         self.verb.store(verb as u8, Ordering::Relaxed);
         self.writes.store(true, Ordering::Relaxed);
+    }
+
+    /// The transaction runs a statement that changes data, and may only remove some.
+    pub(super) fn note_change(&self, only_removes: bool) {
+        match only_removes {
+            true => self.has_removed.store(true, Ordering::Relaxed),
+            false => self.has_added.store(true, Ordering::Relaxed),
+        }
     }
 
     /// The run leaves the core: from now on it may take the write lock only if it has begun to

@@ -34,7 +34,7 @@ use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::readers::Readers;
 use crate::shard::{self, Shard};
 use crate::sql::{self, Sql};
-use crate::storage::{self, DataDirectory, Identity, ManifestFile};
+use crate::storage::{self, DataDirectory, Hint, Identity, ManifestFile};
 use crate::tls::Tls;
 
 /// How long a stop may take to move what is committed into the database files.
@@ -388,7 +388,7 @@ async fn start_shard(
     let (writer, log) = storage::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.tls.clone());
-    let peers = peers.with_homes(directory.load_homes());
+    let peers = peers.with_hints(directory);
     let (manifest, _) = ManifestFile::open(directory)?;
     let cores = shard::Cores {
         workers: setup.worker_cores(),
@@ -424,23 +424,22 @@ async fn start_shard(
     while setup.shards.settings().is_none() {
         executor::sleep(Duration::from_millis(1)).await;
     }
+    shard.watch_recovered_members(directory.clone()).await;
     shard.follow_other_shards();
     shard.start();
     gateway.shard.replace(Some(Rc::clone(&shard)));
-    meet_members(&shard, setup);
-    if place.is_first() {
-        executor::spawn(save_homes(Rc::clone(&shard), directory.clone())).detach();
-    }
+    meet_members(&shard, directory, setup);
     Ok(shard)
 }
 
 /// Has a shard that has started look for the other members, and tell them about its node.
-fn meet_members(shard: &Rc<Shard>, setup: &ShardSetup) {
+fn meet_members(shard: &Rc<Shard>, directory: &DataDirectory, setup: &ShardSetup) {
     if !setup.seeds.is_empty() {
         let seeds = setup.seeds.clone();
         executor::spawn(Rc::clone(shard).look_for_members(seeds)).detach();
     }
     if shard.place().is_first() {
+        executor::spawn(save_homes(Rc::clone(shard), directory.clone())).detach();
         let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());
         executor::spawn(super::function_checks::watch(
             shards,
@@ -461,10 +460,8 @@ fn meet_members(shard: &Rc<Shard>, setup: &ShardSetup) {
 /// Keeps the homes of the other members on disk, to recognise them after a restart.
 async fn save_homes(shard: Rc<Shard>, directory: DataDirectory) {
     loop {
-        let (homes, directory) = (shard.peers().changed_homes().await, directory.clone());
-        if let Err(error) = executor::unblock_write(move || directory.save_homes(&homes)).await {
-            warn!("{error}");
-        }
+        let homes = shard.peers().changed_homes().await;
+        directory.save_hint(Hint::PeerHomes, homes).await;
     }
 }
 

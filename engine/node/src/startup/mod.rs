@@ -16,8 +16,8 @@ mod timeouts;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
 use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, Status, member::check_address};
@@ -53,6 +53,7 @@ const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
 const SPIN_ASLEEP: Duration = Duration::from_micros(50);
 /// How long a node alone waits for a leader, unless it is certain to become the leader itself.
 const SERVES_WITHIN: Duration = Duration::from_secs(10);
+const SERVES_POLL: Duration = Duration::from_millis(100);
 
 impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
@@ -485,10 +486,20 @@ fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode,
     if !node.handle.status().as_ref().is_some_and(is_alone) {
         return Ok(node);
     }
+    let mut waiting_since = Instant::now();
     let error = loop {
-        let Err(error) = node.handle.wait_for_all_leaders(SERVES_WITHIN) else {
+        let Err(error) = node.handle.wait_for_all_leaders(SERVES_POLL) else {
             return Ok(node);
         };
+        // Such a node cannot become the leader yet, but can serve local reads.
+        let mut shards = node.handle.shards.all().unwrap_or_default().iter();
+        if shards.any(|shard| shard.is_log_exhausted.load(Ordering::Relaxed)) {
+            return Ok(node);
+        }
+        if waiting_since.elapsed() < SERVES_WITHIN && !node.handle.has_stopped() {
+            continue;
+        }
+        waiting_since = Instant::now();
         // A slow machine is no reason to fail: the next start would be as slow.
         let statuses = node.handle.shard_statuses();
         if !statuses.is_ok_and(|statuses| statuses.iter().all(will_have_leader)) {

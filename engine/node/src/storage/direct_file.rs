@@ -24,11 +24,9 @@ impl DirectFile {
         Self::open_as(path, OpenOptions::new().write(true), OFlags::DSYNC)
     }
 
-    /// Makes an empty file whose writes have reached stable storage after a [`sync`](Self::sync).
-    pub(super) fn make(path: &Path) -> Result<Self, StorageError> {
-        let options = &mut OpenOptions::new();
-        let options = options.write(true).create(true).truncate(true);
-        Self::open_as(path, options, OFlags::empty())
+    /// Opens a file whose writes have reached stable storage after a [`sync`](Self::sync).
+    pub(super) fn open_to_write(path: &Path) -> Result<Self, StorageError> {
+        Self::open_as(path, OpenOptions::new().write(true), OFlags::empty())
     }
 
     /// Opens a file for reading.

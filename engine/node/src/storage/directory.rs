@@ -1,8 +1,7 @@
 //! Creates, opens and locks a node's data directory.
 
-use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File};
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -18,6 +17,7 @@ use super::hard_state::{self, COPY_BYTES, HardStateRecord};
 use super::identity::{self, Claim, Identity, KeptPledge, KnownMember};
 use super::manifest::{self, Stamp};
 use super::recovery::Recovered;
+use super::reserved_space::{ReservedSpace, is_disk_full};
 use super::shard_directory::{self, ShardDirectory, count_shards};
 use super::{StorageError, version_check};
 
@@ -25,7 +25,6 @@ use super::{StorageError, version_check};
 /// from its fork to its exec: also when the node that the program has run is gone.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_POLL: Duration = Duration::from_millis(5);
-const HOMES_FILE: &str = "peer-homes";
 
 /// Whose directory it is meant to be.
 pub struct Owner<'a> {
@@ -64,6 +63,10 @@ impl DataDirectory {
             .map_err(|source| StorageError::io("find", root, source))?;
         let lock = lock(root)?;
         version_check::refuse(root, count_shards(root))?;
+        for shard in 0..count_shards(root) {
+            let reserved = ReservedSpace::in_shard(&shard_directory::path_in(root, shard));
+            reserved.release_ballast_if_full();
+        }
         probe_direct_io(root)?;
         let mut identity = match Identity::load(root)? {
             Some(identity) if identity.is_half_forced => {
@@ -168,27 +171,6 @@ impl DataDirectory {
     pub(crate) fn give_way(&mut self, claim: Claim) -> Result<(), StorageError> {
         self.identity.gave_way = Some(claim);
         self.identity.save(&self.root)
-    }
-
-    /// The [homes](identity::home) of the other members, by incarnation. They are only hints, so a
-    /// missing or corrupt file counts as empty.
-    pub(crate) fn load_homes(&self) -> BTreeMap<u64, u32> {
-        let bytes = std::fs::read(self.root.join(HOMES_FILE)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
-    }
-
-    /// Replaces the homes durably: they are needed most after a power loss.
-    pub(crate) fn save_homes(&self, homes: &BTreeMap<u64, u32>) -> Result<(), StorageError> {
-        let path = self.root.join(HOMES_FILE);
-        let temporary = path.with_extension("new");
-        let write = || -> std::io::Result<()> {
-            let mut file = File::create(&temporary)?;
-            file.write_all(&serde_json::to_vec(homes)?)?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, &path)?;
-            File::open(&self.root)?.sync_all()
-        };
-        write().map_err(|source| StorageError::io("write", &path, source))
     }
 
     /// The node stands by this pledge from now on, or by none. That binds it to its shards.
@@ -388,6 +370,8 @@ fn probe_direct_io(root: &Path) -> Result<(), StorageError> {
                 source,
             })
         }
+        // An earlier start has passed the probe.
+        Err(source) if is_disk_full(&source) && count_shards(root) > 0 => Ok(()),
         Err(source) => Err(StorageError::io("write to", root, source)),
     }
 }

@@ -10,7 +10,8 @@ use ringlite_raft::{Entry, EntryId, LogIndex, Term, decode_entry, record_bytes};
 use super::StorageError;
 use super::direct_file::DirectFile;
 use super::manifest::LogStart;
-use super::segment::{self, SegmentReserve};
+use super::segment;
+use super::segment_supply::SegmentSupply;
 
 /// What is read at once, if records are short.
 const READ_BYTES: usize = 256 << 10;
@@ -54,7 +55,7 @@ impl StoredRecord {
 /// The index of the log: the place of each record.
 pub struct Log {
     directory: PathBuf,
-    reserve: Rc<SegmentReserve>,
+    supply: Rc<SegmentSupply>,
     state: RefCell<State>,
 }
 
@@ -87,7 +88,7 @@ impl State {
 impl Log {
     pub(super) fn new(
         directory: PathBuf,
-        reserve: Rc<SegmentReserve>,
+        supply: Rc<SegmentSupply>,
         start: LogStart,
         places: VecDeque<StoredRecord>,
         segments: VecDeque<u64>,
@@ -95,7 +96,7 @@ impl Log {
     ) -> Self {
         Self {
             directory,
-            reserve,
+            supply,
             state: RefCell::new(State {
                 start,
                 places,
@@ -111,6 +112,21 @@ impl Log {
         &self.directory
     }
 
+    /// Whether the log is about to run out of segments because the disk is full.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.supply.is_exhausted()
+    }
+
+    /// Sets how much disk space may be taken by segments that are not in use.
+    pub(crate) fn set_budget(&self, bytes: u64) {
+        self.supply.set_budget(bytes);
+    }
+
+    /// Frees a little reserved space in the background, for a file that the disk has rejected.
+    pub(crate) fn release_ballast(&self) {
+        self.supply.release_ballast();
+    }
+
     /// The segment is not to be used again: see [`ringlite_raft::hides_record`].
     pub(super) fn note_hiding(&self, segment: u64) {
         self.state.borrow_mut().hiding.insert(segment);
@@ -121,9 +137,9 @@ impl Log {
         if state.readers.contains_key(&segment) {
             state.awaiting_readers.insert(segment);
         } else if state.hiding.remove(&segment) {
-            self.reserve.remove(segment);
+            self.supply.remove(segment);
         } else {
-            self.reserve.recycle(segment);
+            self.supply.recycle(segment);
         }
     }
 

@@ -1,15 +1,26 @@
 //! Durable updates of a shard's manifest.
 
 use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use super::direct_file::DirectFile;
 use super::manifest::{BLOCK_BYTES, Manifest, Stamp, encode};
+use super::reserved_space::{self, ReservedSpace, is_disk_full};
 use super::{DataDirectory, StorageError};
 use crate::executor;
+
+/// The files are allocated in steps of this size, so that they can usually grow on a full disk.
+const ALLOCATION_BYTES: u64 = 64 << 10;
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
 /// The manifest's two files, open for writing.
 pub struct ManifestFile {
     copies: [DirectFile; 2],
+    paths: [PathBuf; 2],
+    /// Both files have space for this many bytes.
+    allocated_bytes: u64,
+    reserved: ReservedSpace,
     stamp: Stamp,
     /// What both copies hold; empty before the first save.
     saved: Vec<u8>,
@@ -23,17 +34,40 @@ impl ManifestFile {
     pub fn open(directory: &DataDirectory) -> Result<(Self, Manifest), StorageError> {
         let shard = directory.shard();
         let (stamp, manifest) = shard.manifest()?;
-        let [a, b] = shard.manifests();
-        let copies = [DirectFile::open_durable(&a)?, DirectFile::open_durable(&b)?];
-        let saved = Vec::new();
-        Ok((
-            Self {
-                copies,
-                stamp,
-                saved,
-            },
-            manifest,
-        ))
+        let paths = shard.manifests();
+        let [a, b] = paths.each_ref().map(|path| DirectFile::open_durable(path));
+        let length = |path: &PathBuf| path.metadata().map_or(0, |file| file.len());
+        let file = Self {
+            copies: [a?, b?],
+            allocated_bytes: length(&paths[0]).min(length(&paths[1])),
+            paths,
+            reserved: ReservedSpace::in_shard(&shard.path()),
+            stamp,
+            saved: Vec::new(),
+        };
+        Ok((file, manifest))
+    }
+
+    /// Waits until both files have space for `bytes`. A write that fails would stop the node.
+    async fn allocate(&mut self, bytes: u64) -> Result<(), StorageError> {
+        while self.allocated_bytes < bytes {
+            let bytes = bytes.next_multiple_of(ALLOCATION_BYTES);
+            let (paths, reserved) = (self.paths.clone(), self.reserved.clone());
+            let allocated = executor::unblock_write(move || {
+                let mut paths = paths.iter();
+                let allocated = paths.try_for_each(|it| reserved_space::allocate_ahead(it, bytes));
+                if allocated.as_ref().is_err_and(is_disk_full) {
+                    reserved.release_ballast_if_full();
+                }
+                allocated
+            });
+            match allocated.await {
+                Ok(()) => self.allocated_bytes = bytes,
+                Err(error) if is_disk_full(&error) => executor::sleep(FULL_DISK_PAUSE).await,
+                Err(error) => return Err(StorageError::io("extend", &self.paths[0], error)),
+            }
+        }
+        Ok(())
     }
 
     /// Replaces the manifest. It is durable, in both copies, when this returns.
@@ -44,6 +78,7 @@ impl ManifestFile {
     pub(crate) async fn save(&mut self, manifest: &Manifest) -> Result<(), StorageError> {
         self.stamp.sequence += 1;
         let bytes = encode(&self.stamp, manifest);
+        self.allocate(bytes.len() as u64).await?;
         for copy in &self.copies {
             for range in changed_ranges(&self.saved, &bytes) {
                 let mut buffer = executor::allocate(range.len());

@@ -10,6 +10,7 @@
 //! DATA/shard-K/hard-state      term and vote, in two copies
 //! DATA/shard-K/manifest.a, .b  where the log begins and what the databases' files hold
 //! DATA/shard-K/log/*.seg       the segments of the log
+//! DATA/shard-K/reserve-*       space for a full disk
 //! DATA/shard-K/databases/NAME  the databases
 //! DATA/shard-K/snapshot/        the databases of another node, on their way in
 //! ```
@@ -21,6 +22,7 @@ mod direct_file;
 mod directory;
 pub mod forced_recovery;
 mod hard_state;
+mod hints;
 mod identity;
 pub mod inspect;
 mod level_tracker;
@@ -30,7 +32,9 @@ mod manifest_file;
 pub mod predecessors;
 mod recovery;
 mod redundant_copies;
+mod reserved_space;
 mod segment;
+mod segment_supply;
 pub mod shard_directory;
 mod staging;
 #[cfg(test)]
@@ -43,6 +47,7 @@ use std::path::{Path, PathBuf};
 pub use directory::disk_use;
 pub use directory::is_in_use;
 pub(crate) use directory::{DataDirectory, Owner};
+pub(crate) use hints::Hint;
 pub(crate) use identity::{Claim, Identity, KeptPledge, KnownMember, now};
 pub(crate) use log::Log;
 #[cfg(fuzzing)]
@@ -281,6 +286,10 @@ impl StorageError {
             path: path.to_owned(),
             source,
         }
+    }
+
+    fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if reserved_space::is_disk_full(source))
     }
 
     /// Whether something was lacking that may be there later: room on the disk, or a file

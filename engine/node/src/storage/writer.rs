@@ -29,7 +29,10 @@ use super::level_tracker::LevelTracker;
 use super::log::{Log, StoredRecord};
 use super::manifest::{LogStart, Manifest};
 use super::manifest_file::ManifestFile;
-use super::segment::{self, FreshSegment, SegmentReserve};
+use super::reserved_space::ReservedSpace;
+use super::segment;
+use super::segment_supply::{FreshSegment, SegmentSupply};
+use super::shard_directory::ShardDirectory;
 use super::{DataDirectory, Recovered, StorageError};
 use crate::executor;
 use crate::executor::Signal;
@@ -200,36 +203,31 @@ pub(crate) async fn start(
     recovered: &Recovered,
 ) -> Result<(LogWriter, Rc<Log>), StorageError> {
     let shard = directory.shard();
-    let reserve = Rc::new(SegmentReserve::start(
+    let first_number = recovered.newest_segment() + 1;
+    let supply = Rc::new(SegmentSupply::start(
         shard.log(),
-        recovered.newest_segment() + 1,
+        ReservedSpace::in_shard(&shard.path()),
+        first_number,
         directory.segment_bytes(),
     ));
-    let segment = reserve.take().await?;
     let lacks_base = recovered.lacks_base();
-    let (start, segments) = if lacks_base {
-        let start = LogStart {
-            segment: segment.number,
-            ..recovered.manifest.log
-        };
-        (start, VecDeque::new())
-    } else {
-        (recovered.manifest.log, recovered.segments())
+    // On a full disk the node starts without a segment, and serves what needs no log write.
+    let segment = match lacks_base {
+        true => Some(supply.take().await?),
+        false => supply.take_unless_full().await?,
     };
-    let log = Rc::new(Log::new(
-        shard.log(),
-        Rc::clone(&reserve),
-        start,
-        recovered.places(),
-        segments,
-        recovered.hiding_segments(),
+    let log = Rc::new(index_log(
+        &shard,
+        recovered,
+        Rc::clone(&supply),
+        first_number,
     ));
+    let start = log.start();
     let shared = Rc::new(Shared {
         durable: Cell::new(recovered.last()),
         marked: Cell::new(recovered.hard_state.durable_mark),
         ..Shared::default()
     });
-    log.begin_segment(segment.number);
     let mut task = Task {
         identity: shard.owner(),
         hard_state: recovered.hard_state,
@@ -237,10 +235,10 @@ pub(crate) async fn start(
         older_copy: 0,
         level: LevelTracker::recover(recovered)?,
         compressor: Compressor::default(),
-        segment,
+        segment: None,
         segment_version: recovered.hard_state.version,
         segment_bytes: directory.segment_bytes(),
-        reserve,
+        supply,
         log: Rc::clone(&log),
         epoch: recovered.newest_epoch() + 1,
         durable_epoch: recovered.newest_epoch(),
@@ -252,6 +250,9 @@ pub(crate) async fn start(
         queued: Instant::now(),
         shared: Rc::clone(&shared),
     };
+    if let Some(segment) = segment {
+        task.begin_segment(segment);
+    }
     if lacks_base {
         task.replace_base(start.base).await?;
         move_start(directory, start).await?;
@@ -261,6 +262,23 @@ pub(crate) async fn start(
     }
     executor::spawn_urgent(task.run()).detach();
     Ok((LogWriter { shared }, log))
+}
+
+/// Indexes the recovered log. One that lacks its base restarts in the segment `first_number`.
+fn index_log(
+    shard: &ShardDirectory,
+    recovered: &Recovered,
+    supply: Rc<SegmentSupply>,
+    first_number: u64,
+) -> Log {
+    let mut start = recovered.manifest.log;
+    let mut segments = recovered.segments();
+    if recovered.lacks_base() {
+        start.segment = first_number;
+        segments.clear();
+    }
+    let (places, hiding) = (recovered.places(), recovered.hiding_segments());
+    Log::new(shard.log(), supply, start, places, segments, hiding)
 }
 
 /// Says in the manifest that the log begins there.
@@ -282,11 +300,12 @@ struct Task {
     older_copy: u64,
     level: LevelTracker,
     compressor: Compressor,
-    segment: FreshSegment,
+    /// `None` until the first write, if the node has started on a full disk.
+    segment: Option<FreshSegment>,
     /// The version of all records in the segment: that of the hard state when it was begun.
     segment_version: RecordVersion,
     segment_bytes: u64,
-    reserve: Rc<SegmentReserve>,
+    supply: Rc<SegmentSupply>,
     log: Rc<Log>,
     epoch: u64,
     /// The newest epoch of which a record is durable. Only such a one may be in a mark: recovery
@@ -454,8 +473,8 @@ impl Task {
         commit: LogIndex,
     ) -> Result<(), StorageError> {
         let first_bytes = records.first().map_or(0, PendingRecord::bytes) as u64;
-        if self.offset + first_bytes > self.segment_bytes {
-            let next = self.reserve.take().await?;
+        if self.segment.is_none() || self.offset + first_bytes > self.segment_bytes {
+            let next = self.supply.take().await?;
             self.begin_segment(next);
         }
         let room = (self.segment_bytes - self.offset) as usize;
@@ -471,10 +490,10 @@ impl Task {
             let out = &mut buffer.as_bytes_mut()[at..end];
             self.previous_header_crc = record.encode(self.segment_version, &place, out);
             if hides_record(out) {
-                self.log.note_hiding(self.segment.number);
+                self.log.note_hiding(self.segment().number);
             }
             self.log.push(StoredRecord::new(
-                self.segment.number,
+                self.segment().number,
                 self.offset + at as u64,
                 entry.term,
                 record.stored_payload().len() as u32,
@@ -487,10 +506,10 @@ impl Task {
         let begun = Instant::now();
         let stages = &self.shared.stages;
         stages.count(Stage::Submit, begun - self.queued);
-        self.segment.file.write(buffer, self.offset).await?;
+        self.segment().file.write(buffer, self.offset).await?;
         stages.count(Stage::LocalDurable, begun.elapsed());
         self.offset += bytes as u64;
-        self.reserve.note_use(self.offset);
+        self.supply.note_use(self.offset);
         self.durable_epoch = self.epoch;
         self.shared.durable.set(self.last.index);
         self.forget_settled_debt().await
@@ -526,7 +545,7 @@ impl Task {
         let mut buffer = executor::allocate(record.bytes());
         self.previous_header_crc =
             record.encode(self.segment_version, &place, buffer.as_bytes_mut());
-        self.segment.file.write(buffer, self.offset).await?;
+        self.segment().file.write(buffer, self.offset).await?;
         self.offset += record.bytes() as u64;
         self.durable_epoch = self.epoch;
         Ok(())
@@ -536,7 +555,7 @@ impl Task {
     fn next_place(&self, commit: LogIndex) -> RecordPlace {
         RecordPlace {
             identity: self.identity,
-            segment: self.segment.number,
+            segment: self.segment().number,
             epoch: self.epoch,
             epoch_first: self.epoch_first,
             epoch_previous_term: self.epoch_previous_term,
@@ -549,7 +568,7 @@ impl Task {
     /// Voids everything from `from` on: by a fresh segment of a new epoch, so that no offset is
     /// ever written twice.
     async fn truncate(&mut self, from: LogIndex) -> Result<(), StorageError> {
-        let next = self.reserve.take().await?;
+        let next = self.supply.take().await?;
         self.begin_segment(next);
         self.epoch += 1;
         self.epoch_first = from;
@@ -578,9 +597,8 @@ impl Task {
             mut manifest,
             done,
         } = replacement;
-        self.segment = self.reserve.take().await?;
+        let number = self.segment.insert(self.supply.take().await?).number;
         self.segment_version = self.hard_state.version;
-        let number = self.segment.number;
         segment::stage(self.log.directory(), number).await?;
         self.epoch += 1;
         self.offset = 0;
@@ -604,9 +622,14 @@ impl Task {
         Ok(())
     }
 
+    fn segment(&self) -> &FreshSegment {
+        let segment = self.segment.as_ref();
+        segment.expect("a write takes a segment first")
+    }
+
     fn begin_segment(&mut self, segment: FreshSegment) {
         self.log.begin_segment(segment.number);
-        self.segment = segment;
+        self.segment = Some(segment);
         self.segment_version = self.hard_state.version;
         self.offset = 0;
         self.previous_header_crc = 0;

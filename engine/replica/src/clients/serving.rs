@@ -87,7 +87,7 @@ impl Replica {
                 .push((id, options));
         } else if !create {
             self.answer(id, Err(no_database(&name)), Until::AllOfTheLog);
-        } else if let Err(error) = self.check_one_more().and_then(|()| self.check_disks()) {
+        } else if let Err(error) = self.check_one_more().and_then(|()| self.check_creation()) {
             self.answer(id, Err(error), Until::AllOfTheLog);
         } else {
             // Without leadership whoever waits is told when its loss takes effect.
@@ -183,7 +183,7 @@ impl Replica {
         let has_room = self.speculation.bytes() < bytes_max
             && self.speculation.batch().large_bytes() < 2 * bytes_max
             && !self.speculation.batch().is_full_of_records()
-            && !self.refuses_writes();
+            && self.check_writes().is_ok();
         has_room && !self.is_handing_over()
     }
 
@@ -420,7 +420,7 @@ impl Replica {
                 self.clients.queues.postpone(database, deadline);
             }
         }
-        let (deadline, error) = match self.check_disks() {
+        let (deadline, error) = match self.check_writes() {
             Err(error) => (u64::MAX, error),
             Ok(()) => (now, Error::write_lock_held()),
         };

@@ -108,7 +108,7 @@ impl Replica {
     pub(crate) fn is_parked(&self, database: DatabaseId) -> bool {
         let state = self.databases.catalogue.get(database);
         self.databases.checkpoints.parked() == Some(database)
-            || state.is_some_and(|it| self.outgrows_disk(database, it))
+            || state.is_some_and(|it| self.outgrows_disk(database, it) || self.outgrows_space(it))
     }
 
     /// Whether the WAL of some database is parked: nothing may be added to it.
@@ -127,6 +127,18 @@ impl Replica {
         let is_full = state.excess_bytes() >= self.config.wal_bytes_hard && !state.file.is_held;
         let is_idle = matches!(self.databases.checkpoints.stage, Stage::Idle);
         is_full && (!is_idle || self.is_filing_large(database))
+    }
+
+    /// Whether writers have to wait for a checkpoint, because more pending pages might not fit the
+    /// free space. Waiting would not help while the checkpoint is blocked.
+    fn outgrows_space(&self, state: &DatabaseState) -> bool {
+        self.pending_log_bytes(state) / 2 >= self.log_budget_bytes() && !state.file.is_held
+    }
+
+    /// The length of the log that cannot be compacted before a checkpoint of this database.
+    fn pending_log_bytes(&self, state: &DatabaseState) -> u64 {
+        let oldest = state.file.oldest_end();
+        oldest.map_or(0, |oldest| self.log_window.bytes_behind(oldest.prev()))
     }
 
     /// Whether a large transaction is being written into the file of a database.
@@ -255,7 +267,11 @@ impl Replica {
         }
         let is_old = file.is_overdue(self.now, self.config.backfill_ticks_max);
         let has_any = waiting > 0 || file.unsynced.is_some();
-        (has_any && (is_old || self.databases.checkpoints.flushes)).then_some(Wish::Backfill)
+        let needs_space = self.pending_log_bytes(state) >= self.log_budget_bytes() / 2;
+        // Another program may soon take the rest of the disk.
+        let must_hurry = file.may_grow() && !self.own_space().is_free();
+        let is_due = is_old || needs_space || must_hurry || self.databases.checkpoints.flushes;
+        (has_any && is_due).then_some(Wish::Backfill)
     }
 
     /// Whether everything that was written into the WAL can go into the file.
@@ -460,12 +476,15 @@ impl Replica {
     /// Whether much of the log is needed by nobody. A backfill cuts it too, but when a large file
     /// has been restored, say, there may be none for long, and a restart would read all of it.
     fn is_log_too_long(&mut self) -> bool {
-        let behind = self
-            .log_window
-            .bytes_behind(self.databases.checkpoints.base);
-        let backfill_bytes = self.config.backfill_bytes;
+        let current = self.databases.checkpoints.base;
+        let behind = self.log_window.bytes_behind(current);
+        let gain_bytes_min = match self.own_space().is_free() {
+            true => self.config.backfill_bytes.min(self.log_budget_bytes() / 2),
+            // Each restart begins a segment, so a few bytes can hold several of them.
+            false => 0,
+        };
         let is_worth_it = |base, window: &LogWindow| {
-            behind.saturating_sub(window.bytes_behind(base)) >= backfill_bytes
+            base > current && behind.saturating_sub(window.bytes_behind(base)) >= gain_bytes_min
         };
         let needed = self.needed_by_others();
         is_worth_it(needed, &self.log_window) && {
@@ -479,6 +498,7 @@ impl Replica {
         // Members that lack more than the window holds are left to a snapshot.
         let matched = self.raft.status().matched_by_all;
         let members = matched.max(self.log_window.start());
+        let members = members.max(self.given_up_for_space());
         let held = self.databases.snapshots.hold();
         held.map_or(members, |held| held.min(members))
     }

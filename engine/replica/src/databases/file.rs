@@ -22,6 +22,8 @@ pub(super) struct FileState {
     ends: VecDeque<(LogIndex, CommitPoint)>,
     /// Frames of the WAL up to here are in the file.
     pub(super) written_frames: u32,
+    /// The size of the file in pages after the last checkpoint; 0 before the first one.
+    written_pages: u32,
     /// How far the WAL has been pruned.
     pub(super) pruned: Pruned,
     /// The frame up to which pruning was last requested. Readers may have stopped it earlier.
@@ -79,13 +81,24 @@ impl FileState {
 
     /// The newest large entry, if the file lacks it.
     pub(super) fn lacks_large(&self) -> Option<LogIndex> {
-        let oldest = self.ends.front()?.0;
+        let oldest = self.oldest_end()?;
         self.large.filter(|large| *large >= oldest)
     }
 
     /// Whether the file lacks nothing.
     pub(super) fn is_clean(&self) -> bool {
         self.ends.is_empty() && self.unsynced.is_none()
+    }
+
+    /// Whether the next checkpoint may need disk space.
+    pub(super) fn may_grow(&self) -> bool {
+        let newest = self.ends.back();
+        newest.is_some_and(|(_, end)| end.page_count() > self.written_pages)
+    }
+
+    /// The oldest entry that the file lacks.
+    pub(super) fn oldest_end(&self) -> Option<LogIndex> {
+        self.ends.front().map(|(index, _)| *index)
     }
 
     /// The newest entry that the file lacks.
@@ -136,6 +149,7 @@ impl FileState {
             && *index <= end
         {
             self.written_frames = point.position.frame;
+            self.written_pages = point.page_count();
             self.ends.pop_front();
         }
         self.unsynced = Some(end);

@@ -21,6 +21,10 @@ impl Replica {
             self.refuse(id, self.not_leader());
             return;
         }
+        let changes_nothing = matches!(request, Admin::Confirm | Admin::Stop { .. });
+        if !changes_nothing && let Err(error) = self.check_not_superseded() {
+            return self.refuse(id, error);
+        }
         let done = match request {
             Admin::Confirm => {
                 self.answer(id, Ok(Reply::Done), Until::Confirmed);
@@ -77,7 +81,7 @@ impl Replica {
     ) -> Result<(), Error> {
         self.check_name(name)?;
         self.check_is_free(name)?;
-        self.check_disks()?;
+        self.check_creation()?;
         let name = name.to_owned();
         self.propose_and_answer(id, DatabaseAct::Create { name, page_size });
         Ok(())

@@ -20,7 +20,7 @@ use super::staged_pages::StagedPages;
 use super::{Catalogue, DatabaseState};
 use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::writes::WriteTable;
-use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
+use crate::{DatabaseEffect, DatabaseId, DiskSpace, Effect, Replica};
 
 /// For how long an arrived snapshot waits until it can be installed, in ticks.
 const INSTALL_WAIT_TICKS: u64 = 1_000;
@@ -193,6 +193,7 @@ impl Replica {
         // What is held for a restore or a large transaction anyway is not for the copy.
         let held = [self.oldest_restore(), self.databases.oldest_large()];
         let held_anyway = held.into_iter().flatten().min();
+        let is_exhausted = self.own_space() == DiskSpace::Exhausted;
         let mut given_up = Vec::new();
         self.databases.snapshots.sending.retain(|to, sending| {
             let Some(&matched) = peers.get(to) else {
@@ -201,7 +202,7 @@ impl Replica {
             if sending.catch_up.is_some() {
                 sending.hold = sending.hold.max(matched);
             }
-            let is_too_long = log.is_held_too_long(sending.hold, sending.bytes)
+            let is_too_long = (is_exhausted || log.is_held_too_long(sending.hold, sending.bytes))
                 && held_anyway.is_none_or(|first| sending.hold < first.prev());
             let Some(catch_up) = &mut sending.catch_up else {
                 given_up.extend(is_too_long.then_some(*to));

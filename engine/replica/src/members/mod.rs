@@ -2,13 +2,14 @@
 
 mod changes;
 pub mod discovery;
-mod disk_space;
 mod duplicate_cluster;
+mod full_disks;
 mod leadership_transfer;
 mod level;
 mod roles;
 mod secondary_shards;
 mod settings;
+mod superseded;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,6 +18,7 @@ use ringlite_raft::{FormatLevel, NodeId};
 use crate::{ClusterNews, Replica, SessionId};
 use changes::Goal;
 pub use duplicate_cluster::{Caller, OwnCluster, gives_way, is_young};
+use full_disks::Disks;
 use leadership_transfer::{Handover, HeldBack};
 pub use level::FormatLevels;
 use secondary_shards::Following;
@@ -35,8 +37,9 @@ pub(crate) struct Members {
     handover: Option<Handover>,
     /// Requests that wait for the end of the handover.
     held_back: VecDeque<HeldBack>,
-    /// The nodes with nearly full disks for which nobody may begin to write.
-    full_disks: Vec<NodeId>,
+    disks: Disks,
+    /// The data directories on which `ringlite recover` was run.
+    recovered_incarnations: BTreeSet<u64>,
     /// The highest format level that each node understands which is connected to this one.
     format_levels_max: BTreeMap<NodeId, FormatLevel>,
 }
@@ -63,6 +66,7 @@ impl Replica {
         match news {
             ClusterNews::OptionsRecorded => self.options_recorded(),
             ClusterNews::VotersOfOtherShards(ids) => self.members.voters_of_other_shards = ids,
+            ClusterNews::Recovered(all) => self.members.recovered_incarnations = all,
             ClusterNews::Settings(settings) => self.adopt_settings(settings),
         }
     }

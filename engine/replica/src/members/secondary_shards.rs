@@ -209,7 +209,7 @@ impl Replica {
             && self.raft.configuration().is_voter(wanted)
             && !self.is_silent(wanted)
             && self.is_caught_up(wanted)
-            && self.room_on(wanted) > 0;
+            && self.space_on(wanted).is_free();
         can_lead.then_some(wanted)
     }
 

@@ -5,7 +5,7 @@ use ringlite_raft::{FormatLevel, Message, NodeId};
 use super::lone::Lone;
 use super::{INSERT, Input};
 use ringlite_replica::request::Reply;
-use ringlite_replica::{Guidance, ShardPlace};
+use ringlite_replica::{DiskSpace, Guidance, ShardPlace};
 
 const FULL: u64 = 0;
 const ROOMY: u64 = 1 << 40;
@@ -47,7 +47,7 @@ fn writes_are_refused_unless_a_majority_has_room() {
 #[test]
 fn a_leader_without_room_hands_over_to_a_majority_that_has_it() {
     let (mut lone, _) = Lone::leading(|_| ());
-    lone.turn([Input::Room { bytes: FULL }]);
+    lone.turn([Input::DiskSpace(DiskSpace::Exhausted)]);
     let is_told_to_stand = |lone: &Lone| {
         let mut sent = lone.sent.iter();
         sent.any(|message| matches!(message, Message::TimeoutNow { .. }))
@@ -56,7 +56,7 @@ fn a_leader_without_room_hands_over_to_a_majority_that_has_it() {
         tick(&mut lone, [FULL, ROOMY]);
         assert!(!is_told_to_stand(&lone));
     }
-    assert!(lone.replica().refuses_writes());
+    assert!(lone.replica().check_writes().is_err());
     let accepted = lone.accepted(lone.last());
     lone.turn([accepted]);
     tick(&mut lone, [ROOMY, ROOMY]);
@@ -69,7 +69,7 @@ fn a_leader_without_room_hands_over_to_a_majority_that_has_it() {
 #[test]
 fn a_leader_without_room_takes_writes_until_it_has_settled() {
     let mut lone = Lone::new(|_| ());
-    lone.turn([Input::Room { bytes: FULL }]);
+    lone.turn([Input::DiskSpace(DiskSpace::Exhausted)]);
     let (mut lone, session) = lone.lead();
     tick(&mut lone, [ROOMY, ROOMY]);
     let written = lone.execute(session, INSERT);
@@ -77,7 +77,7 @@ fn a_leader_without_room_takes_writes_until_it_has_settled() {
     assert!(matches!(lone.reply(written), Ok(Reply::Executed(_))));
     for _ in 0..100 {
         if !lone.replica().is_handing_over() {
-            assert!(!lone.replica().refuses_writes());
+            assert!(lone.replica().check_writes().is_ok());
             tick(&mut lone, [ROOMY, ROOMY]);
         }
     }
@@ -107,4 +107,29 @@ fn other_shards_follow_no_leader_without_room() {
     tick(&mut lone, [ROOMY, ROOMY]);
     lone.turn([Input::Tick]);
     assert!(lone.replica().is_handing_over());
+}
+
+#[test]
+fn with_only_the_reserve_left_no_database_grows_but_free_pages_are_reused() {
+    let (mut lone, session) = Lone::leading(|_| ());
+    let execute = |lone: &mut Lone, sql: &str| {
+        let request = lone.execute(session, sql);
+        lone.commit_all();
+        lone.reply(request).map(drop).map_err(|it| it.to_string())
+    };
+    let insert = "INSERT INTO large VALUES (zeroblob(100000))";
+    execute(&mut lone, "CREATE TABLE large (a)").unwrap();
+    execute(&mut lone, insert).unwrap();
+    for _ in 0..2 {
+        tick(&mut lone, [DiskSpace::Reserve.encode(); 2]);
+    }
+    let rejected = execute(&mut lone, insert).unwrap_err();
+    assert!(rejected.contains("no database can grow"), "{rejected}");
+    execute(&mut lone, "DELETE FROM large").unwrap();
+    execute(&mut lone, insert).unwrap();
+    assert_eq!(execute(&mut lone, insert), Err(rejected));
+    for _ in 0..2 {
+        tick(&mut lone, [ROOMY, FULL]);
+    }
+    execute(&mut lone, insert).unwrap();
 }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process;
 use ringlite_tests::small_disk::SmallDisk;
-use rustix::fs::FallocateFlags;
 
 use super::work::{Kind, Work};
 use super::{bytes, directory, settle, status_of, three};
@@ -37,34 +36,14 @@ struct SmallDisks(Vec<SmallDisk>);
 
 impl SmallDisks {
     fn mount(directory: &Path, bytes: usize) -> Self {
-        let mount = |node| {
-            let path = directory.join(format!("node-{node}"));
-            let disk = directory.join(format!("disk-{node}"));
-            std::fs::create_dir(&disk).unwrap();
-            let disk = SmallDisk::mount(disk, bytes);
-            let data = disk.path().join("data");
-            std::fs::create_dir(&data).unwrap();
-            std::os::unix::fs::symlink(data, path).unwrap();
-            disk
-        };
+        let mount = |node| SmallDisk::for_node(directory, node, bytes);
         Self((0..3).map(mount).collect())
     }
 
     /// Takes all of a node's disk but a part of its reserve, until the file is dropped.
     fn fill(&self, node: usize) -> File {
-        let file = tempfile::tempfile_in(self.0[node].path()).unwrap();
-        // Bit by bit, since the node takes some of it meanwhile.
-        loop {
-            let disk = rustix::fs::fstatvfs(&file).unwrap();
-            let left = (disk.f_blocks * disk.f_frsize / 25).min(200 << 20);
-            let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(left);
-            if bytes == 0 {
-                break;
-            }
-            let (end, plainly) = (file.metadata().unwrap().len(), FallocateFlags::empty());
-            rustix::fs::fallocate(&file, plainly, end, bytes.min(16 << 20)).unwrap();
-        }
-        file
+        let disk = rustix::fs::statvfs(self.0[node].path()).unwrap();
+        self.0[node].fill((disk.f_blocks * disk.f_frsize / 25).min(200 << 20))
     }
 }
 

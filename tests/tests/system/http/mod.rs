@@ -78,6 +78,11 @@ fn ask(address: &str, method: &str, path: &str, body: &str) -> Answer {
     ask_with(address, method, path, "", body)
 }
 
+/// The status code of a GET request.
+pub(crate) fn status_of(address: &str, path: &str) -> u16 {
+    ask(address, "GET", path, "").status
+}
+
 /// The results of a request that was served.
 pub(crate) fn results(address: &str, path: &str, body: &Value) -> Value {
     let answer = ask(address, "POST", path, &body.to_string());

@@ -18,6 +18,9 @@ impl SqlSession {
                 return Err(Stop::NeedsWriteLock);
             }
             self.stopper.watch.note_write(statement.verb());
+            if statement.control().is_none() {
+                self.stopper.watch.note_change(statement.only_removes());
+            }
         }
         if statement.optimizes() && self.joint.has_attached() {
             return Err(Stop::Failed(optimizes_beside_attached()));

@@ -98,6 +98,10 @@ impl Companion for Watch {
         self.note_for_commit()
     }
 
+    fn frees_space(&self) -> bool {
+        self.has_removed.load(Ordering::Relaxed) && !self.has_added.load(Ordering::Relaxed)
+    }
+
     fn before_commit(&self, large: LargeCommit) -> Verdict {
         // All earlier commits have to be captured before its pages are sent.
         self.complete_note(Vec::new);

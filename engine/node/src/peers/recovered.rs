@@ -1,0 +1,57 @@
+//! Recognises members whose data directories have become clusters of their own.
+//!
+//! `ringlite recover` changes a directory's cluster id and keeps its incarnation. Only a response
+//! to this node's own call counts as evidence, since any caller can claim anything.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use super::handshake::Hello;
+use crate::executor::Signal;
+
+/// The incarnations of recovered members. They are remembered while such a member is down.
+#[derive(Default)]
+pub(crate) struct RecoveredMembers {
+    incarnations: RefCell<BTreeSet<u64>>,
+    changed: Signal,
+}
+
+impl RecoveredMembers {
+    pub(crate) fn incarnations(&self) -> BTreeSet<u64> {
+        self.incarnations.borrow().clone()
+    }
+
+    /// Starts with what an earlier run has saved.
+    pub(super) fn restore(&self, incarnations: BTreeSet<u64>) {
+        self.incarnations.replace(incarnations);
+    }
+
+    /// Examines the response to a call of this node.
+    pub(super) fn note_response(&self, request: &Hello, response: &Hello) {
+        let incarnation = request.target_incarnation;
+        if response.incarnation != incarnation || response.cluster == 0 {
+            return;
+        }
+        let mut incarnations = self.incarnations.borrow_mut();
+        let has_changed = match response.cluster == request.cluster {
+            // An operator has put the original directory back.
+            true => incarnations.remove(&incarnation),
+            false => incarnations.insert(incarnation),
+        };
+        if has_changed {
+            self.changed.raise();
+        }
+    }
+
+    /// The members or their roles have changed, and with them the consequences of a recovery.
+    pub(super) fn members_changed(&self) {
+        if !self.incarnations.borrow().is_empty() {
+            self.changed.raise();
+        }
+    }
+
+    /// Waits for a change. Only one task may wait.
+    pub(crate) async fn changed(&self) {
+        self.changed.wait().await;
+    }
+}

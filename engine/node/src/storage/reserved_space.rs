@@ -1,0 +1,96 @@
+//! Disk space that a shard allocates in advance, because another program can take all free space.
+//!
+//! Two spare segments let the log continue in a cycle: one is written while a checkpoint frees the
+//! other. The ballast is deleted when any other file needs space. The files have no contents, and
+//! may be missing. All functions block.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+
+const SPARE_SEGMENTS: [&str; 2] = ["reserve-0", "reserve-1"];
+const BALLAST: &str = "reserve-ballast";
+/// Smaller than a segment, so that the log does not take this space.
+const BALLAST_BYTES: u64 = 1 << 20;
+
+/// The reserved files in the directory of one shard.
+#[derive(Clone, Debug)]
+pub(super) struct ReservedSpace {
+    directory: PathBuf,
+}
+
+impl ReservedSpace {
+    pub(super) fn in_shard(directory: &Path) -> Self {
+        Self {
+            directory: directory.to_owned(),
+        }
+    }
+
+    /// The size of all its files.
+    pub(super) fn bytes(segment_bytes: u64) -> u64 {
+        SPARE_SEGMENTS.len() as u64 * segment_bytes + BALLAST_BYTES
+    }
+
+    /// Allocates the files that are missing.
+    pub(super) fn replenish(&self, segment_bytes: u64) -> io::Result<()> {
+        allocate(&self.directory.join(BALLAST), BALLAST_BYTES)?;
+        let mut spares = SPARE_SEGMENTS.iter();
+        spares.try_for_each(|name| allocate(&self.directory.join(name), segment_bytes))
+    }
+
+    /// Renames a spare segment to `to`. Returns whether there was one.
+    pub(super) fn take_segment(&self, to: &Path) -> bool {
+        let mut spares = SPARE_SEGMENTS.iter();
+        spares.any(|name| std::fs::rename(self.directory.join(name), to).is_ok())
+    }
+
+    /// Deletes the ballast if the disk is full.
+    pub(super) fn release_ballast_if_full(&self) {
+        let disk = rustix::fs::statvfs(&self.directory);
+        if disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < BALLAST_BYTES) {
+            drop(std::fs::remove_file(self.directory.join(BALLAST)));
+        }
+    }
+}
+
+/// Creates a file with `bytes` of allocated space, or completes an existing one. It removes the
+/// file on failure.
+pub(super) fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
+    let mut options = File::options();
+    let file = options.write(true).create(true).truncate(false).open(path);
+    let allocated = file.and_then(|file| {
+        let missing_bytes = bytes.saturating_sub(file.metadata()?.len());
+        // A failing allocation would take the last free blocks from other files for a moment.
+        let disk = rustix::fs::fstatvfs(&file)?;
+        if disk.f_blocks > 0 && disk.f_bfree.saturating_mul(disk.f_frsize) < missing_bytes {
+            return Err(Errno::NOSPC.into());
+        }
+        match missing_bytes {
+            0 => Ok(()),
+            _ => fallocate(&file, FallocateFlags::empty(), bytes),
+        }
+    });
+    allocated.inspect_err(|_| drop(std::fs::remove_file(path)))
+}
+
+/// Allocates the space for a file to grow to `bytes`, without changing its length.
+pub(super) fn allocate_ahead(path: &Path, bytes: u64) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    fallocate(&file, FallocateFlags::KEEP_SIZE, bytes)
+}
+
+fn fallocate(file: &File, flags: FallocateFlags, bytes: u64) -> io::Result<()> {
+    match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, 0, bytes)) {
+        // Such a file system allocates when the file is written.
+        Err(Errno::OPNOTSUPP) => Ok(()),
+        allocated => Ok(allocated?),
+    }
+}
+
+pub(super) fn is_disk_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}

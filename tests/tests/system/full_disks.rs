@@ -1,0 +1,217 @@
+//! On a full disk the log yields, the node starts, and deleting data lets writes resume.
+
+use ringlite::{Client, ClientError, Value};
+use ringlite_tests::machine;
+use ringlite_tests::nodes::{Nodes, wait_until};
+use ringlite_tests::scene::integer;
+use ringlite_tests::small_disk::SmallDisk;
+use tempfile::TempDir;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const DISK_BYTES: usize = 64 << 20;
+const ROW_BYTES: usize = 200_000;
+const DATABASE: &str = "app";
+const INSERT: &str = "INSERT INTO t (a) VALUES (randomblob(200000))";
+const OVERWRITE: &str = "UPDATE t SET a = randomblob(200000) WHERE id = (SELECT min(id) FROM t)";
+/// `SQLITE_FULL`.
+const FULL: u64 = 13;
+
+/// Nodes on a small disk each. The table `t` has one row.
+struct Site {
+    nodes: Nodes,
+    disks: Vec<SmallDisk>,
+    _directory: TempDir,
+}
+
+impl Site {
+    fn start(count: usize) -> Self {
+        machine::require_namespaces();
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let mount = |node| SmallDisk::for_node(directory.path(), node, DISK_BYTES);
+        let disks = (0..count).map(mount).collect();
+        let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+        for _ in 1..count {
+            nodes.join();
+        }
+        nodes.wait_for_roles(if count < 3 {
+            [1, count - 1, 0]
+        } else {
+            [3, 0, 0]
+        });
+        let site = Self {
+            nodes,
+            disks,
+            _directory: directory,
+        };
+        site.write("CREATE TABLE t (id INTEGER PRIMARY KEY, a)");
+        site.write(INSERT);
+        site
+    }
+
+    fn client(&self) -> Client {
+        let mut client = self.nodes.leader();
+        client.open(DATABASE).unwrap();
+        client
+    }
+
+    /// Retries a write until it succeeds.
+    fn write(&self, sql: &str) {
+        wait_until(sql, || {
+            let mut client = self.nodes.leader();
+            let written = (client.open(DATABASE)).and_then(|()| client.execute(sql, &[]));
+            written.map_err(|error| error.to_string())
+        });
+    }
+
+    /// Repeats a write until the disk is full, and returns the error's text.
+    fn write_until_full(&self, sql: &str) -> String {
+        let mut client = self.client();
+        for _ in 0..2 * DISK_BYTES / ROW_BYTES {
+            match client.execute(sql, &[]) {
+                Ok(_) => {}
+                Err(ClientError::Failure {
+                    code: FULL,
+                    message,
+                }) => return message,
+                // The first node to fill up transfers leadership.
+                Err(error) if error.is_not_leader() => client = self.client(),
+                Err(error) => panic!("{error}"),
+            }
+        }
+        panic!("the disk never filled up");
+    }
+
+    fn wait_for_warnings(&self, are_expected: impl Fn(&[String]) -> bool) {
+        wait_until("the expected warnings", || {
+            let warnings = self.nodes.leader().node_status().unwrap().warnings;
+            (are_expected(&warnings).then_some(())).ok_or_else(|| format!("{warnings:?}"))
+        });
+    }
+
+    /// The first node allocates its reserve in the background.
+    fn wait_for_reserve(&self) {
+        let last = self.nodes.nodes[0].data.join("shard-0/reserve-1");
+        wait_until("a reserve", || match last.metadata() {
+            Ok(file) if file.len() > 0 => Ok(()),
+            _ => Err("none".into()),
+        });
+    }
+}
+
+#[test]
+fn the_log_for_an_absent_member_yields_to_free_space() {
+    let mut site = Site::start(2);
+    site.nodes.kill(1);
+    let mut client = site.client();
+    for _ in 0..3 * DISK_BYTES / 2 / ROW_BYTES {
+        client.execute(OVERWRITE, &[]).unwrap();
+    }
+    site.nodes.restart(1);
+    site.nodes.assert_identical(DATABASE);
+}
+
+#[test]
+fn deleting_data_lets_a_cluster_that_has_filled_its_disks_write_again() {
+    let mut site = Site::start(3);
+    site.write("CREATE TABLE other AS SELECT a FROM t");
+    let rejected = site.write_until_full(INSERT);
+    assert!(rejected.contains("disk is nearly full"), "{rejected}");
+    site.wait_for_warnings(|all| all.iter().any(|it| it.contains("nearly full")));
+    // The database has got most of the space.
+    let rows = integer(&mut site.client(), "SELECT count(*) FROM t") as usize;
+    assert!(rows * ROW_BYTES > DISK_BYTES / 2, "{rows}");
+    for cure in ["DROP TABLE other", "DELETE FROM t WHERE id > 1"] {
+        site.write(cure);
+        site.write(INSERT);
+        site.write_until_full(INSERT);
+    }
+    site.nodes.assert_identical(DATABASE);
+    assert!((0..3).all(|node| site.nodes.stop(node) == Some(0)));
+}
+
+#[test]
+fn turning_capture_off_or_shortening_its_retention_makes_space() {
+    let site = Site::start(1);
+    site.write("PRAGMA capture_changes = '*'");
+    site.write_until_full(OVERWRITE);
+    let mut client = site.client();
+    for cure in [
+        "DELETE FROM t WHERE id = 0",
+        "PRAGMA change_retention = '1MiB, 1h'",
+        "PRAGMA capture_changes = OFF",
+    ] {
+        client.execute(cure, &[]).unwrap();
+    }
+    for _ in 0..DISK_BYTES / 4 / ROW_BYTES {
+        client.execute(INSERT, &[]).unwrap();
+    }
+}
+
+#[test]
+fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled() {
+    let mut site = Site::start(1);
+    site.wait_for_reserve();
+    let mut filler = Vec::new();
+    for _ in 0..5 {
+        filler.push(site.disks[0].fill(0));
+        site.nodes.kill(0);
+        site.nodes.restart(0);
+        assert_eq!(integer(&mut site.client(), "SELECT count(*) FROM t"), 1);
+        // The filler must not take the ballast's space before the checkpoint has used it.
+        let file = site.nodes.nodes[0]
+            .data
+            .join("shard-0/databases")
+            .join(DATABASE);
+        wait_until("a checkpoint", || match file.metadata().unwrap().len() {
+            bytes if bytes > ROW_BYTES as u64 => Ok(()),
+            bytes => Err(format!("{bytes} bytes")),
+        });
+    }
+    // More than the reserved segments hold.
+    for _ in 0..(16 << 20) / ROW_BYTES {
+        site.write(OVERWRITE);
+    }
+    site.write_until_full(INSERT);
+    drop(filler);
+    site.write(INSERT);
+    site.wait_for_warnings(<[_]>::is_empty);
+}
+
+/// As after an upgrade on a disk that is already full.
+#[test]
+fn a_node_without_any_reserve_serves_local_reads_and_resumes() {
+    let mut site = Site::start(1);
+    site.wait_for_reserve();
+    assert_eq!(site.nodes.stop(0), Some(0));
+    let shard = site.nodes.nodes[0].data.join("shard-0");
+    for name in ["reserve-0", "reserve-1", "reserve-ballast"] {
+        std::fs::remove_file(shard.join(name)).unwrap();
+    }
+    // The start would otherwise reuse the space of a segment that was being prepared.
+    for file in shard.join("log").read_dir().unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|it| it == "new") {
+            std::fs::remove_file(path).unwrap();
+        }
+    }
+    let filler = site.disks[0].fill(0);
+    site.nodes.restart(0);
+    let address = site.nodes.addresses()[0].clone();
+    wait_until("a node that listens", || {
+        let status = Client::connect_to(&address).and_then(|mut node| node.node_status());
+        let warnings = status.map_err(|error| error.to_string())?.warnings;
+        (!warnings.is_empty())
+            .then_some(())
+            .ok_or("no warning".into())
+    });
+    let path = format!("/db/query?level=none&database={DATABASE}");
+    let query = serde_json::json!(["SELECT count(*) FROM t"]);
+    assert_eq!(
+        crate::http::results(&address, &path, &query)[0]["values"][0][0],
+        1
+    );
+    drop(filler);
+    site.write(INSERT);
+    let rows = site.client().query("SELECT count(*) FROM t", &[]).unwrap();
+    assert_eq!(rows.rows, [[Value::Integer(2)]]);
+}

@@ -36,7 +36,7 @@ pub fn manifest(bytes: &[u8]) {
 #[cfg(fuzzing)]
 pub fn changes(bytes: &[u8]) {
     use ringlite_node::changes::{ChangeBatch, codec, configuration::Command};
-    if let Some(changes) = codec::decode(bytes) {
+    if let Some(changes) = codec::decode(bytes, |_| codec::decode_table(bytes).map(Into::into)) {
         ChangeBatch::new(None, 0, std::time::UNIX_EPOCH, true, changes).to_json();
     }
     for name in ["capture_changes", "change_retention", "changes_delivered"] {

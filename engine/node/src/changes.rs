@@ -4,6 +4,7 @@
 pub mod codec;
 pub mod configuration;
 mod cursor;
+pub mod epochs;
 mod json;
 pub mod log;
 pub mod tables;
@@ -41,6 +42,9 @@ pub struct ChangeBatch {
     pub is_last: bool,
     /// The changes.
     pub changes: Vec<Change>,
+    /// The cursor that the batch had when it committed. A restore gives the retained batches new
+    /// cursors, and this one identifies those that were received before.
+    pub original_cursor: Option<ChangeCursor>,
 }
 
 /// A change to a captured table.
@@ -103,6 +107,7 @@ impl ChangeBatch {
             time,
             is_last,
             changes,
+            original_cursor: cursor,
         }
     }
 

@@ -1,25 +1,36 @@
 //! Reads the change stream of a database from this node's copy, and waits for changes.
 
+mod reading;
+
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_lite::future::block_on;
+use ringlite_node::changes::configuration::Configuration;
+use ringlite_node::changes::epochs::Cursors;
 use ringlite_node::changes::log::ChangeLog;
-use ringlite_node::changes::tables::{self, Captured, Queries, log_error};
-use ringlite_node::changes::{ChangeBatch, ChangeCursor, TABLE, codec};
+use ringlite_node::changes::tables::{self, Captured, log_error, malformed};
+use ringlite_node::changes::{ChangeBatch, ChangeCursor, codec};
+use ringlite_node::machine::memory::{Exhausted, Reservation};
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::shard::watches::{Rise, Watcher};
-use ringlite_node::sql::direct::Direct;
 use ringlite_node::wire::position::Position;
 use ringlite_node::wire::read_level::ReadLevel;
 use ringlite_replica::request::SessionId;
-use ringlite_replica::rows::Value;
-use ringlite_replica::{Error, Result};
+use ringlite_replica::{BusyReason, Error, Result};
 use rusqlite::ffi;
 
+use self::reading::{Reading, foreign_cursor};
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::shard_client::ShardClient;
 use crate::workers::{JobQueue, Mode};
+
+/// SQLite's limit for the values of one row.
+const ROW_BYTES_MAX: u64 = 64 << 20;
+/// A row is in memory up to so many times while it is read: in SQLite, as stored, and decoded,
+/// where an update has each unchanged value twice.
+const MEMORY_FACTOR: u64 = 4;
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where a change stream starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +60,7 @@ pub struct WatchedDatabase {
     name: String,
     session: SessionId,
     leader_timeout: Duration,
+    is_counted: bool,
     _watcher: Watcher,
 }
 
@@ -60,6 +72,7 @@ impl WatchedDatabase {
             name: name.to_owned(),
             session: shard.new_session_id(),
             leader_timeout: LEADER_TIMEOUT,
+            is_counted: false,
             _watcher: shard.handle.watchers.join(),
         }
     }
@@ -71,6 +84,13 @@ impl WatchedDatabase {
         self
     }
 
+    /// Makes large rows count in the node's memory budget. See [`ChangeReader::take_memory`].
+    #[must_use]
+    pub fn with_memory_budget(mut self) -> Self {
+        self.is_counted = true;
+        self
+    }
+
     /// The position before any change.
     pub fn origin(&self) -> Position {
         self.shard.positions().at(0)
@@ -79,20 +99,29 @@ impl WatchedDatabase {
     /// A position that includes the database's last change, if that may be later than `after`.
     ///
     /// # Errors
-    /// The position is of another log, the database does not exist, or the node has stopped.
+    /// The position is of another log, the database does not exist, or the node has stopped or is
+    /// cut off.
     pub async fn poll_position(&self, after: Position) -> Result<Polled<Position>> {
         let (shard, applied) = (&self.shard, self.shard.handle.watchers.applied.next_rise());
         let after = shard.positions().index_of(after)?.0;
         let has_applied = shard.readers.has_applied(after);
         match shard.local_copy(&self.name).await {
-            Ok(copy) => Ok(match copy.watch().index() {
-                Some(index) if index > after => Polled::Ready(shard.positions().at(index)),
-                _ => Polled::Pending(copy.watch().rise_above(after)),
-            }),
+            Ok(copy) => match copy.watch().index() {
+                Some(index) if index > after => Ok(Polled::Ready(shard.positions().at(index))),
+                _ => self.pending(copy.watch().rise_above(after)),
+            },
             Err(error) if error.is_retryable() || is_missing(&error) && !has_applied => {
-                Ok(Polled::Pending(applied))
+                self.pending(applied)
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// On a node that is cut off, a consumer would take the silence for an idle database.
+    fn pending<T>(&self, rise: Rise) -> Result<Polled<T>> {
+        match self.shard.handle.watchers.is_cut_off() {
+            true => Err(self.shard.leadership().not_leader()),
+            false => Ok(Polled::Pending(rise)),
         }
     }
 
@@ -118,7 +147,22 @@ impl WatchedDatabase {
         self.catch_up()?;
         self.read(&*self.copy()?, |reading, origin| {
             let batch = tables::delivered(reading)?.map(|stored| stored.batch);
-            Ok(batch.map(|batch| ChangeCursor { batch, ..origin }))
+            (batch.map(|batch| Cursors::new(reading, origin).at(batch))).transpose()
+        })
+    }
+
+    /// What the database captures, according to this node's copy. `None` if it captures nothing, or
+    /// does not exist.
+    ///
+    /// # Errors
+    /// The copy cannot be read.
+    pub fn configuration(&self) -> Result<Option<Configuration>> {
+        let copy = match self.copy() {
+            Err(error) if is_missing(&error) => return Ok(None),
+            copy => copy?,
+        };
+        (self.shard.readers).transact(self.session, ReadLevel::LOCAL, &copy, |direct| {
+            tables::configuration(&Reading(direct), "main")
         })
     }
 
@@ -141,13 +185,51 @@ impl WatchedDatabase {
         copy: &ReadDatabase,
         mut work: impl FnMut(&Reading<'_>, ChangeCursor) -> Result<T>,
     ) -> Result<T> {
-        (self.shard.readers).transact(self.session, ReadLevel::LOCAL, copy, |direct| {
+        let read = (self.shard.readers).transact(self.session, ReadLevel::LOCAL, copy, |direct| {
             let reading = Reading(direct);
             let configuration = tables::configuration(&reading, "main")?;
             let nonce = configuration.ok_or_else(|| self.capture_is_off())?.nonce;
             let cluster = self.shard.positions().cluster();
             work(&reading, ChangeCursor::origin(cluster, copy.id(), nonce))
+        });
+        // A stop interrupts the read, and the consumer has to continue elsewhere.
+        read.map_err(|error| match self.shard.leadership().is_stopped() {
+            true => Error::Stopped,
+            false => error,
         })
+    }
+
+    /// Reserves the memory for reading a row or a batch of this size.
+    fn reserve(&self, bytes: u64) -> std::result::Result<Reservation, Exhausted> {
+        match self.is_counted {
+            true => Reservation::new((MEMORY_FACTOR * bytes.min(ROW_BYTES_MAX)) as usize),
+            false => Ok(Reservation::default()),
+        }
+    }
+
+    /// Writes the captured tables to a log.
+    fn spool(&self, reading: &Reading<'_>, copy: &ReadDatabase) -> Result<InitialCopy> {
+        let mut log = ChangeLog::new(copy.temporary_directory());
+        log.share_layouts(true);
+        if let Some(captured) = Captured::load(reading, "main", None)? {
+            let row_bytes = match self.is_counted {
+                true => captured.row_bytes_max(reading, "main")?,
+                false => 0,
+            };
+            let started = Instant::now();
+            let _memory = loop {
+                match self.reserve(row_bytes) {
+                    Err(_) if started.elapsed() < self.leader_timeout => {
+                        std::thread::sleep(MEMORY_POLL_INTERVAL);
+                    }
+                    reserved => break reserved?,
+                }
+            };
+            captured.copy(reading, "main", &mut log)?;
+            log.spill().map_err(log_error)?;
+        }
+        let (next, time) = (0, SystemTime::now());
+        Ok(InitialCopy { log, next, time })
     }
 
     fn capture_is_off(&self) -> Error {
@@ -167,9 +249,11 @@ fn is_missing(error: &Error) -> bool {
 /// A consumer's position in a stream. Its methods block while they read.
 pub struct ChangeReader {
     database: WatchedDatabase,
+    origin: ChangeCursor,
     /// After the last batch that was returned, or after the copy.
     cursor: ChangeCursor,
     copy: Option<InitialCopy>,
+    memory: Reservation,
 }
 
 /// The rest of an initial copy. It is spooled, so that a slow consumer holds no snapshot.
@@ -185,19 +269,39 @@ impl ChangeReader {
     pub fn open(database: WatchedDatabase, start: ChangeStart) -> Result<Self> {
         let find = || {
             let copy = database.copy()?;
-            database.read(&copy, |reading, origin| reading.find(start, origin, &copy))
+            database.read(&copy, |reading, origin| {
+                let cursor = match start {
+                    ChangeStart::Now | ChangeStart::Copy => reading.end(origin)?,
+                    ChangeStart::Oldest => reading.oldest(origin)?,
+                    ChangeStart::After(cursor) => reading.check(cursor, origin)?,
+                };
+                let spooled = (start == ChangeStart::Copy).then(|| database.spool(reading, &copy));
+                Ok((origin, cursor, spooled.transpose()?))
+            })
         };
         // A node that lags can resume a stream, but cannot tell that a cursor is invalid.
         let resumed = matches!(start, ChangeStart::After(_)).then(find);
-        let (cursor, copy) = match resumed {
+        let (origin, cursor, copy) = match resumed {
             Some(Ok(found)) => found,
             _ => database.catch_up().and_then(|()| find())?,
         };
         Ok(Self {
             database,
+            origin,
             cursor,
             copy,
+            memory: Reservation::default(),
         })
+    }
+
+    /// Identifies the stream. It changes when the database is restored, or capture is turned off.
+    pub fn stream(&self) -> u64 {
+        self.origin.stream
+    }
+
+    /// The memory that the last poll has reserved for a large batch, which it returns alone.
+    pub fn take_memory(&mut self) -> Reservation {
+        std::mem::take(&mut self.memory)
     }
 
     /// The position after the batches that were returned. There is none within a copy.
@@ -209,9 +313,10 @@ impl ChangeReader {
     ///
     /// # Errors
     /// The cursor has expired, capture was turned off, the database was dropped, or the node has
-    /// stopped.
+    /// stopped or is cut off. With a memory budget: it is used up for now.
     pub fn poll(&mut self, bytes_min: usize) -> Result<Polled<Vec<ChangeBatch>>> {
         if let Some(copy) = &mut self.copy {
+            self.memory = self.database.reserve(copy.next_bytes())?;
             let batch = copy.next_batch(self.cursor)?;
             self.copy.take_if(|_| batch.is_last);
             return Ok(Polled::Ready(vec![batch]));
@@ -220,21 +325,27 @@ impl ChangeReader {
         let read = self.database.copy().and_then(|copy| {
             let changed = copy.watch().next_rise();
             let batches = self.database.read(&copy, |reading, origin| {
-                check_stream(self.cursor, origin)?;
-                reading.batches(self.cursor, bytes_min)
+                if origin != self.origin {
+                    return Err(foreign_cursor());
+                }
+                reading.batches(origin, self.cursor.batch, bytes_min, |bytes| {
+                    self.memory = self.database.reserve(bytes)?;
+                    Ok(())
+                })
             });
             Ok((batches?, changed))
         });
         match read {
-            Ok((batches, changed)) => Ok(match batches.last().and_then(|last| last.cursor) {
+            Ok((batches, changed)) => match batches.last().and_then(|last| last.cursor) {
                 Some(cursor) => {
                     self.cursor = cursor;
-                    Polled::Ready(batches)
+                    Ok(Polled::Ready(batches))
                 }
-                None => Polled::Pending(changed),
-            }),
+                None => self.database.pending(changed),
+            },
+            Err(error) if error == Error::busy(BusyReason::Memory) => Err(error),
             // A snapshot is being installed, or a former leader is discarding its writes.
-            Err(error) if error.is_retryable() => Ok(Polled::Pending(applied)),
+            Err(error) if error.is_retryable() => self.database.pending(applied),
             Err(error) => Err(error),
         }
     }
@@ -268,13 +379,21 @@ pub fn poll_until<T>(
 }
 
 impl InitialCopy {
+    fn next_bytes(&self) -> u64 {
+        match self.next < self.log.batch_count() {
+            true => self.log.batch_bytes(self.next),
+            false => 0,
+        }
+    }
+
     fn next_batch(&mut self, end: ChangeCursor) -> Result<ChangeBatch> {
         // A copy of no tables is one empty batch.
         let bytes = match self.next < self.log.batch_count() {
             true => self.log.batch(self.next).map_err(log_error)?,
             false => Vec::new(),
         };
-        let changes = codec::decode(&bytes).ok_or_else(malformed)?;
+        let layout = |id| self.log.layouts().get(&id).cloned();
+        let changes = codec::decode(&bytes, layout).ok_or_else(malformed)?;
         self.next += 1;
         let is_last = self.next >= self.log.batch_count();
         Ok(ChangeBatch::new(
@@ -284,124 +403,5 @@ impl InitialCopy {
             is_last,
             changes,
         ))
-    }
-}
-
-/// A read transaction in a database with a stream.
-struct Reading<'a>(&'a Direct);
-
-impl Queries for Reading<'_> {
-    fn for_each(&self, sql: &str, each: &mut dyn FnMut(Vec<Value>) -> Result<()>) -> Result<()> {
-        let mut rows = self.0.query(sql, |_| Ok(Vec::new()))?;
-        while let Some(row) = rows.next_row()? {
-            each(row)?;
-        }
-        Ok(())
-    }
-}
-
-impl Reading<'_> {
-    fn find(
-        &self,
-        start: ChangeStart,
-        origin: ChangeCursor,
-        database: &ReadDatabase,
-    ) -> Result<(ChangeCursor, Option<InitialCopy>)> {
-        let id = |clause: &str| {
-            let rows = self.rows(&format!(
-                "SELECT id FROM {TABLE} WHERE id > 0 {clause} LIMIT 1"
-            ))?;
-            Ok::<_, Error>(rows.concat().first().and_then(unsigned))
-        };
-        let last = id("ORDER BY id DESC")?.unwrap_or(0);
-        let at = |batch| ChangeCursor { batch, ..origin };
-        match start {
-            ChangeStart::Now => Ok((at(last), None)),
-            ChangeStart::Oldest => {
-                let first = id("AND first_id IS NULL ORDER BY id")?;
-                Ok((at(first.map_or(last, |first| first - 1)), None))
-            }
-            ChangeStart::After(cursor) => {
-                check_stream(cursor, origin)?;
-                match id("ORDER BY id")? {
-                    _ if cursor.batch > last => {
-                        Err(Error::cursor_expired("it is beyond the end of the stream"))
-                    }
-                    Some(first) if first > cursor.batch + 1 => Err(not_retained()),
-                    _ => Ok((cursor, None)),
-                }
-            }
-            ChangeStart::Copy => {
-                let mut log = ChangeLog::new(database.temporary_directory());
-                if let Some(captured) = Captured::load(self, "main", None)? {
-                    captured.copy(self, "main", &mut log)?;
-                }
-                let (next, time) = (0, SystemTime::now());
-                Ok((at(last), Some(InitialCopy { log, next, time })))
-            }
-        }
-    }
-
-    fn batches(&self, mut cursor: ChangeCursor, bytes_min: usize) -> Result<Vec<ChangeBatch>> {
-        let select = format!(
-            "SELECT id, coalesce(first_id, id), is_last, time, data FROM {TABLE} WHERE id > ? \
-             ORDER BY id"
-        );
-        let after = Value::Integer(cursor.batch.cast_signed());
-        let mut rows = self.0.query(&select, |_| Ok(vec![after]))?;
-        let (mut batches, mut bytes) = (Vec::new(), 0);
-        while bytes < bytes_min
-            && let Some(row) = rows.next_row()?
-        {
-            let numbers = [0, 1, 2, 3].map(|column| unsigned(&row[column]));
-            let ([Some(id), Some(first), Some(is_last), Some(ms)], Value::Blob(data)) =
-                (numbers, &row[4])
-            else {
-                return Err(malformed());
-            };
-            cursor.batch += 1;
-            if id != cursor.batch {
-                return Err(not_retained());
-            }
-            bytes += data.len();
-            let time = UNIX_EPOCH + Duration::from_millis(ms);
-            let changes = codec::decode(data).ok_or_else(malformed)?;
-            batches.push(ChangeBatch::new(
-                Some(cursor),
-                first,
-                time,
-                is_last != 0,
-                changes,
-            ));
-        }
-        Ok(batches)
-    }
-}
-
-fn unsigned(value: &Value) -> Option<u64> {
-    match value {
-        Value::Integer(number) => u64::try_from(*number).ok(),
-        _ => None,
-    }
-}
-
-fn check_stream(cursor: ChangeCursor, origin: ChangeCursor) -> Result<()> {
-    match cursor.stream == origin.stream {
-        true => Ok(()),
-        false => Err(Error::cursor_expired(
-            "it belongs to another database or cluster, or is from before a restore, or capture \
-             was turned off in between",
-        )),
-    }
-}
-
-fn not_retained() -> Error {
-    Error::cursor_expired("the changes after it are older than PRAGMA change_retention allows")
-}
-
-fn malformed() -> Error {
-    Error::Sqlite {
-        code: ffi::SQLITE_CORRUPT,
-        message: format!("a row of {TABLE} is malformed: turn PRAGMA capture_changes off and on"),
     }
 }

@@ -71,11 +71,11 @@ impl Payload {
             out.push(b'}');
         }
         if batch.is_last && std::mem::take(&mut self.is_open) {
-            // Unlike the index, the cursor is not used again after a restore.
+            // Unlike the index, it identifies a transaction also after a restore.
             write!(
                 out,
                 r#"],"cursor":{}}}"#,
-                json!(batch.cursor.map(|it| it.to_string()))
+                json!(batch.original_cursor.map(|it| it.to_string()))
             )?;
         }
         self.body.write_all(&out)

@@ -1,19 +1,25 @@
 //! The encoding of a batch's changes, as `docs/FORMAT.md` specifies it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use ringlite_replica::rows::Value;
 use ringlite_replica::varint::{put_number, take_number};
 use rusqlite::types::ValueRef;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Change, ChangedRow, ChangedTable};
 
-/// The kinds of records. Rows belong to the last `TABLE` before them.
+/// The kinds of records. Rows belong to the last `TABLE` or `LAYOUT` before them.
 const TABLE: u8 = 1;
 const INSERT: u8 = 2;
 const UPDATE: u8 = 3;
 const DELETE: u8 = 4;
 const SCHEMA: u8 = 5;
+const LAYOUT: u8 = 6;
+
+/// The ids of the reserved table's rows that hold a `TABLE` record for several batches.
+pub const LAYOUT_IDS: Range<i64> = -(1 << 61)..-(1 << 60);
 
 /// The types of values.
 const NULL: u8 = 0;
@@ -34,6 +40,15 @@ pub fn put_table(out: &mut Vec<u8>, table: &ChangedTable) {
     (table.columns.iter()).for_each(|column| put_bytes(out, column.as_bytes()));
     put_number(out, table.key.len() as u64);
     (table.key.iter()).for_each(|column| put_number(out, *column as u64));
+}
+
+/// Replaces the record of [`put_table`] from `start` on with a reference, and returns its id.
+pub fn replace_table(out: &mut Vec<u8>, start: usize) -> i64 {
+    let id = LAYOUT_IDS.start + (xxh3_64(&out[start..]) >> 4).cast_signed();
+    out.truncate(start);
+    out.push(LAYOUT);
+    out.extend(id.to_le_bytes());
+    id
 }
 
 pub fn put_schema(out: &mut Vec<u8>, table: &str, sql: &str) {
@@ -96,12 +111,24 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Returns `None` if the bytes are malformed.
-pub fn decode(mut bytes: &[u8]) -> Option<Vec<Change>> {
+/// Reads a record of [`put_table`].
+pub fn decode_table(bytes: &[u8]) -> Option<ChangedTable> {
+    take_table(&mut bytes.strip_prefix(&[TABLE])?)
+}
+
+/// Returns `None` if the bytes are malformed, or `layout` does not find a table that they refer to.
+pub fn decode(
+    mut bytes: &[u8],
+    mut layout: impl FnMut(i64) -> Option<Arc<ChangedTable>>,
+) -> Option<Vec<Change>> {
     let (from, mut changes, mut current) = (&mut bytes, Vec::new(), None);
     while let Some(&kind) = from.split_off_first() {
         match kind {
             TABLE => current = Some(Arc::new(take_table(from)?)),
+            LAYOUT => {
+                let id = i64::from_le_bytes(from.split_off(..8)?.try_into().ok()?);
+                current = Some(layout(id)?);
+            }
             SCHEMA => changes.push(Change::Schema {
                 table: take_text(from)?,
                 sql: take_text(from)?,
@@ -248,9 +275,10 @@ mod tests {
             let old = (kind != 0).then_some(ChangedRow { rowid: rowids.0, values: old });
             let new = (kind != 1).then_some(ChangedRow { rowid: rowids.1, values: new });
             let bytes = encode(&table, old.as_ref(), new.as_ref());
-            prop_assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
+            prop_assert_eq!(decode(&bytes[..bytes.len() - 1], |_| None), None);
             let table = Arc::new(table);
-            prop_assert_eq!(decode(&bytes), Some(vec![Change::Row { table, old, new }]));
+            let changes = vec![Change::Row { table, old, new }];
+            prop_assert_eq!(decode(&bytes, |_| None), Some(changes));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! What a database captures and for how long, and the PRAGMAs that set it.
 
+use std::hash::{BuildHasher as _, RandomState};
+
 use bytesize::{ByteSize, GIB};
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use serde::{Deserialize, Serialize};
@@ -17,16 +19,19 @@ pub struct Configuration {
     pub retention_ms: u64,
 }
 
-impl Configuration {
-    pub fn new(nonce: u32) -> Self {
+impl Default for Configuration {
+    fn default() -> Self {
         Self {
-            nonce,
+            // The keys of the hasher come from the operating system.
+            nonce: RandomState::new().hash_one(()) as u32,
             tables: None,
             retention_bytes: GIB,
             retention_ms: 24 * 60 * 60 * 1000,
         }
     }
+}
 
+impl Configuration {
     pub fn captures(&self, table: &str) -> bool {
         let is_listed = |names: &Vec<String>| names.iter().any(|it| it.eq_ignore_ascii_case(table));
         self.tables.as_ref().is_none_or(is_listed)

@@ -9,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A position in a database's change stream, which is valid on every node. Store it as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ChangeCursor {
-    /// Identifies the cluster, the database, and the period in which capture was on.
+    /// Identifies the cluster, the database, the period in which capture was on, and the batch's
+    /// epoch. It varies within a stream.
     #[doc(hidden)]
     pub stream: u64,
     /// The last batch before the position.

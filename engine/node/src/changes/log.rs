@@ -1,5 +1,6 @@
 //! Encoded changes that wait for their transaction's commit, or for the reader of a copy.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,6 +14,8 @@ use super::codec::{self, RowRef};
 const BATCH_BYTES: u64 = 16 << 10;
 /// More than this goes to a file.
 const MEMORY_BYTES_MAX: usize = 1 << 20;
+/// A larger description of a table is stored once, instead of in each batch.
+const INLINE_LAYOUT_BYTES_MAX: usize = 512;
 
 pub struct ChangeLog {
     directory: Arc<Path>,
@@ -24,6 +27,8 @@ pub struct ChangeLog {
     starts: Vec<u64>,
     /// The table of the last row in the last batch.
     table: Option<Arc<ChangedTable>>,
+    shares_layouts: bool,
+    layouts: BTreeMap<i64, Arc<ChangedTable>>,
 }
 
 impl ChangeLog {
@@ -35,7 +40,19 @@ impl ChangeLog {
             tail: Vec::new(),
             starts: Vec::new(),
             table: None,
+            shares_layouts: false,
+            layouts: BTreeMap::new(),
         }
+    }
+
+    /// Sets whether batches may refer to [`ChangeLog::layouts`].
+    pub fn share_layouts(&mut self, is_allowed: bool) {
+        self.shares_layouts = is_allowed;
+    }
+
+    /// The tables to which the batches refer, by id.
+    pub fn layouts(&self) -> &BTreeMap<i64, Arc<ChangedTable>> {
+        &self.layouts
     }
 
     pub fn bytes(&self) -> u64 {
@@ -58,7 +75,12 @@ impl ChangeLog {
             .as_ref()
             .is_some_and(|last| Arc::ptr_eq(last, table))
         {
+            let start = self.tail.len();
             codec::put_table(&mut self.tail, table);
+            if self.shares_layouts && self.tail.len() - start > INLINE_LAYOUT_BYTES_MAX {
+                let id = codec::replace_table(&mut self.tail, start);
+                self.layouts.insert(id, Arc::clone(table));
+            }
             self.table = Some(Arc::clone(table));
         }
         codec::put_rows(&mut self.tail, old, new);
@@ -81,14 +103,20 @@ impl ChangeLog {
             self.starts.push(end);
             self.table = None;
         }
+        self.spill()
+    }
+
+    /// Moves the changes to the file, unless they are small.
+    pub fn spill(&mut self) -> io::Result<()> {
         if self.tail.len() > MEMORY_BYTES_MAX {
             let file = match &mut self.file {
                 Some(file) => file,
                 empty => empty.insert(ScratchFile::create(&self.directory)?),
             };
             file.write(self.file_bytes, &self.tail)?;
-            self.file_bytes = end;
+            self.file_bytes = self.bytes();
             self.tail.clear();
+            self.tail.shrink_to(2 * MEMORY_BYTES_MAX);
         }
         Ok(())
     }
@@ -101,14 +129,19 @@ impl ChangeLog {
         self.table = None;
         if bytes == 0 {
             self.file = None;
+            self.layouts.clear();
             self.tail.shrink_to(BATCH_BYTES as usize);
         }
     }
 
+    pub fn batch_bytes(&self, index: usize) -> u64 {
+        self.starts.get(index + 1).copied().unwrap_or(self.bytes()) - self.starts[index]
+    }
+
     /// The encoding of one of the batches.
     pub fn batch(&self, index: usize) -> io::Result<Vec<u8>> {
-        let end = self.starts.get(index + 1).copied().unwrap_or(self.bytes());
         let start = self.starts[index];
+        let end = start + self.batch_bytes(index);
         let mut bytes = vec![0; (end.min(self.file_bytes).saturating_sub(start)) as usize];
         if let Some(file) = self.file.as_ref().filter(|_| !bytes.is_empty()) {
             file.read(start, &mut bytes)?;
@@ -144,14 +177,16 @@ mod tests {
                 ),
                 0..60,
             ),
+            name_bytes in prop_oneof![Just(1), Just(20_000)],
         ) {
             let table = Arc::new(ChangedTable {
                 name: "t".into(),
-                columns: vec!["a".into()],
+                columns: vec!["a".repeat(name_bytes)],
                 key: Vec::new(),
                 has_rowid: true,
             });
             let (mut log, mut kept) = (ChangeLog::new(std::env::temp_dir().into()), Vec::new());
+            log.share_layouts(true);
             for (rowid, (bytes, undone)) in (0..).zip(steps) {
                 kept.push((rowid, log.bytes()));
                 let blob = vec![7; bytes];
@@ -161,7 +196,8 @@ mod tests {
                 }
             }
             let batches = (0..log.batch_count()).map(|index| log.batch(index).unwrap());
-            let changes = batches.flat_map(|bytes| codec::decode(&bytes).unwrap());
+            let layout = |id| log.layouts().get(&id).cloned();
+            let changes = batches.flat_map(|bytes| codec::decode(&bytes, layout).unwrap());
             let rowids = changes.map(|change| match change {
                 Change::Row { new, .. } => new.unwrap().rowid.unwrap(),
                 Change::Schema { .. } => unreachable!(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use ringlite_replica::{Error, Result, rows::Value};
 use ringlite_syntax::literal::quoted;
-use ringlite_syntax::tokens::{all_tokens, is_blank, unquoted};
+use ringlite_syntax::tokens::{all_tokens, is_blank, is_one_of, tokens, unquoted};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
@@ -20,15 +20,24 @@ pub const DEFINITION: &str = "(id INTEGER PRIMARY KEY, first_id INTEGER, is_last
 /// A connection in a transaction.
 pub trait Queries {
     /// Calls `each` with the rows of a statement.
-    fn for_each(&self, sql: &str, each: &mut dyn FnMut(Vec<Value>) -> Result<()>) -> Result<()>;
+    fn for_each(
+        &self,
+        sql: &str,
+        parameters: &[Value],
+        each: &mut dyn FnMut(Vec<Value>) -> Result<()>,
+    ) -> Result<()>;
 
-    fn rows(&self, sql: &str) -> Result<Vec<Vec<Value>>> {
+    fn rows_with(&self, sql: &str, parameters: &[Value]) -> Result<Vec<Vec<Value>>> {
         let mut rows = Vec::new();
-        self.for_each(sql, &mut |row| {
+        self.for_each(sql, parameters, &mut |row| {
             rows.push(row);
             Ok(())
         })?;
         Ok(rows)
+    }
+
+    fn rows(&self, sql: &str) -> Result<Vec<Vec<Value>>> {
+        self.rows_with(sql, &[])
     }
 }
 
@@ -148,6 +157,31 @@ impl Captured {
         }))
     }
 
+    /// An upper bound for the values of one row in a copy. It reads no value.
+    pub fn row_bytes_max(&self, queries: &dyn Queries, schema: &str) -> Result<u64> {
+        self.tables.iter().try_fold(0, |largest, (name, layout)| {
+            let size = |column: &String| format!("max(octet_length({}))", quoted(column));
+            let sizes = Vec::from_iter(layout.table.columns.iter().map(size)).join(", ");
+            let sizes = queries.rows(&format!("SELECT {sizes} FROM {schema}.{}", quoted(name)))?;
+            let bytes = |size: &Value| ValueRef::from(size).as_i64().unwrap_or(0).cast_unsigned();
+            Ok(sizes.concat().iter().map(bytes).sum::<u64>().max(largest))
+        })
+    }
+
+    /// The configuration that keeps a listed table captured, if the statement has renamed one. The
+    /// old name stays, since a table rebuild may go on to create a new table with it.
+    pub fn configuration_after(&self, statement: &str) -> Option<Configuration> {
+        let (old, action) = alteration(statement)?;
+        let new = match Vec::from_iter(tokens(action).take(3))[..] {
+            [rename, to, new] if is_one_of(rename, &["RENAME"]) && is_one_of(to, &["TO"]) => new,
+            _ => return None,
+        };
+        let (new, mut configuration) = (unquoted(new), self.configuration.clone());
+        let is_lost = configuration.captures(&old) && !configuration.captures(&new);
+        configuration.tables.as_mut().filter(|_| is_lost)?.push(new);
+        Some(configuration)
+    }
+
     /// Logs the changes that create all tables with their rows.
     pub fn copy(&self, queries: &dyn Queries, schema: &str, log: &mut ChangeLog) -> Result<()> {
         (self.tables.keys()).try_for_each(|name| self.copy_table(name, queries, schema, log))
@@ -177,7 +211,7 @@ impl Captured {
         let rowid = rowid.filter(|_| table.has_rowid).unwrap_or("0");
         let columns = Vec::from_iter(table.columns.iter().map(|it| quoted(it))).join(", ");
         let select = format!("SELECT {rowid}, {columns} FROM {schema}.{}", quoted(name));
-        queries.for_each(&select, &mut |row| {
+        queries.for_each(&select, &[], &mut |row| {
             let values = Vec::from_iter(row.iter().map(ValueRef::from));
             let rowid = values[0].as_i64().ok().filter(|_| table.has_rowid);
             (log.push_rows(table, None, Some((rowid, &values[1..])))).map_err(log_error)
@@ -309,6 +343,13 @@ fn alteration(statement: &str) -> Option<(String, &str)> {
     };
     let action = statement[end..].trim();
     Some((unquoted(name), action.strip_suffix(';').unwrap_or(action)))
+}
+
+pub fn malformed() -> Error {
+    Error::Sqlite {
+        code: ffi::SQLITE_CORRUPT,
+        message: format!("a row of {TABLE} is malformed: turn PRAGMA capture_changes off and on"),
+    }
 }
 
 /// The error for a [`ChangeLog`] that cannot use its file.

@@ -335,6 +335,7 @@ impl Shard {
             self.repair_damaged();
             self.look_for_room();
             self.readers.expire_waiting();
+            self.check_replication();
             self.workers.borrow_mut().iter_mut().for_each(Workers::tick);
             if self.has_leases {
                 self.turn();

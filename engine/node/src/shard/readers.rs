@@ -246,6 +246,11 @@ impl Readers {
         !self.leadership.is_serving() && self.freshness.lags()
     }
 
+    /// Whether this node knows a leader, and keeps up with it.
+    pub fn is_replicating(&self) -> bool {
+        self.leadership.leader().is_some() && !self.lags()
+    }
+
     /// Fails with [`Error::TooStale`] if this node's data can be older than `limit`.
     pub fn check_freshness(&self, limit: Option<Duration>) -> Result<()> {
         match limit {

@@ -41,6 +41,7 @@ impl Shard {
             self.readers.publish(published);
             self.handle().watchers.applied.raise(applied.0);
             (self.sql.borrow()).set_format_level(self.with_replica(Replica::format_level));
+            (self.sql.borrow()).set_cluster(self.handle().positions.cluster());
         }
         self.watches.publish(applied);
         if !serving && self.handle().watchers.exist() {

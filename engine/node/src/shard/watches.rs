@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener, Listener as _};
 use ringlite_raft::LogIndex;
@@ -19,11 +19,15 @@ use crate::executor::Signal;
 const REQUESTS_MAX: usize = 4;
 /// The index of a copy that was dropped or replaced, or whose node has stopped.
 const ENDED: u64 = u64::MAX;
+/// A node that has not been replicating for this long is cut off. A failover takes less.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
 /// An index that only rises, and those who wait for that.
 #[derive(Default)]
 pub struct Watch {
     index: AtomicU64,
+    /// Counts the times that the node was cut off, which also ends each wait.
+    alarms: AtomicU64,
     risen: Event,
 }
 
@@ -42,6 +46,7 @@ impl Watch {
     pub fn rise_above(self: &Arc<Self>, index: u64) -> Rise {
         Rise {
             watch: Arc::clone(self),
+            alarms: self.alarms.load(Ordering::SeqCst),
             index,
         }
     }
@@ -51,14 +56,20 @@ impl Watch {
         self.risen.notify(usize::MAX);
     }
 
+    fn alarm(&self) {
+        self.alarms.fetch_add(1, Ordering::SeqCst);
+        self.risen.notify(usize::MAX);
+    }
+
     pub(super) fn end(&self) {
         self.raise(ENDED);
     }
 }
 
-/// The event that a [`Watch`] has passed an index, or has ended.
+/// The event that a [`Watch`] has passed an index or has ended, or that its node is cut off.
 pub struct Rise {
     watch: Arc<Watch>,
+    alarms: u64,
     index: u64,
 }
 
@@ -66,9 +77,10 @@ impl Rise {
     /// `None` if it has occurred.
     fn listen(&self) -> Option<EventListener> {
         let listener = self.watch.risen.listen();
+        let is_calm = self.watch.alarms.load(Ordering::SeqCst) == self.alarms;
         self.watch
             .index()
-            .filter(|now| *now <= self.index)
+            .filter(|now| is_calm && *now <= self.index)
             .map(|_| listener)
     }
 
@@ -95,6 +107,7 @@ pub struct Watchers {
     /// The applied index.
     pub applied: Arc<Watch>,
     count: Arc<()>,
+    is_cut_off: AtomicBool,
 }
 
 /// While one exists, a follower learns of commits at once.
@@ -103,6 +116,12 @@ pub struct Watcher(#[expect(dead_code, reason = "only its count matters")] Arc<(
 impl Watchers {
     pub fn join(&self) -> Watcher {
         Watcher(Arc::clone(&self.count))
+    }
+
+    /// Whether this node has long received no changes from its cluster. A [`Rise`] that was created
+    /// before a negative result occurs when this changes.
+    pub fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::SeqCst)
     }
 
     pub(super) fn exist(&self) -> bool {
@@ -119,6 +138,8 @@ pub(super) struct Watches {
     /// The end of a follower's log on disk, while that is not applied.
     unapplied: Cell<Option<LogIndex>>,
     appended: Signal,
+    /// Since when this node has not been replicating.
+    stalled_since: Cell<Option<Instant>>,
 }
 
 impl Watches {
@@ -168,6 +189,19 @@ impl Watches {
 }
 
 impl Shard {
+    /// Wakes all watchers when this node becomes cut off. Called with each tick.
+    pub(super) fn check_replication(&self) {
+        let (watches, watchers) = (&self.watches, &self.handle().watchers);
+        let since = (!self.readers.is_replicating())
+            .then(|| watches.stalled_since.get().unwrap_or_else(Instant::now));
+        watches.stalled_since.set(since);
+        let is_cut_off = since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
+        if !watchers.is_cut_off.swap(is_cut_off, Ordering::SeqCst) && is_cut_off {
+            watchers.applied.alarm();
+            watches.all.borrow().values().for_each(|it| it.alarm());
+        }
+    }
+
     /// While anybody watches, a follower requests the commit index after each append. It would
     /// otherwise learn it only with the next append or tick.
     pub(super) async fn follow_commits(self: Rc<Self>) {

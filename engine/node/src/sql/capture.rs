@@ -7,24 +7,27 @@
 #[cfg(capture)]
 mod hook;
 mod reserved_table;
+mod retention;
 mod transaction_table;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, CString, c_int};
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ringlite_raft::FormatLevel;
 use ringlite_replica::{DatabaseId, Error, Result, rows::Value};
 use ringlite_syntax::literal::quoted;
 use rusqlite::config::DbConfig;
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
 use self::reserved_table::Appender;
-pub(super) use self::reserved_table::configure;
+pub(super) use self::reserved_table::Table;
 use super::authorizer::{self, Call};
 use super::counts::Counts;
 use super::joint_commit::JointCommits;
+use super::settings::Environment;
 use super::statement::{Statement, Step};
 use crate::changes::TRANSACTION_TABLE;
 use crate::changes::log::ChangeLog;
@@ -35,7 +38,7 @@ pub(super) struct Recorder {
     own: OwnStatements,
     counts: Arc<Counts>,
     joint: Arc<JointCommits>,
-    directory: Arc<Path>,
+    environment: Environment,
     /// One for each database of the connection that may have a stream, as in `pending`.
     sources: RefCell<Vec<Source>>,
     pending: RefCell<Vec<Pending>>,
@@ -51,8 +54,7 @@ pub(super) struct Recorder {
 /// The statements for one database.
 struct Source {
     id: DatabaseId,
-    /// Quoted.
-    schema: String,
+    table: Table,
     /// SQLite recompiles it whenever the schema has changed.
     probe: Statement,
     /// How often it had been recompiled when the schema was read.
@@ -77,11 +79,30 @@ impl OwnStatements {
         let (statement, _) = Statement::prepare_as(Call::Own, &self.0, sql)?;
         Ok(statement.expect("the text is a statement"))
     }
+
+    fn execute(&self, sql: &str, parameters: &[Value]) -> Result<()> {
+        let mut statement = self.prepare(sql)?;
+        statement.bind(parameters)?;
+        run(&mut statement)
+    }
+
+    /// The first row of a query. NULL counts as 0.
+    fn numbers<const COUNT: usize>(&self, sql: &str) -> Result<Option<[i64; COUNT]>> {
+        let number = |value: &Value| ValueRef::from(value).as_i64().unwrap_or(0);
+        let numbers = |row: &Vec<Value>| std::array::from_fn(|column| number(&row[column]));
+        Ok(self.rows(sql)?.first().map(numbers))
+    }
 }
 
 impl Queries for OwnStatements {
-    fn for_each(&self, sql: &str, each: &mut dyn FnMut(Vec<Value>) -> Result<()>) -> Result<()> {
+    fn for_each(
+        &self,
+        sql: &str,
+        parameters: &[Value],
+        each: &mut dyn FnMut(Vec<Value>) -> Result<()>,
+    ) -> Result<()> {
         let mut statement = self.prepare(sql)?;
+        statement.bind(parameters)?;
         while statement.step()? == Step::Row {
             each(statement.row()?.0)?;
         }
@@ -104,7 +125,7 @@ impl Recorder {
         connection: &Rc<Connection>,
         counts: Arc<Counts>,
         joint: Arc<JointCommits>,
-        temporary_directory: Arc<Path>,
+        environment: Environment,
     ) -> Result<Rc<Self>> {
         let own = OwnStatements(Rc::clone(connection));
         let link = transaction_table::register(connection)?;
@@ -113,7 +134,7 @@ impl Recorder {
             own,
             counts,
             joint,
-            directory: temporary_directory,
+            environment,
             sources: RefCell::default(),
             pending: RefCell::default(),
             join: RefCell::new(join),
@@ -165,19 +186,27 @@ impl Recorder {
                 sources.push(Source {
                     id: database.id,
                     probe: self.own.prepare(&probe)?,
-                    schema,
+                    table: Table::new(&schema, database.id, self.environment.clone()),
                     probed: None,
                     appender: None,
                 });
                 self.pending.borrow_mut().push(Pending {
                     schema: CString::from(&*database.schema),
                     captured: None,
-                    log: ChangeLog::new(Arc::clone(&self.directory)),
+                    log: self.new_log(),
                     savepoints: Vec::new(),
                 });
             }
         }
+        let has_level = self.environment.format_level() >= FormatLevel::UNATTENDED;
+        for pending in self.pending.borrow_mut().iter_mut() {
+            pending.log.share_layouts(has_level);
+        }
         Ok(())
+    }
+
+    fn new_log(&self) -> ChangeLog {
+        ChangeLog::new(Arc::clone(&self.environment.temporary_directory))
     }
 
     /// Reads the schemas that have changed. With the statement that did so, it logs the changes.
@@ -189,10 +218,15 @@ impl Recorder {
                 continue;
             }
             let before = self.pending.borrow()[index].captured.clone();
-            let now = Captured::load(&self.own, &source.schema, before.as_deref())?;
+            let table = &source.table;
+            let renamed = before.as_ref().zip(statement);
+            if let Some(renamed) = renamed.and_then(|(it, sql)| it.configuration_after(sql)) {
+                self.keeping_counts(|| table.put_configuration(&self.own, &renamed))?;
+            }
+            let now = Captured::load(&self.own, &table.schema, before.as_deref())?;
             if let (Some(statement), Some(before), Some(now)) = (statement, before, &now) {
                 let mut log = self.take_log(index);
-                let connection = (&self.own as &dyn Queries, source.schema.as_str());
+                let connection = (&self.own as &dyn Queries, table.schema.as_str());
                 let logged = now.log_differences(&before, statement, connection, &mut log);
                 self.put_log(index, log);
                 logged?;
@@ -252,7 +286,7 @@ impl Recorder {
     }
 
     fn take_log(&self, index: usize) -> ChangeLog {
-        let empty = ChangeLog::new(Arc::clone(&self.directory));
+        let empty = self.new_log();
         std::mem::replace(&mut self.pending.borrow_mut()[index].log, empty)
     }
 
@@ -316,13 +350,15 @@ impl Recorder {
         let Some(captured) = self.pending.borrow()[index].captured.clone() else {
             return Ok(());
         };
-        let source = &mut self.sources.borrow_mut()[index];
-        let appender = match &mut source.appender {
+        let Source {
+            table, appender, ..
+        } = &mut self.sources.borrow_mut()[index];
+        let appender = match appender {
             Some(appender) => appender,
-            empty => empty.insert(Appender::new(&self.own, &source.schema)?),
+            empty => empty.insert(Appender::new(&self.own, table)?),
         };
         let mut log = self.take_log(index);
-        appender.append(&log, &captured.configuration, &self.own)?;
+        appender.append(&log, &captured.configuration, (&self.own, table))?;
         log.truncate(0);
         self.put_log(index, log);
         Ok(())

@@ -198,6 +198,11 @@ impl Sql {
         self.environment.set_format_level(level);
     }
 
+    /// Sets the low half of the cluster's id, from which change cursors are derived.
+    pub(crate) fn set_cluster(&self, cluster: u64) {
+        self.environment.tenure.set_cluster(cluster);
+    }
+
     /// Sets the application's functions, for sessions that are opened from now on.
     pub(crate) fn set_functions(&mut self, functions: functions::Functions) {
         self.environment.functions = functions;

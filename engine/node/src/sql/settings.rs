@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use ringlite_raft::FormatLevel;
 
 use super::functions::Functions;
+use crate::changes::epochs::Tenure;
 
 /// The values that a PRAGMA accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -237,6 +238,7 @@ pub struct Environment {
     pub(crate) temporary_directory: Arc<Path>,
     format_level: Arc<AtomicU16>,
     leader_period: Arc<AtomicU64>,
+    pub(super) tenure: Arc<Tenure>,
 }
 
 impl Environment {
@@ -247,6 +249,7 @@ impl Environment {
             temporary_directory: temporary_directory.into(),
             format_level: Arc::default(),
             leader_period: Arc::default(),
+            tenure: Arc::default(),
         }
     }
 
@@ -257,6 +260,7 @@ impl Environment {
 
     pub(super) fn end_leader_period(&self) {
         self.leader_period.fetch_add(1, Ordering::Relaxed);
+        self.tenure.begin();
     }
 
     pub(super) fn format_level(&self) -> FormatLevel {

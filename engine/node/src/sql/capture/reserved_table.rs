@@ -1,19 +1,21 @@
-//! Writes to the reserved table: its configuration, new batches, and retention.
+//! Writes to the reserved table: its configuration, and new batches with their epochs and layouts.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use ringlite_replica::{Error, Result, rows::Value};
+use ringlite_raft::FormatLevel;
+use ringlite_replica::{DatabaseId, Error, Result, rows::Value};
 use rusqlite::ffi;
-use rusqlite::types::ValueRef;
 
 use super::super::limits::LENGTH_MAX;
+use super::super::settings::Environment;
 use super::super::statement::{Statement, Step};
+use super::retention::{Limits, Retention};
 use super::{OwnStatements, run};
-use crate::changes::TABLE;
 use crate::changes::configuration::{Command, Configuration};
+use crate::changes::epochs::{self, Epoch, Now};
 use crate::changes::log::ChangeLog;
-use crate::changes::tables::{self, DEFINITION, Queries as _, log_error};
+use crate::changes::tables::{self, DEFINITION, log_error};
+use crate::changes::{ChangeCursor, TABLE, codec};
 
 /// Retention runs with each batch whose id is a multiple of this, and after large transactions.
 const PRUNE_EVERY: i64 = 32;
@@ -24,56 +26,149 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 const PRUNE_FACTOR: u64 = 4;
 /// Leaves room for the other columns in a row.
 const BATCH_BYTES_MAX: usize = LENGTH_MAX as usize - 1024;
+/// A layout is kept for so many more batches, so that few commits have to extend its life.
+const LAYOUT_LEASE_BATCHES: i64 = 1024;
 
-/// Carries out a PRAGMA in a schema, which is quoted.
-pub(in super::super) fn configure(
-    own: &OwnStatements,
-    schema: &str,
-    command: &Command,
-) -> Result<()> {
-    let execute = |sql: String, values: &[Value]| {
-        let mut statement = own.prepare(&sql)?;
-        statement.bind(values)?;
-        run(&mut statement)
-    };
-    let put_row = |id: i64, text: String| {
-        let sql = format!("REPLACE INTO {schema}.{TABLE} (id, total_bytes, data) VALUES (?, 0, ?)");
-        execute(sql, &[Value::Integer(id), Value::Text(text)])
-    };
-    let configuration = match (command, tables::configuration(own, schema)?) {
-        (Command::Stop, None) => return Ok(()),
-        (Command::Stop, Some(_)) => return execute(format!("DROP TABLE {schema}.{TABLE}"), &[]),
-        (Command::Delivered(cursor), Some(_)) => return put_row(-1, cursor.to_string()),
-        (Command::Retain { bytes, ms }, Some(before)) => Configuration {
-            retention_bytes: bytes.unwrap_or(before.retention_bytes),
-            retention_ms: ms.unwrap_or(before.retention_ms),
-            ..before
-        },
-        (Command::Capture(names), before) => {
-            check_names(own, schema, names.as_deref().unwrap_or_default())?;
-            if before.is_none() {
-                execute(format!("CREATE TABLE {schema}.{TABLE} {DEFINITION}"), &[])?;
-            }
-            // The keys of the hasher come from the operating system.
-            let new = || Configuration::new(RandomState::new().hash_one(()) as u32);
-            Configuration {
-                tables: names.clone(),
-                ..before.unwrap_or_else(new)
-            }
+/// The reserved table of one database.
+pub(in super::super) struct Table {
+    /// Quoted.
+    pub(super) schema: String,
+    /// With the schema.
+    pub(super) name: String,
+    database: DatabaseId,
+    environment: Environment,
+}
+
+/// The newest batch, or row 0 if there is none.
+pub(super) struct Newest {
+    pub(super) id: i64,
+    time_ms: i64,
+}
+
+impl Table {
+    /// The schema is quoted.
+    pub(in super::super) fn new(
+        schema: &str,
+        database: DatabaseId,
+        environment: Environment,
+    ) -> Self {
+        Self {
+            schema: schema.to_owned(),
+            name: format!("{schema}.{TABLE}"),
+            database,
+            environment,
         }
-        (_, None) => {
-            return Err(rejected(
-                "first turn capture on with PRAGMA capture_changes".into(),
-            ));
+    }
+
+    /// Carries out a PRAGMA.
+    pub(in super::super) fn configure(&self, own: &OwnStatements, command: &Command) -> Result<()> {
+        let (schema, table) = (&self.schema, &self.name);
+        let configuration = match (command, tables::configuration(own, schema)?) {
+            (Command::Stop, None) => return Ok(()),
+            (Command::Stop, Some(_)) => return own.execute(&format!("DROP TABLE {table}"), &[]),
+            (Command::Delivered(cursor), Some(_)) => return self.put(own, -1, cursor.to_string()),
+            (Command::Retain { bytes, ms }, Some(before)) => {
+                let configuration = Configuration {
+                    retention_bytes: bytes.unwrap_or(before.retention_bytes),
+                    retention_ms: ms.unwrap_or(before.retention_ms),
+                    ..before
+                };
+                self.prune_all(own, &configuration)?;
+                configuration
+            }
+            (Command::Capture(names), before) => {
+                check_names(own, schema, names.as_deref().unwrap_or_default())?;
+                if before.is_none() {
+                    own.execute(&format!("CREATE TABLE {table} {DEFINITION}"), &[])?;
+                }
+                Configuration {
+                    tables: names.clone(),
+                    ..before.unwrap_or_default()
+                }
+            }
+            (_, None) => {
+                return Err(rejected(
+                    "first turn capture on with PRAGMA capture_changes".into(),
+                ));
+            }
+        };
+        self.put_configuration(own, &configuration)?;
+        // Connections read the configuration again only when the schema has changed.
+        let view = format!("{schema}._ringlite_changed");
+        own.execute(&format!("CREATE VIEW {view} AS SELECT 1"), &[])?;
+        own.execute(&format!("DROP VIEW {view}"), &[])
+    }
+
+    pub(super) fn put_configuration(
+        &self,
+        own: &OwnStatements,
+        configuration: &Configuration,
+    ) -> Result<()> {
+        self.put(own, 0, serde_json::json!(configuration).to_string())
+    }
+
+    fn put(&self, own: &OwnStatements, id: i64, text: String) -> Result<()> {
+        let table = &self.name;
+        let sql = format!("REPLACE INTO {table} (id, total_bytes, data) VALUES (?, 0, ?)");
+        own.execute(&sql, &[Value::Integer(id), Value::Text(text)])
+    }
+
+    pub(super) fn newest(&self, own: &OwnStatements) -> Result<Newest> {
+        let sql = format!(
+            "SELECT id, time FROM {} ORDER BY id DESC LIMIT 1",
+            self.name
+        );
+        let [id, time_ms] = own.numbers(&sql)?.unwrap_or_default();
+        Ok(Newest { id, time_ms })
+    }
+
+    fn now(&self, configuration: &Configuration) -> Now {
+        let tenure = &self.environment.tenure;
+        let origin = ChangeCursor::origin(tenure.cluster(), self.database, configuration.nonce);
+        tenure.now(origin)
+    }
+
+    fn prepare_newest_epoch(&self, own: &OwnStatements) -> Result<Statement> {
+        let (table, end) = (&self.name, epochs::IDS.end);
+        own.prepare(&format!(
+            "SELECT id, data FROM {table} WHERE id < {end} ORDER BY id DESC LIMIT 1"
+        ))
+    }
+
+    /// Runs that statement. `None` while a leader of an older version could add untagged batches.
+    fn newest_epoch(&self, select: &mut Statement, now: &Now) -> Result<Option<Epoch>> {
+        let row = select.step().and_then(|step| match step {
+            Step::Row => select.row().map(|(row, _)| Some(row)),
+            Step::Done => Ok(None),
+        });
+        let reset = select.reset();
+        let stored = row?.map(|row| Epoch::of_row(&row)).transpose()?;
+        let has_level = self.environment.format_level() >= FormatLevel::UNATTENDED;
+        reset.map(|()| stored.or_else(|| has_level.then(|| Epoch::untagged(now))))
+    }
+
+    /// Begins the epoch after the newest one.
+    fn begin_epoch(&self, own: &OwnStatements, newest: &Epoch, now: &Now) -> Result<Epoch> {
+        let put = |epoch: &Epoch| self.put(own, epoch.id(), serde_json::json!(epoch).to_string());
+        let Newest { id, time_ms } = self.newest(own)?;
+        if newest.first == 0 && id > 0 {
+            put(newest)?;
         }
-    };
-    put_row(0, serde_json::json!(configuration).to_string())?;
-    // Connections read the configuration again only when the schema has changed.
-    execute(
-        format!("CREATE VIEW {schema}._ringlite_changed AS SELECT 1"),
-        &[],
-    )?;
-    execute(format!("DROP VIEW {schema}._ringlite_changed"), &[])
+        let epoch = newest.successor(id.cast_unsigned() + 1, now, time_ms);
+        put(&epoch).map(|()| epoch)
+    }
+
+    fn prune_all(&self, own: &OwnStatements, configuration: &Configuration) -> Result<()> {
+        let (now, last_ms) = (self.now(configuration), self.newest(own)?.time_ms);
+        let epoch = self.newest_epoch(&mut self.prepare_newest_epoch(own)?, &now)?;
+        let retention = Retention {
+            own,
+            table: self,
+            configuration,
+            clock_ms: epoch.map_or(now.wall_ms, |epoch| epoch.clock_ms(&now, last_ms)),
+        };
+        retention.prune_all()
+    }
 }
 
 fn check_names(own: &OwnStatements, schema: &str, names: &[String]) -> Result<()> {
@@ -91,36 +186,68 @@ fn rejected(what: String) -> Error {
     Error::misuse(ffi::SQLITE_ERROR, what)
 }
 
-/// Adds transactions to the table of one schema.
+/// Adds transactions to a table.
 pub(super) struct Appender {
-    table: String,
     insert: Statement,
+    keep_layout: Statement,
+    newest_epoch: Statement,
     pruned_at: Option<Instant>,
 }
 
 impl Appender {
-    pub(super) fn new(own: &OwnStatements, schema: &str) -> Result<Self> {
-        let table = format!("{schema}.{TABLE}");
-        let total = format!("(SELECT total_bytes FROM {table} ORDER BY id DESC LIMIT 1)");
-        let insert = format!("INSERT INTO {table} VALUES (NULL, ?, ?, ?, {total} + ?, ?)");
+    pub(super) fn new(own: &OwnStatements, table: &Table) -> Result<Self> {
+        let name = &table.name;
+        let total = format!("(SELECT total_bytes FROM {name} ORDER BY id DESC LIMIT 1)");
+        let insert = format!("INSERT INTO {name} VALUES (NULL, ?, ?, ?, {total} + ?, ?)");
+        let keep_layout = format!(
+            "INSERT INTO {name} (id, first_id, data) VALUES (?1, ?2 + {LAYOUT_LEASE_BATCHES}, ?3) \
+             ON CONFLICT DO UPDATE SET first_id = excluded.first_id WHERE first_id < ?2"
+        );
         Ok(Self {
             insert: own.prepare(&insert)?,
-            table,
+            keep_layout: own.prepare(&keep_layout)?,
+            newest_epoch: table.prepare_newest_epoch(own)?,
             pruned_at: None,
         })
     }
 
+    /// Stores a transaction, which has at least one batch.
     pub(super) fn append(
         &mut self,
         log: &ChangeLog,
         configuration: &Configuration,
-        own: &OwnStatements,
+        (own, table): (&OwnStatements, &Table),
     ) -> Result<()> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now_ms = now.unwrap_or_default().as_millis() as i64;
+        let now = table.now(configuration);
+        let epoch = match table.newest_epoch(&mut self.newest_epoch, &now)? {
+            Some(newest) if !newest.continues(&now) => Some(table.begin_epoch(own, &newest, &now)?),
+            newest => newest,
+        };
+        let (first, last) = self.insert(log, now.wall_ms, own)?;
         let interval = PRUNE_INTERVAL.min(Duration::from_millis(configuration.retention_ms));
-        let is_late = self.pruned_at.is_none_or(|at| at.elapsed() >= interval);
-        let (mut first, mut is_due) = (None, is_late || log.bytes() >= LARGE_BYTES);
+        let is_due = self.pruned_at.is_none_or(|at| at.elapsed() >= interval)
+            || log.bytes() >= LARGE_BYTES
+            || (first - 1) / PRUNE_EVERY < last / PRUNE_EVERY;
+        if !is_due {
+            return Ok(());
+        }
+        self.pruned_at = Some(Instant::now());
+        let retention = Retention {
+            own,
+            table,
+            configuration,
+            clock_ms: epoch.map_or(now.wall_ms, |epoch| epoch.clock_ms(&now, now.wall_ms)),
+        };
+        retention.prune(&Limits {
+            kept: first,
+            batches: PRUNE_FACTOR * (PRUNE_EVERY as u64 + log.batch_count() as u64),
+            bytes: PRUNE_FACTOR * (PRUNE_EVERY as u64 * LARGE_BYTES + log.bytes()),
+        })
+    }
+
+    /// Returns the ids of the first and the last batch.
+    fn insert(&mut self, log: &ChangeLog, now_ms: i64, own: &OwnStatements) -> Result<(i64, i64)> {
+        let (mut first, mut last) = (None, 0);
         for index in 0..log.batch_count() {
             let batch = log.batch(index).map_err(log_error)?;
             if batch.len() > BATCH_BYTES_MAX {
@@ -134,53 +261,21 @@ impl Appender {
                 Value::Blob(batch),
             ])?;
             run(&mut self.insert)?;
-            let id = own.0.last_insert_rowid();
-            first.get_or_insert(id);
-            is_due |= id % PRUNE_EVERY == 0;
+            last = own.0.last_insert_rowid();
+            first.get_or_insert(last);
         }
-        match first {
-            Some(first) if is_due => {
-                self.pruned_at = Some(Instant::now());
-                self.prune(log, first, now_ms, configuration, own)
-            }
-            _ => Ok(()),
+        for (id, layout) in log.layouts() {
+            let mut record = Vec::new();
+            codec::put_table(&mut record, layout);
+            let row = [
+                Value::Integer(*id),
+                Value::Integer(last),
+                Value::Blob(record),
+            ];
+            self.keep_layout.bind(&row)?;
+            run(&mut self.keep_layout)?;
         }
-    }
-
-    /// Deletes the oldest batches that exceed the retention, but none from `first` on.
-    fn prune(
-        &self,
-        added: &ChangeLog,
-        first: i64,
-        now_ms: i64,
-        configuration: &Configuration,
-        own: &OwnStatements,
-    ) -> Result<()> {
-        let table = &self.table;
-        let batches_max = PRUNE_FACTOR * (PRUNE_EVERY as u64 + added.batch_count() as u64);
-        let bytes_max = PRUNE_FACTOR * (PRUNE_EVERY as u64 * LARGE_BYTES + added.bytes());
-        let mut oldest = own.prepare(&format!(
-            "SELECT id, length(data), {now_ms} - time, \
-             (SELECT total_bytes FROM {table} ORDER BY id DESC LIMIT 1) - total_bytes \
-             FROM {table} WHERE id BETWEEN 1 AND {first} - 1 ORDER BY id LIMIT {batches_max}"
-        ))?;
-        let (mut last, mut freed) = (0, 0);
-        while freed < bytes_max && oldest.step()? == Step::Row {
-            let (row, _) = oldest.row()?;
-            let number = |column: usize| ValueRef::from(&row[column]).as_i64().unwrap_or(0).max(0);
-            let [id, bytes, age_ms, later_bytes] = [0, 1, 2, 3].map(|it| number(it) as u64);
-            if age_ms <= configuration.retention_ms && later_bytes < configuration.retention_bytes {
-                break;
-            }
-            (last, freed) = (id, freed + bytes);
-        }
-        drop(oldest);
-        if last > 0 {
-            own.rows(&format!(
-                "DELETE FROM {table} WHERE id BETWEEN 1 AND {last}"
-            ))?;
-        }
-        Ok(())
+        Ok((first.unwrap_or(last), last))
     }
 }
 

@@ -14,7 +14,7 @@ use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use rusqlite::ffi;
 
-use super::super::capture::{self, OwnStatements, Recorder};
+use super::super::capture::{OwnStatements, Recorder, Table};
 use super::super::schemas::SessionDatabase;
 use super::super::statement::{CapturePragma, Statement, Step, renew_schema};
 use super::super::subject::Subject;
@@ -93,9 +93,8 @@ impl SqlSession {
             return Ok(None);
         }
         if capture.recorder.get().is_none() {
-            let directory = self.environment().temporary_directory;
             let (counts, joint) = (Arc::clone(&self.counts), Arc::clone(&self.joint));
-            let recorder = Recorder::install(&self.connection, counts, joint, directory)?;
+            let recorder = Recorder::install(&self.connection, counts, joint, self.environment())?;
             capture.recorder.get_or_init(|| recorder);
         }
         Ok(capture.recorder.get().map(AsRef::as_ref))
@@ -262,9 +261,10 @@ impl SqlSession {
         let at = databases.iter().find(is_meant);
         let at = at.ok_or_else(|| rejected("temporary tables cannot be captured"))?;
         let (own, schema) = (self.own_statements(), quoted(schema));
+        let table = Table::new(&schema, at.id, self.environment());
         if !matches!(command, Command::Capture(_)) && !self.has_object(&schema, TABLE)? {
             // It changes nothing, so the database stays unmarked.
-            return capture::configure(&own, &schema, command);
+            return table.configure(&own, command);
         }
         if matches!(command, Command::Capture(_)) {
             self.check_capture_is_possible()?;
@@ -278,7 +278,7 @@ impl SqlSession {
                 "this transaction has turned capture off: commit it first",
             ));
         }
-        self.atomically(|| capture::configure(&own, &schema, command))?;
+        self.atomically(|| table.configure(&own, command))?;
         recorder.note_schema_change("")
     }
 

@@ -38,7 +38,7 @@ impl Database {
     ///
     /// # Errors
     /// The position is from another cluster or shard, the database was dropped, or the node has
-    /// stopped.
+    /// stopped. [`Error::NotLeader`] while this node has been cut off from its cluster for 10 s.
     pub fn wait_for_change(&self, after: Position, timeout: Duration) -> Result<Option<Position>> {
         let watched = self.session.watch();
         poll_until(deadline::after(timeout), || {
@@ -59,7 +59,8 @@ impl Database {
     ///
     /// # Errors
     /// Capture is off, or this node cannot catch up with a leader within 10 s. For a cursor that is
-    /// too old or from before a restore, the error's kind is `ErrorKind::CursorExpired`.
+    /// too old, or from before a restore or a disk rollback, the error's kind is
+    /// `ErrorKind::CursorExpired`.
     pub fn changes(&self, start: ChangeStart) -> Result<Changes> {
         let reader = ChangeReader::open(self.session.watch(), start)?;
         Ok(Changes {
@@ -138,7 +139,8 @@ impl Changes {
     ///
     /// # Errors
     /// The cursor has expired, capture was turned off, the database was dropped, or the node has
-    /// stopped.
+    /// stopped. [`Error::NotLeader`] while this node has been cut off from its cluster for 10 s;
+    /// a later call then continues without a gap.
     pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<ChangeBatch>> {
         if self.ready.len() == 0 {
             let reader = self.reader.as_mut().ok_or(Error::Stopped)?;

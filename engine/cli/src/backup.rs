@@ -11,7 +11,7 @@ use tempfile::TempPath;
 
 use super::output::report;
 use super::progress::Progress;
-use super::{Nodes, dump_file, tell, tls};
+use super::{Nodes, dump_file, restored_capture, tell, tls};
 
 /// How often a copy or an upload is begun anew because the leader has changed.
 const ATTEMPTS_MAX: usize = 5;
@@ -254,6 +254,11 @@ pub(crate) fn run_restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     })?;
     drop(checking);
     let mut client = args.nodes.leader()?;
+    let substitute = || restored_capture::substitute(&args.nodes, &args.database, &mut file);
+    let (mut file, _copy) = match args.replace.then(substitute).flatten() {
+        Some((substitute, path)) => (substitute, Some(path)),
+        None => (file, None),
+    };
     // The members are places to look for the next leader. It works without, if less well.
     let _ = client.cluster();
     let mut attempts_left = ATTEMPTS_MAX;

@@ -20,6 +20,7 @@ mod options;
 mod output;
 mod progress;
 mod recover;
+mod restored_capture;
 mod results;
 pub(crate) mod script_file;
 mod secrets;

@@ -1,23 +1,28 @@
 //! `GET /db/changes`, a database's changes as Server-Sent Events, and `GET /db/watch`.
 
+mod event_source;
 mod events;
 mod feed;
+mod permissions;
 
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures_lite::StreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderMap, HeaderValue};
-use ringlite_node::changes::ChangeCursor;
+use ringlite_node::changes::{ChangeBatch, ChangeCursor};
 use ringlite_node::executor;
 use ringlite_node::users::Rights;
 use ringlite_replica::{Error, Result};
 use ringlite_session::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker};
 use serde_json::json;
 
+pub(super) use self::event_source::{invite_retry, is_event_source};
+use self::events::{Content, Event};
 pub(super) use self::feed::Feeds;
 use self::feed::{Feed, Offer};
 use super::Http;
@@ -30,6 +35,9 @@ use super::slots::Slot;
 /// How much a consumer reads at once while it is behind its feed. It may then stop receiving.
 const READ_BYTES: usize = 16 << 10;
 const LAST_EVENT_ID: &str = "last-event-id";
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A consumer that stops receiving within a large event is disconnected, to free its memory.
+const LARGE_STALL_MAX: Duration = Duration::from_secs(30);
 
 /// Responds when the database has changed after the position in `after`, or at the timeout.
 pub(super) async fn watch(http: &Http, context: &RequestContext) -> Result<Response> {
@@ -40,6 +48,9 @@ pub(super) async fn watch(http: &Http, context: &RequestContext) -> Result<Respo
         .await
         .ok()
         .transpose()?;
+    if changed.is_some() && after.is_some() {
+        permissions::catch_up(&http.node.shards, database_of(parameters)).await?;
+    }
     check_permission(http, context)?;
     if changed.is_none() {
         check_replication(http, context)?;
@@ -57,11 +68,11 @@ pub(super) async fn stream(
 ) -> Result<Response> {
     check_permission(http, context)?;
     let start = start_of(context, headers)?;
+    let (sender, slices) = flume::bounded(1);
     let mut consumer = Consumer {
         http: Rc::clone(http),
         context: context.clone(),
-        unsent: Bytes::new(),
-        source: None,
+        slices: sender,
         copy_slot: None,
     };
     if start == ChangeStart::Copy {
@@ -69,23 +80,19 @@ pub(super) async fn stream(
         consumer.copy_slot = Some(http.change_copies.take(timeout).await?);
     }
     let reader = consumer.open(start).await?;
-    consumer.unsent = events::ready(reader.cursor());
-    consumer.source = Some(Source::Own(Box::new(reader)));
-    let (sender, slices) = flume::bounded(1);
-    let send = async move {
-        while let Some(slice) = consumer.next_slice().await
-            && sender.send_async(slice).await.is_ok()
-        {}
-    };
-    executor::spawn(send).detach();
+    executor::spawn(async move { consumer.run(reader).await }).detach();
     let frames = (slices.into_stream()).map(|slice| Ok::<_, io::Error>(Frame::data(slice)));
-    let mut response = build_response(StatusCode::OK, "text/event-stream", "");
+    let mut response = build_response(StatusCode::OK, event_source::CONTENT_TYPE, "");
     *response.body_mut() = StreamBody::new(frames).boxed_unsync();
+    forbid_caching(&mut response);
+    Ok(response)
+}
+
+fn forbid_caching(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // nginx would otherwise hold events back.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
 }
 
 fn check_permission(http: &Http, context: &RequestContext) -> Result<()> {
@@ -101,7 +108,7 @@ fn check_permission(http: &Http, context: &RequestContext) -> Result<()> {
 fn check_replication(http: &Http, context: &RequestContext) -> Result<()> {
     let shard = http.node.shards.of(database_of(&context.parameters));
     let readers = shard.map(|shard| &shard.readers);
-    match readers.is_some_and(|it| it.leadership().leader().is_some() && !it.lags()) {
+    match readers.is_some_and(|it| it.is_replicating()) {
         true => Ok(()),
         false => Err(Error::NotLeader { leader: None }),
     }
@@ -114,7 +121,9 @@ fn watched(http: &Http, context: &RequestContext) -> Result<WatchedDatabase> {
         .router
         .shard(name)
         .ok_or(Error::NotLeader { leader: None })?;
-    Ok(WatchedDatabase::new(shard, name).with_leader_timeout(context.parameters.timeout()))
+    Ok(WatchedDatabase::new(shard, name)
+        .with_memory_budget()
+        .with_leader_timeout(context.parameters.timeout()))
 }
 
 /// A client that reconnects repeats its URL, so the header overrides the parameters.
@@ -140,9 +149,7 @@ fn start_of(context: &RequestContext, headers: &HeaderMap) -> Result<ChangeStart
 struct Consumer {
     http: Rc<Http>,
     context: RequestContext,
-    unsent: Bytes,
-    /// `None` once the stream has ended.
-    source: Option<Source>,
+    slices: flume::Sender<Bytes>,
     /// Bounds the temporary files of copies.
     copy_slot: Option<Slot>,
 }
@@ -150,6 +157,12 @@ struct Consumer {
 enum Source {
     Own(Box<ChangeReader>),
     Shared(Rc<Feed>, ChangeCursor),
+}
+
+/// What a consumer sends next.
+enum Output {
+    Events(Vec<Event>),
+    KeepAlive,
 }
 
 impl Consumer {
@@ -169,52 +182,108 @@ impl Consumer {
             .await
     }
 
-    async fn next_slice(&mut self) -> Option<Bytes> {
-        while self.unsent.is_empty() {
-            let source = self.source.take()?;
+    /// Sends the stream. Like the other methods that send, it returns `None` if the response has to
+    /// end without a further event.
+    async fn run(&mut self, reader: ChangeReader) -> Option<()> {
+        self.send(events::ready(reader.cursor())).await?;
+        let mut source = Source::Own(Box::new(reader));
+        loop {
             let advanced = self.advance(source).await;
-            match advanced
-                .and_then(|next| check_permission(&self.http, &self.context).map(|()| next))
-            {
-                Ok((events, source)) => (self.unsent, self.source) = (events, Some(source)),
+            let permitted = |next| check_permission(&self.http, &self.context).map(|()| next);
+            let output;
+            (output, source) = match advanced.and_then(permitted) {
+                Ok(next) => next,
                 // The client reconnects, possibly to another node.
-                Err(error) if status_of(&error) == StatusCode::SERVICE_UNAVAILABLE => {}
-                Err(error) => self.unsent = events::failure(&error),
+                Err(error) if status_of(&error) == StatusCode::SERVICE_UNAVAILABLE => return None,
+                Err(error) => return self.send(events::failure(&error)).await,
+            };
+            match output {
+                Output::Events(events) => self.send_events(&events).await?,
+                Output::KeepAlive => self.send(events::KEEP_ALIVE).await?,
             }
         }
-        Some(self.unsent.split_to(self.unsent.len().min(SLICE_BYTES)))
     }
 
-    /// Returns the next events, if there are any, and the source of those after them.
-    async fn advance(&mut self, source: Source) -> Result<(Bytes, Source)> {
+    async fn send(&self, mut bytes: Bytes) -> Option<()> {
+        while !bytes.is_empty() {
+            let slice = bytes.split_to(bytes.len().min(SLICE_BYTES));
+            self.slices.send_async(slice).await.ok()?;
+        }
+        Some(())
+    }
+
+    async fn send_events(&self, events: &[Event]) -> Option<()> {
+        for group in events.chunk_by(|a, b| a.encoded().and(b.encoded()).is_some()) {
+            match &group[0].content {
+                Content::Encoded(_) => self.send(events::join(group)).await?,
+                Content::Large(large) => self.send_large(&large.0).await?,
+            }
+        }
+        Some(())
+    }
+
+    async fn send_large(&self, batch: &ChangeBatch) -> Option<()> {
+        let send = async |out: &mut Vec<u8>| {
+            // Clients discard an incomplete event.
+            check_permission(&self.http, &self.context).ok()?;
+            let sent = async { Ok(self.send(std::mem::take(out).into()).await) };
+            executor::in_time(LARGE_STALL_MAX, sent).await.ok()?
+        };
+        let flush = async |out: &mut Vec<u8>| match out.len() >= SLICE_BYTES {
+            true => send(out).await,
+            false => Some(()),
+        };
+        let mut out = Vec::new();
+        events::write(batch, &mut out, flush).await?;
+        send(&mut out).await
+    }
+
+    /// Returns the next output, and the source of the events after it.
+    async fn advance(&mut self, source: Source) -> Result<(Output, Source)> {
         match source {
             Source::Own(reader) => self.read(*reader).await,
             Source::Shared(feed, cursor) => match feed.next(cursor).await {
-                Offer::Events(events, cursor) => Ok((events, Source::Shared(feed, cursor))),
+                Offer::Events(events, cursor) => {
+                    Ok((Output::Events(events), Source::Shared(feed, cursor)))
+                }
                 Offer::Idle => {
                     check_replication(&self.http, &self.context)?;
-                    Ok((events::KEEP_ALIVE, Source::Shared(feed, cursor)))
+                    Ok((Output::KeepAlive, Source::Shared(feed, cursor)))
                 }
                 Offer::Gone => {
+                    drop(feed);
                     let reader = self.open(ChangeStart::After(cursor)).await?;
-                    Ok((Bytes::new(), Source::Own(Box::new(reader))))
+                    self.read(reader).await
                 }
             },
         }
     }
 
-    async fn read(&mut self, reader: ChangeReader) -> Result<(Bytes, Source)> {
-        let _slot = self.take_slot().await?;
+    async fn read(&mut self, reader: ChangeReader) -> Result<(Output, Source)> {
+        let slot = self.take_slot().await?;
         let (polled, reader) = events::poll(reader, READ_BYTES).await?;
+        drop(slot);
         let cursor = reader.cursor();
         self.copy_slot.take_if(|_| cursor.is_some());
-        Ok(match (polled, cursor) {
-            (Polled::Ready(events), _) => (events::join(&events), Source::Own(Box::new(reader))),
-            (Polled::Pending(_), None) => unreachable!("a copy is always ready"),
-            (Polled::Pending(_), Some(cursor)) => {
-                let feed = self.http.feeds.join(cursor, reader);
-                (Bytes::new(), Source::Shared(feed, cursor))
+        let (shards, database) = (
+            &self.http.node.shards,
+            database_of(&self.context.parameters),
+        );
+        let output = match (polled, cursor) {
+            (Some(Polled::Ready(events)), _) => {
+                permissions::catch_up(shards, database).await?;
+                Output::Events(events)
             }
-        })
+            (Some(Polled::Pending(_)), None) => unreachable!("a copy is always ready"),
+            (Some(Polled::Pending(_)), Some(cursor)) => {
+                let feed = self.http.feeds.join(cursor, reader, shards, database);
+                return Ok((Output::Events(Vec::new()), Source::Shared(feed, cursor)));
+            }
+            (None, _) => {
+                executor::sleep(MEMORY_POLL_INTERVAL).await;
+                Output::KeepAlive
+            }
+        };
+        Ok((output, Source::Own(Box::new(reader))))
     }
 }

@@ -33,7 +33,7 @@ use super::relay::{self, FORWARDED, WRITE_TAG};
 use super::request_body::RequestBody;
 use super::requests::RequestContext;
 use super::responses::{Response, plain};
-use super::{Http, origins, routes};
+use super::{Http, changes, origins, routes};
 
 /// The timeout for receiving a request's headers, including the idle time before it.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(120);
@@ -96,6 +96,7 @@ async fn respond(
     let mut body = RequestBody::new(body);
     let (version, origin) = (parts.version, parts.headers.get(header::ORIGIN).cloned());
     let is_relayed = parts.headers.contains_key(FORWARDED);
+    let is_event_source = changes::is_event_source(&parts);
     let mut response = match admit(http, caller, &parts).await {
         Ok(_) if !body.set_encoding(&parts.headers) => {
             let reason = "the only supported Content-Encoding is gzip";
@@ -104,6 +105,9 @@ async fn respond(
         Ok(context) => routes::serve(http, context, parts, &mut body).await,
         Err(rejection) => rejection,
     };
+    if is_event_source {
+        response = Box::pin(changes::invite_retry(http, response)).await;
+    }
     let status = response.status().as_u16();
     *http.status_counts.borrow_mut().entry(status).or_default() += 1;
     let has_length = response.body().size_hint().exact().is_some()

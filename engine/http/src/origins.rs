@@ -106,7 +106,8 @@ pub(super) fn add_cors_headers(
         header::ACCESS_CONTROL_ALLOW_METHODS,
         fixed("OPTIONS, GET, POST, DELETE"),
     );
-    let allowed = fixed("Content-Type, Authorization, Content-Encoding, Idempotency-Key");
+    let allowed =
+        fixed("Content-Type, Authorization, Content-Encoding, Idempotency-Key, Last-Event-ID");
     response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
     // A forwarded response has the leader's, whose settings may differ.
     response.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
@@ -125,7 +126,8 @@ pub(super) fn add_cors_headers(
         None => return,
     };
     response.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
-    let exposed = fixed("X-Rqlite-Version, X-Rqlite-Served-By");
+    let exposed =
+        fixed("X-Rqlite-Version, X-Rqlite-Served-By, X-Ringlite-Position, X-Ringlite-Error");
     response.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, exposed);
     response.insert(header::ACCESS_CONTROL_MAX_AGE, fixed("600"));
 }

@@ -76,6 +76,14 @@ impl ScratchFile {
         written.map_err(|error| file_error(&error))
     }
 
+    /// Lets SQLite change the file.
+    pub(super) fn edit(&mut self, edit: impl FnOnce(&Path) -> rusqlite::Result<()>) -> Result<()> {
+        let edited = edit(self.path()).map_err(|error| sqlite_error(&error));
+        let metadata = self.named().as_file().metadata();
+        self.bytes = metadata.map_err(|error| file_error(&error))?.len();
+        edited
+    }
+
     /// At most `bytes_max` bytes from `offset` on.
     pub(super) fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>> {
         let mut chunk = vec![0; self.bytes.saturating_sub(offset).min(bytes_max as u64) as usize];

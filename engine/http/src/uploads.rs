@@ -11,13 +11,14 @@ use futures_lite::stream;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
+use ringlite_node::changes::restore::add_stream;
 use ringlite_node::executor;
 use ringlite_node::startup::NodeHandle;
 use ringlite_node::users::Rights;
 use ringlite_replica::file_header::{self, HEADER_BYTES};
 use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
-use ringlite_session::WriteId;
+use ringlite_session::{WatchedDatabase, WriteId, on_worker};
 use rusqlite::ffi;
 
 use super::backups::streamed;
@@ -83,6 +84,7 @@ pub(super) async fn load(
         ));
     }
     let file = match store(&http.node, start, body).await? {
+        Ok(file) if is_file => Arc::new(keep_capture(http, database, file).await?),
         Ok(file) => Arc::new(file),
         Err(rejection) => return Ok(rejection),
     };
@@ -156,6 +158,23 @@ async fn store(
         };
     }
     Ok(Ok(file))
+}
+
+/// Adds the database's capture settings to a file that lacks a change stream.
+async fn keep_capture(http: &Http, database: &str, mut file: ScratchFile) -> Result<ScratchFile> {
+    let Some(shard) = http.router.shard(database) else {
+        return Ok(file);
+    };
+    let (replaced, node) = (WatchedDatabase::new(shard, database), http.node.clone());
+    on_worker(move || {
+        // A restore also has to replace a database that cannot be read.
+        if let Ok(Some(configuration)) = replaced.configuration() {
+            check_file(&file, &node)?;
+            file.edit(|path| add_stream(path, &configuration))?;
+        }
+        Ok(file)
+    })
+    .await
 }
 
 async fn read(file: Arc<ScratchFile>, offset: u64, bytes_max: usize) -> Result<Bytes> {

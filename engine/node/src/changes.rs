@@ -7,6 +7,7 @@ mod cursor;
 pub mod epochs;
 mod json;
 pub mod log;
+pub mod restore;
 pub mod tables;
 
 use std::sync::Arc;
@@ -109,6 +110,24 @@ impl ChangeBatch {
             changes,
             original_cursor: cursor,
         }
+    }
+
+    /// About how much memory its changes take.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> usize {
+        let value_bytes = |value: &Value| match value {
+            Value::Text(text) => size_of::<Value>() + text.len(),
+            Value::Blob(blob) => size_of::<Value>() + blob.len(),
+            _ => size_of::<Value>(),
+        };
+        let content_bytes = self.changes.iter().map(|change| match change {
+            Change::Row { old, new, .. } => {
+                let values = old.iter().chain(new).flat_map(|row| &row.values);
+                values.map(value_bytes).sum()
+            }
+            Change::Schema { sql, .. } => sql.len(),
+        });
+        size_of_val(&self.changes[..]) + content_bytes.sum::<usize>()
     }
 
     /// The time in milliseconds since 1970.

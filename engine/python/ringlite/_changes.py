@@ -35,6 +35,8 @@ class ChangeBatch:
     last: bool
     """Whether the transaction ends with this batch."""
     changes: list[Change]
+    original_cursor: str | None = None
+    """The cursor that the batch had when it committed. A restore changes only cursor."""
 
 
 class Changes:
@@ -53,16 +55,20 @@ class Changes:
         return self._native.cursor()
 
     def poll(self, timeout: float) -> ChangeBatch | None:
-        """Returns the next batch, or None if there is none in timeout seconds."""
+        """Returns the next batch, or None if there is none in timeout seconds.
+
+        Raises RetryableError while the node has been cut off from its cluster for 10 s.
+        """
         try:
             batch = self._native.next(timeout)
         except Error as error:
             raise _specific(error) from None
         if batch is None:
             return None
-        cursor, transaction, milliseconds, last, changes = batch
+        (cursor, original), transaction, milliseconds, last, changes = batch
         time = datetime.fromtimestamp(milliseconds / 1000, timezone.utc)
-        return ChangeBatch(cursor, transaction, time, last, [Change(**it) for it in changes])
+        converted = [Change(**it) for it in changes]
+        return ChangeBatch(cursor, transaction, time, last, converted, original)
 
     def __iter__(self) -> "Changes":
         return self

@@ -12,8 +12,9 @@ use crate::values::{to_duration, to_object};
 #[pyclass(module = "ringlite._native")]
 pub(crate) struct Changes(ringlite::Changes);
 
-/// The cursor, the transaction, the time in ms, whether it is the last batch, and the changes.
-type Batch<'py> = (Option<String>, u64, u64, bool, Vec<Bound<'py, PyDict>>);
+/// The cursor and the original one, the transaction, the time in ms, whether it is the last batch,
+/// and the changes.
+type Batch<'py> = ([Option<String>; 2], u64, u64, bool, Vec<Bound<'py, PyDict>>);
 
 #[pymethods]
 impl Changes {
@@ -68,9 +69,9 @@ pub(crate) fn wait_for_change(
 
 fn to_batch<'py>(py: Python<'py>, batch: &ChangeBatch) -> PyResult<Batch<'py>> {
     let changes = batch.changes.iter().map(|change| to_fields(py, change));
-    let cursor = batch.cursor.map(|cursor| cursor.to_string());
+    let cursors = [batch.cursor, batch.original_cursor];
     Ok((
-        cursor,
+        cursors.map(|cursor| cursor.map(|cursor| cursor.to_string())),
         batch.transaction,
         batch.time_ms(),
         batch.is_last,

@@ -157,6 +157,8 @@ impl WatchedDatabase {
     /// # Errors
     /// The copy cannot be read.
     pub fn configuration(&self) -> Result<Option<Configuration>> {
+        // If this fails, the copy is the best that this node has.
+        drop(block_on(self.shard.handle.catch_up(None)));
         let copy = match self.copy() {
             Err(error) if is_missing(&error) => return Ok(None),
             copy => copy?,

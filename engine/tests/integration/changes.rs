@@ -456,3 +456,139 @@ fn followers_stream_and_watch_across_a_failover() {
         Err(Error::Stopped)
     );
 }
+
+#[test]
+fn consumers_on_a_node_that_is_cut_off_get_an_error() {
+    let mut cluster = Cluster::start();
+    let database = cluster.followers()[0].database("app").unwrap();
+    database.execute("PRAGMA capture_changes = t", ()).unwrap();
+    let mut changes = database.changes(ChangeStart::Now).unwrap();
+    let mut stream = block_on(database.changes_async(ChangeStart::Now)).unwrap();
+    let (mut seen, own) = (
+        database.position().unwrap(),
+        cluster.followers()[0].listens_at(),
+    );
+    cluster
+        .nodes
+        .retain(|node| node.as_ref().unwrap().listens_at() == own);
+    std::thread::scope(|scope| {
+        let next = scope.spawn(|| block_on(stream.next()).unwrap().unwrap_err());
+        let watch = scope.spawn(|| {
+            loop {
+                match database.wait_for_change(seen, TIMEOUT) {
+                    Ok(later) => seen = later.unwrap(),
+                    Err(error) => break error,
+                }
+            }
+        });
+        let error = changes.next_timeout(TIMEOUT).unwrap_err();
+        for error in [error, next.join().unwrap(), watch.join().unwrap()] {
+            assert_eq!(error.kind(), ErrorKind::NotLeader);
+        }
+    });
+}
+
+#[test]
+fn a_listed_table_stays_captured_when_it_is_renamed() {
+    let mut it = Capturing::start("CREATE TABLE t (a); CREATE TABLE other (a)");
+    it.after(&["PRAGMA capture_changes = t"]);
+    let undone = "BEGIN; ALTER TABLE t RENAME TO x; ROLLBACK; CREATE TABLE x (a)";
+    assert_eq!(
+        it.after(&[undone, "ALTER TABLE other RENAME TO y"]),
+        [""; 0]
+    );
+    assert_eq!(
+        it.after(&[
+            "alter table main.T rename to [a b]",
+            "INSERT INTO [a b] VALUES (1)"
+        ]),
+        ["ALTER TABLE \"t\" rename to [a b]", "a b >1"]
+    );
+    assert_eq!(
+        it.after(&["CREATE TABLE t (b)", "INSERT INTO t SELECT * FROM [a b]"]),
+        ["CREATE TABLE t (b)", "t >1"]
+    );
+}
+
+impl Capturing {
+    fn number(&self, sql: &str) -> i64 {
+        self.database.query_as(sql, ()).unwrap()[0]
+    }
+}
+
+#[test]
+fn the_column_names_of_wide_tables_are_stored_once_and_as_long_as_needed() {
+    let columns = Vec::from_iter((0..600).map(|it| format!("survey_question_answer_no_{it}")));
+    let (first, columns) = (&columns[0], columns.join(", "));
+    let mut it = Capturing::start(&format!(
+        "CREATE TABLE a ({columns}); CREATE TABLE b ({columns}); CREATE TABLE t (a);
+         CREATE TRIGGER audit AFTER INSERT ON a BEGIN INSERT INTO b ({first}) VALUES (2); END"
+    ));
+    let insert = format!("INSERT INTO a ({first}) VALUES (1), (1)");
+    let transactions = it.after(&[insert.as_str(); 25]);
+    let nulls = ",Null".repeat(599);
+    let expected = format!("a >1{nulls}; b >2{nulls}; a >1{nulls}; b >2{nulls}");
+    assert!(transactions == [expected.as_str(); 25]);
+    let stored = "SELECT sum(length(data)) FROM _ringlite_changes";
+    assert!(it.number(stored) < 100 * 700 + 2 * 20_000);
+
+    it.after(&["PRAGMA change_retention = '10KiB'"]);
+    let mut retained = it.database.changes(ChangeStart::Oldest).unwrap();
+    assert!(drain(&mut retained) == [expected.as_str(); 5]);
+    let narrow = "INSERT INTO t VALUES (zeroblob(100));".repeat(1300);
+    it.database.execute(&narrow, ()).unwrap();
+    assert!(it.number(stored) < 18_000);
+}
+
+#[test]
+fn a_shorter_retention_frees_the_changes_immediately_and_writes_little() {
+    let mut it = Capturing::start(TABLE);
+    let writes = "REPLACE INTO t VALUES (1, randomblob(1500));".repeat(1000);
+    it.database.execute(&writes, ()).unwrap();
+    let mut newest = it.database.changes(ChangeStart::Now).unwrap();
+    let files = ["before", "after"].map(|name| it.directory.path().join(name));
+    it.database.backup(&files[0]).unwrap();
+    let shorten = "PRAGMA change_retention = '100KiB'";
+    it.database.execute(shorten, ()).unwrap();
+    it.database.backup(&files[1]).unwrap();
+    let count = "SELECT count(*) FROM _ringlite_changes WHERE id > 0";
+    assert_eq!(it.number(count), 34);
+    assert!(it.number("PRAGMA freelist_count") > 900);
+    let [before, after] = files.map(|file| std::fs::read(file).unwrap());
+    let pages = before.chunks(4096).zip(after.chunks(4096));
+    assert!(pages.filter(|(a, b)| a != b).count() < 150 && after.len() == before.len());
+
+    let mut oldest = it.database.changes(ChangeStart::Oldest).unwrap();
+    let resumed = ChangeStart::After(oldest.cursor().unwrap());
+    assert_eq!(
+        drain(&mut it.database.changes(resumed).unwrap()),
+        drain(&mut oldest)
+    );
+    while it.number(count) > 1 {
+        it.database
+            .execute("PRAGMA change_retention = '1ms'", ())
+            .unwrap();
+    }
+    it.database
+        .execute("INSERT INTO t VALUES (2, 2)", ())
+        .unwrap();
+    assert_eq!(drain(&mut newest), ["t >2,2"]);
+    assert_eq!(
+        it.changes.next().unwrap().unwrap_err().kind(),
+        ErrorKind::CursorExpired
+    );
+}
+
+#[test]
+fn long_values_have_the_same_json_as_short_ones() {
+    let mut it = Capturing::start("CREATE TABLE t (a, b)");
+    let (text, blob) = ("é\0\"€".repeat(9000), vec![0xff_u8; 40_000]);
+    it.database
+        .execute("INSERT INTO t VALUES (?, ?)", (text, blob))
+        .unwrap();
+    let json = it.changes.next().unwrap().unwrap().to_json();
+    let (text, blob) = (r#"é\u0000\"€"#.repeat(9000), "/".repeat(53_333));
+    assert!(json.ends_with(&format!(
+        r#"{{"a":"{text}","b":{{"base64":"{blob}w=="}}}}}}]}}"#
+    )));
+}

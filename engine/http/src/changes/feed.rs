@@ -5,14 +5,14 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use event_listener::Event;
-use hyper::body::Bytes;
 use ringlite_node::changes::ChangeCursor;
 use ringlite_node::executor;
+use ringlite_node::shard::handles::Shards;
 use ringlite_session::{ChangeReader, Polled};
 
 use super::super::bodies::SLICE_BYTES;
-use super::events;
+use super::events::{self, Event};
+use super::permissions;
 
 /// A consumer that is further behind reads for itself.
 const RECENT_BYTES_MAX: usize = 1 << 20;
@@ -30,17 +30,17 @@ pub(in super::super) struct Feeds(RefCell<HashMap<u64, Weak<Feed>>>);
 pub(super) struct Feed {
     /// The batch before the first of `recent`.
     start: Cell<u64>,
-    recent: RefCell<VecDeque<Bytes>>,
+    recent: RefCell<VecDeque<Event>>,
     recent_bytes: Cell<usize>,
     has_ended: Cell<bool>,
     /// Counts the intervals without a change.
     idle_intervals: Cell<u64>,
-    advanced: Event,
+    advanced: event_listener::Event,
 }
 
 pub(super) enum Offer {
     /// Events, and the cursor after them.
-    Events(Bytes, ChangeCursor),
+    Events(Vec<Event>, ChangeCursor),
     /// Nothing has happened for a while.
     Idle,
     /// The feed no longer has the next event, or has failed.
@@ -49,9 +49,15 @@ pub(super) enum Offer {
 
 impl Feeds {
     /// The feed of a reader's stream. If there is none, the reader becomes it.
-    pub(super) fn join(&self, cursor: ChangeCursor, reader: ChangeReader) -> Rc<Feed> {
+    pub(super) fn join(
+        &self,
+        cursor: ChangeCursor,
+        reader: ChangeReader,
+        shards: &Shards,
+        database: &str,
+    ) -> Rc<Feed> {
         let mut all = self.0.borrow_mut();
-        let known = all.get(&cursor.stream).and_then(Weak::upgrade);
+        let known = all.get(&reader.stream()).and_then(Weak::upgrade);
         if let Some(feed) = known.filter(|feed| !feed.has_ended.get()) {
             return feed;
         }
@@ -61,11 +67,11 @@ impl Feeds {
             recent_bytes: Cell::new(0),
             has_ended: Cell::new(false),
             idle_intervals: Cell::new(0),
-            advanced: Event::new(),
+            advanced: event_listener::Event::new(),
         });
         all.retain(|_, feed| feed.strong_count() > 0);
-        all.insert(cursor.stream, Rc::downgrade(&feed));
-        executor::spawn(Rc::clone(&feed).run(reader)).detach();
+        all.insert(reader.stream(), Rc::downgrade(&feed));
+        executor::spawn(Rc::clone(&feed).run(reader, shards.clone(), database.to_owned())).detach();
         feed
     }
 }
@@ -85,15 +91,15 @@ impl Feed {
         }
     }
 
-    fn after(&self, mut cursor: ChangeCursor) -> Option<Offer> {
+    fn after(&self, cursor: ChangeCursor) -> Option<Offer> {
         let Some(skipped) = cursor.batch.checked_sub(self.start.get()) else {
             return Some(Offer::Gone);
         };
         let (recent, mut bytes) = (self.recent.borrow(), 0);
         // A large event is shared rather than copied.
-        let fits = |event: &&Bytes| {
+        let fits = |event: &&Event| {
             let is_first = bytes == 0;
-            bytes += event.len();
+            bytes += event.bytes();
             is_first || bytes <= SLICE_BYTES
         };
         let events = Vec::from_iter(
@@ -103,22 +109,24 @@ impl Feed {
                 .take_while(fits)
                 .cloned(),
         );
-        cursor.batch += events.len() as u64;
-        match events.is_empty() {
-            true => self.has_ended.get().then_some(Offer::Gone),
-            false => Some(Offer::Events(events::join(&events), cursor)),
+        match events.last().and_then(|last| last.cursor) {
+            Some(cursor) => Some(Offer::Events(events, cursor)),
+            None => self.has_ended.get().then_some(Offer::Gone),
         }
     }
 
     /// Follows the stream while it has consumers. After an error, each finds it for itself.
-    async fn run(self: Rc<Self>, mut reader: ChangeReader) {
+    async fn run(self: Rc<Self>, mut reader: ChangeReader, shards: Shards, database: String) {
         let mut woken_at = Instant::now();
         while Rc::strong_count(&self) > 1
-            && let Ok((polled, next)) = events::poll(reader, READ_BYTES).await
+            && let Ok((Some(polled), next)) = events::poll(reader, READ_BYTES).await
         {
             reader = next;
             match polled {
-                Polled::Ready(events) => self.append(events),
+                Polled::Ready(events) => match permissions::catch_up(&shards, &database).await {
+                    Ok(()) => self.append(events),
+                    Err(_) => break,
+                },
                 Polled::Pending(rise) => {
                     let left = KEEP_ALIVE_INTERVAL.saturating_sub(woken_at.elapsed());
                     let risen = async {
@@ -129,26 +137,34 @@ impl Feed {
                         continue;
                     }
                     self.idle_intervals.update(|count| count + 1);
+                    // A large event would keep its memory until the next change.
+                    self.trim(RECENT_BYTES_MAX - 1);
                 }
             }
             woken_at = Instant::now();
             self.wake_consumers().await;
         }
+        self.trim(RECENT_BYTES_MAX - 1);
         self.has_ended.set(true);
         self.wake_consumers().await;
     }
 
-    fn append(&self, events: Vec<Bytes>) {
+    fn append(&self, events: Vec<Event>) {
+        let added: usize = events.iter().map(Event::bytes).sum();
+        self.trim(RECENT_BYTES_MAX.saturating_sub(added));
+        self.recent_bytes.update(|bytes| bytes + added);
+        self.recent.borrow_mut().extend(events);
+    }
+
+    /// Forgets the oldest events.
+    fn trim(&self, bytes_max: usize) {
         let mut recent = self.recent.borrow_mut();
-        let added: usize = events.iter().map(Bytes::len).sum();
-        while self.recent_bytes.get() + added > RECENT_BYTES_MAX
+        while self.recent_bytes.get() > bytes_max
             && let Some(oldest) = recent.pop_front()
         {
-            self.recent_bytes.update(|bytes| bytes - oldest.len());
+            self.recent_bytes.update(|bytes| bytes - oldest.bytes());
             self.start.update(|start| start + 1);
         }
-        self.recent_bytes.update(|bytes| bytes + added);
-        recent.extend(events);
     }
 
     async fn wake_consumers(&self) {

@@ -3,87 +3,145 @@
 use std::io::Write as _;
 
 use data_encoding::BASE64;
+use futures_lite::future::block_on;
 use ringlite_replica::rows::Value;
 
 use super::{Change, ChangeBatch, ChangedRow, ChangedTable};
 
+/// Long values are encoded in chunks. Base64 needs a multiple of three.
+const CHUNK_BYTES: usize = 3 << 12;
+
 impl ChangeBatch {
     /// The batch as one line of JSON, in the format of `GET /db/changes`.
     pub fn to_json(&self) -> String {
-        let out = &mut Vec::new();
+        let mut out = Vec::new();
+        block_on(self.write_json(&mut out, async |_| Some(())));
+        String::from_utf8(out).expect("JSON is UTF-8")
+    }
+
+    /// Appends [`ChangeBatch::to_json`] in small steps. After each, `flush` may take the output, or
+    /// return `None` to stop.
+    #[doc(hidden)]
+    pub async fn write_json(
+        &self,
+        out: &mut Vec<u8>,
+        flush: impl AsyncFnMut(&mut Vec<u8>) -> Option<()>,
+    ) -> Option<()> {
         out.extend(b"{\"cursor\":");
         put_json(out, &self.cursor.map(|cursor| cursor.to_string()));
+        if let Some(original) = self.original_cursor.filter(|it| Some(*it) != self.cursor) {
+            out.extend(b",\"original_cursor\":");
+            put_json(out, &original.to_string());
+        }
         let (transaction, time, last) = (self.transaction, self.time_ms(), self.is_last);
         // Writing to a vector cannot fail.
         let _ = write!(
             out,
-            r#","transaction":{transaction},"time":{time},"last":{last}"#
+            r#","transaction":{transaction},"time":{time},"last":{last},"changes":["#
         );
-        out.extend(b",\"changes\":[");
+        let mut writer = Writer { out, flush };
         for (index, change) in self.changes.iter().enumerate() {
-            out.extend((index > 0).then_some(b','));
-            put_change(out, change);
+            writer.out.extend((index > 0).then_some(b','));
+            writer.change(change).await?;
         }
-        out.extend(b"]}");
-        String::from_utf8(std::mem::take(out)).expect("JSON is UTF-8")
+        writer.out.extend(b"]}");
+        Some(())
     }
 }
 
-fn put_change(out: &mut Vec<u8>, change: &Change) {
-    out.extend(b"{\"op\":");
-    put_json(out, change.operation());
-    out.extend(b",\"table\":");
-    match change {
-        Change::Schema { table, sql } => {
-            put_json(out, table);
-            out.extend(b",\"sql\":");
-            put_json(out, sql);
-        }
-        Change::Row { table, old, new } => {
-            put_json(out, &table.name);
-            out.extend(b",\"rowid\":");
-            put_json(
-                out,
-                &new.as_ref().or(old.as_ref()).and_then(|row| row.rowid),
-            );
-            out.extend(b",\"key\":");
-            put_key(out, table, old.as_ref().or(new.as_ref()));
-            for (name, row) in [(b",\"old\":", old), (b",\"new\":", new)] {
-                out.extend(name);
-                match row {
-                    Some(row) => put_object(out, table.columns.iter().zip(&row.values)),
-                    None => out.extend(b"null"),
+struct Writer<'a, F> {
+    out: &'a mut Vec<u8>,
+    flush: F,
+}
+
+impl<F: AsyncFnMut(&mut Vec<u8>) -> Option<()>> Writer<'_, F> {
+    async fn change(&mut self, change: &Change) -> Option<()> {
+        self.out.extend(b"{\"op\":");
+        put_json(self.out, change.operation());
+        self.out.extend(b",\"table\":");
+        match change {
+            Change::Schema { table, sql } => {
+                put_json(self.out, table);
+                self.out.extend(b",\"sql\":");
+                self.long_text(sql).await?;
+            }
+            Change::Row { table, old, new } => {
+                put_json(self.out, &table.name);
+                self.out.extend(b",\"rowid\":");
+                let rowid = new.as_ref().or(old.as_ref()).and_then(|row| row.rowid);
+                put_json(self.out, &rowid);
+                self.out.extend(b",\"key\":");
+                self.key(table, old.as_ref().or(new.as_ref())).await?;
+                for (name, row) in [(b",\"old\":", old), (b",\"new\":", new)] {
+                    self.out.extend(name);
+                    match row {
+                        Some(row) => self.object(table.columns.iter().zip(&row.values)).await?,
+                        None => self.out.extend(b"null"),
+                    }
                 }
             }
         }
+        self.out.push(b'}');
+        Some(())
     }
-    out.push(b'}');
-}
 
-fn put_key(out: &mut Vec<u8>, table: &ChangedTable, row: Option<&ChangedRow>) {
-    // SQLite allows NULL in the primary key of a rowid table, also in several rows.
-    let is_unique = |row: &ChangedRow| table.key.iter().all(|at| row.values[*at] != Value::Null);
-    match row {
-        Some(row) if !table.key.is_empty() && is_unique(row) => {
-            let field = |column: &usize| (&table.columns[*column], &row.values[*column]);
-            put_object(out, table.key.iter().map(field));
+    async fn key(&mut self, table: &ChangedTable, row: Option<&ChangedRow>) -> Option<()> {
+        // SQLite allows NULL in the primary key of a rowid table, also in several rows.
+        let is_unique =
+            |row: &ChangedRow| table.key.iter().all(|at| row.values[*at] != Value::Null);
+        match row {
+            Some(row) if !table.key.is_empty() && is_unique(row) => {
+                let field = |column: &usize| (&table.columns[*column], &row.values[*column]);
+                self.object(table.key.iter().map(field)).await
+            }
+            _ => {
+                let rowid = row.and_then(|it| it.rowid);
+                put_json(self.out, &serde_json::json!({"rowid": rowid}));
+                Some(())
+            }
         }
-        _ => put_json(
-            out,
-            &serde_json::json!({"rowid": row.and_then(|it| it.rowid)}),
-        ),
     }
-}
 
-fn put_object<'a>(out: &mut Vec<u8>, fields: impl Iterator<Item = (&'a String, &'a Value)>) {
-    out.push(b'{');
-    for (index, (name, value)) in fields.enumerate() {
-        out.extend((index > 0).then_some(b','));
-        put_json(out, name);
-        out.push(b':');
-        put_value(out, value);
+    async fn object(&mut self, fields: impl Iterator<Item = (&String, &Value)>) -> Option<()> {
+        self.out.push(b'{');
+        for (index, (name, value)) in fields.enumerate() {
+            self.out.extend((index > 0).then_some(b','));
+            put_json(self.out, name);
+            self.out.push(b':');
+            match value {
+                Value::Text(text) if text.len() > CHUNK_BYTES => self.long_text(text).await?,
+                Value::Blob(blob) if blob.len() > CHUNK_BYTES => self.long_blob(blob).await?,
+                value => put_value(self.out, value),
+            }
+            (self.flush)(self.out).await?;
+        }
+        self.out.push(b'}');
+        Some(())
     }
-    out.push(b'}');
+
+    async fn long_text(&mut self, mut text: &str) -> Option<()> {
+        self.out.push(b'"');
+        while !text.is_empty() {
+            let (chunk, rest) = text.split_at(text.floor_char_boundary(CHUNK_BYTES));
+            let mut quoted = Vec::new();
+            put_json(&mut quoted, chunk);
+            self.out.extend_from_slice(&quoted[1..quoted.len() - 1]);
+            (self.flush)(self.out).await?;
+            text = rest;
+        }
+        self.out.push(b'"');
+        Some(())
+    }
+
+    async fn long_blob(&mut self, blob: &[u8]) -> Option<()> {
+        self.out.extend(b"{\"base64\":\"");
+        for chunk in blob.chunks(CHUNK_BYTES) {
+            self.out.extend_from_slice(BASE64.encode(chunk).as_bytes());
+            (self.flush)(self.out).await?;
+        }
+        self.out.extend(b"\"}");
+        Some(())
+    }
 }
 
 /// Appends a value. A REAL has a point or an exponent, and a BLOB is `{"base64": "..."}`.

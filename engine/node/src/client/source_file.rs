@@ -19,7 +19,7 @@ pub struct SourceFile {
     path: PathBuf,
     /// Reads the database all the time: so nobody can write it in rollback mode. It comes before
     /// `file`, because closing any other handle of the file gives up a process's locks on it.
-    _reader: Connection,
+    reader: Connection,
     file: File,
     bytes: u64,
     modified: Option<SystemTime>,
@@ -49,7 +49,7 @@ impl SourceFile {
             .map_err(|error| refused(&format!("SQLite says: {error}")))?;
         Ok(Self {
             path: path.to_owned(),
-            _reader: reader,
+            reader,
             file,
             bytes: metadata.len(),
             modified: modified(&metadata),
@@ -59,6 +59,12 @@ impl SourceFile {
     /// The file size in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// A read-only connection to the file.
+    #[doc(hidden)]
+    pub fn connection(&self) -> &Connection {
+        &self.reader
     }
 
     /// The next at most `bytes_max` bytes from `offset` on; `None` at the end.

@@ -107,9 +107,17 @@ pub async fn discard_input(mut stream: impl AsyncRead + Unpin, time_max: Duratio
     let _ = in_time(time_max, discards).await;
 }
 
+/// Whether the rest of a request's head, as far as it arrives at once, asks for Server-Sent Events.
+async fn accepts_events(stream: &mut Stream) -> bool {
+    let mut head = vec![0; 16 << 10];
+    let read = in_time(DISCARD_PAUSE_MAX, stream.read(&mut head)).await;
+    head.make_ascii_lowercase();
+    read.is_ok() && memchr::memmem::find(&head, b"\naccept: text/event-stream\r").is_some()
+}
+
 /// Hands a caller to whoever serves HTTP.
 pub(super) async fn hand_over(
-    stream: Stream,
+    mut stream: Stream,
     word: [u8; 8],
     gateway: &Rc<Gateway>,
     place: Place,
@@ -121,7 +129,9 @@ pub(super) async fn hand_over(
         executor::sleep(LOOK_AGAIN_AFTER).await;
     }
     if !gateway.handoff.serves_http() || place.becomes_client().is_err() {
-        return reject(stream, NOT_SERVED).await;
+        // An `EventSource` gives up after a 503, but reconnects after a closed connection.
+        let is_event_source = word == *b"GET /db/" && accepts_events(&mut stream).await;
+        return reject(stream, if is_event_source { b"" } else { NOT_SERVED }).await;
     }
     let caller = HttpCaller {
         stream: stream.detach()?,

@@ -1,5 +1,7 @@
 //! The change stream of real processes: Server-Sent Events, `ringlite watch` and the webhook.
 
+mod delivery;
+mod history;
 mod random_sql;
 mod rebuild;
 mod webhook;

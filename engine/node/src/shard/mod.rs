@@ -327,6 +327,7 @@ impl Shard {
             self.repair_damaged();
             self.measure_disk();
             self.readers.expire_waiting();
+            self.check_replication();
             self.workers.borrow_mut().iter_mut().for_each(Workers::tick);
             if self.has_leases {
                 self.turn();

@@ -68,6 +68,24 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} cannot write or maintain the backup: see its log"
+      - alert: RingliteWebhookLags
+        expr: ringlite_webhook_lag_seconds > 60
+        for: 1m
+        annotations:
+          summary: "The webhook is {{ $value | humanizeDuration }} behind"
+      - alert: RingliteWebhookFailing
+        expr: ringlite_webhook_failing == 1
+        for: 1m
+        annotations:
+          summary: "The webhook of {{ $labels.instance }} is failing: see ringlite cluster status"
+      - alert: RingliteWebhookLostChanges
+        # The count is stored in the database, so a restart of a node does not reset it.
+        expr: >-
+          max by (job) (ringlite_webhook_lost_changes_total)
+          > max by (job) (max_over_time(ringlite_webhook_lost_changes_total[10m] offset 1d)
+          or ringlite_webhook_lost_changes_total * 0)
+        annotations:
+          summary: "The webhook has lost changes within the last day: see ringlite cluster status"
       - alert: RingliteWarning
         expr: ringlite_warnings > 0
         for: 1m

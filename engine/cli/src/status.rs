@@ -7,7 +7,7 @@ use std::time::Duration;
 use ringlite_node::client::{ClientError, ClientOptions};
 use ringlite_node::stages::StageTimes;
 use ringlite_node::status::{
-    BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings,
+    BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings, WebhookStatus,
 };
 use serde_json::{Value, json};
 
@@ -72,6 +72,7 @@ pub(crate) fn print_status(
             "shards",
             "warnings",
             "backup",
+            "webhook",
         ];
         fields.retain(|name, _| !tables.contains(&name.as_str()));
     }
@@ -86,6 +87,7 @@ pub(crate) fn print_status(
     print_columns(out, &MEMBER_COLUMNS, &status.first.members)?;
     print_columns(out, &WORK_COLUMNS, long_work)?;
     print_columns(out, &BACKUP_COLUMNS, status.backup.as_slice())?;
+    print_columns(out, &WEBHOOK_COLUMNS, status.webhook.as_slice())?;
     print_object_table(out, &json)?;
     print_columns(out, &SETTING_COLUMNS, status.settings.as_slice())?;
     print_columns(out, &STAGE_COLUMNS, stages)?;
@@ -128,6 +130,15 @@ const BACKUP_COLUMNS: [Column<BackupStatus>; 4] = [
     }),
     ("uploaded", |backup| size(Some(backup.uploaded_bytes))),
     ("error", |backup| backup.error.clone()),
+];
+
+const WEBHOOK_COLUMNS: [Column<WebhookStatus>; 6] = [
+    ("webhook to", |webhook| text(&webhook.destination)),
+    ("lag", |it| Some(format!("{:.0} s", it.lag_seconds))),
+    ("batches", |webhook| text(webhook.lag_batches)),
+    ("error", |webhook| webhook.error.clone()),
+    ("lost", |webhook| unless_zero(webhook.lost_changes)),
+    ("last loss", |webhook| webhook.last_loss.clone()),
 ];
 
 const SETTING_COLUMNS: [Column<StoredSettings>; 5] = [

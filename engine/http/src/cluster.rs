@@ -121,6 +121,7 @@ pub(super) async fn status(http: &Http, account: Account, parameters: &Parameter
         "node": {"id": status.as_ref().map(|status| status.id.to_string())},
         "store": store(http, status.as_ref()),
         "warnings": http.node.shards.warnings(),
+        "webhook": http.node.shards.webhook(account),
     });
     let Some(key) = parameters.get("key") else {
         return all;

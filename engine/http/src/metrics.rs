@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use ringlite_node::executor;
 use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
 use ringlite_node::stages::Stage;
-use ringlite_node::status::{BackupStatus, ShardStatus};
+use ringlite_node::status::{BackupStatus, ShardStatus, WebhookStatus};
 use ringlite_node::storage;
 use ringlite_node::users::Rights;
 use ringlite_node::wire::DatabaseEntry;
@@ -36,6 +36,9 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     put_databases(&mut metrics, http, account, &measured.databases);
     if let Some(backup) = http.node.shards.backup(account) {
         put_backup(&mut metrics, &backup);
+    }
+    if let Some(webhook) = http.node.shards.webhook(account) {
+        put_webhook(&mut metrics, &webhook);
     }
     let help = "Number of problems that need attention; the node's status describes them.";
     let warnings = http.node.shards.warnings().len() as f64;
@@ -95,6 +98,21 @@ fn put_backup(metrics: &mut Metrics, backup: &BackupStatus) {
         "Bytes written to that store.",
     );
     metrics.one(name, Kind::Counter, help, backup.uploaded_bytes as f64);
+}
+
+fn put_webhook(metrics: &mut Metrics, webhook: &WebhookStatus) {
+    let help = "Time that the oldest change has waited for the webhook.";
+    let seconds = webhook.lag_seconds;
+    metrics.one("ringlite_webhook_lag_seconds", Kind::Gauge, help, seconds);
+    let help = "Batches of changes that the webhook has yet to deliver.";
+    let batches = webhook.lag_batches as f64;
+    metrics.one("ringlite_webhook_lag_batches", Kind::Gauge, help, batches);
+    let help = "Whether the last attempt of this node's webhook has failed.";
+    let is_failing = number(webhook.error.is_some());
+    metrics.one("ringlite_webhook_failing", Kind::Gauge, help, is_failing);
+    let help = "Changes that the webhook has lost, at least. All nodes report the same count.";
+    let name = "ringlite_webhook_lost_changes_total";
+    metrics.one(name, Kind::Counter, help, webhook.lost_changes as f64);
 }
 
 /// Databases in which the account has no permission are added up, without their names.

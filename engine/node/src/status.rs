@@ -42,6 +42,8 @@ pub struct NodeStatus {
     pub functions: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webhook: Option<WebhookStatus>,
     /// What an operator should correct.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -180,6 +182,24 @@ pub struct BackupStatus {
     /// Requests to the store since the node started.
     pub requests: u64,
     pub uploaded_bytes: u64,
+}
+
+/// The webhook, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WebhookStatus {
+    /// The scheme, host and port of its URL.
+    pub destination: String,
+    /// Whether this node is the one that delivers.
+    pub delivers: bool,
+    /// The undelivered batches of changes, and how long the oldest has waited.
+    pub lag_batches: u64,
+    pub lag_seconds: f64,
+    /// Why the last attempt has failed.
+    pub error: Option<String>,
+    /// A lower bound of the changes that were never delivered, and the cause of the last loss.
+    pub lost_changes: u64,
+    pub last_loss: Option<String>,
 }
 
 /// A long-running write transaction.

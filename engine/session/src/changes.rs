@@ -1,5 +1,7 @@
 //! Reads the change stream of a database from this node's copy, and waits for changes.
 
+mod progress;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -17,6 +19,7 @@ use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
 use rusqlite::ffi;
 
+pub use self::progress::StreamProgress;
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::shard_client::ShardClient;
 use crate::workers::{JobQueue, Mode};
@@ -107,19 +110,6 @@ impl WatchedDatabase {
                 Polled::Pending(rise) => rise.wait().await,
             }
         }
-    }
-
-    /// The cursor that `PRAGMA changes_delivered` has stored, as one of the current stream. A
-    /// restore starts another stream, but keeps the batches and their numbers.
-    ///
-    /// # Errors
-    /// Those of [`ChangeReader::open`].
-    pub fn delivered(&self) -> Result<Option<ChangeCursor>> {
-        self.catch_up()?;
-        self.read(&*self.copy()?, |reading, origin| {
-            let batch = tables::delivered(reading)?.map(|stored| stored.batch);
-            Ok(batch.map(|batch| ChangeCursor { batch, ..origin }))
-        })
     }
 
     fn copy(&self) -> Result<Arc<ReadDatabase>> {

@@ -47,7 +47,9 @@ pub use batches::{
     only_selects,
 };
 pub use borrowed_transaction::BorrowedTransaction;
-pub use changes::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker, poll_until};
+pub use changes::{
+    ChangeReader, ChangeStart, Polled, StreamProgress, WatchedDatabase, on_worker, poll_until,
+};
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use failure::{Attempted, Failure};

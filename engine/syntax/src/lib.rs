@@ -9,5 +9,6 @@ pub mod rows;
 pub mod script;
 pub mod script_file;
 pub mod statement_text;
+pub mod table_change;
 pub mod tokens;
 pub mod virtual_table;

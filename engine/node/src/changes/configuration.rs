@@ -45,6 +45,8 @@ pub enum Command {
     },
     /// Records how far the webhook has delivered.
     Delivered(ChangeCursor),
+    /// Records the webhook's report, which is a JSON object.
+    Reported(String),
 }
 
 const CAPTURE: &str = "capture_changes";
@@ -71,6 +73,7 @@ impl Command {
                 retention(value),
                 "a size, a time or both, such as '1GiB, 24h'",
             ),
+            _ if value.starts_with('{') => return Ok(Self::Reported(value.into())),
             _ => (value.parse().ok().map(Self::Delivered), "a cursor"),
         };
         parsed.ok_or_else(|| {

@@ -16,7 +16,7 @@ use super::positions::Positions;
 use super::readers::Readers;
 use super::watches::Watchers;
 use crate::sql::functions::Functions;
-use crate::status::{BackupStatus, NodeStatus};
+use crate::status::{BackupStatus, NodeStatus, WebhookStatus};
 use crate::users::{Rights, Users};
 use crate::wire::read_level::ReadLevel;
 
@@ -106,6 +106,7 @@ struct Known {
     /// The current warnings of each source.
     warnings: Mutex<BTreeMap<String, Vec<String>>>,
     backup: OnceLock<Box<dyn Fn() -> BackupStatus + Send + Sync>>,
+    webhook: Mutex<Option<WebhookStatus>>,
 }
 
 impl Shards {
@@ -169,6 +170,26 @@ impl Shards {
         if let Some(backup) = &mut status.backup {
             self.restrict_backup(backup, account);
         }
+        if let Some(webhook) = &mut status.webhook {
+            self.restrict_webhook(webhook, account);
+        }
+    }
+
+    /// The status of the webhook, if this node has one. Its error is restricted like the backup's.
+    pub fn webhook(&self, account: Account) -> Option<WebhookStatus> {
+        let mut status = lock(&self.0.webhook).clone()?;
+        self.restrict_webhook(&mut status, account);
+        Some(status)
+    }
+
+    fn restrict_webhook(&self, status: &mut WebhookStatus, account: Account) {
+        if status.error.is_some() && !self.users().rights(account, None).has(Rights::READ) {
+            status.error = Some("see the node's log".into());
+        }
+    }
+
+    pub fn set_webhook(&self, status: WebhookStatus) {
+        *lock(&self.0.webhook) = Some(status);
     }
 
     /// Registers the source of [`Shards::backup`]. To be called once.

@@ -51,6 +51,7 @@ impl NodeHandle {
             slow_io: no_ring().map(str::to_owned),
             certificate_days_left: certificate_days_left(self.tls.clone()).await,
             backup: self.shards.backup(Account::NODE),
+            webhook: self.shards.webhook(Account::NODE),
             warnings: self.shards.warnings(),
             ..NodeStatus::default()
         };

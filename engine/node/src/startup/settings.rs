@@ -152,6 +152,7 @@ pub struct WebhookSettings {
     pub url: Option<String>,
     pub database: Option<String>,
     pub service_id: Option<String>,
+    pub timeout: Option<Duration>,
 }
 
 /// The settings of the continuous backup, which `ringlite-archive` validates and applies.

@@ -22,6 +22,10 @@ impl NodeStatus {
             .extend(responses.iter().flat_map(|own| own.warnings.clone()));
         self.warnings.sort();
         self.warnings.dedup();
+        let webhooks = responses.iter().filter_map(|own| own.webhook.as_ref());
+        if let Some(webhook) = webhooks.max_by_key(|webhook| webhook.delivers) {
+            self.webhook = Some(webhook.clone());
+        }
         let voters = self.first.voters(MemberStatus::is_reachable);
         self.losses_survived = Some(voters.failures_tolerated());
     }

@@ -255,6 +255,7 @@ impl ClientConnection {
             losses_survived: None,
             functions: shards.functions().signatures(),
             backup: shards.backup(self.caller.account),
+            webhook: shards.webhook(self.caller.account),
             warnings: shards.warnings(),
         };
         shards.restrict(&mut status, self.caller.account);

@@ -44,6 +44,7 @@ pub(in super::super) fn configure(
         (Command::Stop, None) => return Ok(()),
         (Command::Stop, Some(_)) => return execute(format!("DROP TABLE {schema}.{TABLE}"), &[]),
         (Command::Delivered(cursor), Some(_)) => return put_row(-1, cursor.to_string()),
+        (Command::Reported(json), Some(_)) => return put_row(-2, json.clone()),
         (Command::Retain { bytes, ms }, Some(before)) => Configuration {
             retention_bytes: bytes.unwrap_or(before.retention_bytes),
             retention_ms: ms.unwrap_or(before.retention_ms),

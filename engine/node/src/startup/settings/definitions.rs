@@ -208,6 +208,10 @@ pub static SETTINGS: &[Setting] = settings! {
     "webhook-database": "NAME" = Text(|it| &mut it.webhook.database), default "main.db";
     /// A text that each request of the webhook carries as service_id
     "webhook-service-id": "TEXT" = Text(|it| &mut it.webhook.service_id);
+    /// Maximum time that the webhook waits for its receiver before it retries a request
+    "webhook-timeout": "TIME" =
+        OptionalTime(Duration::from_secs(86_400), |it, time| it.webhook.timeout = Some(time)),
+        default "30s";
 
     ["Continuous backup"]
     /// Back up all databases and users continuously: s3://BUCKET/PREFIX, or a directory

@@ -21,13 +21,14 @@ pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// An embedding application passes its data directory directly, installs its own logger, and
 /// consumes changes itself.
-const ONLY_FOR_SERVE: [&str; 6] = [
+const ONLY_FOR_SERVE: [&str; 7] = [
     "data",
     "log-level",
     "log-format",
     "webhook",
     "webhook-database",
     "webhook-service-id",
+    "webhook-timeout",
 ];
 
 /// A byte offset in the configuration file, and the problem there.

@@ -1,0 +1,100 @@
+//! HTTP requests to the receiver.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use percent_encoding::percent_decode_str;
+use ureq::http::Uri;
+use ureq::{Agent, SendBody};
+
+use crate::http_client;
+
+/// A server that rejects a larger body may close the connection before the response can be read.
+const CUT_OFF_BYTES_MIN: u64 = 64 << 10;
+
+pub(super) struct Receiver {
+    /// Without the credentials.
+    url: String,
+    /// The scheme, host and port. The rest of the URL may contain a token.
+    pub(super) origin: String,
+    authorization: Option<String>,
+    timeout: Duration,
+    agent: Agent,
+}
+
+/// Why a request does not count as delivered.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("the receiver responds with status 413 even to an event without rows: raise its limit")]
+    TooLarge,
+    #[error("the receiver has closed the connection during a large request")]
+    CutOff,
+    #[error("the receiver responds with the redirect {0}: set --webhook to the final URL")]
+    Redirect(u16),
+    #[error("the receiver responds with status {0}")]
+    Status(u16),
+    #[error("the receiver has not responded within {0:?}: check it, or raise --webhook-timeout")]
+    Timeout(Duration),
+    #[error("cannot reach the receiver: {0}")]
+    Unreachable(String),
+}
+
+impl Receiver {
+    /// The timeout applies to each step of a request, since a body may be large.
+    pub(super) fn new(url: &str, timeout: Duration) -> Result<Self, &'static str> {
+        let invalid = "--webhook must be a URL such as https://example.com/changes";
+        let uri: Uri = url.parse().map_err(|_| invalid)?;
+        let (Some(scheme @ ("http" | "https")), Some(authority)) =
+            (uri.scheme_str(), uri.authority())
+        else {
+            return Err(invalid);
+        };
+        let (credentials, host) = match authority.as_str().rsplit_once('@') {
+            Some((credentials, host)) => (Some(credentials), host),
+            None => (None, authority.as_str()),
+        };
+        let configuration = http_client::configuration(http_client::system_tls())
+            .timeout_resolve(Some(timeout))
+            .timeout_connect(Some(timeout))
+            .timeout_per_write(Some(timeout))
+            .timeout_recv_response(Some(timeout))
+            .timeout_recv_body(Some(timeout));
+        Ok(Self {
+            url: credentials
+                .map_or_else(|| url.into(), |it| url.replacen(&format!("{it}@"), "", 1)),
+            origin: format!("{scheme}://{host}"),
+            authorization: credentials.map(|it| {
+                http_client::basic_authorization(&Vec::from_iter(percent_decode_str(it)))
+            }),
+            timeout,
+            agent: configuration.build().into(),
+        })
+    }
+
+    /// Makes one attempt.
+    pub(super) fn post(&self, body: &mut impl io::Read, bytes: u64) -> Result<(), Rejection> {
+        let mut request = self.agent.post(&self.url).content_type("application/json");
+        if let Some(authorization) = &self.authorization {
+            request = request.header("authorization", authorization);
+        }
+        let sent = request
+            .header("content-length", bytes)
+            .send(SendBody::from_reader(body));
+        let closed = [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset];
+        let mut response = sent.map_err(|error| match error {
+            ureq::Error::Timeout(_) => Rejection::Timeout(self.timeout),
+            ureq::Error::Io(io) if bytes >= CUT_OFF_BYTES_MIN && closed.contains(&io.kind()) => {
+                Rejection::CutOff
+            }
+            error => Rejection::Unreachable(error.to_string()),
+        })?;
+        // Only a connection whose response has been read is used again.
+        drop(response.body_mut().read_to_vec());
+        match response.status().as_u16() {
+            200..300 => Ok(()),
+            status @ 300..400 => Err(Rejection::Redirect(status)),
+            413 => Err(Rejection::TooLarge),
+            status => Err(Rejection::Status(status)),
+        }
+    }
+}

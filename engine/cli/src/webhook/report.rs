@@ -1,0 +1,67 @@
+//! What the webhook stores in the database besides its position, so that every node knows it.
+
+use ringlite_session::StreamProgress;
+use serde::{Deserialize, Serialize};
+
+/// One database between two restores, and one period in which capture is on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Incarnation {
+    pub(super) database: [u64; 2],
+    pub(super) nonce: u32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    /// The one in which the position was stored.
+    pub(super) incarnation: Option<Incarnation>,
+    pub(super) losses: Losses,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Losses {
+    pub(super) count: u64,
+    /// The cause of the last one.
+    pub(super) cause: Option<String>,
+    /// Whether it still causes a warning.
+    pub(super) is_recent: bool,
+    /// The batch at which the last gap ended, so that a second attempt does not count it again.
+    pub(super) counted: Option<(Incarnation, u64)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Loss {
+    #[error("changes expired before they were delivered: raise PRAGMA change_retention")]
+    Expired,
+    #[error("change capture was off for a while")]
+    CaptureOff,
+    #[error("the receiver rejected a row as too large: raise its limit, and write the row again")]
+    TooLarge,
+    #[error("the receiver may have rows that the restored database lacks: reload its copy")]
+    Restored,
+    #[error("a table changed before this node had mirrored its rows: reload the receiver's copy")]
+    NotMirrored,
+}
+
+impl Incarnation {
+    pub(super) fn of(progress: &StreamProgress) -> Self {
+        Self {
+            database: progress.database,
+            nonce: progress.nonce,
+        }
+    }
+}
+
+impl Report {
+    pub(super) fn of(progress: &StreamProgress) -> Self {
+        let stored = progress.report.as_deref().map(serde_json::from_str);
+        stored.and_then(Result::ok).unwrap_or_default()
+    }
+}
+
+/// Whether the stored position belongs to the database as it is, and not to a restored file.
+/// `None` if no report says so.
+pub(super) fn is_position_current(progress: &StreamProgress) -> Option<bool> {
+    (Report::of(progress).incarnation).map(|stored| stored == Incarnation::of(progress))
+}

@@ -1,0 +1,131 @@
+//! The webhook's access to its database and its receiver, for as long as neither the database nor
+//! this node's role changes.
+
+use std::io::Seek as _;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use ringlite_node::changes::ChangeCursor;
+use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_replica::Error;
+use ringlite_session::{
+    ChangeReader, ChangeStart, Router, ShardClient, StreamProgress, WatchedDatabase,
+};
+use ringlite_syntax::literal::quoted;
+use serde_json::json;
+use tempfile::SpooledTempFile;
+
+use super::failure::{Failure, Result};
+use super::health::{Activity, Health};
+use super::outbox::Link;
+use super::receiver::{Receiver, Rejection};
+use super::report::{Incarnation, Loss, Report};
+
+/// As in rqlite.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Term<'a> {
+    pub(super) router: &'a Router,
+    pub(super) shard: &'a Arc<ShardClient>,
+    pub(super) database: &'a str,
+    pub(super) receiver: &'a Receiver,
+    pub(super) health: &'a Health,
+    pub(super) incarnation: Incarnation,
+    pub(super) is_leader: bool,
+}
+
+impl Term<'_> {
+    pub(super) fn open(&self, start: ChangeStart) -> std::result::Result<ChangeReader, Error> {
+        ChangeReader::open(WatchedDatabase::new(self.shard, self.database), start)
+    }
+
+    /// Fails if the database has been replaced.
+    pub(super) fn progress(&self) -> Result<StreamProgress> {
+        let progress = WatchedDatabase::new(self.shard, self.database).progress()?;
+        match Incarnation::of(&progress) == self.incarnation {
+            true => Ok(progress),
+            false => Err(Failure::Interrupted),
+        }
+    }
+
+    pub(super) fn check_leadership(&self) -> Result<()> {
+        match self.shard.leadership().is_serving() {
+            true => Ok(()),
+            false => Err(Failure::Interrupted),
+        }
+    }
+
+    /// Stores the losses, and the position if one is given. A failure to write, as on a full disk,
+    /// is reported but does not stop the delivery.
+    pub(super) fn store(&self, position: Option<ChangeCursor>) -> Result<()> {
+        let progress = self.progress()?;
+        let stored = Report::of(&progress);
+        let report = Report {
+            incarnation: position.map(|_| self.incarnation).or(stored.incarnation),
+            losses: self.health.losses(),
+        };
+        // The position comes first, since the report declares it valid.
+        let position = position
+            .filter(|_| report.incarnation != stored.incarnation)
+            .or(position.filter(|it| Some(*it) != progress.delivered));
+        let mut values = (position.map(|it| it.to_string()).into_iter())
+            .chain((report != stored).then(|| json!(report).to_string()));
+        let written = values.try_for_each(|value| {
+            let sql = format!("PRAGMA changes_delivered = {}", quoted(&value));
+            let session = self.router.connect(self.database)?;
+            (session.query(ReadLevel::Linearizable, &sql, Vec::new())).map(drop)
+        });
+        match written.map_err(Failure::from) {
+            Err(failure) if !failure.is_transient() => {
+                let error = format!("cannot store the position: {failure}");
+                self.health.fail(Activity::Storing, &error);
+            }
+            _ => self.health.succeed(Activity::Storing),
+        }
+        Ok(())
+    }
+
+    /// Stores a loss before the next request, which may take long.
+    pub(super) fn lose(&self, loss: Loss) {
+        self.health.lose(loss);
+        // If this fails, the loss is stored with the next position.
+        drop(self.store(None));
+    }
+
+    fn wait_after(&self, rejection: &Rejection) {
+        self.health.fail(Activity::Sending, rejection);
+        thread::sleep(RETRY_INTERVAL);
+    }
+}
+
+impl Link for Term<'_> {
+    fn send(&self, body: &mut SpooledTempFile) -> Result<bool> {
+        let (bytes, mut was_cut_off) = (body.stream_position()?, false);
+        loop {
+            self.check_leadership()?;
+            body.rewind()?;
+            match self.receiver.post(body, bytes) {
+                Ok(()) => {
+                    self.health.succeed(Activity::Sending);
+                    return Ok(true);
+                }
+                Err(Rejection::TooLarge) => return Ok(false),
+                // Once, it may be a restart of the receiver.
+                Err(Rejection::CutOff) if was_cut_off => return Ok(false),
+                Err(rejection) => {
+                    was_cut_off = rejection == Rejection::CutOff;
+                    self.wait_after(&rejection);
+                }
+            }
+        }
+    }
+
+    fn report_stuck(&self) {
+        self.wait_after(&Rejection::TooLarge);
+    }
+
+    fn report_omission(&self) {
+        self.lose(Loss::TooLarge);
+    }
+}

@@ -14,6 +14,7 @@ import { Cluster, until } from "../clients/js/nodes.js";
 import { Tab, launch } from "./browser.js";
 
 const database = "shop.db";
+const HOOKED = "webhook.db";
 const PASSWORD = "pässword: 1";
 const MARKUP = `<img src=x onerror=alert(1)>"'&amp;`;
 const QUOTED = `"${MARKUP.replaceAll('"', '""')}"`;
@@ -29,11 +30,27 @@ let tab;
 /** The follower that serves the console, and a temporary directory. */
 let [host, directory] = ["", ""];
 
+/** The webhook's receiver rejects large requests, and fails all others while it is down. */
+const receiver = http.createServer((request, response) => {
+  const isLarge = Number(request.headers["content-length"]) > 1_000;
+  response.statusCode = isReceiverDown ? 500 : isLarge ? 413 : 204;
+  request.resume().on("end", () => response.end());
+});
+let isReceiverDown = false;
+
 /**
  * Runs statements in a transaction, without the browser, and returns the first rows.
  * @param {(string | unknown[])[]} statements
  */
-async function execute(...statements) {
+function execute(...statements) {
+  return executeIn(database, ...statements);
+}
+
+/**
+ * @param {string} database
+ * @param {(string | unknown[])[]} statements
+ */
+async function executeIn(database, ...statements) {
   const options = { ca: readFileSync(cluster.authority), auth: `admin:${PASSWORD}` };
   const url = `${host}/db/request?transaction&database=${database}`;
   const request = https.request(url, { ...options, method: "POST" });
@@ -44,7 +61,10 @@ async function execute(...statements) {
 }
 
 async function setUp() {
-  cluster = await Cluster.start({ tls: true });
+  await once(receiver.listen(0, "127.0.0.1"), "listening");
+  const { port } = /** @type {import("node:net").AddressInfo} */ (receiver.address());
+  const options = ["--webhook", `http://127.0.0.1:${port}/`, "--webhook-database", HOOKED];
+  cluster = await Cluster.start({ tls: true, options });
   [host, directory] = [await cluster.follower(), dirname(cluster.authority)];
   const password = ["--password-from", join(directory, "password")];
   writeFileSync(password[1], PASSWORD);
@@ -58,6 +78,7 @@ async function setUp() {
     `CREATE TABLE ${QUOTED} (${QUOTED})`,
     [`INSERT INTO ${QUOTED} VALUES (?)`, MARKUP],
   );
+  await executeIn(HOOKED, "CREATE TABLE t (a)", "PRAGMA capture_changes = t");
   browser = await launch(join(directory, "127.0.0.1.pem"), directory);
   tab = await Tab.open(browser);
 }
@@ -112,7 +133,7 @@ async function createsDatabasesOnlyOnRequest() {
   await tab.type("dialog input", "new.db");
   await tab.press("Create");
   await tab.see(".empty h2", "Capture is off");
-  assert.deepEqual(await tab.texts(".heading option"), ["new.db", database]);
+  assert.deepEqual(await tab.texts(".heading option"), ["new.db", database, HOOKED]);
 }
 
 async function exportsExactValues() {
@@ -218,6 +239,84 @@ async function showsChanges() {
   assert.deepEqual(await tab.texts(".links a"), [MARKUP, "items"]);
 }
 
+async function capturesNamesThatNeedQuotes() {
+  const names = ["order items", "order-lines", "off", "a, b", `it's "x"`, "*", "", "É", "é"];
+  const quoted = names.map((name) => `"${name.replaceAll('"', '""')}"`);
+  await executeIn("new.db", ...quoted.map((name) => `CREATE TABLE ${name} (${name})`));
+  await tab.visit("changes", { database: "new.db" });
+  await tab.press("Turn on capture");
+  await tab.page.click("dialog input");
+  const stored = "SELECT CAST(data AS TEXT) ->> 'tables' FROM _ringlite_changes WHERE id = 0";
+  for (const chosen of [["off"], ["*"], names.slice(0, -1)]) {
+    await tab.see("dialog label", '"a, b"');
+    await tab.page.$$eval(
+      "dialog .choices input",
+      (boxes, all) =>
+        boxes.forEach((box) => box.checked !== all.includes(box.value) && box.click()),
+      chosen,
+    );
+    await tab.press(chosen[0] === "off" ? "Turn on" : "Save");
+    await tab.see(".section-title strong", chosen.length === 1 ? chosen[0] : /"a, b"/);
+    const [[tables]] = await executeIn("new.db", stored);
+    assert.deepEqual(JSON.parse(tables).sort(), [...chosen].sort());
+    await tab.press("Choose tables");
+  }
+  await tab.see("dialog label", "é");
+  assert.deepEqual(await tab.texts("dialog .choices label:not(:has(:checked))"), ["é"]);
+  await tab.press("Cancel");
+  await tab.page.select(".feed-card select", '""');
+  await tab.see(".feed-card .state", "Live");
+  await executeIn("new.db", ...quoted.map((name, at) => `INSERT INTO ${name} VALUES (${at})`));
+  await tab.see(".feed-card .hint", "1 change");
+  for (const [index, table] of names.entries()) {
+    await tab.visit("data", { database: "new.db", table });
+    await tab.see(".grid td", String(index));
+  }
+}
+
+async function showsLargeValues() {
+  await executeIn(
+    "new.db",
+    "CREATE TABLE photos (id INTEGER PRIMARY KEY, text, jpeg)",
+    `INSERT INTO photos ${ENDLESS} SELECT i, 'photo', zeroblob(1500000) FROM n LIMIT 51`,
+    `UPDATE photos SET text = printf('%.*c', 300, 'é') || id WHERE id < 3`,
+    "PRAGMA capture_changes = photos",
+  );
+  await tab.visit("changes", { database: "new.db" });
+  await tab.see(".feed-card .state", "Live");
+  await executeIn("new.db", "INSERT INTO photos (text) VALUES (printf('%.*c', 6000000, '\"'))");
+  await tab.see(".feed .value small", "5.72 MiB");
+  await tab.visit("data", { database: "new.db", table: "photos" });
+  await tab.see(".grid td", /^1.43 MiBx'0+…$/);
+  await tab.press("text");
+  await tab.see(".grid th[aria-sort=ascending]", "text");
+  await tab.press("text");
+  await tab.see(".grid tr:first-child td", "2");
+  await tab.audit();
+  await tab.page.click(".grid tr:nth-child(2) button.value");
+  await tab.see("dialog p", "TEXT, 601 B");
+  await tab.see("dialog pre", `${"é".repeat(300)}1`);
+  await tab.press("Close");
+  await executeIn("new.db", "DELETE FROM photos WHERE id = 2");
+  await tab.page.click(".grid button.value");
+  await tab.see("dialog [role=alert]", /row has changed/);
+  await tab.press("Close");
+}
+
+async function showsWebhook() {
+  await tab.press("Overview");
+  await tab.see(".webhook div", "Lost changesNone");
+  await executeIn(HOOKED, "INSERT INTO t VALUES (zeroblob(1000))");
+  await tab.see(".webhook div", "Lost changesAt least 1");
+  await tab.see(".webhook div", /^Last lossThe receiver rejected a row as too large/);
+  await tab.see(".notice", /has lost changes/);
+  isReceiverDown = true;
+  await executeIn(HOOKED, "INSERT INTO t VALUES (1)");
+  await tab.see(".webhook div", /^ErrorThe receiver responds with status 500/);
+  await tab.see(".webhook div", /^Lag\d+ s · 1 batch$/);
+  await tab.audit();
+}
+
 async function showsFailover() {
   await tab.press("Overview");
   await tab.see(".verdict h2", "Healthy");
@@ -274,6 +373,7 @@ describe("the console", () => {
   after(async () => {
     await browser?.close();
     await cluster?.close();
+    receiver.close();
   });
   afterEach(() => {
     assert.deepEqual(tab.errors.splice(0), [], "the browser's log");
@@ -290,7 +390,10 @@ describe("the console", () => {
   it("cancels a statement", cancelsStatements);
   it("cancels a long-running transaction", cancelsLongTransactions);
   it("shows changes as they commit, and resumes without gaps", showsChanges);
+  it("captures and shows tables whose names need quotes", capturesNamesThatNeedQuotes);
+  it("shortens large values, and reads more of one on request", showsLargeValues);
   it("shows that a killed leader is replaced", showsFailover);
+  it("shows the webhook's lag, errors and losses", showsWebhook);
   it("lets a read-only user read but not write", limitsReaders);
   it("cannot be framed by another origin", cannotBeFramed);
 });

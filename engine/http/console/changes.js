@@ -7,7 +7,7 @@ import { icon } from "./icons.js";
 import { isCaptured, readSchema } from "./schema.js";
 import { runWriting } from "./sql.js";
 import { follow } from "./stream.js";
-import { highlight, quoteText } from "./syntax.js";
+import { highlight, quoteName, quoteText, visibleName } from "./syntax.js";
 import { badge, button, emptyState, errorNotice, loading } from "./widgets.js";
 import { segmented, showDialog, showError } from "./widgets.js";
 
@@ -65,7 +65,7 @@ function changeItem(change) {
     "",
     html("span", "when", html("time", "", formatClock(time)), number),
     badge(capitalize(operation), TONES[operation]),
-    html("strong", { title: table }, table),
+    html("strong", { title: table }, visibleName(table)),
     html("div", "fields", ...content),
   );
 }
@@ -80,7 +80,8 @@ class Feed {
   /** @type {{transaction: string, item: HTMLElement}[]} With the oldest first. */
   #shown = [];
   #count = 0;
-  #table = "";
+  /** @type {string | undefined} Undefined for all tables. */
+  #table;
   #state = html("span", { role: "status" });
   #counter = html("span", "hint");
   #problem = html("div");
@@ -104,12 +105,12 @@ class Feed {
       ["From the start", "oldest"],
     ];
     const start = segmented("Start of the stream", starts, "now", (from) => this.#restart(from));
-    const options = tables.map((name) => html("option", { value: name }, shorten(name, 40)));
+    const options = tables.map((name) => html("option", "", shorten(visibleName(name), 40)));
     const onchange = () => {
-      this.#table = filter.value;
+      this.#table = tables[filter.selectedIndex - 1];
       this.#restart(this.#position.from);
     };
-    const all = html("option", { value: "" }, "All tables");
+    const all = html("option", "", "All tables");
     const filter = html("select", { "aria-label": "Table", onchange }, all, ...options);
     const controls = html("div", "actions", filter, start, this.#toggle);
     const header = html("header", "", this.#state, this.#counter, controls);
@@ -155,7 +156,7 @@ class Feed {
     fill(this.#problem);
     /** @param {Change[]} changes */
     const onchanges = (changes) => {
-      const wanted = changes.filter(({ table }) => !this.#table || table === this.#table);
+      const wanted = changes.filter(({ table }) => table === (this.#table ?? table));
       this.#count += wanted.length;
       this.#pending = this.#pending.concat(wanted).slice(-CHANGES_MAX);
     };
@@ -202,10 +203,7 @@ class Feed {
  * @returns {Promise<string | null>} The value for the PRAGMA, or null if the user has cancelled.
  */
 async function chooseTables(database, schema) {
-  // The PRAGMA takes a list with commas, which cannot express some names.
-  const tables = schema.tables.filter(
-    ({ name, isView }) => !isView && !/,|^\s|\s$|^\*?$/.test(name),
-  );
+  const tables = schema.tables.filter(({ isView }) => !isView);
   const boxes = tables.map((at) =>
     html("input", { type: "checkbox", value: at.name, checked: isCaptured(schema, at) }),
   );
@@ -215,7 +213,7 @@ async function chooseTables(database, schema) {
     all.setCustomValidity(all.checked || chosen().length > 0 ? "" : "Choose at least one table.");
   };
   const all = html("input", { type: "checkbox", checked: !schema.capture?.tables, onchange });
-  const labels = boxes.map((box) => html("label", "check", box, box.value));
+  const labels = boxes.map((box) => html("label", "check", box, visibleName(box.value)));
   const list = html("div", { class: "choices", onchange }, ...labels);
   onchange();
   const text = `Commits in ${database} will also store the old and new values of the rows that they
@@ -223,7 +221,7 @@ async function chooseTables(database, schema) {
   const content = [html("p", "", text), html("label", "check", all, "All tables, also new ones")];
   const buttons = { accept: schema.capture ? "Save" : "Turn on", kind: "primary" };
   if (!(await showDialog("Capture changes", [...content, list], buttons))) return null;
-  return quoteText(all.checked ? "*" : chosen().join(", "));
+  return quoteText(all.checked ? "*" : chosen().map(quoteName).join(", "));
 }
 
 /** @param {string} database */
@@ -265,7 +263,7 @@ export function changesView(context) {
       return [emptyState("changes", "Capture is off", text, turnOn)];
     }
     if (schema.capture.error) return [errorNotice(schema.capture.error)];
-    const scope = shorten(schema.capture.tables?.join(", ") ?? "all tables", 200);
+    const scope = shorten(schema.capture.tables?.map(visibleName).join(", ") ?? "all tables", 200);
     const turnOff = button("Turn off", async () => configure(await confirmOff(database)));
     const settings = html(
       "div",

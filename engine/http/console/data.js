@@ -4,10 +4,11 @@ import { fill, html } from "./dom.js";
 import { formatCount } from "./format.js";
 import { PAGE_ROWS, grid, pager } from "./grid.js";
 import { icon } from "./icons.js";
+import { readPage } from "./page_query.js";
 import { linkTo } from "./routes.js";
 import { isCaptured, readSchema } from "./schema.js";
 import { read } from "./sql.js";
-import { quoteName, quoteText } from "./syntax.js";
+import { quoteName, quoteText, visibleName } from "./syntax.js";
 import { badge, emptyState, errorNotice, iconButton, loading } from "./widgets.js";
 import { segmented, sqlBlock, table } from "./widgets.js";
 
@@ -46,13 +47,11 @@ function rowsPanel(database, name, signal) {
     loads.abort();
     loads = new AbortController();
     const current = AbortSignal.any([signal, loads.signal]);
-    const sorted = order ? `ORDER BY ${order.index + 1} ${order.isDescending ? "DESC" : ""}` : "";
     // The extra row shows whether there is another page.
-    const range = `LIMIT ${PAGE_ROWS + 1} OFFSET ${offset}`;
-    const sql = `SELECT * FROM ${quoteName(name)} ${sorted} ${range}`;
+    const range = { order, offset, count: PAGE_ROWS + 1 };
     content.ariaBusy = "true";
     try {
-      const [{ columns, rows }] = await read(database, [sql], current);
+      const { columns, rows } = await readPage(database, name, range, current);
       const hasMore = rows.splice(PAGE_ROWS).length > 0;
       const scrolled = content.firstElementChild?.scrollLeft ?? 0;
       const none = rows.length === 0 && html("p", "no-rows", "No rows");
@@ -158,7 +157,7 @@ function tableCard(database, schema, selected, signal) {
   const header = html(
     "header",
     "",
-    html("h2", "", selected.name),
+    html("h2", "", visibleName(selected.name)),
     selected.isView && badge("View"),
     isCaptured(schema, selected) && badge("Captured", "good"),
     segmented("Content", panels, panel, show),
@@ -173,7 +172,12 @@ function tableCard(database, schema, selected, signal) {
 function tableList(database, { tables, capture }) {
   const links = tables.map(({ name, isView }) => {
     const attributes = { href: linkTo("data", { database, table: name }), title: name };
-    return html("a", attributes, icon(isView ? "view" : "table"), html("span", "", name || '""'));
+    return html(
+      "a",
+      attributes,
+      icon(isView ? "view" : "table"),
+      html("span", "", visibleName(name)),
+    );
   });
   const oninput = () => {
     const wanted = filter.value.toLowerCase();

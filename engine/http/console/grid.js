@@ -3,18 +3,18 @@
 import { html } from "./dom.js";
 import { formatBytes, formatCount, formatNumber, shorten } from "./format.js";
 import { icon } from "./icons.js";
-import { textOf, toCsv, toJson, typeOf } from "./values.js";
-import { button, iconButton, setEnabled, showDialog, table } from "./widgets.js";
+import { EXCERPT_LENGTH_MAX, Excerpt, textOf, toCsv, toJson, typeOf } from "./values.js";
+import { button, iconButton, setEnabled, showDialog, showError, table } from "./widgets.js";
 
 /**
- * @import { Column, Rows, Value } from "./values.js"
+ * @import { Cell, Column, Rows, Value } from "./values.js"
  * @typedef {{index: number, isDescending: boolean}} Order
  * @typedef {{order: Order | null, onsort: (index: number) => void}} Sorting
  */
 
 export const PAGE_ROWS = 50;
 const CELL_LENGTH_MAX = 60;
-const DIALOG_LENGTH_MAX = 200_000;
+const SIZE_SHOWN_BYTES_MIN = 1024;
 
 /**
  * The start of a value's text.
@@ -27,27 +27,52 @@ function startOf(value, lengthMax) {
 }
 
 /**
- * A value on one line. If it does not fit, it is a button that shows all of it.
  * @param {string} column
- * @param {Value} value
+ * @param {Excerpt} excerpt
  */
-export function valueElement(column, value) {
+async function showValue(column, excerpt) {
+  try {
+    const longer = await excerpt.extend?.();
+    const { start, bytes } = longer instanceof Excerpt ? longer : excerpt;
+    const size = `${typeOf(start).toUpperCase()}, ${formatBytes(bytes)}`;
+    const text = html("pre", { class: "code", tabindex: "0" }, startOf(start, EXCERPT_LENGTH_MAX));
+    await showDialog(column, [html("p", "", size), text], { dismiss: "Close" });
+  } catch (error) {
+    await showError("The value cannot be shown", error);
+  }
+}
+
+/**
+ * A button that shows more of a value. It holds only the excerpt in memory.
+ * @param {string} column
+ * @param {Excerpt} excerpt
+ * @param {string} line
+ */
+function valueButton(column, excerpt, line) {
+  const onclick = () => showValue(column, excerpt);
+  const attributes = { type: "button", class: `value ${typeOf(excerpt)}`, onclick };
+  const isLarge = excerpt.bytes >= SIZE_SHOWN_BYTES_MIN;
+  const size = isLarge && html("small", "", formatBytes(excerpt.bytes));
+  const label = isLarge ? shorten(line, CELL_LENGTH_MAX / 2) : line;
+  return html("button", { ...attributes, title: "Show the value" }, size, label);
+}
+
+/**
+ * A value on one line. If it does not fit, it is a button that shows more of it.
+ * @param {string} column
+ * @param {Cell} cell
+ */
+export function valueElement(column, cell) {
+  const value = cell instanceof Excerpt ? cell.start : cell;
   const start = startOf(value, CELL_LENGTH_MAX);
   // Control characters are shown as their symbols, such as ␊.
   const line = start.replace(/[^ -\uffff]/g, (at) =>
     String.fromCharCode(0x2400 + at.charCodeAt(0)),
   );
-  const kind = `value ${typeOf(value)}`;
-  if (line === start && start.length < CELL_LENGTH_MAX) return html("span", kind, line);
-  const onclick = () => {
-    const size =
-      value instanceof Uint8Array
-        ? `BLOB, ${formatBytes(value.length)}`
-        : `TEXT, ${formatBytes(new Blob([textOf(value)]).size)}`;
-    const whole = html("pre", { class: "code", tabindex: "0" }, startOf(value, DIALOG_LENGTH_MAX));
-    showDialog(column, [html("p", "", size), whole], { dismiss: "Close" });
-  };
-  return html("button", { type: "button", class: kind, title: "Show the value", onclick }, line);
+  if (cell instanceof Excerpt) return valueButton(column, cell, line);
+  const fits = line === start && start.length < CELL_LENGTH_MAX;
+  if (fits) return html("span", `value ${typeOf(value)}`, line);
+  return valueButton(column, Excerpt.of(value instanceof Uint8Array ? value : String(value)), line);
 }
 
 /**
@@ -69,7 +94,7 @@ function heading({ name, type }, index, isNumeric, sorting) {
 }
 
 /**
- * @param {Rows} page
+ * @param {{columns: Column[], rows: Cell[][]}} page
  * @param {Sorting} [sorting]
  */
 export function grid({ columns, rows }, sorting) {

@@ -24,6 +24,15 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {number | null} seconds
  * @property {number | null} written_bytes
  *
+ * @typedef {object} Webhook
+ * @property {string} destination
+ * @property {boolean} delivers
+ * @property {number} lag_batches
+ * @property {number} lag_seconds
+ * @property {string | null} error
+ * @property {number} lost_changes
+ * @property {string | null} last_loss
+ *
  * @typedef {object} NodeStatus
  * @property {number} id
  * @property {number} term
@@ -31,6 +40,7 @@ import { RequestError, request, sleep } from "./api.js";
  * @property {Shard[] | null} shards
  * @property {LongWork[]} [long_work]
  * @property {{destination: string, age_seconds: number | null, error: string | null}} [backup]
+ * @property {Webhook} [webhook]
  * @property {string[]} [warnings]
  * @property {string} [slow_io]
  * @property {number} [certificate_days_left]

@@ -10,7 +10,7 @@ import { HISTORY_SECONDS, currentVerdict, meanOf, monitor, sumOf, totalsOf } fro
 import { badge, button, card, notice, segmented, showDialog, showError, table } from "./widgets.js";
 
 /**
- * @import { LongWork, Member, Report, Sample } from "./monitor.js"
+ * @import { LongWork, Member, Report, Sample, Webhook } from "./monitor.js"
  * @import { Context, View } from "./routes.js"
  */
 
@@ -76,6 +76,27 @@ function warnings({ status }) {
     status.slow_io,
   ];
   return all.map((text) => text && notice("warning", text));
+}
+
+/** @param {Webhook} webhook */
+function webhookCard(webhook) {
+  const { lag_batches, lag_seconds, error, lost_changes, last_loss } = webhook;
+  let [state, tone] = webhook.delivers ? ["Delivering", "good"] : ["Not delivering", "warning"];
+  if (error) [state, tone] = ["Failing", "bad"];
+  const batches = `${formatNumber(lag_batches)} ${lag_batches === 1 ? "batch" : "batches"}`;
+  /** @type {(name: string, ...value: (Node | string)[]) => HTMLElement} */
+  const entry = (name, ...value) => html("div", "", html("dt", "", name), html("dd", "", ...value));
+  const entries = [
+    entry("Receiver", webhook.destination),
+    entry("Lag", lag_batches ? `${formatDuration(lag_seconds)} · ${batches}` : "None"),
+    entry("Lost changes", lost_changes ? `At least ${formatNumber(lost_changes)}` : "None"),
+  ];
+  const causes = [
+    error && entry("Error", capitalize(error)),
+    last_loss && entry("Last loss", capitalize(last_loss)),
+  ];
+  const aside = html("span", `state ${tone}`, state);
+  return card("Webhook", aside, html("dl", "webhook", ...entries, ...causes));
 }
 
 /** @param {string} database */
@@ -226,7 +247,8 @@ export function overviewView({ signal }) {
     const workCard = card("Long-running transactions", null, html("ul", "work", ...work));
     patch(state, verdict());
     patch(figures, ...facts(report));
-    patch(alerts, ...warnings(report), work.length > 0 && workCard);
+    const webhook = report.status.webhook && webhookCard(report.status.webhook);
+    patch(alerts, ...warnings(report), work.length > 0 && workCard, webhook);
     patch(details, members(report), stages(report, samples));
     patch(scope, activityScope(report));
     charts.forEach((chart) => chart.show(samples));

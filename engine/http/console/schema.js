@@ -44,5 +44,7 @@ export async function readSchema(database, signal) {
  */
 export function isCaptured({ capture }, { name, isView }) {
   if (!capture || isView) return false;
-  return capture.tables?.some((other) => other.toLowerCase() === name.toLowerCase()) ?? true;
+  /** @param {string} text SQLite ignores the case of ASCII letters only. */
+  const folded = (text) => text.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+  return capture.tables?.some((other) => folded(other) === folded(name)) ?? true;
 }

@@ -32,10 +32,30 @@ class StreamFailure extends Error {}
  * @param {string} json
  */
 function parseExactly(json) {
-  const tokens = /"[^"\\]*(?:\\.[^"\\]*)*"|(-?\d[\d.eE+-]*)/g;
-  return JSON.parse(
-    json.replace(tokens, (text, number) => (number ? `{"number":"${text}"}` : text)),
-  );
+  // A pattern for whole strings would overflow the stack on a long one with many escapes.
+  const tokens = /"|-?\d[\d.eE+-]*/g;
+  let [marked, copied] = ["", 0];
+  for (let token = tokens.exec(json); token; token = tokens.exec(json)) {
+    if (token[0] === '"') {
+      tokens.lastIndex = endOfString(json, tokens.lastIndex);
+    } else {
+      marked += `${json.slice(copied, token.index)}{"number":"${token[0]}"}`;
+      copied = tokens.lastIndex;
+    }
+  }
+  return JSON.parse(marked + json.slice(copied));
+}
+
+/**
+ * The position after the quote that closes a string.
+ * @param {string} json
+ * @param {number} position Within the string.
+ */
+function endOfString(json, position) {
+  while (position < json.length && json[position] !== '"') {
+    position += json[position] === "\\" ? 2 : 1;
+  }
+  return position + 1;
 }
 
 /**

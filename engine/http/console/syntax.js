@@ -89,6 +89,14 @@ export function quoteName(name) {
   return `"${name.replaceAll('"', '""')}"`;
 }
 
+/**
+ * A name for display. It has quotes only if it would be invisible, or ambiguous in a list.
+ * @param {string} name
+ */
+export function visibleName(name) {
+  return /^$|^\s|\s$|\s\s|,/.test(name) ? quoteName(name) : name;
+}
+
 /** @param {string} text */
 export function quoteText(text) {
   return `'${text.replaceAll("'", "''")}'`;

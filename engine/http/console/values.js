@@ -3,13 +3,44 @@
 /**
  * An INTEGER is a bigint, and a REAL a number. NaN stands for an infinity of unknown sign.
  * @typedef {null | bigint | number | string | Uint8Array} Value
+ * @typedef {Value | Excerpt} Cell
  * @typedef {{name: string, type: string | null}} Column
  * @typedef {{columns: Column[], rows: Value[][]}} Rows
  */
 
+/** The most characters or bytes of a value that the page shows. */
+export const EXCERPT_LENGTH_MAX = 200_000;
+
+/** The start of a long TEXT or BLOB. */
+export class Excerpt {
+  /** @type {(() => Promise<Cell>) | null} Reads more of the value. */
+  extend = null;
+
+  /**
+   * @param {string | Uint8Array} start
+   * @param {number} bytes The size of the whole value.
+   */
+  constructor(start, bytes) {
+    this.start = start;
+    this.bytes = bytes;
+  }
+
+  /**
+   * It copies the start, so that the rest can be freed.
+   * @param {string | Uint8Array} value
+   */
+  static of(value) {
+    const bytes = typeof value === "string" ? new Blob([value]).size : value.length;
+    return new Excerpt(structuredClone(value.slice(0, EXCERPT_LENGTH_MAX + 1)), bytes);
+  }
+}
+
 /** @param {string} base64 */
 export function decodeBase64(base64) {
-  return Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+  const text = atob(base64);
+  const bytes = new Uint8Array(text.length);
+  for (let index = 0; index < text.length; index++) bytes[index] = text.charCodeAt(index);
+  return bytes;
 }
 
 /** @param {Uint8Array} bytes */
@@ -17,8 +48,12 @@ function encodeBase64(bytes) {
   return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
 }
 
-/** @param {Value} value */
+/**
+ * @param {Cell} value
+ * @returns {string}
+ */
 export function typeOf(value) {
+  if (value instanceof Excerpt) return typeOf(value.start);
   if (value === null) return "null";
   if (typeof value === "bigint") return "integer";
   if (typeof value === "number") return "real";

@@ -80,6 +80,8 @@ export class Cluster {
   /** @type {Map<string, import("node:child_process").ChildProcess>} */
   #processes = new Map();
   #hasTls = false;
+  /** @type {string[]} */
+  #options = [];
 
   /** Where clients reach the nodes. */
   get hosts() {
@@ -91,9 +93,11 @@ export class Cluster {
     return join(this.#directory, "ca.pem");
   }
 
-  static async start({ tls = false } = {}) {
+  /** @param {{tls?: boolean, options?: string[]}} settings The options are those of `serve`. */
+  static async start({ tls = false, options = [] } = {}) {
     const cluster = new Cluster();
     cluster.#hasTls = tls;
+    cluster.#options = options;
     if (tls) {
       const names = ["--host", "127.0.0.1", "--client", "root"];
       execFileSync(RINGLITE, ["certificates", cluster.#directory, ...names]);
@@ -138,7 +142,7 @@ export class Cluster {
   #spawn(number, host) {
     const directory = join(this.#directory, String(number));
     const command = ["serve", directory, "--listen", addressOf(host), ...STEADY];
-    command.push(...this.#tlsOptions("127.0.0.1"));
+    command.push(...this.#tlsOptions("127.0.0.1"), ...this.#options);
     if (number) command.push("--join", addressOf(this.hosts[0]));
     const log = openSync(this.#log(number), "a");
     // If the tests are killed, so is the node.

@@ -1,0 +1,85 @@
+// Reads a page of a table. The node shortens long values, so that their size does not matter.
+
+import { read } from "./sql.js";
+import { quoteName } from "./syntax.js";
+import { EXCERPT_LENGTH_MAX, Excerpt } from "./values.js";
+
+/**
+ * @import { Order } from "./grid.js"
+ * @import { Cell, Value } from "./values.js"
+ */
+
+/** A longer value arrives as its type, its size and its start, padded to be longer than this. */
+const WHOLE_BYTES_MAX = 256;
+const HEADER_LENGTH = "blob ".length + WHOLE_BYTES_MAX;
+const START_LENGTH = 100;
+
+/**
+ * One expression for each column, since a table may have as many columns as a result.
+ * @param {string} column
+ * @param {number} length
+ */
+function shortened(column, length) {
+  const header = `printf('%s %-${WHOLE_BYTES_MAX}d', typeof(${column}), octet_length(${column}))`;
+  const start = `substr(${column}, 1, ${length})`;
+  const text = `${header} || iif(typeof(${column}) = 'blob', hex(${start}), ${start})`;
+  return `iif(octet_length(${column}) > ${WHOLE_BYTES_MAX}, ${text}, ${column})`;
+}
+
+/**
+ * @param {Value} value A result of `shortened`.
+ * @returns {Cell}
+ */
+function decodeCell(value) {
+  const isLong = typeof value === "string" || value instanceof Uint8Array;
+  if (!isLong || value.length <= WHOLE_BYTES_MAX) return value;
+  // TEXT that is not UTF-8 arrives as a BLOB.
+  const text = typeof value === "string" ? value : new TextDecoder().decode(value);
+  const [[type, bytes], start] = [text.split(" ", 2), text.slice(HEADER_LENGTH)];
+  if (type !== "blob") return new Excerpt(start, Number(bytes));
+  const blob = Uint8Array.from(start.match(/../g) ?? [], (digits) => parseInt(digits, 16));
+  return new Excerpt(blob, Number(bytes));
+}
+
+/**
+ * @param {string} database
+ * @param {string} table
+ * @param {{order: Order | null, offset: number, count: number}} range
+ * @param {AbortSignal} signal
+ */
+export async function readPage(database, table, { order, offset, count }, signal) {
+  const from = `FROM ${quoteName(table)} AS t`;
+  const [{ columns }] = await read(database, [`SELECT * ${from} LIMIT 0`], signal);
+  const names = columns.map(({ name }) => `t.${quoteName(name)}`);
+  const key = order && names[order.index];
+  const sorted = key ? `ORDER BY ${key} ${order.isDescending ? "DESC" : ""}` : "";
+  /**
+   * It always selects all columns, since fewer could use an index with another order.
+   * @type {(limit: string, long?: number) => Promise<Cell[][]>}
+   */
+  const select = async (limit, long) => {
+    const list = names.map((name, index) =>
+      shortened(name, index === long ? EXCERPT_LENGTH_MAX + 1 : START_LENGTH),
+    );
+    const [{ rows }] = await read(database, [`SELECT ${list} ${from} ${sorted} ${limit}`], signal);
+    return rows.map((row) => row.map(decodeCell));
+  };
+  const rows = await select(`LIMIT ${count} OFFSET ${offset}`);
+  rows.forEach((row, number) => {
+    row.forEach((cell, index) => {
+      if (!(cell instanceof Excerpt)) return;
+      cell.extend = async () => {
+        const [again] = await select(`LIMIT 1 OFFSET ${offset + number}`, index);
+        if (again?.every((other, at) => isSameCell(row[at], other))) return again[index];
+        throw new Error("the row has changed: reload the rows");
+      };
+    });
+  });
+  return { columns, rows };
+}
+
+/** @type {(one: Cell, other: Cell) => boolean} */
+function isSameCell(one, other) {
+  if (one instanceof Excerpt) return other instanceof Excerpt && one.bytes === other.bytes;
+  return String(one) === String(other);
+}

@@ -1,5 +1,7 @@
 //! The webhook, against a receiver that the test runs.
 
+mod copy;
+
 use std::net::TcpListener;
 use std::thread;
 
@@ -7,6 +9,9 @@ use super::*;
 
 /// A request's head in lower case, its body, and its connection, which awaits the response.
 type Post = (String, Value, TcpStream);
+
+/// The receiver closes the connection of a larger request without reading it.
+const BODY_BYTES_MAX: usize = 2 << 20;
 
 fn receiver() -> (String, flume::Receiver<Post>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -19,7 +24,10 @@ fn receiver() -> (String, flume::Receiver<Post>) {
         let length = head
             .lines()
             .find_map(|line| line.strip_prefix("content-length: "))?;
-        let body = serde_json::from_reader(input.take(length.parse().ok()?)).ok()?;
+        let length = length.parse().ok().filter(|it| *it <= BODY_BYTES_MAX)?;
+        let mut body = vec![0; length];
+        input.read_exact(&mut body).ok()?;
+        let body = serde_json::from_slice(&body).unwrap();
         Some((head, body, stream))
     };
     thread::spawn(move || {
@@ -34,25 +42,29 @@ fn receiver() -> (String, flume::Receiver<Post>) {
 
 /// Responds to the next request.
 fn respond(posts: &flume::Receiver<Post>, status: u16) -> (String, Value) {
-    let (head, body, mut stream) = posts.recv_timeout(TIMEOUT).unwrap();
+    let (head, body, stream) = posts.recv_timeout(TIMEOUT).unwrap();
+    write_status(stream, status);
+    (head, body)
+}
+
+fn write_status(mut stream: TcpStream, status: u16) {
     // The sender may have been killed.
     drop(write!(
         stream,
         "HTTP/1.1 {status} X\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     ));
-    (head, body)
 }
 
-fn wait_for_stored_position(nodes: &Nodes) {
+fn wait_for_stored_position(nodes: &Nodes, batch: u64) {
     wait_until("the position is stored", || {
-        let select = json!(["SELECT 1 FROM _ringlite_changes WHERE id = -1"]);
-        let stored = results(&nodes.addresses()[0], "/db/query", &select);
-        stored[0].get("values").map(drop).ok_or(stored.to_string())
+        let select = json!(["SELECT CAST(data AS TEXT) FROM _ringlite_changes WHERE id = -1"]);
+        let stored = results(&nodes.addresses()[0], "/db/query", &select).to_string();
+        (stored.contains(&format!("-{batch}\"")).then_some(())).ok_or(stored)
     });
 }
 
 #[test]
-fn requests_have_the_format_and_the_retries_of_rqlite() {
+fn requests_have_the_format_of_rqlite_and_are_retried_until_any_2xx() {
     let (address, posts) = receiver();
     let url = format!("http://me:p%40ss@{address}/hook?a=1");
     let (_directory, nodes) = start(1, &["--webhook", &url, "--webhook-service-id", "s"]);
@@ -100,7 +112,7 @@ fn requests_have_the_format_and_the_retries_of_rqlite() {
         &format!("{large}{}", "INSERT INTO t (a) VALUES (1);".repeat(11)),
     );
     assert_eq!(
-        [respond(&posts, 204).1, respond(&posts, 202).1],
+        [respond(&posts, 302).1, respond(&posts, 204).1],
         [body.clone(), body]
     );
     let sizes = |body: Value| {
@@ -113,7 +125,7 @@ fn requests_have_the_format_and_the_retries_of_rqlite() {
         )
     };
     assert_eq!(
-        sizes(respond(&posts, 200).1),
+        sizes(respond(&posts, 201).1),
         [300, 1, 1, 1, 1, 1, 1, 1, 1, 1]
     );
     assert_eq!(sizes(respond(&posts, 200).1), [1, 1]);
@@ -129,7 +141,7 @@ fn the_next_leader_delivers_what_is_outstanding_and_nothing_older() {
         &format!("{CAPTURED_TABLE}; INSERT INTO t VALUES (1, 1)"),
     );
     assert_eq!(respond(&posts, 200).1["payload"][0]["index"], 1);
-    wait_for_stored_position(&nodes);
+    wait_for_stored_position(&nodes, 1);
     write(&nodes, "INSERT INTO t VALUES (2, 2)");
     let (_, failed) = respond(&posts, 503);
     nodes.kill(nodes.at(nodes.leader().address()));
@@ -148,7 +160,7 @@ fn a_restore_does_not_repeat_what_was_delivered() {
     write(&nodes, CAPTURED_TABLE);
     write(&nodes, "INSERT INTO t VALUES (1, 1)");
     respond(&posts, 200);
-    wait_for_stored_position(&nodes);
+    wait_for_stored_position(&nodes, 1);
     let (address, file) = (&nodes.addresses()[0], directory.path().join("backup.db"));
     for command in [&["backup"][..], &["restore", "--replace"]] {
         let mut ringlite = Command::new(PROGRAM);
@@ -157,4 +169,17 @@ fn a_restore_does_not_repeat_what_was_delivered() {
     }
     write(&nodes, "INSERT INTO t VALUES (2, 2)");
     assert_eq!(respond(&posts, 200).1["payload"][0]["index"], 2);
+}
+
+/// Go's servers, for one, close the connection when a body exceeds their limit.
+#[test]
+fn a_request_that_the_receiver_cuts_off_is_split() {
+    let (address, posts) = receiver();
+    let (_directory, nodes) = start(1, &["--webhook", &format!("http://{address}")]);
+    let rows = "INSERT INTO t VALUES (1, zeroblob(900000)), (2, zeroblob(900000))";
+    write(&nodes, &format!("{CAPTURED_TABLE}; {rows}"));
+    for id in [1, 2] {
+        let commits = respond(&posts, 200).1["payload"].take();
+        assert_eq!(commits[0]["events"][0]["after"]["id"], id);
+    }
 }

@@ -4,8 +4,10 @@
 pub mod codec;
 pub mod configuration;
 mod cursor;
+pub mod epochs;
 mod json;
 pub mod log;
+pub mod restore;
 pub mod tables;
 
 use std::sync::Arc;
@@ -41,6 +43,9 @@ pub struct ChangeBatch {
     pub is_last: bool,
     /// The changes.
     pub changes: Vec<Change>,
+    /// The cursor that the batch had when it committed. A restore gives the retained batches new
+    /// cursors, and this one identifies those that were received before.
+    pub original_cursor: Option<ChangeCursor>,
 }
 
 /// A change to a captured table.
@@ -103,7 +108,26 @@ impl ChangeBatch {
             time,
             is_last,
             changes,
+            original_cursor: cursor,
         }
+    }
+
+    /// About how much memory its changes take.
+    #[doc(hidden)]
+    pub fn memory_bytes(&self) -> usize {
+        let value_bytes = |value: &Value| match value {
+            Value::Text(text) => size_of::<Value>() + text.len(),
+            Value::Blob(blob) => size_of::<Value>() + blob.len(),
+            _ => size_of::<Value>(),
+        };
+        let content_bytes = self.changes.iter().map(|change| match change {
+            Change::Row { old, new, .. } => {
+                let values = old.iter().chain(new).flat_map(|row| &row.values);
+                values.map(value_bytes).sum()
+            }
+            Change::Schema { sql, .. } => sql.len(),
+        });
+        size_of_val(&self.changes[..]) + content_bytes.sum::<usize>()
     }
 
     /// The time in milliseconds since 1970.

@@ -93,10 +93,10 @@ impl Delivery<'_> {
                 }
                 if batch.is_last {
                     state.cursor = cursor_of(&batch);
+                    self.mirror.note_delivered(identity_of(&batch))?;
                     break;
                 }
             }
-            self.mirror.note_delivered(state.cursor)?;
             commits += 1;
         }
         self.mirror.commit(&state)
@@ -144,7 +144,7 @@ impl Delivery<'_> {
         self.outbox.begin(Header {
             index: batch.transaction,
             time_ms: batch.time_ms(),
-            first_cursor: cursor_of(&batch).to_string(),
+            first_cursor: identity_of(&batch).to_string(),
         })?;
         loop {
             for change in &batch.changes {
@@ -161,8 +161,8 @@ impl Delivery<'_> {
             batch = batches.next_committed()?;
         }
         state.cursor = cursor_of(&batch);
-        self.outbox.end(state.cursor.to_string());
-        self.mirror.note_delivered(state.cursor)
+        self.outbox.end(identity_of(&batch).to_string());
+        self.mirror.note_delivered(identity_of(&batch))
     }
 
     /// Events were derived from an incomplete mirror, so the receiver is incomplete too.
@@ -208,4 +208,9 @@ impl Batches {
 
 fn cursor_of(batch: &ChangeBatch) -> ChangeCursor {
     batch.cursor.expect("only a copy has batches without one")
+}
+
+/// The cursor that the receiver gets. Unlike the position, it stays the same after a restore.
+fn identity_of(batch: &ChangeBatch) -> ChangeCursor {
+    batch.original_cursor.unwrap_or_else(|| cursor_of(batch))
 }

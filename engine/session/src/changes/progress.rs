@@ -1,11 +1,13 @@
 //! The extent of a database's stream, and what the webhook has stored there.
 
+use ringlite_node::changes::epochs::Cursors;
 use ringlite_node::changes::tables::{self, Queries as _};
 use ringlite_node::changes::{ChangeCursor, TABLE};
 use ringlite_replica::Result;
 use ringlite_replica::rows::Value;
 
-use super::{WatchedDatabase, unsigned};
+use super::WatchedDatabase;
+use super::reading::unsigned;
 
 /// One snapshot of a stream.
 #[derive(Clone, Debug)]
@@ -47,7 +49,7 @@ impl WatchedDatabase {
                 expired: id("ASC")?.map_or(0, |first| first - 1),
                 last: id("DESC")?.unwrap_or(0),
                 // A restore starts another stream, but keeps the batches and their numbers.
-                delivered: batch.map(|batch| ChangeCursor { batch, ..origin }),
+                delivered: (batch.map(|it| Cursors::new(reading, origin).at(it))).transpose()?,
                 report: match value("data", "WHERE id = -2")? {
                     Some(Value::Text(json)) => Some(json),
                     _ => None,

@@ -13,7 +13,7 @@ use super::super::mirror::{Comparison, Gap, State};
 use super::super::outbox::Header;
 use super::super::report::{Loss, is_position_current};
 use super::super::term::Term;
-use super::{Batches, Delivery, cursor_of};
+use super::{Batches, Delivery, cursor_of, identity_of};
 
 /// A copy reads all captured tables, so one that has failed is not retried soon.
 const COPY_RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -98,7 +98,7 @@ impl Delivery<'_> {
         let mut is_whole = true;
         while let Some(next) = batches.peek(Instant::now())? {
             // A restored file has an outdated position. The receiver would drop what it has seen.
-            if is_whole && cursor.batch >= end && !self.mirror.was_delivered(cursor_of(next))? {
+            if is_whole && cursor.batch >= end && !self.mirror.was_delivered(identity_of(next))? {
                 break;
             }
             (*cursor, is_whole) = (cursor_of(next), next.is_last);

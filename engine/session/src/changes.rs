@@ -1,5 +1,6 @@
 //! Reads the change stream of a database from this node's copy, and waits for changes.
 
+mod progress;
 mod reading;
 
 use std::sync::Arc;
@@ -7,7 +8,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_lite::future::block_on;
 use ringlite_node::changes::configuration::Configuration;
-use ringlite_node::changes::epochs::Cursors;
 use ringlite_node::changes::log::ChangeLog;
 use ringlite_node::changes::tables::{self, Captured, log_error, malformed};
 use ringlite_node::changes::{ChangeBatch, ChangeCursor, codec};
@@ -20,6 +20,7 @@ use ringlite_replica::request::SessionId;
 use ringlite_replica::{BusyReason, Error, Result};
 use rusqlite::ffi;
 
+pub use self::progress::StreamProgress;
 use self::reading::{Reading, foreign_cursor};
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::shard_client::ShardClient;
@@ -136,19 +137,6 @@ impl WatchedDatabase {
                 Polled::Pending(rise) => rise.wait().await,
             }
         }
-    }
-
-    /// The cursor that `PRAGMA changes_delivered` has stored, as one of the current stream. A
-    /// restore starts another stream, but keeps the batches and their numbers.
-    ///
-    /// # Errors
-    /// Those of [`ChangeReader::open`].
-    pub fn delivered(&self) -> Result<Option<ChangeCursor>> {
-        self.catch_up()?;
-        self.read(&*self.copy()?, |reading, origin| {
-            let batch = tables::delivered(reading)?.map(|stored| stored.batch);
-            (batch.map(|batch| Cursors::new(reading, origin).at(batch))).transpose()
-        })
     }
 
     /// What the database captures, according to this node's copy. `None` if it captures nothing, or

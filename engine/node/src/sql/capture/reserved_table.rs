@@ -67,6 +67,7 @@ impl Table {
             (Command::Stop, None) => return Ok(()),
             (Command::Stop, Some(_)) => return own.execute(&format!("DROP TABLE {table}"), &[]),
             (Command::Delivered(cursor), Some(_)) => return self.put(own, -1, cursor.to_string()),
+            (Command::Reported(json), Some(_)) => return self.put(own, -2, json.clone()),
             (Command::Retain { bytes, ms }, Some(before)) => {
                 let configuration = Configuration {
                     retention_bytes: bytes.unwrap_or(before.retention_bytes),

@@ -1,6 +1,6 @@
 //! Reading a backup: what it has, and restoring a database to a file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::chain::Chain;
 use crate::error::{Damage, Error, Result};
 use crate::layout::{self, FileName};
 use crate::manifest::{Manifest, Timeline};
-use crate::moment::Moment;
+use crate::moment::{At, Moment};
 use crate::pages::Checksums;
 
 /// How often an operation starts again because retention has deleted files meanwhile.
@@ -20,10 +20,13 @@ const ATTEMPTS_MAX: usize = 5;
 /// A backup as it was when it was opened, so that all restores from it are of one moment.
 pub struct Archive {
     pub(crate) store: Store,
+    /// The readable manifests, at least one.
     pub(crate) manifests: Vec<Manifest>,
+    /// The problem of each other shard's manifest.
+    pub(crate) unreadable: BTreeMap<u32, String>,
 }
 
-/// The restorable moments of one timeline.
+/// The restorable moments of one timeline, as wall times.
 #[derive(Debug)]
 pub struct Range {
     pub database: String,
@@ -33,6 +36,8 @@ pub struct Range {
     /// Earlier moments are rounded down to coarse ones. `None` if all are.
     pub fine_from: Option<Moment>,
     pub last: Moment,
+    /// The times before and after each change of the clock within the range.
+    pub clock_steps: Vec<(Moment, Moment)>,
     /// Whether the database was dropped or replaced after `last`.
     pub has_ended: bool,
     /// The size of the timeline's files.
@@ -41,10 +46,10 @@ pub struct Range {
     pub damage: Option<Damage>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Restored {
     /// The first restorable moment with this state: its backup, or the next coarse moment.
-    pub moment: Moment,
+    pub moment: At,
     /// Whether the requested moment was too old for fine retention.
     pub is_rounded: bool,
     pub bytes: u64,
@@ -52,26 +57,45 @@ pub struct Restored {
 
 impl Archive {
     /// # Errors
-    /// The store fails, has no backup, or a manifest is missing or corrupt.
+    /// The store fails, has no backup, or no manifest can be read.
     pub fn open(location: &Location, key_file: Option<&Path>) -> Result<Self> {
         let store = Store::open(location, key_file, &std::env::temp_dir())?;
-        let manifests = load_manifests(&store)?;
-        Ok(Self { store, manifests })
+        let (manifests, unreadable) = load_manifests(&store)?;
+        Ok(Self {
+            store,
+            manifests,
+            unreadable,
+        })
     }
 
-    /// The databases that existed at a moment, or at the latest one.
+    /// Why the databases of some shards can be neither listed nor restored.
+    pub fn unreadable_shards(&self) -> impl Iterator<Item = String> {
+        self.unreadable.values().cloned()
+    }
+
+    /// The databases that existed at a time, or at the latest one, in the readable shards.
     ///
     /// # Errors
-    /// The moment is not restorable.
-    pub fn databases(&self, at: Option<Moment>) -> Result<Vec<String>> {
-        let mut names = Vec::new();
+    /// The time is not restorable, or is ambiguous.
+    pub fn databases(&self, at: Option<&At>) -> Result<Vec<String>> {
+        let (mut names, mut problems) = (Vec::new(), Vec::new());
         for manifest in &self.manifests {
-            let moment = self.restorable(manifest, at)?;
-            let existing = manifest.timelines.iter().filter(|it| it.covers(moment));
-            names.extend(existing.map(|timeline| timeline.database.clone()));
+            match self.restorable(manifest, at) {
+                Ok(moment) => {
+                    let existing = manifest.timelines.iter().filter(|it| it.covers(moment));
+                    names.extend(existing.map(|timeline| timeline.database.clone()));
+                }
+                Err(error) => problems.push(error.to_string()),
+            }
         }
         names.sort();
-        Ok(names)
+        // Each shard has candidates of its own, which follow the first line.
+        if problems.len() > 1 && problems.iter().all(|problem| problem.contains('\n')) {
+            problems.push("append the part from # of one candidate of each list".into());
+            return Err(Error::NotRestorable(problems.join("\n")));
+        }
+        let first = problems.into_iter().next();
+        first.map_or(Ok(names), |problem| Err(Error::NotRestorable(problem)))
     }
 
     /// All timelines, by database and start. Only listings are read.
@@ -94,12 +118,18 @@ impl Archive {
             };
             let chain = Chain::list(&self.store, timeline, &scratch)?;
             let planned = crate::verification::Plan::new(&chain, manifest);
+            let time_of = |moment| manifest.clock.time_of(moment);
+            let steps = manifest.clock.steps(first, manifest.newest).into_iter();
+            let steps = steps.filter(|(since, ..)| *since <= last);
             ranges.push(Range {
                 database: timeline.database.clone(),
                 location: self.store.describe(&timeline.directory()),
-                first,
-                fine_from: Some(first.max(manifest.fine_since)).filter(|it| *it <= last),
-                last,
+                first: time_of(first),
+                fine_from: Some(first.max(manifest.fine_since))
+                    .filter(|it| *it <= last)
+                    .map(time_of),
+                last: time_of(last),
+                clock_steps: steps.map(|(_, before, after)| (before, after)).collect(),
                 has_ended: timeline.end.is_some(),
                 stored_bytes: chain.bytes(chain.files()),
                 damage: match planned.map_err(|error| chain.with_last_good(error, manifest)) {
@@ -108,7 +138,7 @@ impl Archive {
                 },
             });
         }
-        ranges.sort_by(|a, b| (&a.database, a.first).cmp(&(&b.database, b.first)));
+        ranges.sort_by(|a, b| a.database.cmp(&b.database));
         Ok(ranges)
     }
 
@@ -127,7 +157,8 @@ impl Archive {
             let (start, file) = rest.split_once('/')?;
             FileName::parse(file)?;
             let shard = ringlite_replica::shard_of(name, self.manifests[0].shards);
-            let is_older = *start < *self.manifests[shard as usize].created.compact();
+            let manifest = self.manifests.iter().find(|it| it.shard == shard)?;
+            let is_older = *start < *manifest.created.compact();
             let directory = format!("{}/{name}/{start}", layout::DATABASES);
             let is_wanted = database.is_none_or(|wanted| wanted == name);
             (is_wanted && is_older && !known.contains(&directory)).then_some(directory)
@@ -149,7 +180,7 @@ impl Archive {
     pub fn restore(
         &self,
         database: &str,
-        at: Option<Moment>,
+        at: Option<&At>,
         file: &Path,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<Restored> {
@@ -159,8 +190,8 @@ impl Archive {
         let restored =
             (chain.state_at(moment, manifest.coarse.contains(&moment))).and_then(|state| {
                 Ok(Restored {
-                    moment: manifest.restorable_from(state).unwrap_or(moment),
-                    is_rounded: at.is_some_and(|at| at < manifest.fine_since),
+                    moment: manifest.name(manifest.restorable_from(state).unwrap_or(moment)),
+                    is_rounded: at.is_some() && moment < manifest.fine_since,
                     bytes: write_state(&mut chain, state, file, &mut progress)?,
                 })
             });
@@ -168,7 +199,11 @@ impl Archive {
     }
 
     /// The timeline of a database at a moment, and the restorable moment for that.
-    fn find(&self, database: &str, at: Option<Moment>) -> Result<(&Manifest, &Timeline, Moment)> {
+    fn find(&self, database: &str, at: Option<&At>) -> Result<(&Manifest, &Timeline, Moment)> {
+        let shard = ringlite_replica::shard_of(database, self.manifests[0].shards);
+        if let Some(problem) = self.unreadable.get(&shard) {
+            return Err(Error::NotRestorable(problem.clone()));
+        }
         let own = self.timelines().filter(|(_, it)| it.database == database);
         let own: Vec<_> = own.collect();
         let Some((manifest, _)) = own.first() else {
@@ -182,11 +217,12 @@ impl Archive {
         if let Some((_, timeline)) = own.iter().find(|(_, it)| it.covers(moment)) {
             return Ok((manifest, timeline, moment));
         }
-        let ranges = own.iter().filter_map(|(_, it)| manifest.range_of(it));
+        let ranges = own.iter().filter_map(|(_, it)| manifest.times_of(it));
+        let moment = manifest.clock.time_of(moment);
         let ranges = Vec::from_iter(ranges.map(|(first, last)| format!("{first} to {last}")));
         let when = match at {
             None => format!("{moment}, the latest backup"),
-            Some(at) if at == moment => at.to_string(),
+            Some(at) if at.time == moment => at.to_string(),
             Some(at) => format!("{moment}, the last restorable moment before {at}"),
         };
         Err(Error::NotRestorable(format!(
@@ -195,15 +231,18 @@ impl Archive {
         )))
     }
 
-    fn restorable(&self, manifest: &Manifest, at: Option<Moment>) -> Result<Moment> {
-        let wanted = at.unwrap_or(manifest.newest);
-        manifest.restorable(wanted).ok_or_else(|| {
-            let location = self.store.location();
-            Error::NotRestorable(match manifest.oldest() {
-                Some(oldest) => format!("the backup starts at {oldest}, after {wanted}"),
-                None => format!("the first backup to {location} has not completed yet"),
-            })
-        })
+    fn restorable(&self, manifest: &Manifest, at: Option<&At>) -> Result<Moment> {
+        let location = self.store.location();
+        match at {
+            _ if manifest.oldest().is_none() => Err(Error::NotRestorable(format!(
+                "the first backup to {location} has not completed yet"
+            ))),
+            None => Ok(manifest.newest),
+            Some(at) if at.choices.iter().any(|it| it.0 >= manifest.shards) => Err(
+                Error::NotRestorable(format!("{at} is no candidate in {location}")),
+            ),
+            Some(at) => manifest.resolve(at),
+        }
     }
 
     /// Runs `read` again while it finds damage that retention may have caused.
@@ -225,31 +264,41 @@ impl Archive {
     /// Reads the manifests again if retention has advanced, and returns whether it has.
     fn follow_retention(&mut self) -> Result<bool> {
         let retention = |it: &Manifest| (it.fine_since, it.oldest());
-        let current = load_manifests(&self.store)?;
+        let (current, unreadable) = load_manifests(&self.store)?;
         let has_advanced = (current.iter().map(retention)).ne(self.manifests.iter().map(retention));
         if has_advanced {
-            self.manifests = current;
+            (self.manifests, self.unreadable) = (current, unreadable);
         }
         Ok(has_advanced)
     }
 }
 
-fn load_manifests(store: &Store) -> Result<Vec<Manifest>> {
-    let missing = |shard| Damage::new(store.describe(&layout::manifest(shard)), "is missing");
-    let Some((first, _)) = Manifest::load(store, 0)? else {
-        return Err(match store.list(layout::DATABASES)?.is_empty() {
-            true => Error::NotRestorable(format!(
+fn load_manifests(store: &Store) -> Result<(Vec<Manifest>, BTreeMap<u32, String>)> {
+    let load = |shard| match Manifest::load(store, shard)? {
+        Some((manifest, _)) => Ok(manifest),
+        None if shard == 0 && store.list(layout::DATABASES)?.is_empty() => {
+            Err(Error::NotRestorable(format!(
                 "there is no backup at {}: give the URL or directory of --backup-to",
                 store.location()
-            )),
-            false => missing(0).into(),
-        });
+            )))
+        }
+        None => Err(Damage::new(store.describe(&layout::manifest(shard)), "is missing").into()),
     };
-    let others = (1..first.shards).map(|shard| {
-        let (manifest, _) = Manifest::load(store, shard)?.ok_or_else(|| missing(shard))?;
-        Ok(manifest)
-    });
-    std::iter::once(Ok(first)).chain(others).collect()
+    let mut unreadable = BTreeMap::new();
+    // Any manifest has the number of shards.
+    let first = load(0).or_else(|error| {
+        unreadable.insert(0, error.to_string());
+        load(1).map_err(|_| error)
+    })?;
+    let others = first.shard + 1..first.shards;
+    let mut manifests = vec![first];
+    for shard in others {
+        match load(shard) {
+            Ok(manifest) => manifests.push(manifest),
+            Err(error) => drop(unreadable.insert(shard, error.to_string())),
+        }
+    }
+    Ok((manifests, unreadable))
 }
 
 /// Writes a state to a new file, and returns its size. The chain forgets its damaged files.
@@ -266,13 +315,13 @@ fn write_state(
             current = name;
             progress(done, total);
         });
-        let Err(Error::Damaged(damage)) = written else {
+        let Err(Error::Damaged(damage) | Error::Unreadable(damage)) = &written else {
             return written;
         };
         // The same changes may be in other files.
         chain.forget(current);
         let Ok(detour) = chain.path_to(state) else {
-            return Err(damage.into());
+            return written;
         };
         warn!("{} {}; using other files", damage.object, damage.problem);
         path = detour;

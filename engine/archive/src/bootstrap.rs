@@ -11,19 +11,28 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringlite_node::startup::{NodeError, NodeSettings};
+use ringlite_node::startup::{NodeError, NodeHandle, NodeSettings};
 use ringlite_node::storage::{self, predecessors};
+use ringlite_node::users::USERS_DATABASE;
+use ringlite_node::whole_file::WholeFile;
 use ringlite_session::Router;
 use ringlite_store::Location;
 
 use crate::archive::Archive;
-use crate::moment::Moment;
+use crate::error::Error;
+use crate::manifest::Manifest;
+use crate::moment::At;
 
 const RESTORING: &str = "restoring";
 /// The name of that subdirectory once it is complete.
 const RESTORED: &str = "restored";
 /// The file that makes a directory that of a node.
 const IDENTITY: &str = "identity";
+/// Lists the databases that could not be restored. The node warns while it exists.
+const OMITTED: &str = "not-restored";
+const OMITTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// An object that fails so often while the manifest is readable is given up.
+const READ_ATTEMPTS_MAX: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 type Failure = Box<dyn std::error::Error>;
@@ -57,13 +66,13 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
         );
     }
     let backup = &settings.backup;
-    let at = backup
-        .restore_at
-        .as_deref()
-        .map(Moment::parse)
-        .transpose()?;
+    let at = backup.restore_at.as_deref().map(At::parse).transpose()?;
     let archive = Archive::open(&source.parse::<Location>()?, backup.key_file.as_deref())?;
-    let databases = archive.databases(at)?;
+    let databases = archive.databases(at.as_ref())?;
+    let users_shard = ringlite_replica::shard_of(USERS_DATABASE, archive.manifests[0].shards);
+    if let Some(problem) = archive.unreadable.get(&users_shard) {
+        return Err(problem.as_str().into());
+    }
     let directory = settings.data.join(RESTORING);
     if storage::is_in_use(&directory) {
         return Err(format!("another node is restoring into {}", directory.display()).into());
@@ -85,27 +94,90 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
     }
     .start()?;
     let router = Router::new(node.handle().clone());
-    let file = directory.join("download");
-    for name in &databases {
-        let mut reported = Instant::now();
-        let restored = archive.restore(name, at, &file, |done, total| {
-            if reported.elapsed() >= PROGRESS_INTERVAL {
-                reported = Instant::now();
-                info!("downloading {name}: {} %", 100 * done / total.max(1));
-            }
-        })?;
-        router.restore(name, &file, false)?;
-        std::fs::remove_file(&file)?;
-        info!("restored {name} as of {}", restored.moment);
-    }
+    let omitted = restore_databases(&archive, &databases, at.as_ref(), &router, &directory)?;
     drop(router);
     node.stop()?;
+    if !omitted.is_empty() {
+        let mut file = WholeFile::create(&directory.join(OMITTED))?;
+        file.write((omitted.join("\n") + "\n").as_bytes())?;
+        file.finish()?;
+    }
     // They differ if a takeover was interrupted.
     for cluster in BTreeSet::from_iter(archive.manifests.iter().map(|it| it.cluster)) {
         predecessors::add(&directory, cluster)?;
     }
     std::fs::rename(&directory, settings.data.join(RESTORED))?;
     Ok(install(&settings.data)?)
+}
+
+/// Returns the problems of the databases that it omits. It never omits the users, or everything.
+fn restore_databases(
+    archive: &Archive,
+    databases: &[String],
+    at: Option<&At>,
+    router: &Router,
+    directory: &Path,
+) -> Result<Vec<String>, Failure> {
+    let (file, mut has_any) = (directory.join("download"), false);
+    let mut omitted = Vec::from_iter(archive.unreadable_shards());
+    for name in databases {
+        match download(archive, name, at, &file) {
+            Ok(moment) => {
+                router.restore(name, &file, false)?;
+                std::fs::remove_file(&file)?;
+                info!("restored {name} as of {moment}");
+                has_any |= name != USERS_DATABASE;
+            }
+            Err(Error::Damaged(damage)) if name != USERS_DATABASE => {
+                error!("cannot restore {name}: {damage}");
+                omitted.push(format!("{name}: {damage}"));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    match has_any || omitted.is_empty() {
+        true => Ok(omitted),
+        false => Err(omitted.swap_remove(0).into()),
+    }
+}
+
+fn download(archive: &Archive, name: &str, at: Option<&At>, file: &Path) -> Result<At, Error> {
+    let (mut reported, mut attempts) = (Instant::now(), 1);
+    loop {
+        let restored = archive.restore(name, at, file, |done, total| {
+            if reported.elapsed() >= PROGRESS_INTERVAL {
+                reported = Instant::now();
+                info!("downloading {name}: {} %", 100 * done / total.max(1));
+            }
+        });
+        let Err(Error::Unreadable(damage)) = restored else {
+            return restored.map(|it| it.moment);
+        };
+        Manifest::load(&archive.store, archive.manifests[0].shard)?;
+        if attempts == READ_ATTEMPTS_MAX {
+            return Err(damage.into());
+        }
+        attempts += 1;
+    }
+}
+
+/// Shows a warning until the operator has deleted the list of omitted databases.
+pub(crate) fn report_omitted(node: &NodeHandle) {
+    let (node, file) = (node.clone(), node.data.join(OMITTED));
+    if !file.exists() {
+        return;
+    }
+    let warning = format!(
+        "--restore-from has omitted databases, which the file {OMITTED} in the data directory \
+         lists: restore them with `ringlite archive restore --into`, then delete that file"
+    );
+    node.shards.set_warnings("restore", vec![warning]);
+    drop(ringlite_vfs::spawn_aside("ringlite-backup", move || {
+        while file.exists() && !node.has_stopped() {
+            std::thread::sleep(OMITTED_POLL_INTERVAL);
+        }
+        node.shards.set_warnings("restore", Vec::new());
+    }));
 }
 
 /// Moves a complete restore into place, if there is one. It can continue after a crash.
@@ -118,7 +190,10 @@ fn install(data: &Path) -> io::Result<()> {
     sync()?;
     for entry in restored.read_dir()? {
         let name = entry?.file_name();
-        if name == predecessors::FILE || name.to_string_lossy().starts_with("shard-") {
+        if name == predecessors::FILE
+            || name == OMITTED
+            || name.to_string_lossy().starts_with("shard-")
+        {
             std::fs::rename(restored.join(&name), data.join(&name))?;
         }
     }

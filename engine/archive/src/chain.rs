@@ -184,8 +184,10 @@ impl<'a> Chain<'a> {
 
     /// Adds the last good moment to an error about damage, such that a restore accepts it.
     pub(crate) fn with_last_good(&self, error: Error, manifest: &Manifest) -> Error {
-        let Error::Damaged(mut damage) = error else {
-            return error;
+        let (mut damage, kind): (_, fn(Damage) -> Error) = match error {
+            Error::Damaged(damage) => (damage, Error::Damaged),
+            Error::Unreadable(damage) => (damage, Error::Unreadable),
+            error => return error,
         };
         if let Some(intact) = damage.intact.take() {
             let is_good = |moment: &Moment| {
@@ -198,9 +200,10 @@ impl<'a> Chain<'a> {
                 manifest.restorable(intact.start),
             ];
             let moment = around.into_iter().flatten().find(is_good);
-            damage.last_good = moment.map(|moment| (self.timeline.database.clone(), moment));
+            damage.last_good =
+                moment.map(|moment| (self.timeline.database.clone(), manifest.name(moment)));
         }
-        damage.into()
+        kind(damage)
     }
 
     fn key(&self, name: FileName) -> String {
@@ -217,7 +220,7 @@ impl<'a> Chain<'a> {
     }
 
     pub(crate) fn open(&self, name: FileName) -> Result<OpenFile<'_>> {
-        let failed = |error| self.read_error(name, error);
+        let failed = |error| self.read_error(name, &error);
         let input = self.read(&self.key(name))?.map_err(failed)?;
         let decoder = Decoder::new(input).map_err(failed)?;
         let header = *decoder.header();
@@ -232,7 +235,7 @@ impl<'a> Chain<'a> {
         })
     }
 
-    /// The inner error is a problem of the object, not of the store.
+    /// The inner error may concern this object alone.
     fn read(&self, key: &str) -> Result<io::Result<Box<dyn Read + Send + 'a>>> {
         match self.store.read(key) {
             Ok(input) => Ok(Ok(input)),
@@ -247,16 +250,16 @@ impl<'a> Chain<'a> {
                 io::ErrorKind::InvalidData,
                 "it cannot be decrypted",
             ))),
-            Err(error) => Err(error.into()),
+            Err(error @ (StoreError::WrongKey { .. } | StoreError::Cancelled { .. })) => {
+                Err(error.into())
+            }
+            Err(StoreError::Failed { cause, .. }) => Ok(Err(io::Error::other(cause))),
+            Err(error) => Ok(Err(io::Error::other(error))),
         }
     }
 
-    fn read_error(&self, name: FileName, source: io::Error) -> Error {
-        let object = self.store.describe(&self.key(name));
-        match problem_of(&source) {
-            Some(problem) => self.damage(name, &problem).into(),
-            None => Error::Download { object, source },
-        }
+    fn read_error(&self, name: FileName, source: &io::Error) -> Error {
+        classify(source, |problem| self.damage(name, problem))
     }
 
     /// Applies a file to the checksums of the state before it, and passes its pages to `each`.
@@ -316,26 +319,25 @@ impl<'a> Chain<'a> {
         read.map_err(|source| {
             let object = self.store.describe(&key);
             let tip = self.timeline.tip.moment;
-            match problem_of(&source) {
-                Some(problem) => Error::Damaged(Damage {
-                    intact: Some(tip..tip.next()),
-                    ..Damage::new(object, problem)
-                }),
-                None => Error::Download { object, source },
-            }
+            classify(&source, |problem| Damage {
+                intact: Some(tip..tip.next()),
+                ..Damage::new(object, problem)
+            })
         })
     }
 
+    /// Uploads a file. `time` is the wall time of its state, by which Litestream selects it.
     pub(crate) fn upload(
         &self,
         level: Level,
+        time: Moment,
         header: &Header,
         add_pages: impl FnOnce(&mut Encoder<&mut dyn Write>) -> Result<()>,
     ) -> Result<()> {
         let (from, to) = (header.from, header.to);
         let mut failure = None;
         let key = self.key(FileName { from, to, level });
-        let created = self.store.create(&key, to.system_time(), |output| {
+        let created = self.store.create(&key, time.system_time(), |output| {
             let mut encoder = Encoder::new(output, header, self.scratch)?;
             match add_pages(&mut encoder) {
                 Ok(()) => encoder.finish(),
@@ -377,13 +379,13 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// What is wrong with an object whose reading has failed, unless the cause lies elsewhere.
-fn problem_of(error: &io::Error) -> Option<String> {
+/// The error for an object whose reading has failed.
+fn classify(error: &io::Error, damage: impl FnOnce(&str) -> Damage) -> Error {
     match error.kind() {
-        io::ErrorKind::NotFound => Some("is missing".into()),
-        io::ErrorKind::UnexpectedEof => Some("is truncated".into()),
-        io::ErrorKind::InvalidData => Some(format!("is corrupt: {error}")),
-        _ => None,
+        io::ErrorKind::NotFound => damage("is missing").into(),
+        io::ErrorKind::UnexpectedEof => damage("is truncated").into(),
+        io::ErrorKind::InvalidData => damage(&format!("is corrupt: {error}")).into(),
+        _ => Error::Unreadable(damage(&format!("cannot be read: {error}"))),
     }
 }
 
@@ -398,12 +400,12 @@ pub(crate) struct OpenFile<'a> {
 impl OpenFile<'_> {
     pub(crate) fn next_page(&mut self) -> Result<Option<(PageNumber, &[u8])>> {
         let page = self.decoder.next_page();
-        page.map_err(|error| self.chain.read_error(self.name, error))
+        page.map_err(|error| self.chain.read_error(self.name, &error))
     }
 
     /// Checks the whole file.
     pub(crate) fn finish(self) -> Result<()> {
         let finished = self.decoder.finish();
-        finished.map_err(|error| self.chain.read_error(self.name, error))
+        finished.map_err(|error| self.chain.read_error(self.name, &error))
     }
 }

@@ -1,11 +1,16 @@
 //! The continuous backup of a running node. Each shard has two threads: the writer backs up new
 //! states, and maintenance compacts and deletes old files.
 
+mod audit;
 mod claim;
 mod compaction;
 mod context;
+mod destination;
 mod maintenance;
 mod retention;
+mod settings;
+mod stop;
+mod stopwatch;
 mod tracked;
 mod writer;
 
@@ -14,17 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flume::RecvTimeoutError;
 use ringlite_node::startup::{BackupSettings, NodeError, NodeHandle, NodeSettings, RunningNode};
 use ringlite_store::{Location, Store};
 
 use self::context::{Context, ShardBackup};
 use self::writer::Writer;
-use crate::moment::Moment;
 
-/// How long a stopping node waits for the backup of its last changes.
-const LAST_ROUND_TIME_MAX: Duration = Duration::from_secs(3);
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SHARDS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Below that of commits, and high enough to keep up on a saturated machine.
 const NICENESS: i32 = 10;
@@ -34,7 +34,7 @@ pub(crate) struct Backup {
     store: Store,
     settings: BackupSettings,
     scratch: PathBuf,
-    started: Moment,
+    started: Duration,
 }
 
 impl Backup {
@@ -42,7 +42,7 @@ impl Backup {
     pub(crate) fn prepare(node: &NodeSettings) -> Result<Option<Self>, NodeError> {
         let invalid = |what: String| NodeError::Settings { what };
         let settings = node.backup.clone();
-        check(&settings).map_err(|what| invalid(what.to_owned()))?;
+        settings::check(&settings).map_err(|what| invalid(what.to_owned()))?;
         let Some(destination) = &settings.destination else {
             return Ok(None);
         };
@@ -62,7 +62,7 @@ impl Backup {
             store,
             settings,
             scratch,
-            started: Moment::now(),
+            started: stopwatch::uptime(),
         }))
     }
 
@@ -80,65 +80,10 @@ impl Backup {
         // Neither channel carries a message: each signals by disconnecting.
         let (stop, stopping) = flume::bounded::<()>(0);
         let (running, stopped) = flume::bounded::<()>(0);
-        let cancelled = Arc::clone(&context);
-        node.before_stop(move |stop_shards| {
-            drop(stop);
-            // Without a thread the shards stop immediately.
-            drop(ringlite_vfs::spawn_aside("ringlite-backup", move || {
-                if stopped.recv_timeout(LAST_ROUND_TIME_MAX) == Err(RecvTimeoutError::Timeout) {
-                    warn!("stopping before the last changes are backed up");
-                }
-                cancelled.cancel();
-                drop(stop_shards);
-            }));
-        });
+        stop::register(node, Arc::clone(&context), stop, stopped);
         let thread = std::thread::Builder::new().name("ringlite-backup".into());
         let started = thread.spawn(move || run(&context, &handle, &stopping, running));
         started.map(drop).map_err(failed)
-    }
-}
-
-fn check(settings: &BackupSettings) -> Result<(), &'static str> {
-    let intervals = [
-        settings.interval,
-        settings.coarse_interval,
-        settings.full_interval,
-    ];
-    if intervals.iter().any(|interval| *interval < INTERVAL_MIN) {
-        return Err("each --backup-...interval must be at least 1s");
-    }
-    if settings.retention.is_zero() {
-        return Err("--backup-retention must be more than 0: give a long time to keep everything");
-    }
-    let default = BackupSettings::default();
-    // The default gives way to a shorter retention.
-    if settings.fine_retention > settings.retention
-        && settings.fine_retention != default.fine_retention
-    {
-        return Err("--backup-fine-retention exceeds --backup-retention: raise that one too");
-    }
-    // Full copies are made at coarse moments.
-    if settings.full_interval < settings.coarse_interval
-        && settings.full_interval != default.full_interval
-    {
-        return Err("--backup-full-interval is below --backup-coarse-interval: lower that one too");
-    }
-    let times = |it: &BackupSettings| {
-        [
-            it.interval,
-            it.coarse_interval,
-            it.full_interval,
-            it.fine_retention,
-            it.retention,
-        ]
-    };
-    if settings.destination.is_none() && times(settings) != times(&default) {
-        return Err("the intervals and retention of a backup need --backup-to");
-    }
-    let has_backup = settings.destination.is_some() || settings.restore_from.is_some();
-    match settings.key_file.is_some() && !has_backup {
-        true => Err("--backup-key needs --backup-to or --restore-from"),
-        false => Ok(()),
     }
 }
 
@@ -178,7 +123,7 @@ fn run(
             let running = running.clone();
             threads.spawn(move || {
                 let _logs = node.cores.logs();
-                Writer::new(shard, &node.data).run(stopping);
+                Writer::new(shard, node).run(stopping);
                 drop(running);
             });
             threads.spawn(move || {

@@ -6,7 +6,7 @@ use std::{fmt, io};
 use ringlite_store::StoreError;
 use ringlite_vfs::VfsError;
 
-use crate::moment::Moment;
+use crate::moment::{At, Moment};
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -14,8 +14,9 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("cannot download {object}: {source}")]
-    Download { object: String, source: io::Error },
+    /// Reading an object has failed, because of the store or of that object alone.
+    #[error(transparent)]
+    Unreadable(Damage),
     #[error("cannot write a local file: {0}")]
     Local(#[from] io::Error),
     #[error("cannot read a database: {0}")]
@@ -39,7 +40,7 @@ pub struct Damage {
     pub object: String,
     pub problem: String,
     /// The database, and its last restorable moment before the object.
-    pub last_good: Option<(String, Moment)>,
+    pub last_good: Option<(String, At)>,
     /// From the last state known to be intact, to the first one that needs the object. A state's
     /// moment may not be restorable, so `Chain::with_last_good` turns this into `last_good`.
     pub(crate) intact: Option<Range<Moment>>,

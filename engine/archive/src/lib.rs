@@ -13,13 +13,16 @@ extern crate ringlite_node;
 mod archive;
 mod bootstrap;
 mod chain;
+mod clock;
 mod continuous;
 mod error;
 mod layout;
 mod ltx;
 mod manifest;
 mod moment;
+mod ownership;
 mod pages;
+mod retention_setting;
 mod verification;
 
 use ringlite_node::startup::{NodeError, NodeSettings, RunningNode};
@@ -27,7 +30,8 @@ pub use ringlite_store::{Location, generate_key};
 
 pub use self::archive::{Archive, Range, Restored};
 pub use self::error::{Damage, Error};
-pub use self::moment::Moment;
+pub use self::moment::{At, Moment};
+pub use self::ownership::assign;
 pub use self::verification::Verified;
 
 /// Starts a node, after the restore and with the backup that its settings ask for.
@@ -38,6 +42,7 @@ pub fn start(settings: NodeSettings) -> Result<RunningNode, NodeError> {
     let backup = continuous::Backup::prepare(&settings)?;
     bootstrap::restore_if_new(&settings)?;
     let node = settings.start()?;
+    bootstrap::report_omitted(node.handle());
     if let Some(backup) = backup {
         backup.start(&node)?;
     }
@@ -50,7 +55,7 @@ pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     drop(ltx::count_pages(bytes));
     drop(manifest::Manifest::decode(bytes));
-    drop(Moment::parse(&text));
+    drop(At::parse(&text));
     let _ = layout::FileName::parse(&text);
     ringlite_store::fuzz(bytes);
 }

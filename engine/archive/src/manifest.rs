@@ -3,22 +3,34 @@
 //! It is the only object that is ever replaced, and only by compare-and-swap. A file is part of the
 //! backup once the manifest has reached it.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use ringlite_store::{Store, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::clock::Clock;
 use crate::error::{Damage, Error, Result};
-use crate::layout;
-use crate::moment::Moment;
+use crate::layout::{self, FileName};
+use crate::moment::{At, CLOCK_TOLERANCE, Moment};
+use crate::retention_setting::RetentionSetting;
 
-const FORMAT: u32 = 1;
+const FIRST_FORMAT: u32 = 1;
+/// Adds the clock and the retention. It needs format level 9.
+const FORMAT: u32 = 2;
+/// The problem of a manifest that fails its checksum.
+pub(crate) const CORRUPT: &str = "is corrupt: it fails its checksum";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
     format: u32,
+    /// Known from the object's name.
+    #[serde(skip)]
+    pub(crate) shard: u32,
     pub(crate) shards: u32,
     pub(crate) created: Moment,
     pub(crate) cluster: u64,
-    /// The clusters that have been succeeded, and may never write again.
+    /// The clusters that have been succeeded, oldest first. They may not write.
     pub(crate) former_clusters: Vec<u64>,
     /// The node that writes, and the Raft term in which it has claimed the manifest.
     pub(crate) writer: u64,
@@ -36,6 +48,13 @@ pub(crate) struct Manifest {
     pub(crate) coarse: Vec<Moment>,
     /// Ascending by start.
     pub(crate) timelines: Vec<Timeline>,
+    /// In the first format, the writer has these three only in memory.
+    #[serde(default, skip_serializing_if = "Clock::is_empty")]
+    pub(crate) clock: Clock,
+    #[serde(default, skip_serializing_if = "RetentionSetting::is_unset")]
+    pub(crate) retention: RetentionSetting,
+    #[serde(default, skip_serializing_if = "RetentionSetting::is_unset")]
+    pub(crate) fine_retention: RetentionSetting,
 }
 
 /// An unbroken history of one database, which starts with a full copy.
@@ -108,12 +127,53 @@ impl Timeline {
 impl Manifest {
     pub(crate) fn new(cluster: u64, shards: u32) -> Self {
         Self {
-            format: FORMAT,
+            format: FIRST_FORMAT,
             created: Moment::now(),
             cluster,
             shards,
             ..Self::default()
         }
+    }
+
+    /// A new manifest among the files of a lost one, the newest of which has this moment. They must
+    /// look older than the manifest whatever the clock shows, or they would be deleted.
+    pub(crate) fn after(newest: Moment, cluster: u64, shards: u32) -> Self {
+        Self {
+            created: Moment::now().max(newest.next()),
+            newest,
+            ..Self::new(cluster, shards)
+        }
+    }
+
+    /// The moment of the newest file of a shard's databases; zero if there is none.
+    pub(crate) fn newest_file(store: &Store, shard: u32, shards: u32) -> Result<Moment> {
+        let objects = store.list(layout::DATABASES)?;
+        let moments = objects.iter().filter_map(|object| {
+            let (database, rest) = object.key.split_once('/')?;
+            let file = FileName::parse(rest.split_once('/')?.1)?;
+            (ringlite_replica::shard_of(database, shards) == shard).then_some(file.to)
+        });
+        Ok(moments.max().unwrap_or_default())
+    }
+
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.format == FORMAT
+    }
+
+    pub(crate) fn upgrade(&mut self) {
+        self.format = FORMAT;
+    }
+
+    /// Makes a cluster the owner. The timelines end with the first state that it backs up.
+    pub(crate) fn hand_over(&mut self, cluster: u64) {
+        if cluster != self.cluster {
+            self.former_clusters.retain(|it| *it != cluster);
+            self.former_clusters.push(self.cluster);
+            self.retention.forget_nodes();
+            self.fine_retention.forget_nodes();
+        }
+        (self.cluster, self.term, self.index, self.index_term) = (cluster, 0, 0, None);
+        self.timelines.iter_mut().for_each(|it| it.id = None);
     }
 
     pub(crate) fn load(store: &Store, shard: u32) -> Result<Option<(Self, Version)>> {
@@ -122,12 +182,17 @@ impl Manifest {
         let Some((bytes, version)) = store.load(&key)? else {
             return Ok(None);
         };
-        Ok(Some((Self::decode(&bytes).map_err(corrupt)?, version)))
+        let manifest = Self::decode(&bytes).map_err(corrupt)?;
+        Ok(Some((Self { shard, ..manifest }, version)))
     }
 
     /// A line of JSON, and a line with its CRC-32.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_string(self).expect("a manifest has only JSON's types");
+        let mut stored = self.clone();
+        if !self.is_upgraded() {
+            (stored.clock, stored.retention, stored.fine_retention) = Default::default();
+        }
+        let json = serde_json::to_string(&stored).expect("a manifest has only JSON's types");
         format!("{json}\n{:08x}\n", crc32fast::hash(json.as_bytes())).into_bytes()
     }
 
@@ -141,11 +206,13 @@ impl Manifest {
             .next()
             .unwrap_or_default();
         if bytes[json.len()..] != *format!("\n{:08x}\n", crc32fast::hash(json)).as_bytes() {
-            return Err("is corrupt: it fails its checksum".into());
+            return Err(CORRUPT.into());
         }
         let invalid = |error| format!("is invalid: {error}");
         match serde_json::from_slice(json).map_err(invalid)? {
-            Versioned { format: FORMAT } => serde_json::from_slice(json).map_err(invalid),
+            Versioned {
+                format: FIRST_FORMAT | FORMAT,
+            } => serde_json::from_slice(json).map_err(invalid),
             Versioned { format } => Err(format!("has format {format}: use a newer Ringlite")),
         }
     }
@@ -164,6 +231,57 @@ impl Manifest {
         }
     }
 
+    /// The restorable moment for a wall time.
+    pub(crate) fn resolve(&self, at: &At) -> Result<Moment> {
+        let (time, now, oldest) = (at.time, Moment::now(), self.oldest().unwrap_or_default());
+        let too_early = || {
+            let start = self.clock.time_of(oldest);
+            Error::NotRestorable(format!("the backup starts at {start}, after {time}"))
+        };
+        if let Some((_, chosen)) = at.choices.iter().find(|(shard, _)| *shard == self.shard) {
+            return self.restorable(*chosen).ok_or_else(too_early);
+        }
+        let found = self.clock.candidates(time, (oldest, self.newest), now);
+        if !found.was_shown && now.is_plausible() && time.since(now) > CLOCK_TOLERANCE {
+            return Err(Error::NotRestorable(format!(
+                "{time} is in the future: check the date, the time zone and this machine's clock"
+            )));
+        }
+        let moments = found.moments.iter().filter_map(|it| self.restorable(*it));
+        let moments = Vec::from_iter(BTreeSet::from_iter(moments));
+        let line = |moment: &Moment| {
+            let choices = vec![(self.shard, *moment)];
+            let (shown, age) = (
+                self.clock.time_of(*moment),
+                self.clock.age(*moment, self.newest),
+            );
+            format!(
+                "\n  {}  when that clock showed {shown}, at least {} before the latest state",
+                At { time, choices },
+                humantime::format_duration(Duration::from_secs(age.as_secs()))
+            )
+        };
+        match moments[..] {
+            [] => Err(too_early()),
+            [only] if !found.may_precede => Ok(only),
+            _ => Err(Error::NotRestorable(format!(
+                "{time} is ambiguous, because the clock that dated the backup was wrong or has \
+                 changed; give one of these as the time, oldest first:{}",
+                String::from_iter(moments.iter().map(line))
+            ))),
+        }
+    }
+
+    /// The shortest way to write a restorable moment.
+    pub(crate) fn name(&self, moment: Moment) -> At {
+        let (time, choices) = (self.clock.time_of(moment), Vec::new());
+        let mut at = At { time, choices };
+        if self.resolve(&at).ok() != Some(moment) {
+            at.choices.push((self.shard, moment));
+        }
+        at
+    }
+
     /// The oldest restorable moment at or after `moment`.
     pub(crate) fn restorable_from(&self, moment: Moment) -> Option<Moment> {
         match moment >= self.fine_since {
@@ -177,6 +295,12 @@ impl Manifest {
         let last = self.restorable(timeline.end.map_or(self.newest, Moment::previous))?;
         let first = self.restorable_from(timeline.start)?;
         (first <= last).then_some((first, last))
+    }
+
+    /// The wall times of [`Manifest::range_of`].
+    pub(crate) fn times_of(&self, timeline: &Timeline) -> Option<(Moment, Moment)> {
+        let (first, last) = self.range_of(timeline)?;
+        Some((self.clock.time_of(first), self.clock.time_of(last)))
     }
 
     /// The timeline in this manifest that `other`, of another version of it, is a state of.
@@ -222,6 +346,22 @@ mod tests {
     fn the_format_is_that_of_the_golden_file() {
         assert_eq!(manifest().encode(), GOLDEN);
         assert_eq!(Manifest::decode(GOLDEN), Ok(manifest()));
+    }
+
+    #[test]
+    fn only_the_second_format_stores_the_clock_and_the_retention() {
+        let mut manifest = manifest();
+        let (earliest, latest) = (Moment(9_000), None);
+        let expected = crate::clock::Expected { earliest, latest };
+        let stamp = manifest.clock.stamp(Moment(1), expected, manifest.newest);
+        manifest.clock.add(stamp);
+        (manifest.retention).apply(1, Some(Duration::from_secs(90)), |_| true);
+        (manifest.fine_retention).infer(Duration::from_secs(30), &[]);
+        assert_eq!(manifest.encode(), GOLDEN);
+        manifest.upgrade();
+        let golden = include_bytes!("../testdata/format-2.manifest");
+        assert_eq!(manifest.encode(), golden);
+        assert_eq!(Manifest::decode(golden), Ok(manifest));
     }
 
     #[test]

@@ -9,9 +9,12 @@ use jiff::{Span, Timestamp, ZonedDateTime, civil};
 use serde::{Deserialize, Serialize};
 
 /// A moment may be this far ahead, since clocks differ.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
+pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
+/// The start of 2025. A clock that shows an earlier time has not been set.
+const PLAUSIBLE_MIN: Moment = Moment(1_735_689_600_000);
 
-/// Milliseconds since 1970 in UTC. The moment of a backed-up state is also its LTX transaction id.
+/// Milliseconds since 1970 in UTC. The moment of a backed-up state is also its LTX transaction id;
+/// the manifest's clock converts it to a wall time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Moment(pub u64);
 
@@ -21,7 +24,7 @@ impl Moment {
         Self(since.unwrap_or_default().as_millis() as u64)
     }
 
-    /// Parses a past moment. Times without a zone are in that of this machine.
+    /// Parses a time. Times without a zone are in that of this machine.
     ///
     /// # Errors
     /// Why the text is not one, and how to write it.
@@ -40,13 +43,11 @@ impl Moment {
             Some(timestamp) => timestamp,
             None => civil_time(&words, now)?,
         };
-        let moment = Self(timestamp.as_millisecond().max(0) as u64);
-        match timestamp > now.timestamp() + CLOCK_TOLERANCE {
-            true => Err(format!(
-                "{text:?} is {moment}, which is in the future: check the date and the time zone"
-            )),
-            false => Ok(moment),
-        }
+        Ok(Self(timestamp.as_millisecond().max(0) as u64))
+    }
+
+    pub(crate) fn is_plausible(self) -> bool {
+        self >= PLAUSIBLE_MIN
     }
 
     pub(crate) fn next(self) -> Self {
@@ -57,9 +58,9 @@ impl Moment {
         Self(self.0.saturating_sub(1))
     }
 
-    pub(crate) fn minus(self, time: Duration) -> Self {
+    pub(crate) fn plus(self, time: Duration) -> Self {
         let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        Self(self.0.saturating_sub(ms))
+        Self(self.0.saturating_add(ms))
     }
 
     /// The time since `earlier`, or zero if that is later.
@@ -86,6 +87,39 @@ impl Moment {
 impl fmt::Display for Moment {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{:.3}", self.timestamp())
+    }
+}
+
+/// A wall time, and for each shard in which it is ambiguous, the chosen moment: `TIME#SHARD.MOMENT`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct At {
+    pub time: Moment,
+    pub(crate) choices: Vec<(u32, Moment)>,
+}
+
+impl At {
+    /// # Errors
+    /// Why the text is not a time with choices, and how to write it.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut parts = text.split('#');
+        let time = Moment::parse(parts.next().unwrap_or_default())?;
+        let choices = parts.map(|part| {
+            let (shard, moment) = part.trim().split_once('.')?;
+            Some((shard.parse().ok()?, Moment(moment.parse().ok()?)))
+        });
+        match choices.collect() {
+            Some(choices) => Ok(Self { time, choices }),
+            None => Err(format!(
+                "cannot read the part after # in {text:?}: copy it from the list of candidates"
+            )),
+        }
+    }
+}
+
+impl fmt::Display for At {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}", self.time)?;
+        (self.choices.iter()).try_for_each(|(shard, moment)| write!(out, "#{shard}.{}", moment.0))
     }
 }
 
@@ -247,7 +281,6 @@ mod tests {
             ("2030-07-01T14-05", "cannot read"),
             ("10:00-11:00", "cannot read"),
             ("Tue 2030-07-01 14:15:16 UTC", "cannot read"),
-            ("14:00", "in the future"),
             ("2030-10-27 02:30", "daylight saving"),
             ("2030-03-31 02:30", "daylight saving"),
         ] {
@@ -262,6 +295,14 @@ mod tests {
         fn a_printed_moment_is_read_back(ms in 0..1_900_000_000_000_u64) {
             let text = Moment(ms).to_string();
             prop_assert_eq!(parse(&text), Ok(text));
+        }
+
+        #[test]
+        fn choices_are_read_back(choices in prop::collection::vec(any::<(u32, u64)>(), 0..3)) {
+            let choices = Vec::from_iter(choices.into_iter().map(|it| (it.0, Moment(it.1))));
+            let at = At { time: PLAUSIBLE_MIN, choices };
+            prop_assert!(At::parse(&format!("{at}#2")).is_err());
+            prop_assert_eq!(At::parse(&at.to_string()), Ok(at));
         }
 
         #[test]

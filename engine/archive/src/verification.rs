@@ -140,7 +140,7 @@ impl Archive {
                 archive.verify_timeline(&database, start, &mut range, &mut progress)
             });
             let files = match files {
-                Err(Error::Damaged(damage)) => Err(damage),
+                Err(Error::Damaged(damage) | Error::Unreadable(damage)) => Err(damage),
                 files => Ok(files?),
             };
             let has_ended =
@@ -201,7 +201,7 @@ impl Archive {
         progress: &mut impl FnMut(&str, u64, u64),
     ) -> Result<usize> {
         let found = self.timeline(database, start);
-        *range = found.and_then(|(manifest, timeline)| manifest.range_of(timeline));
+        *range = found.and_then(|(manifest, timeline)| manifest.times_of(timeline));
         let (Some((manifest, timeline)), Some(_)) = (found, range) else {
             return Ok(0);
         };

@@ -1,5 +1,6 @@
-//! `ringlite archive`: reads the continuous backup, without a cluster.
+//! `ringlite archive`: reads and assigns the continuous backup, without a cluster.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -7,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
-use ringlite_archive::{Archive, Location, Moment, Range, Restored, Verified};
+use ringlite_archive::{Archive, At, Location, Moment, Range, Restored, Verified};
 use serde_json::json;
 
 use super::backup::{RestoreArgs, run_restore};
@@ -50,6 +51,18 @@ enum Command {
         repair: bool,
     },
     Restore(Restore),
+    /// Give a destination to a cluster that reports that it cannot write there
+    ///
+    /// This undoes the takeover by a restored cluster, or accepts a new, empty directory. The
+    /// cluster's error shows the complete command. The history stays, and any other cluster stops
+    /// writing there. Use the nodes' key file, and for a directory their user.
+    Assign {
+        #[command(flatten)]
+        source: Source,
+        /// The cluster's id, from its error
+        #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+        cluster: u64,
+    },
     /// Create a key for `ringlite serve --backup-key`
     Keygen {
         /// The new key file
@@ -83,8 +96,10 @@ struct Restore {
     file: Option<PathBuf>,
     /// The moment: "10 minutes ago", 2030-01-31T14:05:00Z, or a local time such as
     /// "2030-01-31 15:05" [default: the latest]
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse, allow_hyphen_values = true)]
-    at: Option<Moment>,
+    ///
+    /// If a wrong clock has made the time ambiguous, the error lists the candidates to give instead.
+    #[arg(long, value_name = "TIME", value_parser = At::parse, allow_hyphen_values = true)]
+    at: Option<At>,
     /// Restore into the running cluster at these addresses, through a file in TMPDIR
     #[arg(long, value_name = "ADDR[,ADDR...]", conflicts_with_all = ["file", "all"])]
     into: Option<String>,
@@ -113,6 +128,7 @@ pub(crate) fn run(args: ArchiveArgs) -> Outcome {
             repair,
         } => verify(source.open()?, database.as_deref(), repair),
         Command::Restore(restore) => restore.run(),
+        Command::Assign { source, cluster } => assign(&source, cluster),
         Command::Keygen { file } => generate_key(&file),
     }
 }
@@ -122,6 +138,25 @@ impl Source {
         let location: Location = self.location.parse()?;
         Ok(Archive::open(&location, self.key.as_deref())?)
     }
+}
+
+fn parse_cluster(text: &str) -> Result<u64, &'static str> {
+    let id = u64::from_str_radix(text, 16)
+        .ok()
+        .filter(|_| text.len() == 16);
+    id.ok_or("copy the 16 hexadecimal digits from the backup's error in `ringlite cluster status`")
+}
+
+fn assign(source: &Source, cluster: u64) -> Outcome {
+    let location: Location = source.location.parse()?;
+    let next = match ringlite_archive::assign(&location, source.key.as_deref(), cluster)? {
+        true => "continues its backup with new timelines",
+        false => "starts a new backup there",
+    };
+    tell(format_args!(
+        "{location} now belongs to cluster {cluster:016x}, which {next}"
+    ));
+    Ok(())
 }
 
 fn list(mut archive: Archive, json: bool) -> Outcome {
@@ -139,20 +174,31 @@ fn list(mut archive: Archive, json: bool) -> Outcome {
             "then",
         ];
         print_table(out, &header, ranges.iter().map(range_row))?;
+        for (from, to) in BTreeSet::from_iter(ranges.iter().flat_map(|it| &it.clock_steps)) {
+            writeln!(out, "the clock jumped from {from} to {to}")?;
+        }
     }
     for problem in lost_timelines(&archive, None)? {
         report(format_args!("{problem}"));
     }
-    fail_on(ranges.iter().filter_map(|range| range.damage.as_ref()))
+    let damages = ranges.iter().filter_map(|range| range.damage.as_ref());
+    fail_on(
+        damages
+            .map(ToString::to_string)
+            .chain(archive.unreadable_shards()),
+    )
 }
 
 fn range_object(range: &Range) -> serde_json::Value {
+    let step =
+        |(from, to): &(Moment, Moment)| json!({"from": from.to_string(), "to": to.to_string()});
     json!({
         "database": range.database,
         "location": range.location,
         "from": range.first.to_string(),
         "fine_from": range.fine_from.map(|moment| moment.to_string()),
         "to": range.last.to_string(),
+        "clock_jumps": Vec::from_iter(range.clock_steps.iter().map(step)),
         "ended": range.has_ended,
         "stored_bytes": range.stored_bytes,
         "error": range.damage.as_ref().map(ToString::to_string),
@@ -201,6 +247,7 @@ fn verify(mut archive: Archive, database: Option<&str>, repair: bool) -> Outcome
     fail_on(
         lost_timelines(&archive, database)?
             .into_iter()
+            .chain(archive.unreadable_shards())
             .chain(problems),
     )
 }
@@ -231,7 +278,7 @@ fn remedy(archive: &Archive, damaged: &Verified, repair: bool) -> String {
     match repair.then(|| archive.repair(damaged)) {
         None => "add --repair to make the nodes upload a new full copy".to_owned(),
         Some(Ok(())) => format!(
-            "a new full copy follows the next write to {}, or a restart of the nodes",
+            "a new full copy follows the next write to {}, or within the coarse interval",
             damaged.database
         ),
         Some(Err(error)) => format!("the repair has failed: {error}"),
@@ -270,11 +317,17 @@ impl Restore {
                 self.to_cluster(&mut archive, database, Nodes { list: list.clone() })
             }
             (.., Some(directory)) => {
-                let databases = archive.databases(self.at)?;
+                let databases = archive.databases(self.at.as_ref())?;
                 let files = databases.iter().map(|name| (name, directory.join(name)));
                 files.clone().try_for_each(|it| self.check_is_free(&it.1))?;
                 super::backup::create_directory(directory)?;
-                { files }.try_for_each(|(name, file)| self.to_file(&mut archive, name, &file))
+                let mut problems = Vec::from_iter(archive.unreadable_shards());
+                for (name, file) in files {
+                    let failure = self.to_file(&mut archive, name, &file).err();
+                    problems
+                        .extend(failure.map(|error| format!("{name} is not restored: {error}")));
+                }
+                fail_on(problems.into_iter())
             }
             _ => unreachable!("the arguments require a destination"),
         }
@@ -294,7 +347,7 @@ impl Restore {
     fn to_file(&self, archive: &mut Archive, database: &str, file: &Path) -> Outcome {
         let restored = self.download(archive, database, file)?;
         let (file, size) = (file.display(), ByteSize(restored.bytes));
-        let state = self.describe(database, restored);
+        let state = self.describe(database, &restored);
         tell(format_args!("{file}: restored {state}, {size}"));
         Ok(())
     }
@@ -317,7 +370,7 @@ impl Restore {
         run_restore(&RestoreArgs::new(nodes, name, file, self.replace))?;
         tell(format_args!(
             "{name} is now {}",
-            self.describe(database, restored)
+            self.describe(database, &restored)
         ));
         Ok(())
     }
@@ -330,7 +383,8 @@ impl Restore {
     ) -> Result<Restored, String> {
         let progress = Progress::begin(&format!("restoring {database}"));
         let advance = |done, total| progress.advance(done, total);
-        let restore = |archive: &Archive| archive.restore(database, self.at, file, advance);
+        let restore =
+            |archive: &Archive| archive.restore(database, self.at.as_ref(), file, advance);
         let restored = match self.all {
             // All files have to come from the same manifests.
             Some(_) => restore(archive),
@@ -345,8 +399,8 @@ impl Restore {
     }
 
     /// Names the moment that was restored, and why it is earlier than the requested one.
-    fn describe(&self, database: &str, restored: Restored) -> String {
-        let reason = match self.at {
+    fn describe(&self, database: &str, restored: &Restored) -> String {
+        let reason = match &self.at {
             None => "its latest backup".to_owned(),
             Some(at) if restored.is_rounded => format!("its coarse backup for {at}"),
             Some(at) => format!("its last backup at or before {at}"),

@@ -12,16 +12,24 @@ use futures_lite::future::block_on;
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::storage::predecessors;
 use ringlite_node::whole_file::WholeFile;
-use ringlite_raft::{LogIndex, MemberRole};
+use ringlite_raft::{FormatLevel, LogIndex, MemberRole};
 use ringlite_replica::Status;
+use ringlite_store::{StoreError, Version};
 
-use super::context::{PIN_TIME_MAX, ShardBackup};
+use super::context::{PIN_TIME_MAX, Progress, ShardBackup};
+use super::destination::Destination;
+use super::maintenance::free_space;
+use super::settings::apply_retention;
+use super::stopwatch::{Stopwatch, Witness, uptime};
 use crate::error::{Error, Result};
-use crate::layout;
-use crate::manifest::Manifest;
+use crate::manifest::{CORRUPT, Manifest};
+use crate::moment::Moment;
+use crate::{layout, ownership};
 
 /// How long followers leave the manifest to a new leader.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The longest time between two attempts to free a store that rejects the claim.
+const FREEING_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// What a follower saw when it last checked another follower's backup.
 #[derive(Clone, Copy)]
@@ -34,7 +42,13 @@ struct Observation {
 pub(super) struct Claimant<'a> {
     shard: &'a ShardBackup<'a>,
     data: &'a Path,
+    destination: Destination<'a>,
     predecessors: Vec<u64>,
+    /// The clusters that this node has bootstrapped by accident, until it is known that none of them
+    /// owns the manifest.
+    set_aside: Vec<u64>,
+    witness: Witness,
+    freed_at: Option<Instant>,
     /// The newest term with a leader, and when this node first saw it.
     term: (u64, Instant),
     /// Whether another node has claimed the manifest in that term.
@@ -53,7 +67,11 @@ impl<'a> Claimant<'a> {
         Self {
             shard,
             data,
+            destination: Destination::new(&shard.context.store, data),
             predecessors: predecessors::load(data),
+            set_aside: predecessors::set_aside(data),
+            witness: Witness::default(),
+            freed_at: None,
             term: (0, Instant::now()),
             stands_by: false,
             observed: None,
@@ -68,25 +86,22 @@ impl<'a> Claimant<'a> {
         self.stands_by
     }
 
-    /// Whether this node writes the backup, or has been trying to.
-    pub(super) fn is_responsible(&self) -> bool {
-        self.has_read_manifest
-    }
-
-    /// Returns whether this node is the writer now.
-    pub(super) fn claim(&mut self) -> Result<bool> {
-        let is_writer = self.try_claim()?;
+    /// Returns whether this node is the writer now. `attempted` is the moment of its last upload.
+    pub(super) fn claim(&mut self, attempted: Moment) -> Result<bool> {
+        let is_writer = self.try_claim(attempted)?;
         if !is_writer {
             self.shard.release();
-            self.shard.set_complete_at(|_| None);
+            self.shard.set_progress(|_| None);
             self.has_read_manifest = false;
         }
         Ok(is_writer)
     }
 
-    fn try_claim(&mut self) -> Result<bool> {
+    fn try_claim(&mut self, attempted: Moment) -> Result<bool> {
         let status = self.shard.replica_status()?;
         let leads = status.leader.as_ref().ok_or(Error::Unavailable)?.id == status.id;
+        self.witness.observe(status.commit.0);
+        self.take_back()?;
         if self.term.0 != status.term {
             (self.term, self.stands_by) = ((status.term, Instant::now()), false);
             (self.observed, self.patience) = (None, 2 * self.shard.context.settings.interval);
@@ -97,12 +112,36 @@ impl<'a> Claimant<'a> {
         if !has_data(&status) || (!leads && waits) {
             return Ok(false);
         }
+        let claimed = self.shard.manifest();
+        if claimed.is_some_and(|it| !it.is_upgraded()) && self.may_upgrade()? {
+            self.shard.release();
+        }
         if self.shard.manifest().is_none() {
-            let started = self.shard.context.started;
-            self.shard.set_complete_at(|at| at.or(Some(started)));
-            self.stands_by = !self.claim_stored(&status, leads)?;
+            let started = Progress::complete_at(self.shard.context.started);
+            self.shard.set_progress(|known| known.or(Some(started)));
+            self.stands_by = !self.claim_stored(&status, leads, attempted)?;
         }
         Ok(!self.stands_by)
+    }
+
+    /// Any member does this, since the one that has stepped aside may never be the writer.
+    fn take_back(&mut self) -> Result<()> {
+        let choose = |it: &Manifest| self.set_aside.contains(&it.cluster).then(|| self.cluster());
+        if !self.set_aside.is_empty()
+            && ownership::hand_over(&self.shard.context.store, self.shard.number, choose)?
+        {
+            info!("took the backup back from the cluster that this node had bootstrapped");
+        }
+        self.set_aside.clear();
+        Ok(())
+    }
+
+    fn may_upgrade(&self) -> Result<bool> {
+        let levels = block_on(query(
+            &self.shard.handle.commands,
+            ShardCommand::FormatLevels,
+        ));
+        Ok(levels.map_err(|_| Error::Unavailable)?.reached >= FormatLevel::UNATTENDED)
     }
 
     /// Whether it is time to check the follower that writes. An idle shard needs no request.
@@ -134,72 +173,197 @@ impl<'a> Claimant<'a> {
         true
     }
 
-    fn claim_stored(&mut self, status: &Status, leads: bool) -> Result<bool> {
+    fn claim_stored(&mut self, status: &Status, leads: bool, attempted: Moment) -> Result<bool> {
         let (shard, store) = (self.shard, &self.shard.context.store);
-        let (mut manifest, version) = match Manifest::load(store, shard.number)? {
-            Some((manifest, version)) => (manifest, Some(version)),
-            None => (self.first_manifest()?, None),
-        };
+        let (mut manifest, version) = self.load(attempted)?;
         let is_first_read = !std::mem::replace(&mut self.has_read_manifest, true);
         if manifest.cluster != self.cluster() {
             self.succeed(&mut manifest)?;
+        } else if shard.number == 0 && self.destination.is_fork(&manifest) {
+            return Err(self.unmounted("an abandoned backup is in the place of the current one"));
         } else if is_first_read && manifest.oldest().is_some() {
-            // A state may lack the commits that were made while it was being pinned.
-            shard.set_complete_at(|_| Some(manifest.newest.minus(PIN_TIME_MAX)));
+            self.report_age(&manifest);
         }
+        if manifest.oldest().is_none() {
+            manifest.shards = shard.shards;
+        } else if manifest.shards != shard.shards {
+            return Err(self.conflict("it was written with another number of shards", ""));
+        }
+        let remember = |manifest: &Manifest, destination: &Destination<'_>| {
+            (shard.number == 0).then(|| destination.remember(manifest, status.applied.0));
+        };
         let is_claimed = manifest.term == status.term && manifest.writer != status.id.0;
-        if !leads && is_claimed && self.defers_to_writer(&manifest, status) {
-            return Ok(false);
+        if !leads && is_claimed && version.is_some() && self.defers_to_writer(&manifest, status) {
+            remember(&manifest, &self.destination);
+            return self
+                .record_options(&manifest, version.as_ref(), status)
+                .map(|()| false);
         }
         (self.stands_by, self.observed) = (false, None);
         self.check_is_current(&manifest, status)?;
-        if !self.is_store_checked {
-            store.check_conditional_writes()?;
-            self.is_store_checked = true;
-        }
-        (manifest.writer, manifest.term) = (status.id.0, status.term);
-        shard.claim(manifest, version.as_ref())?;
+        let notes = self.prepare(&mut manifest, status)?;
+        self.write(&mut manifest, version.as_ref())?;
+        remember(&manifest, &self.destination);
+        notes.iter().for_each(|note| warn!("{note}"));
         debug!("this node writes the backup to {}", store.location());
         Ok(true)
+    }
+
+    /// Until the first round, only the wall clock can tell the age, and only if it is not behind.
+    fn report_age(&self, manifest: &Manifest) {
+        let (stored, now) = (manifest.clock.time_of(manifest.newest), Moment::now());
+        if stored <= now {
+            // A state may lack the commits that were made while it was being pinned.
+            let age = now.since(stored) + PIN_TIME_MAX;
+            self.shard.set_progress(|_| {
+                Some(Progress {
+                    age,
+                    ..Progress::complete_at(uptime())
+                })
+            });
+        }
+    }
+
+    /// Stores a follower's retention options if they have changed. The writer then claims again.
+    fn record_options(
+        &self,
+        stored: &Manifest,
+        version: Option<&Version>,
+        status: &Status,
+    ) -> Result<()> {
+        let (context, mut changed) = (self.shard.context, stored.clone());
+        let notes = apply_retention(&mut changed, &context.settings, status.id.0, |_| true);
+        if stored.is_upgraded() && changed != *stored {
+            let key = layout::manifest(self.shard.number);
+            context.store.swap(&key, version, &changed.encode())?;
+            notes.iter().for_each(|note| warn!("{note}"));
+        }
+        Ok(())
+    }
+
+    /// Makes this node the manifest's writer, in memory. Returns what to log once it is stored.
+    fn prepare(&self, manifest: &mut Manifest, status: &Status) -> Result<Vec<String>> {
+        let shard = self.shard;
+        if shard.stopwatch().newest != manifest.newest || manifest.oldest().is_none() {
+            shard.set_stopwatch(Stopwatch::inherited(manifest, &self.witness));
+        }
+        let own = shard
+            .last_written()
+            .filter(|it| it.newest == manifest.newest);
+        if let Some(own) = own.filter(|_| !manifest.is_upgraded()) {
+            manifest.clock = own.clock.clone();
+        }
+        if self.may_upgrade()? {
+            manifest.upgrade();
+        }
+        (manifest.writer, manifest.term) = (status.id.0, status.term);
+        let is_member = |id| status.members.iter().any(|it| it.member.id.0 == id);
+        Ok(apply_retention(
+            manifest,
+            &shard.context.settings,
+            status.id.0,
+            is_member,
+        ))
+    }
+
+    /// Claims the manifest. A full store may not even accept that until files are deleted.
+    fn write(&mut self, manifest: &mut Manifest, version: Option<&Version>) -> Result<()> {
+        let shard = self.shard;
+        let mut claim = |manifest: &Manifest| {
+            if !self.is_store_checked {
+                shard.context.store.check_conditional_writes()?;
+                self.is_store_checked = true;
+            }
+            shard.claim(manifest.clone(), version)
+        };
+        let interval = FREEING_INTERVAL_MAX.min(shard.context.settings.coarse_interval);
+        match claim(manifest) {
+            Err(Error::Store(StoreError::Failed { .. }))
+                if self.freed_at.is_none_or(|at| at.elapsed() >= interval) =>
+            {
+                free_space(shard, manifest);
+                self.freed_at = Some(Instant::now());
+                claim(manifest)
+            }
+            claimed => claimed,
+        }
     }
 
     fn cluster(&self) -> u64 {
         self.shard.handle.positions.cluster()
     }
 
-    /// The first shard decides whether a destination without this shard's manifest is free.
-    fn first_manifest(&self) -> Result<Manifest> {
+    /// The stored manifest, or else its replacement. Also returns the version to replace.
+    fn load(&self, attempted: Moment) -> Result<(Manifest, Option<Version>)> {
         let (shard, store) = (self.shard, &self.shard.context.store);
-        if shard.number > 0 {
-            let (first, _) = Manifest::load(store, 0)?.ok_or(Error::Unavailable)?;
-            if first.cluster != self.cluster() {
-                return Err(self.conflict("it belongs to another cluster"));
-            }
-        } else if !store.list(layout::DATABASES)?.is_empty() {
-            let key = store.describe(&layout::manifest(0));
-            error!("{key} is missing: starting a new backup, which leaves the old files alone");
+        let key = layout::manifest(shard.number);
+        // A corrupt manifest does not name its owner.
+        let is_own = || self.destination.is_known() || shard.number > 0;
+        let (is_corrupt, is_encrypted) = match Manifest::load(store, shard.number) {
+            Ok(Some((manifest, version))) => return Ok((manifest, Some(version))),
+            Ok(None) => (false, false),
+            Err(Error::Damaged(it)) if it.problem == CORRUPT && is_own() => (true, false),
+            Err(Error::Store(StoreError::Corrupt { .. })) if is_own() => (true, true),
+            Err(error) => return Err(error),
+        };
+        self.check_is_free()?;
+        let newest = Manifest::newest_file(store, shard.number, shard.shards)?;
+        let mut version = None;
+        if is_encrypted {
+            store.delete(&key)?;
+        } else if is_corrupt {
+            let corrupt = store
+                .load(&key)?
+                .filter(|it| Manifest::decode(&it.0).is_err());
+            let (bytes, corrupt) = corrupt.ok_or(Error::Unavailable)?;
+            let (copy, now) = (format!("{key}.corrupt"), Moment::now().system_time());
+            drop(store.create(&copy, now, |output| output.write_all(&bytes)));
+            version = Some(corrupt);
         }
-        Ok(Manifest::new(self.cluster(), shard.shards))
+        let (key, problem) = (
+            store.describe(&key),
+            if is_corrupt { "corrupt" } else { "missing" },
+        );
+        // Another writer would have left newer files.
+        let is_current = |it: &Manifest| Moment(0) < newest && newest <= it.newest.max(attempted);
+        if let Some(written) = shard.last_written().filter(|it| is_current(it)) {
+            error!("{key} is {problem}: writing it again");
+            return Ok((Manifest::clone(&written), version));
+        }
+        if newest > Moment(0) || (shard.number == 0 && self.destination.is_known()) {
+            error!("{key} is {problem}: starting a new backup, which leaves any old files alone");
+        }
+        Ok((
+            Manifest::after(newest, self.cluster(), shard.shards),
+            version,
+        ))
     }
 
-    /// Takes over the backup of a cluster from which this one was restored or recovered. Its
-    /// timelines end with the first state that this cluster backs up.
+    /// The first shard decides whether a destination without this shard's manifest is free.
+    fn check_is_free(&self) -> Result<()> {
+        let first = (self.shard.number > 0).then(|| Manifest::load(&self.shard.context.store, 0));
+        match first.transpose()? {
+            Some(Some((first, _))) if first.cluster == self.cluster() => Ok(()),
+            Some(Some(_)) => Err(self.foreign("it belongs to another cluster")),
+            _ if self.destination.is_replaced() => {
+                Err(self.unmounted("the backup that it had before is missing"))
+            }
+            Some(None) => Err(Error::Unavailable),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes over the backup of a cluster from which this one was restored or recovered.
     fn succeed(&self, manifest: &mut Manifest) -> Result<()> {
-        let problem = if manifest.former_clusters.contains(&self.cluster()) {
-            "a cluster that was restored or recovered from this one has taken it over"
-        } else if !self.predecessors.contains(&manifest.cluster) {
-            "it belongs to another cluster"
-        } else if manifest.shards != self.shard.shards {
-            "it was written with another number of shards"
-        } else {
-            info!("taking over the backup of the previous cluster, with new timelines");
-            manifest.former_clusters.push(manifest.cluster);
-            (manifest.cluster, manifest.term, manifest.index) = (self.cluster(), 0, 0);
-            manifest.index_term = None;
-            manifest.timelines.iter_mut().for_each(|it| it.id = None);
-            return Ok(());
-        };
-        Err(self.conflict(problem))
+        if manifest.former_clusters.contains(&self.cluster()) {
+            return Err(self.foreign("another cluster has taken it over"));
+        }
+        if !self.predecessors.contains(&manifest.cluster) {
+            return Err(self.foreign("it belongs to another cluster"));
+        }
+        info!("taking over the backup of the previous cluster, with new timelines");
+        manifest.hand_over(self.cluster());
+        Ok(())
     }
 
     /// A stored state is committed, so a confirmed replica of the same history has applied it.
@@ -221,6 +385,7 @@ impl<'a> Claimant<'a> {
             true => Err(self.conflict(
                 "it has commits that this cluster lacks, which seems to run on old copies of its \
                  disks",
+                "",
             )),
             false => Ok(()),
         }
@@ -234,11 +399,41 @@ impl<'a> Claimant<'a> {
         Ok(terms.is_some_and(|(own, stored)| own != stored))
     }
 
-    fn conflict(&self, problem: &str) -> Error {
+    fn conflict(&self, problem: &str, alternative: &str) -> Error {
         Error::Conflict(format!(
-            "cannot write to {}, because {problem}: set --backup-to to another prefix or directory",
+            "cannot write to {}, because {problem}: set --backup-to to another prefix or \
+             directory{alternative}",
             self.shard.context.store.location()
         ))
+    }
+
+    fn foreign(&self, problem: &str) -> Error {
+        let command = self.assign_command();
+        self.conflict(
+            problem,
+            &format!(", or give it to this cluster with `{command}`"),
+        )
+    }
+
+    fn unmounted(&self, problem: &str) -> Error {
+        Error::Conflict(format!(
+            "cannot write to {}, because {problem}: mount its disk or share, or accept the \
+             directory as it is with `{}`",
+            self.shard.context.store.location(),
+            self.assign_command()
+        ))
+    }
+
+    fn assign_command(&self) -> String {
+        let context = self.shard.context;
+        let key = context.settings.key_file.as_ref();
+        format!(
+            "ringlite archive assign '{}' --cluster {:016x}{}",
+            context.store.location(),
+            self.cluster(),
+            key.map(|file| format!(" --key '{}'", file.display()))
+                .unwrap_or_default()
+        )
     }
 }
 

@@ -9,6 +9,7 @@ use crate::chain::{Chain, OpenFile};
 use crate::error::{Error, Result};
 use crate::layout::{FileName, Level};
 use crate::ltx::{Encoder, Header, lock_page};
+use crate::moment::Moment;
 use crate::pages::{Checksums, Spool, SpooledPages, page_checksum};
 
 /// The newest image of each page in a path.
@@ -56,24 +57,27 @@ impl Merged {
 }
 
 /// Merges the fine files since the last compaction into a coarse one, and deletes their orphans.
-pub(super) fn write_coarse_file(chain: &Chain<'_>) -> Result<()> {
+/// `time` is the wall time of the tip.
+pub(super) fn write_coarse_file(chain: &Chain<'_>, time: Moment) -> Result<()> {
     let (compacted, tip) = (chain.timeline.compacted, chain.timeline.tip);
     let path = chain.path(compacted, tip.moment, &[Level::Fine])?;
     let mut merged = Merged::new(chain, &path)?;
     let page_bytes = merged.header.page_size.as_usize();
-    unless_uploaded(chain.upload(Level::Coarse, &merged.header, |encoder| {
-        let add = |number, page: &[u8]| encoder.add(number, page);
-        merged.pages.for_each(&merged.spool, page_bytes, add)?;
-        Ok(())
-    }))?;
+    unless_uploaded(
+        chain.upload(Level::Coarse, time, &merged.header, |encoder| {
+            let add = |number, page: &[u8]| encoder.add(number, page);
+            merged.pages.for_each(&merged.spool, page_bytes, add)?;
+            Ok(())
+        }),
+    )?;
     let fine = chain.files().filter(|name| name.level == Level::Fine);
-    let covered = fine.filter(|name| compacted < name.to && name.to <= tip.moment);
+    let covered = fine.filter(|name| compacted <= name.from && name.from < tip.moment);
     let mut orphans = covered.filter(|name| path.binary_search(name).is_err());
     orphans.try_for_each(|name| chain.delete(name))
 }
 
 /// Writes a full copy of the tip, from the previous one and the changes since.
-pub(super) fn write_full_copy(chain: &Chain<'_>) -> Result<()> {
+pub(super) fn write_full_copy(chain: &Chain<'_>, time: Moment) -> Result<()> {
     let tip = chain.timeline.tip;
     let path = chain.path_to(tip.moment)?;
     let mut changes = Merged::new(chain, &path[1..])?;
@@ -83,7 +87,7 @@ pub(super) fn write_full_copy(chain: &Chain<'_>) -> Result<()> {
         ..changes.header
     };
     let mut checksums = None;
-    unless_uploaded(chain.upload(Level::Full, &header, |encoder| {
+    unless_uploaded(chain.upload(Level::Full, time, &header, |encoder| {
         let copied = copy(chain.open(path[0])?, &mut changes, encoder, chain)?;
         if copied.fingerprint() != tip.content {
             let problem = "and the files after it do not give the database that was backed up";

@@ -5,15 +5,16 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::BackupSettings;
 use ringlite_node::status::BackupStatus;
 use ringlite_replica::Status;
-use ringlite_store::{Store, Version};
+use ringlite_store::{Store, StoreError, Version};
 
+use super::stopwatch::{Stopwatch, uptime};
 use crate::error::{Error, Result};
 use crate::layout;
 use crate::manifest::Manifest;
@@ -23,17 +24,37 @@ use crate::moment::Moment;
 const THREADS_MAX: usize = 8;
 /// A state that took longer to confirm and pin, as in a paused process, is too old for its moment.
 pub(super) const PIN_TIME_MAX: Duration = Duration::from_secs(1);
+/// An object counts as lost once it has been unreadable so often, and for this long or for the
+/// coarse interval, while the manifest was readable.
+const READ_FAILURES_MAX: u32 = 3;
+const UNREADABLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Context {
     pub(super) store: Store,
     pub(super) settings: BackupSettings,
     pub(super) scratch: PathBuf,
-    /// When the node started. The age counts from here while no stored state is known.
-    pub(super) started: Moment,
+    /// The uptime at the node's start. The age counts from here while no stored state is known.
+    pub(super) started: Duration,
     is_cancelled: AtomicBool,
-    /// For each shard that this node is responsible for, when its backup was last complete.
-    complete_at: Mutex<BTreeMap<u32, Moment>>,
+    /// For each shard that this node is responsible for, how complete its backup is.
+    progress: Mutex<BTreeMap<u32, Progress>>,
     errors: Mutex<BTreeMap<(u32, Task), String>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    /// The backup's age at the uptime `at`.
+    pub(super) age: Duration,
+    pub(super) at: Duration,
+    /// Whether the last round of a stop has succeeded.
+    pub(super) is_final: bool,
+}
+
+impl Progress {
+    pub(super) fn complete_at(at: Duration) -> Self {
+        let (age, is_final) = (Duration::ZERO, false);
+        Self { age, at, is_final }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +68,7 @@ impl Context {
         store: Store,
         settings: BackupSettings,
         scratch: PathBuf,
-        started: Moment,
+        started: Duration,
     ) -> Self {
         Self {
             store,
@@ -55,21 +76,35 @@ impl Context {
             scratch,
             started,
             is_cancelled: AtomicBool::new(false),
-            complete_at: Mutex::default(),
+            progress: Mutex::default(),
             errors: Mutex::default(),
         }
     }
 
     pub(super) fn status(&self) -> BackupStatus {
-        let oldest = lock(&self.complete_at).values().min().copied();
+        let age = |it: &Progress| it.age + uptime().saturating_sub(it.at);
+        let oldest = lock(&self.progress).values().map(age).max();
         let counts = self.store.counts();
         BackupStatus {
             destination: self.store.location().to_string(),
-            age_seconds: oldest.map(|moment| Moment::now().since(moment).as_secs_f64()),
+            age_seconds: oldest.map(|age| age.as_secs_f64()),
             error: lock(&self.errors).values().next().cloned(),
             requests: counts.requests,
             uploaded_bytes: counts.uploaded_bytes,
         }
+    }
+
+    /// The shards whose last changes this node has failed to back up in a stop, with the reason.
+    pub(super) fn unfinished(&self) -> Vec<(u32, String)> {
+        let (progress, errors) = (lock(&self.progress).clone(), lock(&self.errors));
+        let unfinished = progress.into_iter().filter(|(_, it)| !it.is_final);
+        let reason = |shard| match errors.get(&(shard, Task::Writing)) {
+            Some(error) => error.clone(),
+            None => "the last upload has not finished in time".to_owned(),
+        };
+        unfinished
+            .map(|(shard, _)| (shard, reason(shard)))
+            .collect()
     }
 
     /// The disk looks far from full once the temporary files are gone, so that case needs a remedy.
@@ -106,6 +141,11 @@ pub(super) struct ShardBackup<'a> {
     pub(super) shards: u32,
     /// The manifest as this node has last written it; `None` unless it is the writer.
     claimed: Mutex<Option<(Arc<Manifest>, Version)>>,
+    /// The same, but also after the claim has ended.
+    written: Mutex<Option<Arc<Manifest>>>,
+    stopwatch: Mutex<Stopwatch>,
+    /// By job and timeline: the object that it cannot read, since when, and how often.
+    read_failures: Mutex<BTreeMap<String, (String, Instant, u32)>>,
 }
 
 impl<'a> ShardBackup<'a> {
@@ -116,6 +156,9 @@ impl<'a> ShardBackup<'a> {
             number,
             shards,
             claimed: Mutex::default(),
+            written: Mutex::default(),
+            stopwatch: Mutex::default(),
+            read_failures: Mutex::default(),
         }
     }
 
@@ -125,6 +168,62 @@ impl<'a> ShardBackup<'a> {
 
     pub(super) fn manifest(&self) -> Option<Arc<Manifest>> {
         Some(Arc::clone(&lock(&self.claimed).as_ref()?.0))
+    }
+
+    pub(super) fn last_written(&self) -> Option<Arc<Manifest>> {
+        lock(&self.written).clone()
+    }
+
+    pub(super) fn stopwatch(&self) -> Stopwatch {
+        *lock(&self.stopwatch)
+    }
+
+    pub(super) fn set_stopwatch(&self, stopwatch: Stopwatch) {
+        *lock(&self.stopwatch) = stopwatch;
+    }
+
+    /// The moment that has certainly been reached, whatever the wall clock shows.
+    pub(super) fn now(&self, manifest: &Manifest) -> Moment {
+        let stopwatch = self.stopwatch();
+        match stopwatch.newest == manifest.newest {
+            true => stopwatch.at(uptime()).earliest,
+            false => manifest.newest,
+        }
+    }
+
+    /// Ends the claim unless the store responds, with the manifest that this node has written.
+    pub(super) fn check_claim(&self) -> Result<()> {
+        let mut claimed = lock(&self.claimed);
+        let own = claimed.take().ok_or(Error::Unavailable)?;
+        let key = layout::manifest(self.number);
+        if self
+            .context
+            .store
+            .load(&key)?
+            .is_none_or(|(_, version)| version != own.1)
+        {
+            let object = self.context.store.describe(&key);
+            return Err(StoreError::Conflict { object }.into());
+        }
+        *claimed = Some(own);
+        Ok(())
+    }
+
+    /// Turns a job's persistent failure to read one object, such as an archived one, into damage.
+    pub(super) fn escalate(&self, job: String, outcome: Result<()>) -> Result<()> {
+        let earlier = lock(&self.read_failures).remove(&job);
+        let damage = match outcome {
+            Err(Error::Unreadable(damage)) if self.check_claim().is_ok() => damage,
+            outcome => return outcome,
+        };
+        let earlier = earlier.filter(|(object, ..)| *object == damage.object);
+        let (since, count) = earlier.map_or((Instant::now(), 1), |it| (it.1, it.2 + 1));
+        let time_max = UNREADABLE_TIME_MAX.min(self.context.settings.coarse_interval);
+        if count >= READ_FAILURES_MAX && since.elapsed() >= time_max {
+            return Err(damage.into());
+        }
+        lock(&self.read_failures).insert(job, (damage.object.clone(), since, count));
+        Err(Error::Unreadable(damage))
     }
 
     /// Replaces the stored manifest of this `version`, and so fences its writer.
@@ -151,22 +250,34 @@ impl<'a> ShardBackup<'a> {
         Ok(())
     }
 
-    fn swap(&self, new: Manifest, version: Option<&Version>) -> Result<(Arc<Manifest>, Version)> {
+    fn swap(
+        &self,
+        mut new: Manifest,
+        version: Option<&Version>,
+    ) -> Result<(Arc<Manifest>, Version)> {
+        new.clock.seen = self.now(&new);
         let key = layout::manifest(self.number);
         let version = self.context.store.swap(&key, version, &new.encode())?;
-        Ok((Arc::new(new), version))
+        let new = Arc::new(new);
+        *lock(&self.written) = Some(Arc::clone(&new));
+        Ok((new, version))
     }
 
-    /// Changes when the backup was last complete; `None` if another node is responsible.
-    pub(super) fn set_complete_at(&self, change: impl FnOnce(Option<Moment>) -> Option<Moment>) {
-        let mut all = lock(&self.context.complete_at);
+    /// Changes how complete the backup is; `None` if another node is responsible.
+    pub(super) fn set_progress(&self, change: impl FnOnce(Option<Progress>) -> Option<Progress>) {
+        let mut all = lock(&self.context.progress);
         let changed = change(all.remove(&self.number));
-        all.extend(changed.map(|moment| (self.number, moment)));
+        all.extend(changed.map(|progress| (self.number, progress)));
     }
 
     /// Publishes the outcome of a task, and logs when it starts or stops failing.
     pub(super) fn report(&self, task: Task, error: Option<&Error>) {
-        if matches!(error, Some(Error::Unavailable)) || self.context.check_running().is_err() {
+        // A conflict only means that the manifest has to be read again.
+        let is_passing = matches!(
+            error,
+            Some(Error::Unavailable | Error::Store(StoreError::Conflict { .. }))
+        );
+        if is_passing || self.context.check_running().is_err() {
             return;
         }
         let error = error.map(|error| self.context.describe(error));
@@ -211,18 +322,23 @@ pub(super) fn in_parallel<Job: Send, Done: Send>(
     done.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// As [`in_parallel`], but no job starts after the first failure, which is returned.
+/// As [`in_parallel`], but no job starts after the first failure, which is returned
+/// after the results of the successful jobs.
 pub(super) fn try_in_parallel<Job: Send, Done: Send>(
     jobs: Vec<Job>,
     work: impl Fn(Job) -> Result<Done> + Sync,
-) -> Result<Vec<Done>> {
+) -> (Vec<Done>, Result<()>) {
     let has_failed = AtomicBool::new(false);
     let results = in_parallel(jobs, THREADS_MAX, |job| {
         let result = (!has_failed.load(Ordering::Relaxed)).then(|| work(job))?;
         has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
         Some(result)
     });
-    results.into_iter().flatten().collect()
+    let (mut done, mut outcome) = (Vec::new(), Ok(()));
+    for result in results.into_iter().flatten() {
+        outcome = outcome.and(result.map(|it| done.push(it)));
+    }
+    (done, outcome)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -8,10 +8,11 @@ use std::path::Path;
 use ringlite_store::StoreError;
 use ringlite_vfs::{Database, PageNumber, PageSet, PageSize, PastState, Pin};
 
-use super::context::Context;
+use super::context::{Context, ShardBackup};
 use crate::chain::Chain;
+use crate::clock::Stamp;
 use crate::error::{Error, Result};
-use crate::layout::{CHECKSUMMED_PAGES_MIN, Level};
+use crate::layout::{CHECKSUMMED_PAGES_MIN, FileName, Level};
 use crate::ltx::{Header, lock_page};
 use crate::manifest::{Timeline, Tip};
 use crate::moment::Moment;
@@ -132,7 +133,8 @@ impl Tracked {
 
     /// After all pages have been read once: finds those that differ from a timeline that another
     /// writer has left. They are read again, to be spooled.
-    pub(super) fn align(&mut self, timeline: &Timeline, context: &Context) -> Result<()> {
+    pub(super) fn align(&mut self, timeline: &Timeline, shard: &ShardBackup<'_>) -> Result<()> {
+        let context = shard.context;
         if self.has_changed() {
             let mut stored = match timeline.tip.content.page_count < CHECKSUMMED_PAGES_MIN {
                 // Sending all pages is cheaper than the downloads.
@@ -143,6 +145,11 @@ impl Tracked {
                         // A missing old key must not stop the backup.
                         Err(Error::Store(error @ StoreError::WrongKey { .. })) => {
                             warn!("uploading all pages of {}: {error}", self.name);
+                            Checksums::new(&context.scratch)
+                        }
+                        // Nor must an archived object.
+                        Err(Error::Unreadable(damage)) if shard.check_claim().is_ok() => {
+                            warn!("uploading all pages of {}: {damage}", self.name);
                             Checksums::new(&context.scratch)
                         }
                         stored => stored?,
@@ -162,7 +169,7 @@ impl Tracked {
         &mut self,
         id: u64,
         timeline: Option<&Timeline>,
-        moment: Moment,
+        Stamp { moment, time, .. }: Stamp,
         spool: &Spool,
         context: &Context,
     ) -> Result<Timeline> {
@@ -182,7 +189,7 @@ impl Tracked {
         };
         let chain = Chain::unlisted(&context.store, &timeline, &context.scratch);
         let level = self.tip.map_or(Level::Full, |_| Level::Fine);
-        chain.upload(level, &header, |encoder| {
+        chain.upload(level, time, &header, |encoder| {
             let add = |number, page: &[u8]| encoder.add(number, page);
             self.spooled
                 .for_each(spool, self.page_size.as_usize(), add)?;
@@ -192,6 +199,18 @@ impl Tracked {
             chain.upload_checksums(moment, &mut self.checksums)?;
         }
         Ok(timeline)
+    }
+
+    /// Deletes the upload that has led to `timeline`, which will never be committed.
+    pub(super) fn discard(&self, timeline: &Timeline, context: &Context) -> Result<()> {
+        let to = timeline.tip.moment;
+        let fine = |from| FileName {
+            from,
+            to,
+            level: Level::Fine,
+        };
+        let name = self.tip.map_or(FileName::full(to), |tip| fine(tip.moment));
+        Chain::unlisted(&context.store, timeline, &context.scratch).delete(name)
     }
 
     /// The backup has the state that was read, as of `moment` if it had changed.

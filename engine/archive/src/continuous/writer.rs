@@ -4,21 +4,23 @@
 //! database, and then commits them together in the manifest. No pin is held during a request.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use ringlite_node::shard::backup::PinnedShard;
 use ringlite_node::shard::commands::{ShardCommand, query};
-use ringlite_store::StoreError;
+use ringlite_node::startup::NodeHandle;
 use ringlite_vfs::{Database, PageSet, PastState, VfsError};
 
 use super::claim::{Claimant, GRACE_PERIOD};
-use super::context::{PIN_TIME_MAX, ShardBackup, Task, try_in_parallel};
+use super::context::{PIN_TIME_MAX, Progress, ShardBackup, Task, try_in_parallel};
+use super::settings::disagreements;
+use super::stopwatch::{Stopwatch, uptime};
 use super::tracked::Tracked;
+use crate::clock::Stamp;
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Timeline};
-use crate::moment::Moment;
+use crate::moment::{CLOCK_TOLERANCE, Moment};
 use crate::pages::Spool;
 
 /// More than this of the database files is read without pins, which would let the WAL grow.
@@ -26,18 +28,21 @@ const PINNED_FILE_BYTES_MAX: u64 = 4 << 20;
 /// After so many passes without pins the rest is read with them, whatever its size.
 const UNPINNED_PASSES_MAX: usize = 8;
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A clock that is further behind the backup is reported.
-const CLOCK_LAG_MAX: Duration = Duration::from_secs(60);
+/// The last round of a stop is retried this often, until the stop cancels it.
+const LAST_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// In the first format, moments wait for a clock that is behind by less than this.
+const CLOCK_WAIT_MAX: Duration = Duration::from_hours(24);
 
 /// A committed state of the shard.
 #[derive(Clone, Copy)]
 struct State {
     index: u64,
     term: Option<u64>,
-    /// The state has every commit that was acknowledged before this.
-    complete_at: Moment,
-    /// It has no commit that is later than this.
-    moment: Moment,
+    /// The state has every commit that was acknowledged before this uptime.
+    complete_at: Duration,
+    /// It has no commit that is later than this wall time, which was read at the uptime `taken_at`.
+    time: Moment,
+    taken_at: Duration,
 }
 
 /// A database with unread pages, and those of them that its file has.
@@ -50,25 +55,30 @@ struct Unread {
 
 pub(super) struct Writer<'a> {
     shard: &'a ShardBackup<'a>,
+    node: &'a NodeHandle,
     claimant: Claimant<'a>,
     /// By database id.
     databases: BTreeMap<u64, Tracked>,
     /// It outlives a failed upload, so that the next round reads only newer changes.
     spool: Option<Spool>,
-    /// The moment of the last round. A failed one may have taken the names of its files.
+    /// The moment of the last upload. A failed one may have taken the names of its files.
     attempted: Moment,
+    /// Whether the store has failed in the last round. No pages are read until it responds.
+    has_store_failed: bool,
     /// Whether the node is stopping, so that this round is the last.
     is_last_round: bool,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(shard: &'a ShardBackup<'a>, data: &'a Path) -> Self {
+    pub(super) fn new(shard: &'a ShardBackup<'a>, node: &'a NodeHandle) -> Self {
         Self {
             shard,
-            claimant: Claimant::new(shard, data),
+            node,
+            claimant: Claimant::new(shard, &node.data),
             databases: BTreeMap::new(),
             spool: None,
             attempted: Moment(0),
+            has_store_failed: false,
             is_last_round: false,
         }
     }
@@ -83,20 +93,18 @@ impl<'a> Writer<'a> {
             let leadership_changes = leadership.next_change();
             let began = Instant::now();
             let outcome = self.round();
-            // A conflict only means that the manifest has to be read again.
-            let error = outcome.as_ref().err();
-            if !matches!(error, Some(Error::Store(StoreError::Conflict { .. }))) {
-                self.shard.report(Task::Writing, error);
-            }
-            let delay = match outcome {
-                Err(error) if self.is_last_round && self.claimant.is_responsible() => {
-                    return warn!("stopping before the last changes are backed up: {error}");
+            self.shard.report(Task::Writing, outcome.as_ref().err());
+            self.publish_warnings();
+            let delay = match &outcome {
+                Err(error) if self.is_last_round && self.retries_last_round(error) => {
+                    std::thread::sleep(LAST_RETRY_DELAY);
+                    continue;
                 }
                 _ if self.is_last_round => return,
-                Ok(Some(moment)) => {
+                Ok(Some(complete_at)) => {
                     // The next state should be stored within an interval of this one.
                     let margin = (2 * began.elapsed()).clamp(interval / 10, interval / 2);
-                    (interval - margin).saturating_sub(Moment::now().since(moment))
+                    (interval - margin).saturating_sub(uptime().saturating_sub(*complete_at))
                 }
                 Ok(None) => GRACE_PERIOD / 2,
                 Err(_) => retry_delay,
@@ -110,11 +118,34 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Returns the moment up to which the backup is complete, if this node writes it.
-    fn round(&mut self) -> Result<Option<Moment>> {
+    /// A follower stops immediately, so that the leader knows whether a quorum remains.
+    fn retries_last_round(&self, error: &Error) -> bool {
+        let leads = self.shard.handle.readers.leadership().is_serving();
+        let may_pass = !matches!(error, Error::Conflict(_));
+        may_pass && leads && self.shard.context.check_running().is_ok()
+    }
+
+    /// The first shard's writer reports for all.
+    fn publish_warnings(&self) {
+        if self.shard.number > 0 {
+            return;
+        }
+        let manifest = self.shard.manifest();
+        let mut warnings = manifest.as_deref().map(disagreements).unwrap_or_default();
+        if manifest.is_some() && !Moment::now().is_plausible() {
+            warnings.push("the clock is not set, so the backup stores wrong times: set it".into());
+        }
+        self.node.shards.set_warnings("backup", warnings);
+    }
+
+    /// Returns the uptime up to which the backup is complete, if this node writes it.
+    fn round(&mut self) -> Result<Option<Duration>> {
+        if std::mem::take(&mut self.has_store_failed) && self.shard.manifest().is_some() {
+            self.shard.check_claim()?;
+        }
         // The other nodes may have stopped first, and a claim needs a leader.
         let keeps_claim = self.is_last_round && self.shard.manifest().is_some();
-        if !keeps_claim && !self.claimant.claim()? {
+        if !keeps_claim && !self.claimant.claim(self.attempted)? {
             if self.claimant.stands_by() {
                 self.forget();
             }
@@ -122,21 +153,29 @@ impl<'a> Writer<'a> {
         }
         let backed_up = self.back_up();
         match &backed_up {
-            Ok(moment) => self.shard.set_complete_at(|_| Some(*moment)),
+            Ok(at) => self.shard.set_progress(|_| {
+                let is_final = self.is_last_round;
+                Some(Progress {
+                    is_final,
+                    ..Progress::complete_at(*at)
+                })
+            }),
             // The spool may lack pages that count as read.
             Err(Error::Local(_)) => self.forget(),
-            // Until the manifest can be claimed again, no pages are read.
-            Err(Error::Store(_) | Error::Download { .. }) => self.shard.release(),
+            // The claim stays, since maintenance needs it to free a full store.
+            Err(Error::Store(_) | Error::Unreadable(_)) => self.has_store_failed = true,
             Err(_) => {}
         }
-        let moment = backed_up?;
-        let newest = self.shard.manifest().map_or(moment, |it| it.newest);
-        match newest.since(moment) > CLOCK_LAG_MAX {
+        let complete_at = backed_up?;
+        let first_format = self.shard.manifest().filter(|it| !it.is_upgraded());
+        let newest = first_format.map_or(Moment(0), |it| it.newest);
+        match newest.since(Moment::now()) > CLOCK_TOLERANCE {
             true => Err(Error::Conflict(format!(
                 "this node's clock is behind the backup's newest moment, {newest}, so states are \
-                 stored with wrong times: synchronise the clocks"
+                 stored with wrong times: correct the clock, or if it is right, let the cluster \
+                 reach format level 9"
             ))),
-            false => Ok(Some(moment)),
+            false => Ok(Some(complete_at)),
         }
     }
 
@@ -144,7 +183,7 @@ impl<'a> Writer<'a> {
         (self.databases, self.spool) = (BTreeMap::new(), None);
     }
 
-    fn back_up(&mut self) -> Result<Moment> {
+    fn back_up(&mut self) -> Result<Duration> {
         let context = self.shard.context;
         let manifest = self.shard.manifest().ok_or(Error::Unavailable)?;
         let open = manifest.timelines.iter().filter(|it| it.end.is_none());
@@ -158,15 +197,10 @@ impl<'a> Writer<'a> {
             }
             state => state?,
         };
-        let moment = state.moment.max(manifest.newest.max(self.attempted).next());
-        self.attempted = moment;
+        let stamp = self.stamp(&manifest, state);
         let has_ended = |it: &Timeline| it.id.is_none_or(|id| !self.databases.contains_key(&id));
         let has_news = manifest.oldest().is_none() || open.clone().any(has_ended);
-        let changed = self.databases.iter_mut().filter(|(_, it)| it.has_changed());
-        let uploaded = try_in_parallel(changed.collect(), |(id, tracked)| {
-            let spool = self.spool.as_ref().expect("changes are in the spool");
-            tracked.upload(*id, continued.get(id).copied(), moment, spool, context)
-        })?;
+        let uploaded = self.upload(&continued, stamp)?;
         if has_news || !uploaded.is_empty() {
             let exists = |id| self.databases.contains_key(&id);
             self.shard.update(|current| {
@@ -174,15 +208,76 @@ impl<'a> Writer<'a> {
                 if !open_ids(current).eq(open_ids(&manifest)) {
                     return Err(Error::Unavailable);
                 }
-                commit(current, State { moment, ..state }, uploaded, exists);
+                commit(current, (state, stamp), uploaded, exists);
                 Ok(())
             })?;
+            (self.shard).set_stopwatch(Stopwatch::exact(stamp.moment, state.taken_at));
+            if stamp.period.is_some_and(|it| it.is_step) {
+                warn!(
+                    "the clock has jumped to {}: restores to times near a jump may be ambiguous",
+                    stamp.time
+                );
+            }
         }
         for tracked in self.databases.values_mut() {
-            tracked.committed(moment, &context.scratch);
+            tracked.committed(stamp.moment, &context.scratch);
         }
         self.spool = None;
         Ok(state.complete_at)
+    }
+
+    fn stamp(&self, manifest: &Manifest, state: State) -> Stamp {
+        let (time, expected) = (state.time, self.shard.stopwatch().at(state.taken_at));
+        let stamp_after = |floor: Moment| {
+            let stamp = manifest.clock.stamp(time, expected, floor);
+            let is_first = manifest.oldest().is_none() && time > floor;
+            if !is_first && (manifest.is_upgraded() || stamp.moment == time) {
+                return stamp;
+            }
+            // The first format cannot record that the clock is behind.
+            let moment = match expected.earliest.since(time) > CLOCK_WAIT_MAX && !is_first {
+                true => expected.earliest.max(floor.next()),
+                false => time.max(floor.next()),
+            };
+            Stamp {
+                moment,
+                time: moment,
+                period: None,
+            }
+        };
+        let stamp = stamp_after(manifest.newest);
+        // An upload that has failed under a wrong clock must not move the moments.
+        match self.attempted >= stamp.moment && self.attempted.since(stamp.moment) < PIN_TIME_MAX {
+            true => stamp_after(self.attempted),
+            false => stamp,
+        }
+    }
+
+    /// Uploads a file for each changed database, and returns their timelines.
+    fn upload(
+        &mut self,
+        continued: &HashMap<u64, &Timeline>,
+        stamp: Stamp,
+    ) -> Result<Vec<Timeline>> {
+        let context = self.shard.context;
+        let changed = self.databases.iter_mut().filter(|(_, it)| it.has_changed());
+        let changed: Vec<_> = changed.collect();
+        if !changed.is_empty() {
+            self.attempted = stamp.moment;
+        }
+        let (uploaded, outcome) = try_in_parallel(changed, |(id, tracked)| {
+            let spool = self.spool.as_ref().expect("changes are in the spool");
+            Ok((
+                *id,
+                tracked.upload(*id, continued.get(id).copied(), stamp, spool, context)?,
+            ))
+        });
+        if outcome.is_err() {
+            // In a full store, each retry would take more of the space that retention frees.
+            let discard = |(id, it): &(u64, Timeline)| self.databases[id].discard(it, context);
+            drop(uploaded.iter().try_for_each(discard));
+        }
+        outcome.map(|()| uploaded.into_iter().map(|(_, it)| it).collect())
     }
 
     /// Brings all tracked databases to one committed state.
@@ -233,8 +328,7 @@ impl<'a> Writer<'a> {
     /// Confirms and pins the committed state. Only databases with unread pages stay pinned. Also
     /// returns whether there is anything to read or upload.
     fn pin(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<(State, Vec<Unread>, bool)> {
-        let (handle, began) = (&self.shard.handle, Instant::now());
-        let complete_at = Moment::now();
+        let (handle, complete_at) = (&self.shard.handle, uptime());
         let pinned = block_on(async {
             // Without a quorum, the applied state is still committed, and the newest there is.
             if !self.is_last_round {
@@ -244,8 +338,10 @@ impl<'a> Writer<'a> {
             }
             query(&handle.commands, ShardCommand::PinDatabases).await?
         });
-        let moment = Moment::now();
-        let pinned = pinned.ok().filter(|_| began.elapsed() <= PIN_TIME_MAX);
+        let (time, taken_at) = (Moment::now(), uptime());
+        let pinned = pinned
+            .ok()
+            .filter(|_| taken_at - complete_at <= PIN_TIME_MAX);
         let PinnedShard {
             applied,
             applied_term,
@@ -278,7 +374,8 @@ impl<'a> Writer<'a> {
                 index,
                 term,
                 complete_at,
-                moment,
+                time,
+                taken_at,
             },
             unread,
             has_changes,
@@ -289,8 +386,8 @@ impl<'a> Writer<'a> {
     fn align(&mut self, continued: &HashMap<u64, &Timeline>) -> Result<()> {
         let shard = self.shard;
         let new = self.databases.iter_mut().filter(|(_, it)| !it.is_aligned());
-        let aligned = try_in_parallel(new.collect(), |(id, tracked)| {
-            let aligned = tracked.align(continued[id], shard.context);
+        let (_, aligned) = try_in_parallel(new.collect(), |(id, tracked)| {
+            let aligned = tracked.align(continued[id], shard);
             if let Err(Error::Damaged(_)) = aligned {
                 shard.update(|manifest| {
                     manifest.find(continued[id]).map(Timeline::mark_damaged);
@@ -299,7 +396,7 @@ impl<'a> Writer<'a> {
             }
             aligned
         });
-        aligned.map(drop)
+        aligned
     }
 }
 
@@ -311,7 +408,7 @@ fn open_ids(manifest: &Manifest) -> impl Iterator<Item = Option<u64>> {
 /// Adds a state to the manifest. `uploaded` are the timelines with new tips.
 fn commit(
     manifest: &mut Manifest,
-    state: State,
+    (state, stamp): (State, Stamp),
     uploaded: Vec<Timeline>,
     exists: impl Fn(u64) -> bool,
 ) {
@@ -319,13 +416,16 @@ fn commit(
     for timeline in manifest.timelines.iter_mut().filter(|it| it.end.is_none()) {
         match timeline.id.filter(|id| exists(*id)) {
             Some(id) => timeline.tip = uploaded.remove(&Some(id)).map_or(timeline.tip, |it| it.tip),
-            None => timeline.end = Some(state.moment),
+            None => timeline.end = Some(stamp.moment),
         }
     }
     manifest.timelines.extend(uploaded.into_values());
     (manifest.index, manifest.index_term) = (state.index, state.term);
-    manifest.newest = state.moment;
+    manifest.newest = stamp.moment;
+    manifest.clock.add(stamp);
     if manifest.coarse.is_empty() {
-        (manifest.coarse, manifest.fine_since) = (vec![state.moment], state.moment);
+        (manifest.coarse, manifest.fine_since) = (vec![stamp.moment], stamp.moment);
+        // The clock may have been corrected since.
+        manifest.created = manifest.created.min(stamp.moment);
     }
 }

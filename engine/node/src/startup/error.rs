@@ -52,6 +52,15 @@ pub enum NodeError {
         /// The cause.
         reason: String,
     },
+    /// The node stopped without backing up its last changes, and no other member can do so.
+    #[error(
+        "the backup may lack the last changes until the cluster runs again, so keep its data \
+         directories: {reason}"
+    )]
+    Backup {
+        /// The cause.
+        reason: String,
+    },
     /// No leader was found in time.
     #[error("no leader after {waited:?}: is a majority of the members running?")]
     NoLeader {

@@ -44,6 +44,11 @@ impl RunningNode {
         self.stopping.set_last_task(task);
     }
 
+    /// Has `task` run when the shards have stopped, for any reason. To be called once.
+    pub fn after_stop(&self, task: impl FnOnce() -> Result<(), NodeError> + Send + 'static) {
+        self.stopping.set_epilogue(Box::new(task));
+    }
+
     /// Returns a function that stops the node from any thread.
     pub fn stopper(&self) -> impl Fn() + Send + Sync + use<> {
         let (stopping, commands) = (self.stopping.clone(), self.handle.commands.clone());
@@ -70,7 +75,7 @@ impl RunningNode {
         let first = lifecycle::end_of(thread);
         let ended = self.others.wait().and(first);
         self.stopping.finish();
-        ended
+        ended.and(self.stopping.run_epilogue())
     }
 }
 

@@ -160,10 +160,11 @@ pub struct BackupSettings {
     pub destination: Option<String>,
     pub key_file: Option<PathBuf>,
     pub interval: Duration,
-    pub fine_retention: Duration,
+    pub fine_retention: Option<Duration>,
     pub coarse_interval: Duration,
     pub full_interval: Duration,
-    pub retention: Duration,
+    /// `None` keeps the retention that the backup has.
+    pub retention: Option<Duration>,
     pub restore_from: Option<String>,
     pub restore_at: Option<String>,
 }
@@ -174,10 +175,10 @@ impl Default for BackupSettings {
             destination: None,
             key_file: None,
             interval: Duration::from_secs(10),
-            fine_retention: Duration::from_hours(24),
+            fine_retention: None,
             coarse_interval: Duration::from_mins(10),
             full_interval: Duration::from_hours(24),
-            retention: Duration::from_hours(7 * 24),
+            retention: None,
             restore_from: None,
             restore_at: None,
         }

@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use super::error::NodeError;
 use crate::shard::commands::{Commands, ShardCommand};
 
 /// Longer than the HTTP thread waits for its connections. It only matters if that thread hangs.
@@ -27,6 +28,9 @@ enum LastTask {
     Started,
 }
 
+/// Work after the shards have stopped, whose error becomes that of the node.
+type Epilogue = Box<dyn FnOnce() -> Result<(), NodeError> + Send>;
+
 /// Continues the stop of the shards when it is dropped.
 pub struct StopShards {
     commands: Commands,
@@ -48,7 +52,7 @@ impl Drop for StopShards {
     }
 }
 
-fn lock(task: &Mutex<LastTask>) -> MutexGuard<'_, LastTask> {
+fn lock<T>(task: &Mutex<T>) -> MutexGuard<'_, T> {
     task.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -57,6 +61,7 @@ fn lock(task: &Mutex<LastTask>) -> MutexGuard<'_, LastTask> {
 pub(super) struct Stopping {
     http: Arc<OnceLock<flume::Sender<StopStep>>>,
     last_task: Arc<Mutex<LastTask>>,
+    epilogue: Arc<Mutex<Option<Epilogue>>>,
 }
 
 impl Stopping {
@@ -70,6 +75,15 @@ impl Stopping {
 
     pub(super) fn set_last_task(&self, task: impl FnOnce(StopShards) + Send + 'static) {
         *lock(&self.last_task) = LastTask::Waiting(Box::new(task));
+    }
+
+    pub(super) fn set_epilogue(&self, task: Epilogue) {
+        *lock(&self.epilogue) = Some(task);
+    }
+
+    pub(super) fn run_epilogue(&self) -> Result<(), NodeError> {
+        let task = lock(&self.epilogue).take();
+        task.map_or(Ok(()), |task| task())
     }
 
     /// Starts the stop, without blocking. `commands` are those of the first shard.

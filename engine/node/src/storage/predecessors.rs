@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::StorageError;
+use super::{Identity, StorageError};
 use crate::whole_file::WholeFile;
 
 /// The name of the file. Each line has the low 64 bits of a cluster id, in hexadecimal.
@@ -14,6 +14,19 @@ pub fn load(data: &Path) -> Vec<u64> {
     let text = std::fs::read_to_string(data.join(FILE)).unwrap_or_default();
     let id = |line| u64::from_str_radix(line, 16).ok();
     text.lines().filter_map(id).collect()
+}
+
+/// The clusters that the node has bootstrapped by accident, and whose data it has set aside.
+pub fn set_aside(data: &Path) -> Vec<u64> {
+    let entries = data.read_dir().into_iter().flatten().flatten();
+    let aside = entries.filter(|it| it.file_name().as_encoded_bytes().starts_with(b"set-aside-"));
+    let clusters = aside.filter_map(|it| Identity::load(&it.path()).ok()??.cluster);
+    clusters.map(|cluster| cluster as u64).collect()
+}
+
+/// Whether the node has stopped because it has taken the place of a member of another cluster.
+pub fn has_stepped_aside(data: &Path) -> bool {
+    matches!(Identity::load(data), Ok(Some(it)) if it.cluster.is_some() && it.pending_claim().is_some())
 }
 
 /// Adds an id durably.

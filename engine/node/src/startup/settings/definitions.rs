@@ -220,9 +220,15 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Maximum time until changes are backed up; at least 1s
     "backup-interval": "TIME" = Time(|it| &mut it.backup.interval);
     /// How far back the backup can be restored
-    "backup-retention": "TIME" = Time(|it| &mut it.backup.retention);
+    ///
+    /// The backup stores it. If nodes have set different values, the longest applies.
+    "backup-retention": "TIME" =
+        OptionalTime(Duration::MAX, |it, time| it.backup.retention = Some(time)),
+        default "the stored value, or 7days";
     /// How far back it can be restored to within --backup-interval
-    "backup-fine-retention": "TIME" = Time(|it| &mut it.backup.fine_retention);
+    "backup-fine-retention": "TIME" =
+        OptionalTime(Duration::MAX, |it, time| it.backup.fine_retention = Some(time)),
+        default "the stored value, or 1day";
     /// Time between the restorable moments before that, and between compactions
     "backup-coarse-interval": "TIME" = Time(|it| &mut it.backup.coarse_interval);
     /// Time between full copies of a database that has changed

@@ -1,0 +1,65 @@
+//! Changes to manifests by others than their writer, above all of the cluster that owns them.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use ringlite_store::{Location, Store, StoreError};
+
+use crate::error::{Error, Result};
+use crate::layout;
+use crate::manifest::Manifest;
+
+/// How often a manifest is read again because a node has changed it meanwhile.
+const ATTEMPTS_MAX: usize = 10;
+
+/// Gives a destination to a cluster, which continues it with new timelines, and fences its previous
+/// owner. Returns whether there was a backup; otherwise the cluster starts one.
+///
+/// # Errors
+/// The store fails, or the nodes could not read a manifest that this user writes.
+pub fn assign(location: &Location, key_file: Option<&Path>, cluster: u64) -> Result<bool> {
+    let store = Store::open(location, key_file, &std::env::temp_dir())?;
+    let Some((first, _)) = Manifest::load(&store, 0)? else {
+        check_user(&store, "")?;
+        // The first writer corrects the number of shards.
+        let manifest = Manifest::after(Manifest::newest_file(&store, 0, 1)?, cluster, 1);
+        store.swap(&layout::manifest(0), None, &manifest.encode())?;
+        return Ok(false);
+    };
+    for shard in 0..first.shards {
+        check_user(&store, &layout::manifest(shard))?;
+        hand_over(&store, shard, |_| Some(cluster))?;
+    }
+    Ok(true)
+}
+
+/// Gives a shard's manifest to the cluster that `choose` returns. Returns whether it did.
+pub(crate) fn hand_over(
+    store: &Store,
+    shard: u32,
+    choose: impl Fn(&Manifest) -> Option<u64>,
+) -> Result<bool> {
+    let mut attempts = 1;
+    while let Some((mut manifest, version)) = Manifest::load(store, shard)?
+        && let Some(cluster) = choose(&manifest)
+    {
+        manifest.hand_over(cluster);
+        match store.swap(&layout::manifest(shard), Some(&version), &manifest.encode()) {
+            Err(StoreError::Conflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
+            swapped => return Ok(swapped.map(|_| true)?),
+        }
+    }
+    Ok(false)
+}
+
+/// Only their owner can read the files in a directory.
+fn check_user(store: &Store, key: &str) -> Result<()> {
+    let (path, user) = (store.describe(key), rustix::process::geteuid().as_raw());
+    let is_foreign = std::fs::metadata(&path).is_ok_and(|file| file.uid() != user);
+    match store.location().is_directory() && is_foreign {
+        true => Err(Error::Conflict(format!(
+            "{path} belongs to another user: it and this command need the user of the nodes"
+        ))),
+        false => Ok(()),
+    }
+}

@@ -3,6 +3,7 @@
 
 pub mod author;
 pub mod certificates;
+pub mod clock;
 pub mod differential;
 pub mod disk;
 pub mod generator;

@@ -25,6 +25,8 @@ use ringlite_store::{Location, Store};
 use self::context::{Context, ShardBackup};
 use self::writer::Writer;
 
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const STALLED_CHECKS_MAX: u64 = 45;
 const SHARDS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Below that of commits, and high enough to keep up on a saturated machine.
 const NICENESS: i32 = 10;
@@ -132,5 +134,21 @@ fn run(
             });
         }
         drop(running);
+        report_stalls(context, node, stopping);
     });
+}
+
+/// The other threads cannot, since they are the ones that hang.
+fn report_stalls(context: &Context, node: &NodeHandle, stopping: &flume::Receiver<()>) {
+    let mut checks = 0;
+    while stopping.recv_timeout(STALL_CHECK_INTERVAL) == Err(flume::RecvTimeoutError::Timeout)
+        && !node.has_stopped()
+    {
+        checks = if context.is_stalled() { checks + 1 } else { 0 };
+        let warning = "the continuous backup is behind: its store is slow or hangs, or the upload \
+                       is large";
+        let warnings = (checks >= STALLED_CHECKS_MAX).then(|| warning.to_owned());
+        node.shards
+            .set_warnings("backup stall", Vec::from_iter(warnings));
+    }
 }

@@ -1,10 +1,13 @@
 //! Continuous backup and `ringlite archive`, with real nodes, directories, MinIO and Litestream.
 
+mod clocks;
 mod commands;
 mod damage;
+mod destinations;
 mod failover;
 mod full_disk;
 mod litestream;
+mod lost_objects;
 mod restore_input;
 mod retention;
 mod timelines;
@@ -67,6 +70,32 @@ impl Site {
         ringlite(&[&["archive", command, &self.url], more].concat())
     }
 
+    fn manifest(&self) -> Value {
+        let text = std::fs::read_to_string(Path::new(&self.url).join("shard-0.manifest"));
+        let line = text.unwrap_or_default().lines().next().map(str::to_owned);
+        line.map_or(Value::Null, |line| serde_json::from_str(&line).unwrap())
+    }
+
+    fn wait_for_manifest(&self, what: &str, check: impl Fn(&Value) -> bool) {
+        wait_until(what, || {
+            let manifest = self.manifest();
+            check(&manifest).then_some(()).ok_or(manifest.to_string())
+        });
+    }
+
+    /// Waits until the newest state is a coarse moment.
+    fn wait_for_compaction(&self) {
+        self.wait_for_manifest("a compaction", |manifest| {
+            manifest["coarse"].as_array().and_then(|it| it.last()) == Some(&manifest["newest"])
+        });
+    }
+
+    /// The first full copy of a database.
+    fn full_copy(&self, database: &str) -> PathBuf {
+        let files = files_in(&Path::new(&self.url).join("databases").join(database));
+        (files.into_iter().find(|it| text(it).contains("/ltx/9/"))).unwrap()
+    }
+
     /// The timelines of a database.
     fn ranges(&self, database: &str) -> Vec<Value> {
         let listed = self.archive("list", &[]).stdout;
@@ -123,12 +152,16 @@ fn value_in(file: &Path, sql: &str) -> String {
     }
 }
 
-/// Runs statements, and returns a moment at which the backup has them.
-fn write(nodes: &Nodes, database: &str, statements: &str) -> Moment {
+fn execute(nodes: &Nodes, database: &str, statements: &str) -> Client {
     let mut client = nodes.leader();
     client.open(database).unwrap();
     client.execute(statements, &[]).unwrap();
-    wait_for_backup(&mut client)
+    client
+}
+
+/// Runs statements, and returns a moment at which the backup has them.
+fn write(nodes: &Nodes, database: &str, statements: &str) -> Moment {
+    wait_for_backup(&mut execute(nodes, database, statements))
 }
 
 /// Waits until a node's backup has everything that is committed.
@@ -146,14 +179,32 @@ fn wait_for_backup(client: &mut Client) -> Moment {
     })
 }
 
-/// Waits until the leader's backup fails with this text.
-fn wait_for_error(nodes: &Nodes, expected: &str) {
+/// Waits until the leader's backup fails with this text, and returns its error.
+fn wait_for_error(nodes: &Nodes, expected: &str) -> String {
     wait_until(expected, || {
         let status = nodes.leader().status().unwrap();
         let error = status["backup"]["error"].to_string();
         let is_reported = error.contains(expected) && status["warnings"].is_array();
-        is_reported.then_some(()).ok_or(error)
+        is_reported.then(|| error.clone()).ok_or(error)
+    })
+}
+
+/// Waits until the leader has a warning with this text, or until it has none.
+fn wait_for_warning(nodes: &Nodes, expected: &str, is_shown: bool) {
+    wait_until(expected, || {
+        let warnings = nodes.leader().status().unwrap()["warnings"].to_string();
+        (warnings.contains(expected) == is_shown)
+            .then_some(())
+            .ok_or(warnings)
     });
+}
+
+/// Runs the command that the error of a cluster's backup offers.
+fn assign(site: &Site, error: &str) {
+    let command = format!("`ringlite archive assign '{}' --cluster ", site.url);
+    let (_, rest) = error.split_once(&command).expect(error);
+    site.archive("assign", &["--cluster", &rest[..16]])
+        .succeeded();
 }
 
 /// A table `t` with so many rows of about one page each.

@@ -94,6 +94,13 @@ impl Context {
         }
     }
 
+    /// Whether a round is overdue without having failed, as on a share that hangs.
+    pub(super) fn is_stalled(&self) -> bool {
+        let is_overdue = |it: &Progress| uptime().saturating_sub(it.at) > self.settings.interval;
+        let is_overdue = lock(&self.progress).values().any(is_overdue);
+        is_overdue && lock(&self.errors).is_empty()
+    }
+
     /// The shards whose last changes this node has failed to back up in a stop, with the reason.
     pub(super) fn unfinished(&self) -> Vec<(u32, String)> {
         let (progress, errors) = (lock(&self.progress).clone(), lock(&self.errors));

@@ -38,10 +38,7 @@ pub(super) fn run(shard: &ShardBackup<'_>, stopping: &flume::Receiver<()>) {
             continue;
         };
         // The manifest has the schedule, so that frequent restarts do not postpone the work.
-        let is_old = |last: &Moment| {
-            let by_wall_clock = Moment::now().since(manifest.clock.time_of(*last));
-            by_wall_clock.max(shard.now(&manifest).since(*last)) >= interval
-        };
+        let is_old = |last: &Moment| is_older(shard, &manifest, *last, interval);
         let is_first_due = || manifest.coarse.last().is_some_and(is_old);
         if last_run.map_or_else(is_first_due, |last| last.elapsed() >= interval) {
             let began = Instant::now();
@@ -51,6 +48,12 @@ pub(super) fn run(shard: &ShardBackup<'_>, stopping: &flume::Receiver<()>) {
             shard.report(Task::Maintenance, outcome.err().as_ref());
         }
     }
+}
+
+/// For scheduling, where being early does no harm: either clock suffices, so downtime counts.
+fn is_older(shard: &ShardBackup<'_>, manifest: &Manifest, moment: Moment, time: Duration) -> bool {
+    let by_wall_clock = Moment::now().since(manifest.clock.time_of(moment));
+    by_wall_clock.max(manifest.clock.age(moment, shard.now(manifest))) >= time
 }
 
 /// Each step runs even if the one before has failed: in a full store, only deleting can succeed.
@@ -147,10 +150,9 @@ fn compact(shard: &ShardBackup<'_>, manifest: &Manifest) -> Result<()> {
 
 /// Writes the full copies that are due, at the coarse moment that `manifest` has become.
 fn copy(shard: &ShardBackup<'_>, manifest: &Manifest) -> Result<()> {
-    let now = shard.now(manifest);
     let is_due = |timeline: &&Timeline| {
         let last = timeline.full_copies.last().copied().unwrap_or_default();
-        let is_old = manifest.clock.age(last, now) >= shard.context.settings.full_interval;
+        let is_old = is_older(shard, manifest, last, shard.context.settings.full_interval);
         is_old && last < timeline.tip.moment && timeline.end.is_none() && !timeline.is_damaged
     };
     let due = manifest.timelines.iter().filter(is_due);

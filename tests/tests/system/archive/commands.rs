@@ -93,8 +93,8 @@ fn the_age_and_failures_are_in_the_metrics() {
     wait_for_error(&nodes, &site.url);
     assert!(metrics().contains("\nringlite_backup_failing 1"));
 
-    // An emptied destination gets a new backup.
     std::fs::remove_file(&site.url).unwrap();
+    std::fs::rename(&moved, &site.url).unwrap();
     site.assert_current(&nodes, "main.db");
     wait_for_backup(&mut client);
     assert!(metrics().contains("\nringlite_backup_failing 0"));

@@ -323,7 +323,7 @@ fn a_hanging_store_holds_neither_checkpoints_nor_a_stop() {
         let bytes = file.metadata().unwrap().len();
         (bytes > 4_000_000).then_some(()).ok_or(bytes.to_string())
     });
-    assert_eq!(nodes.stop(0), Some(0));
+    assert_eq!(nodes.stop(0), Some(1));
 
     proxy.set(Fault::Refuse);
     nodes.restart(0);
@@ -333,17 +333,11 @@ fn a_hanging_store_holds_neither_checkpoints_nor_a_stop() {
 }
 
 #[test]
-fn an_idle_cluster_makes_no_requests() {
+fn an_idle_cluster_makes_no_requests_between_its_audits() {
     let minio = Minio::start();
     let proxy = minio.proxy();
     let site = Site::at(minio.url_at(proxy.address(), "idle"));
-    let options = [
-        "--backup-coarse-interval",
-        "1s",
-        "--backup-fine-retention",
-        "1s",
-    ];
-    let nodes = site.start("nodes", 3, &options);
+    let nodes = site.start("nodes", 3, &[]);
     write(&nodes, "main.db", &fill(10));
     write(&nodes, "main.db", "DELETE FROM t");
     let mut client = nodes.leader();

@@ -135,11 +135,13 @@ fn a_repair_makes_the_running_node_upload_a_full_copy() {
 #[test]
 fn the_timelines_of_a_lost_manifest_are_reported() {
     let site = Site::new();
-    let nodes = site.start("nodes", 1, &[]);
+    let mut nodes = site.start("nodes", 1, &[]);
     write(&nodes, "main.db", &fill(1));
+    nodes.stop(0);
     let old = site.ranges("main.db")[0]["location"].take();
     let old = old.as_str().unwrap();
     std::fs::remove_file(Path::new(&site.url).join("shard-0.manifest")).unwrap();
+    nodes.restart(0);
     write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
     let verified = site.archive("verify", &[]);
     assert!(verified.refusal().contains(old), "{verified:?}");
@@ -162,6 +164,9 @@ fn unusable_destinations_are_rejected_with_the_reason() {
     for (arguments, reason) in [
         (&["--all", new, "--as", "z"][..], "cannot be used with"),
         (&["main.db", "-"], "standard output"),
+        (&["--all", new, "--at", "2999-01-01"], "in the future"),
+        (&["--all", new, "--at", "now#1"], "list of candidates"),
+        (&["--all", new, "--at", "now#7.1"], "no candidate"),
         (&["main.db", existing], "is a directory"),
         (&["main.db", existing, "--replace"], "is a directory"),
         (&["main.db", new], "is a directory"),

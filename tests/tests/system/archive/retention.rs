@@ -66,13 +66,7 @@ fn nothing_is_deleted_for_a_file_that_fails_verification() {
     let mut nodes = site.start("nodes", 1, &options);
     write(&nodes, "main.db", &fill(1));
     let updated = write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
-    wait_until("a coarse moment at the tip", || {
-        let manifest = std::fs::read_to_string(Path::new(&site.url).join("shard-0.manifest"));
-        let manifest: Value =
-            serde_json::from_str(manifest.unwrap().lines().next().unwrap()).unwrap();
-        let is_compacted = manifest["timelines"][0]["compacted"] == manifest["newest"];
-        is_compacted.then_some(()).ok_or(manifest.to_string())
-    });
+    site.wait_for_compaction();
     nodes.stop(0);
     let before = files_in(Path::new(&site.url));
     for coarse in before.iter().filter(|it| text(it).contains("/ltx/1/")) {
@@ -89,4 +83,66 @@ fn nothing_is_deleted_for_a_file_that_fails_verification() {
     });
     assert!(before.iter().all(|file| file.exists()));
     assert_eq!(site.value("main.db", Some(updated), FLAG), "b");
+}
+
+fn restart_with(site: &Site, nodes: &mut Nodes, node: usize, options: &[&str]) {
+    nodes.stop(node);
+    nodes.set_arguments(&site.options(options));
+    nodes.restart(node);
+}
+
+#[test]
+fn neither_an_omitted_nor_one_outdated_option_shortens_the_retention() {
+    let site = Site::new();
+    let long = [
+        "--backup-retention",
+        "90days",
+        "--backup-coarse-interval",
+        "1s",
+    ];
+    let short = ["--backup-retention", "1s", "--backup-coarse-interval", "1s"];
+    let mut nodes = site.start("nodes", 2, &long);
+    let first = write(&nodes, "main.db", &fill(1));
+    let has_options =
+        |it: &Value| it["retention"]["options"].as_object().map(|it| it.len()) == Some(2);
+    site.wait_for_manifest("the options of both nodes", has_options);
+    restart_with(&site, &mut nodes, 0, &short);
+    wait_for_warning(&nodes, "--backup-retention of node 1 has no effect", true);
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    site.wait_for_compaction();
+    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+    drop(nodes);
+
+    let mut nodes = site.start("restored", 1, &["--restore-from", &site.url]);
+    write(&nodes, "main.db", "UPDATE t SET flag = 'c'");
+    assert_eq!(site.manifest()["retention"]["ms"], 90 * 86_400_000_u64);
+    restart_with(&site, &mut nodes, 0, &short);
+    wait_until("an expired state", || {
+        site.restore("main.db", Some(first))
+            .err()
+            .ok_or(String::new())
+    });
+    assert!(
+        nodes
+            .words(0)
+            .contains("--backup-retention is shortened from")
+    );
+}
+
+#[test]
+fn the_manifest_keeps_its_first_format_until_level_9() {
+    let site = Site::new();
+    let held = ["--format-level-max", "8", "--backup-retention", "90days"];
+    let mut nodes = site.start("nodes", 1, &held);
+    let first = write(&nodes, "main.db", &fill(1));
+    let manifest = site.manifest();
+    assert!(
+        manifest["format"] == 1 && manifest["retention"].is_null(),
+        "{manifest}"
+    );
+    restart_with(&site, &mut nodes, 0, &held[2..]);
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    site.wait_for_manifest("the second format", |it| it["format"] == 2);
+    assert_eq!(site.ranges("main.db").len(), 1);
+    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
 }

@@ -108,6 +108,12 @@ fn only_a_successor_takes_over_a_destination_and_the_others_report_it() {
     successor.kill(0);
     successor.restart(0);
     assert_eq!(flag(&successor, "main.db"), "c", "it restores once");
+
+    assign(&site, &wait_for_error(&first, "has taken it over"));
+    site.assert_current(&first, "main.db");
+    set_flag(&successor, "d");
+    wait_for_error(&successor, "has taken it over");
+    assert_eq!(site.value("main.db", Some(late), FLAG), "b");
 }
 
 #[test]

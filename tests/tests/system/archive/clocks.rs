@@ -1,0 +1,127 @@
+//! Wall clocks that jump, are wrong at a start, or differ between nodes.
+
+use ringlite_tests::clock::Clock;
+
+use super::*;
+
+const FLAG: &str = "SELECT flag FROM t";
+const YEARS: i64 = 10 * 365 * 86_400;
+const OFTEN: [&str; 2] = ["--backup-coarse-interval", "1s"];
+
+fn start_with(site: &Site, clock: &Clock, more: &[&str]) -> Nodes {
+    Nodes::start(&clock.program, site.directory.path(), &site.options(more))
+}
+
+fn set_flag(nodes: &Nodes, flag: &str) -> Moment {
+    write(nodes, "main.db", &format!("UPDATE t SET flag = '{flag}'"))
+}
+
+/// The flags of the candidates for an ambiguous time.
+fn candidates(site: &Site, at: Moment) -> Vec<String> {
+    let file = site.path("candidate.db");
+    let restore = |at: &str| {
+        site.archive(
+            "restore",
+            &["main.db", text(&file), "--replace", "--at", at],
+        )
+    };
+    let refused = restore(&at.to_string());
+    assert!(
+        refused.code != Some(0) && refused.stderr.contains("is ambiguous"),
+        "{refused:?}"
+    );
+    let flag = |line: &str| {
+        restore(line.split_whitespace().next().unwrap()).succeeded();
+        value_in(&file, FLAG)
+    };
+    refused.stderr.lines().skip(1).map(flag).collect()
+}
+
+#[test]
+fn a_wrong_clock_neither_expires_nor_misplaces_states_nor_stops_compaction() {
+    let site = Site::new();
+    let clock = Clock::new(PROGRAM, &site.path("clock"));
+    let mut nodes = start_with(&site, &clock, &OFTEN);
+    let first = write(&nodes, "main.db", &fill(1));
+    set_flag(&nodes, "right");
+    clock.set_offset(YEARS);
+    let ahead = set_flag(&nodes, "ahead");
+    nodes.stop(0);
+    nodes.restart(0);
+    set_flag(&nodes, "still ahead");
+    site.wait_for_compaction();
+    nodes.stop(0);
+    clock.set_to_1970();
+    nodes.restart(0);
+    let behind = set_flag(&nodes, "behind");
+    site.wait_for_compaction();
+    wait_for_warning(&nodes, "the clock is not set", true);
+    clock.set_offset(0);
+    let corrected = set_flag(&nodes, "corrected");
+    set_flag(&nodes, "last");
+    wait_for_warning(&nodes, "clock", false);
+    wait_for_warning(&nodes, "backup", false);
+
+    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+    assert_eq!(site.value("main.db", Some(corrected), FLAG), "corrected");
+    assert!(candidates(&site, ahead).len() > 1);
+    assert!(candidates(&site, behind).contains(&"behind".to_owned()));
+    assert_eq!(
+        site.ranges("main.db")[0]["clock_jumps"]
+            .as_array()
+            .unwrap()
+            .len(),
+        3
+    );
+    site.archive("verify", &[]).succeeded();
+}
+
+#[test]
+fn a_restart_with_a_clock_that_is_ahead_expires_nothing_below_level_9() {
+    let site = Site::new();
+    let clock = Clock::new(PROGRAM, &site.path("clock"));
+    let mut nodes = start_with(
+        &site,
+        &clock,
+        &[OFTEN, ["--format-level-max", "8"]].concat(),
+    );
+    let first = write(&nodes, "main.db", &fill(1));
+    clock.set_offset(YEARS);
+    for flag in ["ahead", "still ahead"] {
+        nodes.stop(0);
+        nodes.restart(0);
+        set_flag(&nodes, flag);
+        site.wait_for_compaction();
+    }
+    nodes.stop(0);
+    clock.set_offset(0);
+    nodes.set_arguments(&site.options(&OFTEN));
+    nodes.restart(0);
+    site.wait_for_manifest("the second format", |it| it["format"] == 2);
+    let corrected = set_flag(&nodes, "corrected");
+    set_flag(&nodes, "last");
+    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+    assert_eq!(site.value("main.db", Some(corrected), FLAG), "corrected");
+}
+
+#[test]
+fn times_after_a_failover_to_a_clock_that_is_behind_are_ambiguous() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 1, &[]);
+    let clock = Clock::new(PROGRAM, &site.path("clock"));
+    clock.set_offset(-3_000);
+    nodes.set_program(&clock.program);
+    (0..2).for_each(|_| _ = nodes.join());
+    nodes.wait_for_roles([3, 0, 0]);
+    let first = write(&nodes, "main.db", &fill(1));
+    set_flag(&nodes, "before");
+    nodes.kill(0);
+    let after = set_flag(&nodes, "after");
+    set_flag(&nodes, "last");
+    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+    let flags = candidates(&site, after);
+    assert!(
+        flags[0] == "before" && flags[flags.len() - 1] == "last",
+        "{flags:?}"
+    );
+}

@@ -57,7 +57,10 @@ impl Directory {
         let remedy = match error.kind() {
             ErrorKind::PermissionDenied => "; check the owner and permissions of the directory",
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "; free some space",
-            ErrorKind::ReadOnlyFilesystem => "; make the directory writable for this process",
+            ErrorKind::ReadOnlyFilesystem => {
+                "; mount it for writing, and under systemd add it to ReadWritePaths= with \
+                 `systemctl edit ringlite`"
+            }
             ErrorKind::NotADirectory => {
                 "; a part of the path is a file, so choose another location"
             }

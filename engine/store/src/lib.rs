@@ -8,16 +8,18 @@ mod activity;
 mod directory;
 mod encryption;
 mod error;
+mod key_file;
 mod location;
 mod object;
 mod s3;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod text_file;
 
 pub use activity::Counts;
-pub use encryption::generate_key;
 pub use error::StoreError;
+pub use key_file::generate_key;
 pub use location::Location;
 pub use object::{Object, Version};
 pub use store::Store;
@@ -28,14 +30,14 @@ pub use store::Store;
 /// If a parser panics, or a location differs from the result of parsing its text.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(bytes: &[u8]) {
-    let text = String::from_utf8_lossy(bytes);
-    for text in [text.to_string(), format!("s3://bucket{text}")] {
+    let text = text_file::decode(bytes);
+    for text in [text.clone(), format!("s3://bucket{text}")] {
         if let Ok(location) = text.parse::<Location>() {
             assert_eq!(location.to_string().parse().ok(), Some(location));
         }
     }
-    let _ = s3::credentials::parse(&text, "default");
-    let _ = encryption::Keys::parse(&text);
+    let _ = s3::profile::Profile::parse(&text, "default").keys();
+    let _ = key_file::Keys::parse("".as_ref(), &text);
     let _ = s3::xml::error(bytes);
     let _ = s3::xml::listing(bytes);
     let _ = s3::xml::field(bytes, "InitiateMultipartUploadResult", "UploadId");
@@ -49,7 +51,7 @@ mod tests {
     const LOCATION: &str = concat!(
         r"(s3://|S3://b|file://|/|)([/a.%?#&=@:~ ä\n]|%2[0F5e]|%FF|",
         r"[?&](endpoint=(http://)?(h|\[::1\]|127.0.0.1:9)|region=r|forcePathStyle=true|",
-        r"credentials=)){0,8}"
+        r"credentials=|proxy=(https?://)?h(:80)?|instance-role=1)){0,8}"
     );
     const CREDENTIALS: &str =
         r"(\u{feff}|\[default\]|[\[\]=#; ä]|\r?\n|aws_access_key_id|aws_secret_access_key){0,12}";

@@ -17,8 +17,8 @@ const NO_SECRETS: &str = "credentials are not allowed in the URL; set AWS_ACCESS
 
 /// The place of a backup: `s3://BUCKET/PREFIX?PARAMETERS`, a path, or `file:///PATH`.
 ///
-/// The parameters are `endpoint`, `region`, `force-path-style` and `credentials`. A location holds
-/// no secrets, and its text parses to an equal location.
+/// The parameters are `endpoint`, `region`, `force-path-style`, `credentials`, `instance-role`
+/// and `proxy`. A location holds no secrets, and its text parses to an equal location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location(pub(crate) Place);
 
@@ -37,6 +37,8 @@ pub(crate) struct S3Location {
     pub(crate) region: Option<String>,
     pub(crate) force_path_style: Option<bool>,
     pub(crate) credentials: Option<PathBuf>,
+    pub(crate) instance_role: Option<bool>,
+    pub(crate) proxy: Option<Url>,
 }
 
 impl Location {
@@ -155,6 +157,9 @@ fn parse_s3(text: &str) -> Result<S3Location, String> {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         location.set(name, &decode(value)?)?;
     }
+    if location.credentials.is_some() && location.instance_role == Some(true) {
+        return Err("credentials= and instance-role=true exclude each other; remove one".into());
+    }
     Ok(location)
 }
 
@@ -165,13 +170,14 @@ impl S3Location {
             "endpoint" => self.endpoint.replace(parse_endpoint(value)?).is_some(),
             "region" => self.region.replace(parse_region(value)?).is_some(),
             "forcepathstyle" => {
-                let is_forced = match &*value.to_ascii_lowercase() {
-                    "true" | "1" => true,
-                    "false" | "0" => false,
-                    _ => return Err("force-path-style must be true or false".into()),
-                };
+                let is_forced = parse_boolean("force-path-style", value)?;
                 self.force_path_style.replace(is_forced).is_some()
             }
+            "instancerole" => {
+                let is_used = parse_boolean("instance-role", value)?;
+                self.instance_role.replace(is_used).is_some()
+            }
+            "proxy" => self.proxy.replace(parse_proxy(value)?).is_some(),
             "credentials" if value.is_empty() || value.contains(':') && !value.starts_with('/') => {
                 return Err("credentials= takes the path of an AWS credentials file".into());
             }
@@ -183,8 +189,8 @@ impl S3Location {
                 }
                 let is_word = other.len() < 20 && other.bytes().all(|b| b.is_ascii_alphanumeric());
                 return Err(format!(
-                    "the parameter {} is unknown; use endpoint, region, force-path-style or \
-                     credentials",
+                    "the parameter {} is unknown; use endpoint, region, force-path-style, \
+                     credentials, instance-role or proxy",
                     if is_word { name } else { "name" }
                 ));
             }
@@ -194,6 +200,31 @@ impl S3Location {
             false => Ok(()),
         }
     }
+}
+
+fn parse_boolean(name: &str, text: &str) -> Result<bool, String> {
+    match &*text.to_ascii_lowercase() {
+        "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(format!("{name} must be true or false")),
+    }
+}
+
+fn parse_proxy(text: &str) -> Result<Url, String> {
+    if text.contains('@') {
+        let remedy = "set HTTPS_PROXY to the same proxy with USER:PASSWORD@ before its host";
+        return Err(format!("credentials are not allowed in the URL; {remedy}"));
+    }
+    let url =
+        proxy_url(text).filter(|url| url.as_str() == url.origin().ascii_serialization() + "/");
+    url.ok_or_else(|| "the proxy must be http://HOST:PORT or https://HOST:PORT".into())
+}
+
+/// Without a scheme, a proxy uses HTTP.
+pub(crate) fn proxy_url(text: &str) -> Option<Url> {
+    let scheme = if text.contains(":/") { "" } else { "http://" };
+    let url = Url::parse(&format!("{scheme}{text}")).ok()?;
+    matches!(url.scheme(), "http" | "https").then_some(url)
 }
 
 /// Without a scheme, an endpoint uses HTTP on this machine and HTTPS elsewhere.
@@ -264,17 +295,19 @@ impl Display for Location {
         if !location.prefix.is_empty() {
             write!(formatter, "/{}", encode(&location.prefix))?;
         }
-        let endpoint = location.endpoint.as_ref();
-        let endpoint = endpoint.map(|url| url.as_str().trim_end_matches('/').to_owned());
+        let text_of = |url: &Url| url.as_str().trim_end_matches('/').to_owned();
+        let instance_role = location.instance_role.map(|value| value.to_string());
         let path_style = location.force_path_style.map(|value| value.to_string());
         let credentials = location.credentials.as_ref();
         let credentials = credentials.map(|path| path.display().to_string());
         let mut separator = '?';
         for (name, value) in [
-            ("endpoint", endpoint),
+            ("endpoint", location.endpoint.as_ref().map(text_of)),
             ("region", location.region.clone()),
             ("force-path-style", path_style),
             ("credentials", credentials),
+            ("instance-role", instance_role),
+            ("proxy", location.proxy.as_ref().map(text_of)),
         ] {
             if let Some(value) = value {
                 write!(formatter, "{separator}{name}={}", encode(&value))?;
@@ -314,6 +347,10 @@ mod tests {
                 "s3://b/p?forcePathStyle=TRUE&region=auto&credentials=/a b&",
                 "s3://b/p?region=auto&force-path-style=true&credentials=/a b",
             ),
+            (
+                "s3://b?Proxy=h:3128&instance_role=1",
+                "s3://b?instance-role=true&proxy=http://h:3128",
+            ),
             ("/a//b%20/", "/a/b%20"),
             ("file:///a%20b", "/a b"),
             ("FILE://localhost/a", "/a"),
@@ -347,6 +384,9 @@ mod tests {
             ("s3://b?credentials=~/file", "$HOME"),
             ("s3://b?endpoint=ftp://h", "https://HOST"),
             ("s3://b?endpoint=h?region=r", "with &"),
+            ("s3://b?proxy=http://id:HIDDEN@h", "HTTPS_PROXY"),
+            ("s3://b?proxy=socks5://h", "http://HOST"),
+            ("s3://b?credentials=/a&instance-role=true", "remove one"),
             ("s3://b?skipVerify=true", "skipVerify is unknown"),
             ("s3://b?region=a&region=b", "twice"),
             ("s3://b?force-path-style=perhaps", "true or false"),

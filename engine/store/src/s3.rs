@@ -1,15 +1,19 @@
 //! Objects in an S3 bucket.
 
 pub(crate) mod client;
-pub(crate) mod credentials;
+mod clock;
+mod credentials;
 mod download;
 mod payload;
+mod probe;
+pub(crate) mod profile;
+mod temporary_credentials;
+mod transport;
 mod upload;
 pub(crate) mod xml;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use rusty_s3::Method;
@@ -17,6 +21,8 @@ use rusty_s3::Method;
 use self::client::{Client, Request};
 use self::download::Download;
 use self::payload::Payload;
+use self::probe::Probe;
+pub(crate) use self::transport::Variables;
 use self::upload::{NewObject, Write};
 use crate::activity::Activity;
 use crate::error::StoreError;
@@ -26,25 +32,20 @@ use crate::object::{Object, Version, is_key};
 pub(crate) struct S3 {
     client: Client,
     scratch_directory: PathBuf,
-    /// Some stores ignore `If-Match` if the object is missing. Until a probe shows that this one
-    /// does not, a swap first checks that the object exists.
-    enforces_match_on_missing: AtomicBool,
+    probe: Probe,
 }
 
 impl S3 {
     pub(crate) fn open(
         location: &S3Location,
         scratch_directory: &Path,
+        variable: Variables<'_>,
         activity: Arc<Activity>,
     ) -> Result<S3, StoreError> {
-        let variable = |name: &str| {
-            let value = std::env::var(name).ok()?.trim().to_owned();
-            (!value.is_empty()).then_some(value)
-        };
         Ok(S3 {
-            client: Client::new(location, &variable, activity)?,
+            client: Client::new(location, variable, activity)?,
             scratch_directory: scratch_directory.to_owned(),
-            enforces_match_on_missing: AtomicBool::new(false),
+            probe: Probe::new(),
         })
     }
 
@@ -60,9 +61,14 @@ impl S3 {
         &'a self,
         key: &'a str,
         time: SystemTime,
+        estimated_bytes: u64,
     ) -> Result<NewObject<'a>, StoreError> {
         let write = Write::new(&self.client, key, None).at(time)?;
-        Ok(NewObject::new(write, &self.scratch_directory))
+        Ok(NewObject::new(
+            write,
+            estimated_bytes,
+            &self.scratch_directory,
+        ))
     }
 
     pub(crate) fn read(&self, key: &str) -> Result<Download<'_>, StoreError> {
@@ -87,9 +93,10 @@ impl S3 {
         expected: Option<&Version>,
         bytes: &[u8],
     ) -> Result<Option<Version>, StoreError> {
+        let rules = self.probe.rules();
         // A response to HEAD has no error code, so a GET distinguishes a missing bucket.
         if expected.is_some()
-            && !self.enforces_match_on_missing.load(Ordering::Relaxed)
+            && !rules.is_some_and(|it| it.enforces_match_on_missing)
             && !self
                 .client
                 .send(&Request::new(Method::Head, key))?
@@ -98,16 +105,23 @@ impl S3 {
         {
             return Ok(None);
         }
-        Write::new(&self.client, key, expected).put(&Payload::from(bytes))
+        let condition = expected.map(|version| rules.unwrap_or_default().condition(version));
+        let write = Write::new(&self.client, key, condition.as_ref());
+        let written = write.put(&Payload::from(bytes))?;
+        // If the current version was rejected, the store may need another form of its ETag.
+        if written.is_none()
+            && rules.is_none()
+            && let Some(expected) = expected
+            && self.load(key)?.is_some_and(|(_, it)| it == *expected)
+        {
+            self.check_conditional_writes()?;
+            return self.swap(key, Some(expected), bytes);
+        }
+        Ok(written)
     }
 
     pub(crate) fn delete(&self, key: &str) -> Result<(), StoreError> {
-        let request = Request::new(Method::Delete, key);
-        let reply = self.client.send(&request)?;
-        if reply.code != "NoSuchKey" {
-            self.client.require_success(&request, reply)?;
-        }
-        Ok(())
+        self.client.delete(key)
     }
 
     pub(crate) fn list(&self, directory: &str) -> Result<Vec<Object>, StoreError> {
@@ -140,27 +154,6 @@ impl S3 {
     }
 
     pub(crate) fn check_conditional_writes(&self) -> Result<(), StoreError> {
-        let key = format!(".~probe-{}", upload::random_token());
-        let put = |expected: Option<&Version>, content: &[u8]| {
-            Write::new(&self.client, &key, expected).put(&Payload::from(content))
-        };
-        let unenforced = |header| StoreError::NoConditionalWrites {
-            location: self.describe(""),
-            header,
-        };
-        let first = put(None, b"1")?.ok_or_else(|| unenforced("If-None-Match"))?;
-        let probe = || {
-            if put(None, b"2")?.is_some() {
-                return Err(unenforced("If-None-Match"));
-            }
-            if put(Some(&first), b"3")?.is_none() || put(Some(&first), b"4")?.is_some() {
-                return Err(unenforced("If-Match"));
-            }
-            self.delete(&key)?;
-            let is_enforced = matches!(put(Some(&first), b"5"), Ok(None));
-            (self.enforces_match_on_missing).store(is_enforced, Ordering::Relaxed);
-            Ok(())
-        };
-        probe().and(self.delete(&key))
+        self.probe.run(&self.client)
     }
 }

@@ -8,17 +8,18 @@ use std::time::SystemTime;
 
 use crate::activity::{Activity, Counts};
 use crate::directory::Directory;
-use crate::encryption::{self, Keys, Reader};
+use crate::encryption::{self, Reader};
 use crate::error::StoreError;
+use crate::key_file::{KeyFile, Keys};
 use crate::location::{Location, Place};
 use crate::object::{Object, SMALL_OBJECT_BYTES_MAX, Upload, Version, is_key};
-use crate::s3::S3;
+use crate::s3::{S3, Variables};
 
 /// The objects at one [`Location`].
 pub struct Store {
     location: Location,
     backend: Backend,
-    keys: Option<Keys>,
+    key_file: Option<KeyFile>,
     activity: Arc<Activity>,
 }
 
@@ -35,19 +36,32 @@ impl Store {
         key_file: Option<&Path>,
         scratch_directory: &Path,
     ) -> Result<Store, StoreError> {
-        let keys = key_file.map(Keys::read).transpose()?;
+        let variable = |name: &str| {
+            let value = std::env::var(name).ok()?.trim().to_owned();
+            (!value.is_empty()).then_some(value)
+        };
+        Store::open_with(location, key_file, scratch_directory, &variable)
+    }
+
+    pub(crate) fn open_with(
+        location: &Location,
+        key_file: Option<&Path>,
+        scratch_directory: &Path,
+        variable: Variables<'_>,
+    ) -> Result<Store, StoreError> {
+        let key_file = key_file.map(KeyFile::open).transpose()?;
         let activity = Arc::<Activity>::default();
         let backend = match &location.0 {
             Place::Directory(root) => Backend::Directory(Directory::new(root, activity.clone())),
             Place::S3(bucket) => {
-                let s3 = S3::open(bucket, scratch_directory, activity.clone())?;
+                let s3 = S3::open(bucket, scratch_directory, variable, activity.clone())?;
                 Backend::S3(Box::new(s3))
             }
         };
         Ok(Store {
             location: location.clone(),
             backend,
-            keys,
+            key_file,
             activity,
         })
     }
@@ -77,18 +91,31 @@ impl Store {
         time: SystemTime,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<u64, StoreError> {
+        self.create_large(key, time, 0, write)
+    }
+
+    /// Like [`create`](Self::create), for an object that may exceed 150 GiB. `estimated_bytes`
+    /// sets the size of its parts on S3. It may be far too high, or up to a tenth too low.
+    pub fn create_large(
+        &self,
+        key: &str,
+        time: SystemTime,
+        estimated_bytes: u64,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<u64, StoreError> {
         self.admit(key)?;
+        let keys = self.keys(KeyFile::for_encryption)?;
         let mut sink = Sink {
             store: self,
             key,
             upload: match &self.backend {
                 Backend::Directory(directory) => Box::new(directory.upload(key, time)?),
-                Backend::S3(s3) => Box::new(s3.upload(key, time)?),
+                Backend::S3(s3) => Box::new(s3.upload(key, time, estimated_bytes)?),
             },
             bytes: 0,
             failure: None,
         };
-        let written = encryption::encrypt(self.keys.as_ref(), &mut sink, write);
+        let written = encryption::encrypt(keys.as_deref(), &mut sink, write);
         if let Some(failure) = sink.failure {
             return Err(failure);
         }
@@ -108,7 +135,8 @@ impl Store {
             Backend::Directory(directory) => Box::new(directory.read(key)?),
             Backend::S3(s3) => Box::new(s3.read(key)?),
         };
-        encryption::decrypt(self.keys.as_ref(), stored, self.describe(key))
+        let keys = self.keys(KeyFile::for_decryption)?;
+        encryption::decrypt(keys.as_deref(), stored, self.describe(key))
     }
 
     /// All objects below `directory`, recursively, sorted by their keys relative to it. The root is
@@ -146,7 +174,8 @@ impl Store {
             return Ok(None);
         };
         let mut content = Vec::new();
-        encryption::decrypt(self.keys.as_ref(), Box::new(&*stored), self.describe(key))?
+        let keys = self.keys(KeyFile::for_decryption)?;
+        encryption::decrypt(keys.as_deref(), Box::new(&*stored), self.describe(key))?
             .read_to_end(&mut content)
             .map_err(|error| encryption::classify(error, &self.describe(key)))?;
         Ok(Some((content, version)))
@@ -162,7 +191,8 @@ impl Store {
     ) -> Result<Version, StoreError> {
         self.admit(key)?;
         let mut stored = Vec::new();
-        encryption::encrypt(self.keys.as_ref(), &mut stored, |to| to.write_all(bytes))
+        let keys = self.keys(KeyFile::for_encryption)?;
+        encryption::encrypt(keys.as_deref(), &mut stored, |to| to.write_all(bytes))
             .expect("writing to memory cannot fail");
         if stored.len() as u64 >= SMALL_OBJECT_BYTES_MAX {
             let object = self.describe(key);
@@ -178,8 +208,8 @@ impl Store {
         })
     }
 
-    /// Fails if an S3 store ignores `If-None-Match` or `If-Match`. It writes and removes a probe
-    /// object. A directory needs no check.
+    /// Fails if an S3 store ignores `If-None-Match` or `If-Match`. Until it has succeeded once,
+    /// it writes and removes a probe object. A directory needs no check.
     pub fn check_conditional_writes(&self) -> Result<(), StoreError> {
         self.check_cancelled("")?;
         match &self.backend {
@@ -199,6 +229,13 @@ impl Store {
         if let Backend::S3(s3) = &self.backend {
             s3.disconnect();
         }
+    }
+
+    fn keys(
+        &self,
+        purpose: fn(&KeyFile) -> Result<Arc<Keys>, StoreError>,
+    ) -> Result<Option<Arc<Keys>>, StoreError> {
+        self.key_file.as_ref().map(purpose).transpose()
     }
 
     fn admit(&self, key: &str) -> Result<(), StoreError> {

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rusty_s3::{Bucket, Method, UrlStyle};
+use jiff::Timestamp;
+use rusty_s3::{Bucket, Credentials, Method, UrlStyle};
 use ureq::http::{self, HeaderMap, Response};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body, SendBody};
 
-use super::credentials::{CredentialSource, Variables};
+use super::clock::Clock;
+use super::credentials::{Choice, CredentialSource};
 use super::payload::Payload;
+use super::transport::{Route, Variables, printable, trusted_roots, unlogged};
 use super::xml;
 use crate::activity::Activity;
 use crate::error::StoreError;
 use crate::location::{S3Location, parse_endpoint, parse_region};
 use crate::object::{SMALL_OBJECT_BYTES_MAX, Version};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
 const SIGNATURE_LIFETIME_SECONDS: u64 = 3600;
 /// The pause doubles for each retry, so that the pauses add up to between 1.2 and 1.9 s.
@@ -28,7 +28,8 @@ const RETRIES_MAX: u32 = 5;
 /// then waits for `100 Continue`. Other attempts do not, because `ureq` stalls on a rejection in
 /// place of `100 Continue` if the connection stays open.
 const EXPECT_CONTINUE_BYTES_MIN: u64 = 64 << 10;
-const MESSAGE_CHARACTERS_MAX: usize = 300;
+/// Further attempts after a rejection: one with the store's time, and one with new credentials.
+const CORRECTIONS_MAX: u32 = 2;
 
 pub(crate) struct Request<'a> {
     method: Method,
@@ -104,6 +105,12 @@ impl Reply {
     }
 }
 
+/// What an attempt is signed with.
+struct Signer {
+    time: Timestamp,
+    credentials: Credentials,
+}
+
 /// The retry budget of one request.
 #[derive(Default)]
 pub(crate) struct Backoff {
@@ -132,6 +139,8 @@ pub(crate) struct Client {
     prefix: String,
     endpoint: String,
     credentials: CredentialSource,
+    clock: Clock,
+    route: Route,
     agent: Agent,
     pub(crate) activity: Arc<Activity>,
 }
@@ -142,18 +151,24 @@ impl Client {
         variable: Variables<'_>,
         activity: Arc<Activity>,
     ) -> Result<Client, StoreError> {
-        let bucket = resolve(location, variable).map_err(StoreError::Invalid)?;
-        let credentials = CredentialSource::find(location.credentials.as_deref(), variable)?;
-        let tls = match bucket.base_url().scheme() {
-            "https" => tls_config()?,
-            _ => TlsConfig::default(),
+        let choice = Choice::find(location, variable)?;
+        let configured = |name: &str| variable(name).or_else(|| choice.setting(name));
+        let bucket = resolve(location, &configured).map_err(StoreError::Invalid)?;
+        let is_https =
+            (location.proxy.iter().chain([bucket.base_url()])).any(|url| url.scheme() == "https");
+        let roots = match is_https || choice.is_service() {
+            true => trusted_roots(&configured, is_https)?,
+            false => Vec::new(),
         };
+        let route = Route::new(&roots, location.proxy.as_ref(), variable)?;
         Ok(Client {
             endpoint: bucket.base_url().origin().ascii_serialization(),
-            bucket,
             prefix: location.prefix.clone(),
-            credentials,
-            agent: agent_config(tls, None).new_agent(),
+            credentials: CredentialSource::new(choice, bucket.region(), &route, variable),
+            bucket,
+            clock: Clock::default(),
+            agent: route.agent(None),
+            route,
             activity,
         })
     }
@@ -172,6 +187,7 @@ impl Client {
     /// Interrupts the requests in flight.
     pub(crate) fn disconnect(&self) {
         self.agent.clone().shutdown();
+        self.credentials.disconnect();
     }
 
     pub(crate) fn check_cancelled(&self, key: &str) -> Result<(), StoreError> {
@@ -196,23 +212,41 @@ impl Client {
         self.retry(request, true)
     }
 
+    pub(crate) fn delete(&self, key: &str) -> Result<(), StoreError> {
+        let request = Request::new(Method::Delete, key);
+        let reply = self.send(&request)?;
+        if reply.code != "NoSuchKey" {
+            self.require_success(&request, reply)?;
+        }
+        Ok(())
+    }
+
     /// Sends a request whose failure does not matter. After cancellation it gets one brief attempt.
     pub(crate) fn clean_up(&self, request: &Request<'_>) {
-        if let Err(StoreError::Cancelled { .. }) = self.send(request) {
-            let config = self.agent.config();
-            let brief = agent_config(config.tls_config().clone(), Some(CLEANUP_TIMEOUT));
-            let _ = self.attempt(&brief.new_agent(), request, false);
+        if let Err(StoreError::Cancelled { .. }) = self.send(request)
+            && let Ok(signer) = self.signer(request)
+        {
+            let brief = self.route.agent(Some(CLEANUP_TIMEOUT));
+            let _ = unlogged(|| self.attempt(&brief, request, &signer, false));
         }
     }
 
     fn retry(&self, request: &Request<'_>, is_streamed: bool) -> Result<Reply, StoreError> {
         let mut backoff = Backoff::default();
-        let mut was_disconnected = false;
+        let (mut was_disconnected, mut corrections) = (false, 0);
         loop {
             self.check_cancelled(request.key)?;
-            let response = self.attempt(&self.agent, request, was_disconnected);
-            was_disconnected = matches!(response, Err(ureq::Error::Io(_)));
-            let failure = match response.and_then(|it| receive(request, it, is_streamed)) {
+            let signer = self.signer(request)?;
+            let outcome = unlogged(|| {
+                let response = self.attempt(&self.agent, request, &signer, was_disconnected);
+                was_disconnected = matches!(response, Err(ureq::Error::Io(_)));
+                receive(request, response?, is_streamed)
+            });
+            let failure = match outcome {
+                Ok(reply) if corrections < CORRECTIONS_MAX && self.correct(&signer, &reply) => {
+                    corrections += 1;
+                    continue;
+                }
                 Ok(reply) if !reply.is_transient() => {
                     let is_retry = backoff.retries > 0;
                     return Ok(Reply { is_retry, ..reply });
@@ -229,16 +263,43 @@ impl Client {
         }
     }
 
+    fn signer(&self, request: &Request<'_>) -> Result<Signer, StoreError> {
+        match self.credentials.current(self.clock.now()) {
+            Ok(credentials) => Ok(Signer {
+                time: self.clock.now(),
+                credentials,
+            }),
+            Err(cause) => {
+                self.check_cancelled(request.key)?;
+                Err(self.failed(request, cause))
+            }
+        }
+    }
+
+    /// Returns true if the request was rejected for its time or its credentials, and the next
+    /// signature has others. Stores use various codes for a wrong time, and a response to HEAD has
+    /// no code.
+    fn correct(&self, signer: &Signer, reply: &Reply) -> bool {
+        let is_outdated = matches!(
+            &*reply.code,
+            "ExpiredToken" | "InvalidToken" | "TokenRefreshRequired" | "InvalidAccessKeyId"
+        ) || (reply.status == 400 && reply.code.is_empty());
+        matches!(reply.status, 400 | 401 | 403)
+            && (self.clock.adopt(reply.header("date"), signer.time)
+                || is_outdated && self.credentials.discard(&signer.credentials))
+    }
+
     fn attempt(
         &self,
         agent: &Agent,
         request: &Request<'_>,
+        signer: &Signer,
         was_disconnected: bool,
     ) -> Result<Response<Body>, ureq::Error> {
         self.activity.count_request();
         let mut builder = http::Request::builder()
             .method(request.method.to_str())
-            .uri(self.sign(request));
+            .uri(self.sign(request, signer));
         for (name, value) in &request.headers {
             builder = builder.header(*name, value);
         }
@@ -252,14 +313,14 @@ impl Client {
         agent.run(builder.body(SendBody::from_reader(&mut payload.reader()?))?)
     }
 
-    fn sign(&self, request: &Request<'_>) -> String {
+    fn sign(&self, request: &Request<'_>, signer: &Signer) -> String {
         let url = match request.is_for_bucket {
             true => self.bucket.base_url().clone(),
             false => self.bucket.object_url(&self.full_key(request.key)),
         };
-        let credentials = self.credentials.current();
+        let credentials = &signer.credentials;
         let signed = rusty_s3::signing::sign(
-            &jiff::Timestamp::now(),
+            &signer.time,
             request.method,
             url,
             credentials.key(),
@@ -289,7 +350,9 @@ impl Client {
         request: &Request<'_>,
         reply: &Reply,
     ) -> Result<Version, StoreError> {
-        let version = reply.header("etag").map(|etag| Version(etag.to_owned()));
+        // A compressing reverse proxy marks ETags as weak, and a weak one never matches.
+        let etag = reply.header("etag").map(|it| it.trim_start_matches("W/"));
+        let version = etag.map(|etag| Version(etag.to_owned()));
         version.ok_or_else(|| self.malformed(request, "an ETag"))
     }
 
@@ -314,18 +377,7 @@ impl Client {
     }
 
     pub(crate) fn unreachable(&self, request: &Request<'_>, error: &ureq::Error) -> StoreError {
-        let cause = match error {
-            ureq::Error::Io(error) => printable(&error.to_string()),
-            // This error quotes the signed URL.
-            ureq::Error::BadUri(_) => "invalid URL".to_owned(),
-            error => printable(&error.to_string()),
-        };
-        let remedy = match cause.contains("certificate") {
-            true => "check the server's certificate, or set SSL_CERT_FILE to the file of its CA",
-            false => "check the endpoint's scheme, host and port, and the network",
-        };
-        let cause = format!("request to {} failed: {cause}; {remedy}", self.endpoint);
-        self.failed(request, cause)
+        self.failed(request, self.route.explain(&self.endpoint, error))
     }
 
     pub(crate) fn rejected(&self, request: &Request<'_>, reply: &Reply) -> StoreError {
@@ -347,8 +399,16 @@ impl Client {
                 "add the bucket's region to the location as region=NAME"
             }
             (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => "check the credentials",
-            (_, "ExpiredToken" | "InvalidToken", _) => "renew the credentials",
-            (_, "RequestTimeTooSkewed", _) => "correct this machine's clock",
+            (_, "ExpiredToken" | "InvalidToken", _) => {
+                "renew the credentials, and check the clock of the store"
+            }
+            (_, "RequestTimeTooSkewed" | "RequestExpired" | "ExpiredRequest", _) => {
+                "check this machine's clock, and that of the store"
+            }
+            (_, "InvalidObjectState", _) => {
+                "it is in an archive storage class such as Glacier, so restore it in the store, \
+                 and remove the lifecycle rule that archives the backup"
+            }
             (401 | 403, ..) => {
                 "check the credentials, this machine's clock, and the permissions s3:GetObject, \
                  s3:PutObject, s3:DeleteObject, s3:ListBucket and s3:AbortMultipartUpload"
@@ -359,7 +419,10 @@ impl Client {
         let message = field("Message").map(|message| format!(" ({})", printable(&message)));
         let status = format!("{} {}", reply.status, printable(&reply.code));
         let (status, message) = (status.trim_end(), message.unwrap_or_default());
-        let cause = format!("{} returned {status}{message}; {remedy}", self.endpoint);
+        let mut cause = format!("{} returned {status}{message}; {remedy}", self.endpoint);
+        if let (400..=403, Some(problem)) = (reply.status, self.credentials.problem()) {
+            cause += &format!("; the previous credentials are still in use: {problem}");
+        }
         self.failed(request, cause)
     }
 }
@@ -388,20 +451,6 @@ fn receive(
         reply.code = xml::error(&reply.body).unwrap_or_default();
     }
     Ok(reply)
-}
-
-/// Shortens a server's text, and cuts it where it begins to quote a signed URL.
-fn printable(text: &str) -> String {
-    let end = [
-        "X-Amz-Algorithm=",
-        "X-Amz-Security-Token=",
-        "X-Amz-Signature=",
-    ]
-    .iter();
-    let end = end.filter_map(|name| text.find(name)).min();
-    let characters = text[..end.unwrap_or(text.len())].chars();
-    let characters = characters.filter(|character| !character.is_control());
-    characters.take(MESSAGE_CHARACTERS_MAX).collect()
 }
 
 /// Completes a location from the environment.
@@ -444,43 +493,6 @@ fn resolve(location: &S3Location, variable: Variables<'_>) -> Result<Bucket, Str
             "the bucket {name} and its endpoint do not form a host name; add force-path-style=true"
         )
     })
-}
-
-fn agent_config(tls: TlsConfig, total_timeout: Option<Duration>) -> ureq::config::Config {
-    Agent::config_builder()
-        .http_status_as_error(false)
-        .max_redirects(0)
-        .proxy(None)
-        .user_agent(concat!("ringlite/", env!("CARGO_PKG_VERSION")))
-        // S3 closes idle connections after about 5 s.
-        .max_idle_age(Duration::from_secs(4))
-        .timeout_resolve(Some(PROGRESS_TIMEOUT))
-        .timeout_connect(Some(CONNECT_TIMEOUT))
-        .timeout_per_read(Some(PROGRESS_TIMEOUT))
-        .timeout_per_write(Some(PROGRESS_TIMEOUT))
-        .timeout_global(total_timeout)
-        .tls_config(tls)
-        .build()
-}
-
-#[allow(deprecated, reason = "the alternative, aws-lc-rs, is slow to build")]
-fn tls_config() -> Result<TlsConfig, StoreError> {
-    let found = rustls_native_certs::load_native_certs();
-    if found.certs.is_empty() {
-        let cause = found.errors.first().map(|error| format!(" ({error})"));
-        return Err(StoreError::Invalid(format!(
-            "no CA certificates were found for HTTPS{}; install the package ca-certificates, or \
-             set SSL_CERT_FILE to a PEM file",
-            cause.unwrap_or_default()
-        )));
-    }
-    let roots = found.certs.iter();
-    let roots = Vec::from_iter(roots.map(|der| Certificate::from_der(der).to_owned()));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    Ok(TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&roots))
-        .unversioned_rustls_crypto_provider(provider)
-        .build())
 }
 
 #[cfg(test)]

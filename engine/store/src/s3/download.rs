@@ -6,6 +6,7 @@ use rusty_s3::Method;
 use ureq::BodyReader;
 
 use super::client::{Backoff, Client, Request};
+use super::transport::unlogged;
 use crate::error::StoreError;
 use crate::object::Version;
 
@@ -42,18 +43,19 @@ impl<'a> Download<'a> {
 
     fn resume(&self) -> Result<BodyReader<'static>, StoreError> {
         let request = Request::new(Method::Get, &self.key)
-            .header("range", format!("bytes={}-", self.offset_bytes))
-            .header("if-match", &self.version.0);
+            .header("range", format!("bytes={}-", self.offset_bytes));
         let reply = self.client.stream(&request)?;
-        if reply.status == 412 || reply.code == "NoSuchKey" {
+        // Stores disagree on the form of `If-Match`, so the ETag is compared here.
+        let is_replaced =
+            reply.is_success() && self.client.version(&request, &reply)? != self.version;
+        if is_replaced || reply.status == 416 || reply.code == "NoSuchKey" {
             let cause = "it was replaced or deleted during the download; try again".to_owned();
             return Err(self.client.failed(&request, cause));
         }
         let reply = self.client.require_success(&request, reply)?;
         let start = format!("bytes {}-", self.offset_bytes);
         let range = reply.header("content-range").unwrap_or("bytes 0-");
-        let is_expected =
-            range.starts_with(&start) && reply.header("etag") == Some(&self.version.0);
+        let is_expected = range.starts_with(&start);
         let body = reply.stream.filter(|_| is_expected);
         let body = body.ok_or_else(|| self.client.malformed(&request, "the requested range"))?;
         Ok(body.into_reader())
@@ -69,7 +71,7 @@ impl<'a> Download<'a> {
                 None => self.resume()?,
             };
             let is_incomplete = self.total_bytes.is_some_and(|it| self.offset_bytes < it);
-            let error = match body.read(buffer) {
+            let error = match unlogged(|| body.read(buffer)) {
                 Ok(0) if is_incomplete => io::Error::from(ErrorKind::UnexpectedEof),
                 Ok(count) => {
                     self.offset_bytes += count as u64;

@@ -14,11 +14,16 @@ use crate::object::{Upload, Version};
 
 const TOKEN_HEADER: &str = "x-amz-meta-ringlite-upload";
 const TIME_HEADER: &str = "x-amz-meta-litestream-timestamp";
-const FIRST_PART_BYTES: u64 = 16 << 20;
+const PART_BYTES_MIN: u64 = 16 << 20;
+/// The limits of S3.
+const PART_BYTES_MAX: u64 = 5 << 30;
+const PARTS_MAX: usize = 10_000;
 
-/// S3 allows 10,000 parts of up to 5 GiB. The size doubles after each 1,000 parts, up to 4 GiB.
-fn part_bytes(index: usize) -> u64 {
-    FIRST_PART_BYTES << (index / 1000).min(8)
+/// R2 requires parts of equal size, so the size is chosen at the start. The estimate fills four
+/// fifths of the parts, which leaves room for its error and for encryption.
+fn part_bytes(estimated_bytes: u64) -> u64 {
+    let bytes = estimated_bytes.div_ceil(PARTS_MAX as u64 * 4 / 5);
+    bytes.clamp(PART_BYTES_MIN, PART_BYTES_MAX)
 }
 
 pub(crate) fn random_token() -> String {
@@ -120,6 +125,7 @@ impl<'a> Write<'a> {
 pub(crate) struct NewObject<'a> {
     write: Write<'a>,
     scratch_directory: &'a Path,
+    part_bytes: u64,
     part: Payload,
     /// Set while a multipart upload is open.
     upload_id: Option<String>,
@@ -127,10 +133,11 @@ pub(crate) struct NewObject<'a> {
 }
 
 impl<'a> NewObject<'a> {
-    pub(crate) fn new(write: Write<'a>, scratch_directory: &'a Path) -> Self {
+    pub(crate) fn new(write: Write<'a>, estimated_bytes: u64, scratch_directory: &'a Path) -> Self {
         NewObject {
             write,
             scratch_directory,
+            part_bytes: part_bytes(estimated_bytes),
             part: Payload::default(),
             upload_id: None,
             etags: Vec::new(),
@@ -147,6 +154,13 @@ impl<'a> NewObject<'a> {
 
     fn send_part(&mut self) -> Result<(), StoreError> {
         let client = self.write.client;
+        if self.etags.len() == PARTS_MAX {
+            let cause = format!(
+                "it exceeds S3's limit of {PARTS_MAX} parts of {} bytes; back up to a directory",
+                self.part_bytes
+            );
+            return Err(client.failed(&self.request(Method::Put), cause));
+        }
         if self.upload_id.is_none() {
             let empty = Payload::default();
             let request = self.write.with_metadata(self.request(Method::Post));
@@ -193,7 +207,7 @@ impl<'a> NewObject<'a> {
 impl Upload for NewObject<'_> {
     fn append(&mut self, mut bytes: &[u8]) -> Result<(), StoreError> {
         while !bytes.is_empty() {
-            let free_bytes = part_bytes(self.etags.len()) - self.part.bytes();
+            let free_bytes = self.part_bytes - self.part.bytes();
             if free_bytes == 0 {
                 self.send_part()?;
                 continue;
@@ -236,7 +250,10 @@ mod tests {
 
     #[test]
     fn the_largest_object_fits_the_limits_on_parts() {
-        assert!((0..10_000).map(part_bytes).sum::<u64>() >= 5 << 40);
-        assert!(part_bytes(9_999) <= 5 << 30);
+        for bytes in [0, 150 << 30, 200 << 30, 5 << 40] {
+            assert!(10_000 * part_bytes(bytes) >= bytes + bytes / 5);
+        }
+        assert_eq!(part_bytes(100 << 30), 16 << 20);
+        assert_eq!(part_bytes(u64::MAX), 5 << 30);
     }
 }

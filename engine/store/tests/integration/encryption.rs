@@ -10,9 +10,54 @@ use ringlite_store::{Store, generate_key};
 use crate::{assert_fails, content, create, open, read};
 
 fn with_keys(directory: &Path, text: &str) -> Store {
-    let key_file = directory.join("key file");
+    let key_file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&key_file, text).unwrap();
-    open(directory.to_str().unwrap(), Some(&key_file))
+    // The keys stay in use after the file is deleted.
+    open(directory.to_str().unwrap(), Some(key_file.path()))
+}
+
+#[test]
+fn a_changed_key_file_takes_effect_or_fails_the_calls() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, old, new) = (directory.path(), generate_key(), generate_key());
+    let file = path.join("key file");
+    fs::write(&file, &old).unwrap();
+    let [writer, reader] = [(); 2].map(|()| open(path.to_str().unwrap(), Some(&file)));
+    create(&writer, "old", b"1").unwrap();
+
+    for (text, cause) in [("", "contains no key"), (&*new, "add that key again")] {
+        fs::write(&file, text).unwrap();
+        assert_fails(create(&writer, "new", b"2"), cause);
+    }
+    // Unlike a mode, this also keeps root from reading.
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    assert_fails(writer.swap("new", None, b"2"), "owner and mode");
+    fs::remove_dir(&file).unwrap();
+
+    fs::write(&file, new + &old).unwrap();
+    create(&writer, "new", b"2").unwrap();
+    assert_eq!([read(&reader, "old"), read(&reader, "new")], [b"1", b"2"]);
+    assert_fails(with_keys(path, &old).read("new"), "no key in");
+}
+
+#[test]
+fn key_files_are_read_as_editors_and_shells_save_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, key, other) = (directory.path(), generate_key(), generate_key());
+    create(&with_keys(path, &key), "a", b"1").unwrap();
+    let marked = format!("\u{feff}{key}");
+    for bytes in [
+        key.to_lowercase().into_bytes(),
+        key.replace('\n', "\r").into_bytes(),
+        format!("\u{feff}{other}{marked}\n\n").into_bytes(),
+        format!("{}{key}", other.trim_end()).into_bytes(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+    ] {
+        let file = path.join("key file");
+        fs::write(&file, bytes).unwrap();
+        assert_eq!(read(&open(path.to_str().unwrap(), Some(&file)), "a"), b"1");
+    }
 }
 
 #[test]
@@ -84,6 +129,7 @@ fn the_age_tool_reads_objects_and_makes_keys() {
     for key in [String::from_utf8(generated.stdout).unwrap(), generate_key()] {
         let directory = tempfile::tempdir().unwrap();
         let (store, bytes) = (with_keys(directory.path(), &key), content(70_000));
+        fs::write(directory.path().join("key file"), &key).unwrap();
         create(&store, "created", &bytes).unwrap();
         store.swap("swapped", None, &bytes).unwrap();
         for name in ["created", "swapped"] {

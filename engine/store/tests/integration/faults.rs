@@ -36,18 +36,21 @@ fn retries_recognise_their_own_success_only() {
     proxy.once("PUT ", LOSE);
     assert_fails(store.swap("m", Some(&first), b"2"), "Conflict");
 
+    let mut requests = store.counts().requests;
     for (key, fault) in [
         ("b", Fault::ServerErrors(0.3)),
         ("c", Fault::LoseResponses(0.3)),
     ] {
         proxy.set(fault);
+        let store = open(&store.location().to_string(), None);
         store.check_conditional_writes().unwrap();
         create(&store, key, b"x").unwrap();
         assert_eq!(read(&store, key), b"x");
         store.delete(key).unwrap();
         assert_eq!(keys(&store, ""), ["a", "m"]);
+        requests += store.counts().requests;
     }
-    assert_eq!(store.counts().requests, proxy.requests());
+    assert_eq!(requests, proxy.requests());
 }
 
 #[test]

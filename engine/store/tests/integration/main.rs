@@ -1,9 +1,13 @@
 //! Tests of the store against directories, MinIO, and scripted servers on loopback.
 
 mod contract;
+mod credentials;
 mod directory;
 mod encryption;
 mod faults;
+mod mock;
+mod network;
+mod providers;
 mod scripted;
 
 use std::io::Read as _;

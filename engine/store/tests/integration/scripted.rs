@@ -1,68 +1,36 @@
 //! Responses that MinIO does not produce, from a server that follows a script.
 
-use std::fs;
-use std::io::{self, BufRead as _, BufReader, Read, Write};
-use std::net::TcpListener;
-use std::process::Command;
-use std::sync::Arc;
-use std::thread;
-
 use ringlite_store::Store;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use ringlite_store::testing::open_with_variables;
 
-use crate::{PART_BYTES, assert_fails, create, keys, open};
-
-/// Reads a request, sends a response, and returns the request's first line.
-fn respond(stream: impl Read + Write, status: &str, body: &str) -> io::Result<String> {
-    let mut stream = BufReader::new(stream);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head)? > 0 {}
-    assert!(!head.contains("100-continue"));
-    let mut lines = head.lines();
-    let line = lines.next().unwrap_or_default().to_owned();
-    let length = lines.find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    assert!(length.is_none() || head.contains("content-md5: "));
-    io::copy(
-        &mut (&mut stream).take(length.unwrap_or(0)),
-        &mut io::sink(),
-    )?;
-    let response = format!(
-        "HTTP/1.1 {status}\r\nETag: \"1\"\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.get_mut().write_all(response.as_bytes())?;
-    Ok(line)
-}
+use crate::mock::{KEYS, Mock};
+use crate::{PART_BYTES, assert_fails, create, keys};
 
 /// Runs `client` against a server with these statuses and bodies, and returns the request lines.
 fn run(script: &[(&str, &str)], client: impl FnOnce(&Store)) -> Vec<String> {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = listener.local_addr().unwrap();
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let text = "[default]\naws_access_key_id=a\naws_secret_access_key=b\naws_session_token=HIDDEN";
-    fs::write(&file, text).unwrap();
-    let file = file.path().display();
-    let location = format!("s3://b/p?endpoint={endpoint}&region=r&credentials={file}");
-    let script = Vec::from_iter(script.iter().map(|it| (it.0.to_owned(), it.1.to_owned())));
-    let length = script.len() as u64;
-    let server = thread::spawn(move || {
-        let serve = |(status, body): &(String, String)| respond(listener.accept()?.0, status, body);
-        script.iter().map(serve).collect::<io::Result<_>>().unwrap()
-    });
-    let store = open(&location, None);
+    let responses = script.iter();
+    let responses = responses.map(|it| (format!("{}\r\nETag: \"1\"", it.0), it.1.to_owned()));
+    let mut responses = Vec::from_iter(responses).into_iter();
+    let server = Mock::start(move |_| responses.next().unwrap());
+    let variables = [KEYS[0], KEYS[1], ("AWS_SESSION_TOKEN", "HIDDEN")];
+    let store = open_with_variables(&server.location(), &variables).unwrap();
     client(&store);
-    assert_eq!(store.counts().requests, length);
-    server.join().unwrap()
+    assert_eq!(store.counts().requests, script.len() as u64);
+    let requests = server.requests();
+    for request in &requests {
+        let has = |name| request.header(name).is_some();
+        assert!(!has("expect") && has("content-length") == has("content-md5"));
+    }
+    requests.into_iter().map(|request| request.line).collect()
 }
 
 #[test]
 fn ignored_conditions_are_detected_and_the_probe_is_removed() {
     let (accepted, rejected) = (("200 OK", ""), ("412 Precondition Failed", ""));
     for (script, header) in [
-        (&[accepted; 3][..], "If-None-Match"),
+        (&[accepted; 4][..], "If-None-Match"),
         (
-            &[accepted, rejected, accepted, accepted, accepted],
+            &[accepted, accepted, rejected, accepted, accepted, accepted],
             "If-Match",
         ),
     ] {
@@ -123,45 +91,4 @@ fn redirects_are_not_followed_and_urls_are_not_quoted() {
     run(&[("403 Forbidden", echo)], |store| {
         assert_fails(store.read("a"), "s3:GetObject");
     });
-}
-
-/// The client is a child process, because it is configured by environment variables.
-#[test]
-#[allow(deprecated, reason = "the alternative, aws-lc-rs, is slow to build")]
-fn https_verifies_the_server_against_ssl_cert_file() {
-    if let Ok(endpoint) = std::env::var("STORE_TEST_ENDPOINT") {
-        let store = open(&format!("s3://b?endpoint={endpoint}"), None);
-        return println!("{:?}", store.load("a"));
-    }
-    let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let (trusted, other) = (generate(), generate());
-    let key = PrivateKeyDer::Pkcs8(trusted.signing_key.serialize_der().into());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config =
-        ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.unwrap().with_no_client_auth();
-    let config = config.with_single_cert(vec![trusted.cert.der().clone()], key);
-    let config = Arc::new(config.unwrap());
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("https://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        for socket in listener.incoming().flatten() {
-            let connection = ServerConnection::new(config.clone()).unwrap();
-            let _ = respond(StreamOwned::new(connection, socket), "200 OK", "A");
-        }
-    });
-    for (root, expected) in [(trusted, "Ok(Some(([65]"), (other, "SSL_CERT_FILE")] {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(&file, root.cert.pem()).unwrap();
-        let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--nocapture", "scripted::https_verifies"])
-            .env_clear()
-            .env("STORE_TEST_ENDPOINT", &endpoint)
-            .env("SSL_CERT_FILE", file.path())
-            .envs([("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")])
-            .output()
-            .unwrap();
-        let printed = String::from_utf8_lossy(&output.stdout);
-        assert!(printed.contains(expected), "{output:?}");
-    }
 }

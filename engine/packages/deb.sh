@@ -31,7 +31,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: ${DEBFULLNAME:-$(id -un)} <${DEBEMAIL:-$(id -un)@$(uname -n)}>
 Installed-Size: $(du --summarize --apparent-size "$root" | cut -f1)
-Depends: libc6 (>= $glibc), libgcc-s1
+Depends: libc6 (>= $glibc), libgcc-s1, ca-certificates
 Recommends: tzdata
 Section: database
 Priority: optional

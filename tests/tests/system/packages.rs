@@ -101,6 +101,8 @@ fn for_debian() {
         starts,
         Some("/usr/bin/ringlite serve /var/lib/ringlite $OPTIONS")
     );
+    assert!(unit.contains("\nReadWritePaths=-/mnt "));
+    assert!(read("var/lib/dpkg/status").contains(", ca-certificates"));
     // As the unit does it, in a network of its own, where the port is free.
     let script = "ip link set lo up && . ./etc/default/ringlite
         usr/bin/ringlite serve var/lib/ringlite $OPTIONS & node=$!
@@ -163,6 +165,7 @@ fn in_a_container() {
             .find_map(|line| line.strip_prefix(instruction))
             .unwrap()
     };
+    assert!(image.contains("ca-certificates.crt /etc/ssl/certs/\n"));
     let (_, checks) = told("HEALTHCHECK ").split_once("CMD ").unwrap();
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--net", "--uts", "--pid", "--fork"]);

@@ -64,6 +64,7 @@ struct Source {
     location: String,
     /// The key of an encrypted backup
     #[arg(long, value_name = "FILE", env = "RINGLITE_BACKUP_KEY")]
+    #[arg(hide_env_values = true)]
     key: Option<PathBuf>,
 }
 

@@ -41,6 +41,7 @@ use clap::{Parser, Subcommand};
 use ringlite_node::client::{Client, ClientError, ClientOptions};
 use ringlite_node::printable::escape_except;
 use ringlite_node::startup::NodeSettings;
+use ringlite_node::startup::settings::reject_key;
 
 const FIRST_STEPS: &str = "Getting started:
   ringlite serve
@@ -82,12 +83,20 @@ enum Command {
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
-    match run(Arguments::parse()) {
+    match run(Arguments::try_parse().unwrap_or_else(|error| exit_with_usage(&error))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             logging::report_failure(&error.to_string());
             ExitCode::FAILURE
         }
+    }
+}
+
+/// A usage error quotes the argument, which must not be a key.
+fn exit_with_usage(error: &clap::Error) -> ! {
+    match reject_key(error.to_string().as_ref()) {
+        Ok(()) => error.exit(),
+        Err(reason) => clap::Error::raw(error.kind(), format!("an argument {reason}\n")).exit(),
     }
 }
 

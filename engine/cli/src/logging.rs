@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ringlite_node::printable::escape_except;
 use ringlite_node::startup::NodeSettings;
 use tracing::field::Field;
-use tracing::{Event, Level, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{LevelFilter, Targets, filter_fn};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::Context;
@@ -30,6 +30,7 @@ pub(super) fn init(settings: &NodeSettings) {
         ),
     };
     let registry = tracing_subscriber::registry().with(filter);
+    let registry = registry.with(filter_fn(is_free_of_secrets));
     if settings.log_format == "json" {
         IS_JSON.store(true, Ordering::Relaxed);
         registry.with(JsonLines).init();
@@ -49,6 +50,12 @@ pub(super) fn init(settings: &NodeSettings) {
     if let Some(error) = error {
         warn!("{FILTER_VARIABLE} is ignored: {error}");
     }
+}
+
+/// The debug output of libraries is never logged, whatever the filter says. That of the HTTP client
+/// has URLs with tokens and signatures, and all bytes that it sends.
+fn is_free_of_secrets(event: &Metadata<'_>) -> bool {
+    event.target().starts_with("ringlite") || *event.level() <= Level::INFO
 }
 
 /// Parses comma-separated directives, each `LEVEL`, `TARGET` or `TARGET=LEVEL`. Without any,

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint};
-use ringlite_node::startup::settings::{SETTINGS, Setting};
+use ringlite_node::startup::settings::{SETTINGS, Setting, reject_key};
 use ringlite_node::startup::{NodeError, NodeSettings};
 
 /// The settings that clients have too, so that all commands accept their options.
@@ -35,6 +35,10 @@ impl<const IS_GLOBAL: bool> Options<IS_GLOBAL> {
         for (setting, values) in &self.0 {
             setting.clear(settings);
             for value in values {
+                let named = |reason| format!("--{} {reason}", setting.name);
+                reject_key(value).map_err(|reason| NodeError::Settings {
+                    what: named(reason),
+                })?;
                 let stored = setting.store(settings, value);
                 stored.map_err(|what| NodeError::Settings { what })?;
             }

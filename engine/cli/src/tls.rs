@@ -20,7 +20,7 @@ pub(super) struct TlsArgs {
     /// Authenticate as this user, with the password from --password-file, RINGLITE_PASSWORD or a
     /// prompt
     #[arg(id = "log_in_as", long = "user", global = true, value_name = "NAME")]
-    #[arg(env = "RINGLITE_USER", help_heading = TLS)]
+    #[arg(env = "RINGLITE_USER", hide_env_values = true, help_heading = TLS)]
     user: Option<String>,
     /// File that contains the password for --user
     #[arg(
@@ -29,7 +29,7 @@ pub(super) struct TlsArgs {
         value_name = "FILE",
         env = "RINGLITE_PASSWORD_FILE"
     )]
-    #[arg(help_heading = TLS)]
+    #[arg(hide_env_values = true, help_heading = TLS)]
     password_file: Option<PathBuf>,
 }
 

@@ -52,6 +52,7 @@ mod released_data;
 mod restarts;
 mod restore;
 mod seccomp;
+mod secrets;
 mod shard_members;
 mod shards;
 mod simulator;

@@ -3,6 +3,7 @@
 
 mod definitions;
 mod parse;
+mod secrets;
 mod setting;
 mod sources;
 
@@ -14,6 +15,7 @@ use ringlite_replica::{ClusterSettings, NodeAddress};
 use ringlite_vfs::{Extension, VfsOptions};
 
 pub use self::definitions::{DATA_DEFAULT, SETTINGS};
+pub use self::secrets::reject_key;
 pub use self::setting::Setting;
 pub use self::sources::{CONFIG_VARIABLE, find};
 use super::timeouts::Timeouts;
@@ -147,7 +149,7 @@ impl Default for ShardSettings {
 }
 
 /// The settings of the webhook, which `ringlite serve` validates and applies.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct WebhookSettings {
     pub url: Option<String>,
     pub database: Option<String>,

@@ -213,7 +213,8 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Back up all databases and users continuously: s3://BUCKET/PREFIX, or a directory
     ///
     /// Set it on all nodes. S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
-    /// or from a credentials file. For other S3 servers, append ?endpoint=https://HOST:PORT.
+    /// a credentials file, a web identity or the container's role; on EC2, append
+    /// ?instance-role=true. For other S3 servers, append ?endpoint=https://HOST:PORT.
     "backup-to": "URL" = Location(|it| &mut it.backup.destination);
     /// Encrypt the backup with this key, which `ringlite archive keygen` creates
     "backup-key": "FILE" = Path(|it, path| it.backup.key_file = Some(path));

@@ -12,6 +12,7 @@ use toml_span::value::{Value, ValueInner};
 use super::NodeSettings;
 use super::definitions::SETTINGS;
 use super::parse::Parsed;
+use super::secrets::reject_key;
 use super::setting::Setting;
 use crate::startup::error::{NodeError, settings as invalid};
 
@@ -159,6 +160,7 @@ impl NodeSettings {
 
     /// `name` is the spelling that the user chose.
     fn store(&mut self, setting: &Setting, name: &str, value: &OsStr) -> Parsed<()> {
+        reject_key(value).map_err(|reason| format!("{name} {reason}"))?;
         let stored = setting.store(self, value);
         stored.map_err(|reason| format!("{name} cannot be {value:?}: {reason}"))
     }

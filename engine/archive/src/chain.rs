@@ -335,7 +335,9 @@ impl<'a> Chain<'a> {
         let (from, to) = (header.from, header.to);
         let mut failure = None;
         let key = self.key(FileName { from, to, level });
-        let created = self.store.create(&key, to.system_time(), |output| {
+        let bytes = u64::from(header.page_count) * u64::from(header.page_size.bytes());
+        let (store, time) = (self.store, to.system_time());
+        let created = store.create_large(&key, time, bytes, |output| {
             let mut encoder = Encoder::new(output, header, self.scratch)?;
             match add_pages(&mut encoder) {
                 Ok(()) => encoder.finish(),

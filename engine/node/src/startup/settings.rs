@@ -149,7 +149,7 @@ impl Default for ShardSettings {
 }
 
 /// The settings of the webhook, which `ringlite serve` validates and applies.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct WebhookSettings {
     pub url: Option<String>,
     pub database: Option<String>,

@@ -2,6 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::LazyLock;
 
 use super::WebhookSettings;
 
@@ -15,12 +17,14 @@ pub fn reject_key(value: &OsStr) -> Result<(), &'static str> {
     }
 }
 
-/// The URL may have a password or a token.
+/// The URL may have a password or a token. A keyed hash still shows whether two values differ.
 impl fmt::Debug for WebhookSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         formatter
             .debug_struct("WebhookSettings")
             .field("database", &self.database)
+            .field("hash", &HASHER.hash_one(self))
             .finish_non_exhaustive()
     }
 }

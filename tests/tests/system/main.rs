@@ -53,6 +53,7 @@ mod released_data;
 mod restarts;
 mod restore;
 mod seccomp;
+mod secrets;
 mod shard_members;
 mod shards;
 mod simulator;

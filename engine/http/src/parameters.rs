@@ -20,7 +20,11 @@ impl Parameters {
             if let Some(value) = parameters.get(name)
                 && duration(value.strip_prefix('-').unwrap_or(value)).is_none()
             {
-                return Err(format!("{name} is not a valid duration"));
+                let hint = match value.contains('M') {
+                    true => ": write m for minutes, and ms for milliseconds",
+                    false => "",
+                };
+                return Err(format!("{name} is not a valid duration{hint}"));
             }
         }
         for name in ["retries", "trailing_logs"] {

@@ -42,6 +42,7 @@ pub mod startup;
 pub mod status;
 pub mod storage;
 pub mod tls;
+pub mod typed_input;
 pub mod users;
 pub mod whole_file;
 pub mod wire;

@@ -10,6 +10,7 @@ const LAYERS: &[&str] = &[
     "deadline",
     "stages",
     "status",
+    "typed_input",
     "whole_file",
     "machine",
     "executor",

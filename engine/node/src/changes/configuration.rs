@@ -69,7 +69,7 @@ impl Command {
             ),
             RETENTION => (
                 retention(value),
-                "a size, a time or both, such as '1GiB, 24h'",
+                "a size, a time or both, such as '1GiB, 24h' (for M, write MB, m or months)",
             ),
             _ => (value.parse().ok().map(Self::Delivered), "a cursor"),
         };
@@ -108,6 +108,9 @@ fn retention(value: &str) -> Option<Command> {
             false if part.ends_with('M') => return None,
             false => {
                 let time = humantime::parse_duration(part).ok()?;
+                if let Some(warning) = crate::typed_input::months_warning(part) {
+                    warn!("PRAGMA {RETENTION}: {warning}");
+                }
                 (&mut ms, u64::try_from(time.as_millis()).ok()?)
             }
         };

@@ -57,6 +57,7 @@ const SERVES_WITHIN: Duration = Duration::from_secs(10);
 impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
     pub fn start(mut self) -> std::result::Result<RunningNode, NodeError> {
+        self.report_warnings().map_err(settings)?;
         self.check()?;
         self.listen = self.listen_address();
         let discovered = self.discovered()?;

@@ -6,6 +6,7 @@ mod parse;
 mod setting;
 mod sources;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use crate::shard;
 use crate::sql::functions::Function;
 use crate::sql::{self, RunLimits};
 use crate::tls::TlsFiles;
+use crate::typed_input;
 
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
@@ -56,6 +58,8 @@ pub struct NodeSettings {
     pub shard: ShardSettings,
     pub backup: BackupSettings,
     pub webhook: WebhookSettings,
+    /// Values that may not mean what the user intends, by setting. The node logs them at its start.
+    pub warnings: BTreeMap<&'static str, String>,
 }
 
 impl NodeSettings {
@@ -92,7 +96,20 @@ impl NodeSettings {
             shard: ShardSettings::default(),
             backup: BackupSettings::default(),
             webhook: WebhookSettings::default(),
+            warnings: BTreeMap::new(),
         }
+    }
+
+    /// Logs the warnings. It also checks the data directory, which a library passes directly.
+    pub(super) fn report_warnings(&mut self) -> Result<(), String> {
+        let checked = typed_input::check_path(&self.data);
+        if let Some(warning) = checked.map_err(|reason| format!("the data directory: {reason}"))? {
+            self.warnings.insert("data", warning);
+        }
+        for (name, warning) in &self.warnings {
+            warn!("{name}: {warning}");
+        }
+        Ok(())
     }
 
     pub fn set_tls(&mut self, files: TlsFiles) {

@@ -9,6 +9,7 @@ use ringlite_vfs::Extension;
 
 use super::NodeSettings;
 use super::parse::{self, Parsed};
+use crate::typed_input::{check_path, months_warning};
 
 /// Returns the field that holds a setting.
 type Accessor<T> = fn(&mut NodeSettings) -> &mut T;
@@ -162,6 +163,25 @@ impl Setting {
             Field::Members(field) => field(settings).extend(parse::list(text()?, parse::member)?),
             Field::Extensions(field) => field(settings).push(parse::extension(text()?)?),
         }
+        match self.warning(value)? {
+            Some(warning) => settings.warnings.insert(self.name, warning),
+            None => settings.warnings.remove(self.name),
+        };
         Ok(())
+    }
+
+    /// Finds what is misleading in a value that has been parsed.
+    fn warning(&self, value: &OsStr) -> Parsed<Option<String>> {
+        let text = value.to_string_lossy();
+        match (self.field, text.trim().split_once(':')) {
+            (Field::Time(_) | Field::OptionalTime(..), _) => Ok(months_warning(&text)),
+            (Field::Path(_), _) => check_path(value.as_ref()),
+            (Field::Extensions(_), _) => check_path(&parse::extension(&text)?.path),
+            (Field::Location(_), Some((scheme, path))) if scheme.eq_ignore_ascii_case("file") => {
+                check_path(path.strip_prefix("//localhost").unwrap_or(path).as_ref())
+            }
+            _ if self.is_path_value(&text) => check_path(text.trim().as_ref()),
+            _ => Ok(None),
+        }
     }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
-use std::io::{self, Read as _};
 use std::path::Path;
 
 use toml_span::ErrorKind;
@@ -14,11 +12,12 @@ use super::definitions::SETTINGS;
 use super::parse::Parsed;
 use super::setting::Setting;
 use crate::startup::error::{NodeError, settings as invalid};
+use crate::typed_input::{read_file, to_utf8};
 
 /// The environment variable that names the configuration file.
 pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_MIB_MAX: u64 = 1;
 /// An embedding application passes its data directory directly, installs its own logger, and
 /// consumes changes itself.
 const ONLY_FOR_SERVE: [&str; 6] = [
@@ -110,7 +109,7 @@ impl NodeSettings {
     pub fn load_file(&mut self, path: &Path) -> Result<(), NodeError> {
         let name = path.display();
         let unreadable = |error| invalid(format!("cannot read configuration file {name}: {error}"));
-        let bytes = read_bounded(path).map_err(unreadable)?;
+        let bytes = to_utf8(read_file(path, FILE_MIB_MAX).map_err(unreadable)?);
         let absolute = std::path::absolute(path).map_err(unreadable)?;
         let loaded = self.load_toml(&bytes, absolute.parent().unwrap_or(&absolute));
         loaded.map_err(|(offset, problem)| {
@@ -164,15 +163,6 @@ impl NodeSettings {
     }
 }
 
-fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let mut file = File::open(path)?.take(FILE_BYTES_MAX + 1);
-    match file.read_to_end(&mut bytes)? as u64 {
-        ..=FILE_BYTES_MAX => Ok(bytes),
-        _ => Err(io::Error::other("it is larger than 1 MiB")),
-    }
-}
-
 fn line_at(bytes: &[u8], offset: usize) -> usize {
     let before = bytes.iter().take(offset);
     before.filter(|byte| **byte == b'\n').count() + 1
@@ -195,9 +185,6 @@ fn syntax_error(error: &toml_span::Error) -> FileError {
 fn text_of(value: &Value<'_>, setting: &Setting, directory: &Path) -> Parsed<OsString> {
     Ok(match value.as_ref() {
         ValueInner::String(path) if setting.is_path_value(path) && !path.is_empty() => {
-            if path.starts_with('~') {
-                return Err("starts with ~, which is not expanded: write the full path".into());
-            }
             directory.join(&**path).into()
         }
         ValueInner::String(text) if setting.is_list() && text.trim().is_empty() => {

@@ -145,7 +145,51 @@ fn files_are_accepted_as_people_save_them() {
     ] {
         assert_eq!(from_file(&variant).unwrap(), expected, "{variant}");
     }
+    let marked = format!("\u{feff}{plain}");
+    let utf16 = marked.encode_utf16().flat_map(u16::to_le_bytes);
+    assert_eq!(from_file(Vec::from_iter(utf16)).unwrap(), expected);
     assert_eq!(from_file(""), from_variables(&[]));
+}
+
+#[test]
+fn every_duration_in_months_has_a_warning_until_it_is_overridden() {
+    let is_duration = |it: &&Setting| !["spin", "restore-at"].contains(&it.name);
+    for setting in (SETTINGS.iter().filter(|it| it.value_name == "TIME")).filter(is_duration) {
+        let (mut short, mut long) = (defaults(), defaults());
+        setting.store(&mut short, "5M".as_ref()).unwrap();
+        setting.store(&mut long, "5months".as_ref()).unwrap();
+        assert!(short.warnings[setting.name].contains("means months"));
+        long.warnings.clone_from(&short.warnings);
+        assert_eq!(format!("{short:?}"), format!("{long:?}"));
+        setting.store(&mut short, "5m".as_ref()).unwrap();
+        assert!(short.warnings.is_empty());
+    }
+}
+
+#[test]
+fn no_path_setting_takes_an_unexpanded_name_that_does_not_exist() {
+    for setting in SETTINGS.iter().filter(|it| it.is_path_value("a")) {
+        for path in ["$HOME/a", "~/a", "/a/${USER}"] {
+            let errors = [
+                from_file(format!("{} = {path:?}", setting.name)),
+                from_variables(&[(&setting.variable(), path)]),
+            ];
+            for error in errors.map(Result::unwrap_err) {
+                assert!(error.contains("is not expanded"), "{error}");
+            }
+        }
+    }
+    assert!(defaults().set("backup-to", "file:///$HOME/a").is_err());
+    assert!(defaults().set("backup-to", "s3://bucket/$a").is_ok());
+
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("$HOME")).unwrap();
+    let mut settings = defaults();
+    let loaded = settings.load_toml(b"backup-to = '$HOME/a'", directory.path());
+    let expected = directory.path().join("$HOME/a");
+    assert_eq!(loaded, Ok(()));
+    assert_eq!(settings.backup.destination.as_deref(), expected.to_str());
+    assert!(settings.warnings["backup-to"].contains("the existing"));
 }
 
 #[test]
@@ -188,9 +232,6 @@ fn an_error_in_a_file_names_the_line_and_the_remedy() {
     assert!(error.contains("line 3: cores cannot be"), "{error}");
     let error = from_file(b"id = 1\n# gr\xf6\xdfe").unwrap_err();
     assert!(error.contains("line 2: the file is not valid UTF-8"));
-    let utf16 = "\u{feff}id = 1".encode_utf16().flat_map(u16::to_le_bytes);
-    let error = from_file(Vec::from_iter(utf16)).unwrap_err();
-    assert!(error.contains("UTF-8"), "{error}");
     let error = from_file("#".repeat(2 << 20)).unwrap_err();
     assert!(error.contains("larger than 1 MiB"), "{error}");
 }

@@ -7,12 +7,12 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use ringlite_raft::{FormatLevel, NodeId, RecordIdentity};
 use ringlite_replica::discovery::{Newcomer, Pledge, Proposal};
 use serde::{Deserialize, Serialize};
 
+use super::age::{self, Uptime};
 use super::{StorageError, shard_directory};
 
 const FILE: &str = "identity";
@@ -107,12 +107,6 @@ pub(crate) fn home(data: &Path) -> u32 {
     hash.finalize().max(1)
 }
 
-/// The seconds since 1970.
-pub(crate) fn now() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| now.as_secs())
-}
-
 /// What all formats of an identity have.
 #[derive(Deserialize)]
 struct Versioned {
@@ -154,6 +148,9 @@ pub struct Identity {
     /// operator has decided to keep its data.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) created: u64,
+    /// The machine's uptime at `created`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) created_uptime: Option<Uptime>,
     /// The node has given way to members of another cluster, which were at its address before, and
     /// must not go on alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -236,6 +233,7 @@ impl Identity {
             lease_promise_ms: 0,
             begun: 0,
             created: 0,
+            created_uptime: None,
             gave_way: None,
             pledge: None,
             is_half_forced: false,
@@ -280,6 +278,12 @@ impl Identity {
     }
 
     /// The incarnation that the cluster was formed with; 0 if unknown.
+    /// The current time, to compare with `created` and `begun`.
+    pub(crate) fn now(&self) -> u64 {
+        let then = (self.created.max(self.begun), self.created_uptime.as_ref());
+        age::continued(then, (age::wall_clock(), Uptime::now().as_ref()))
+    }
+
     pub(crate) fn incarnation_of(&self, node: NodeId) -> u64 {
         let member = self.members.iter().find(|member| member.id == node.0);
         member.map_or(0, |member| member.incarnation)

@@ -16,6 +16,7 @@
 //!
 //! Each shard K has its own; a node without `--shards` has only shard 0.
 
+mod age;
 pub(crate) mod database_mark;
 mod direct_file;
 mod directory;
@@ -40,10 +41,11 @@ mod writer;
 
 use std::path::{Path, PathBuf};
 
+pub use age::CLOCK_SET_SECONDS_MIN;
 pub use directory::disk_use;
 pub use directory::is_in_use;
 pub(crate) use directory::{DataDirectory, Owner};
-pub(crate) use identity::{Claim, Identity, KeptPledge, KnownMember, now};
+pub(crate) use identity::{Claim, Identity, KeptPledge, KnownMember};
 pub(crate) use log::Log;
 #[cfg(fuzzing)]
 pub use manifest::fuzz as fuzz_manifest;

@@ -9,14 +9,15 @@ use crate::executor;
 use crate::peers::duplicate_cluster;
 use crate::peers::handshake::{Hello, Purpose, Verdict};
 use crate::shard::Shard;
-use crate::storage::{self, Claim};
+use crate::storage::Claim;
 
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 impl Shard {
     /// Hears who calls: perhaps a cluster to which this node has to give way.
     pub(crate) fn answer_peer(self: &Rc<Self>, asks: &Hello) -> Hello {
-        let (identity, now) = (self.peers.identity(), storage::now());
+        let identity = self.peers.identity();
+        let now = identity.now();
         // Those of the first shard: the others learn later that a node has joined.
         let members = self.shards.members().len();
         if let Some(claim) = duplicate_cluster::claim(identity, members, asks, now) {
@@ -48,7 +49,8 @@ impl Shard {
 
     /// Tells the other members that this node is recognised, until all are or it is too late.
     async fn report_recognition(self: Rc<Self>) {
-        while is_young(self.peers.identity().created, storage::now()) && !self.has_halted() {
+        let identity = self.peers.identity();
+        while is_young(identity.created, identity.now()) && !self.has_halted() {
             for member in self.peers.unrecognised() {
                 if self.peers.recognised_by().is_some()
                     && self.peers.dial(&member, Purpose::Recognised).await.is_ok()

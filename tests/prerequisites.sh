@@ -6,7 +6,7 @@ PREREQUISITES=(
   cc:gcc c++:g++ git:git pkg-config:pkg-config /usr/include/sqlite3.h:libsqlite3-dev
   age:age ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
   mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck go:golang-go npm:npm
-  /usr/share/zoneinfo/Europe/Berlin:tzdata chromium:chromium ps:procps
+  /usr/share/zoneinfo/Europe/Berlin:tzdata chromium:chromium ps:procps faketime:faketime
 )
 
 # Installs the missing packages. It does nothing without root or apt, and a failure is no error:

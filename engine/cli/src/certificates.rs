@@ -10,6 +10,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
+use ringlite_node::storage::CLOCK_SET_SECONDS_MIN;
+use ringlite_node::tls::{TlsError, read_pem, utc};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -56,6 +58,8 @@ pub(crate) enum CertificatesError {
          of ca.pem and ca.key, and copy it over this one", .0.display()
     )]
     Exists(PathBuf),
+    #[error(transparent)]
+    File(#[from] TlsError),
     #[error("{} is not a valid CA key: {reason}", path.display())]
     Authority { path: PathBuf, reason: String },
     #[error(
@@ -109,6 +113,7 @@ pub(crate) fn run(args: &CertificatesArgs) -> Result<(), CertificatesError> {
             args.days,
         )?;
     }
+    report_validity(args.days);
     Ok(())
 }
 
@@ -131,18 +136,18 @@ fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CertificatesE
         path: path.clone(),
         reason,
     };
-    let key = match std::fs::read_to_string(&path) {
+    let key = match read_pem(&path) {
         Ok(text) => KeyPair::from_pem(&text).map_err(|error| refused(error.to_string()))?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !certificate.exists() => {
+        Err(_) if !path.exists() && !certificate.exists() => {
             let key = KeyPair::generate().map_err(|error| refused(error.to_string()))?;
             let certificate = authority_params().self_signed(&key);
             let certificate = certificate.map_err(|error| refused(error.to_string()))?;
             write_pair(directory, AUTHORITY, &certificate.pem(), &key)?;
             key
         }
-        Err(error) => return Err(refused(error.to_string())),
+        Err(error) => return Err(error.into()),
     };
-    if certificate.exists() && !is_own_authority(&certificate, &key) {
+    if certificate.exists() && !is_own_authority(&read_pem(&certificate)?, &key) {
         return Err(CertificatesError::ForeignAuthority(certificate));
     }
     Ok(Issuer::new(authority_params(), key))
@@ -150,9 +155,9 @@ fn authority(directory: &Path) -> Result<Issuer<'static, KeyPair>, CertificatesE
 
 /// Whether the file has a certificate for `key` with the name that this command writes as the
 /// issuer. During a change of CAs the file has several.
-fn is_own_authority(path: &Path, key: &KeyPair) -> bool {
+fn is_own_authority(pem: &str, key: &KeyPair) -> bool {
     let expected = format!("CN={AUTHORITY_NAME}");
-    let found = CertificateDer::pem_file_iter(path).into_iter().flatten();
+    let found = CertificateDer::pem_slice_iter(pem.as_bytes());
     found.flatten().any(|certificate| {
         X509Certificate::from_der(&certificate).is_ok_and(|(_, certificate)| {
             certificate.subject().to_string() == expected
@@ -198,12 +203,34 @@ fn sign(
     Ok(())
 }
 
-fn set_days(params: &mut CertificateParams, days: u32) {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = date_time_ymd(1970, 1, 1) + now.unwrap_or_default();
+/// The period of a certificate that is created now, as the times since 1970.
+///
+/// A clock that was never set shows a time near 1970. The period then covers both that and the
+/// earliest date that it can really be, so that setting the clock does not end it.
+fn validity(days: u32) -> [Duration; 2] {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let earliest = Duration::from_secs(CLOCK_SET_SECONDS_MIN);
     // Clocks differ a little.
-    params.not_before = now - DAY;
-    params.not_after = now + days * DAY;
+    [now.saturating_sub(DAY), now.max(earliest) + days * DAY]
+}
+
+fn set_days(params: &mut CertificateParams, days: u32) {
+    [params.not_before, params.not_after] = validity(days).map(|at| date_time_ymd(1970, 1, 1) + at);
+}
+
+/// Shows the dates, in which a wrong clock is easy to see.
+fn report_validity(days: u32) {
+    let now = SystemTime::now();
+    let [from, until] = validity(days).map(|at| utc(UNIX_EPOCH + at));
+    if now < UNIX_EPOCH + Duration::from_secs(CLOCK_SET_SECONDS_MIN) {
+        warn!(
+            "this machine's clock is not set ({}), so the certificates expire at {until}, which \
+             may be too early: set the clock, and create them again",
+            utc(now)
+        );
+    } else {
+        info!("the certificates are valid from {from} until {until}, by this machine's clock");
+    }
 }
 
 /// Writes a certificate, and its key for this user alone. Neither takes the place of another one.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use ringlite_node::tls::TlsFiles;
+use ringlite_node::tls::{TlsFiles, date_error, read_pem};
 use ureq::Agent;
 use ureq::config::ConfigBuilder;
 use ureq::tls::{self, Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig};
@@ -63,14 +63,20 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
     Ok(certificates.collect())
 }
 
-/// Without the byte order mark that some editors add.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let bytes =
-        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    Ok(bytes
-        .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(&bytes)
-        .to_vec())
+    let text = read_pem(path).map_err(|error| error.to_string())?;
+    Ok(text.into_bytes())
+}
+
+/// The message for a failed request. One about a certificate's dates also names the clocks.
+pub(super) fn describe(error: &ureq::Error) -> String {
+    let tls = match error {
+        ureq::Error::Rustls(error) => Some(error),
+        ureq::Error::Io(error) => error.get_ref().and_then(|inner| inner.downcast_ref()),
+        _ => None,
+    };
+    let dates = tls.and_then(date_error);
+    dates.map_or_else(|| error.to_string(), |why| format!("TLS fails: {why}"))
 }
 
 /// The `Authorization` header for `USER:PASSWORD`.

@@ -128,7 +128,7 @@ impl Watcher<'_> {
             .call()
         {
             Ok(response) => response,
-            Err(error) => return Ended::Lost(error.to_string()),
+            Err(error) => return Ended::Lost(http_client::describe(&error)),
         };
         let (status, mut body) = (response.status(), response.into_body());
         if status.is_success() {

@@ -1,5 +1,8 @@
 //! A node's check of its own certificate, and certificates that were made with other tools.
 
+mod clocks;
+
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -9,9 +12,9 @@ use rcgen::{
     date_time_ymd,
 };
 use ringlite::{Client, ClientOptions, Node, TlsFiles};
-use ringlite_tests::certificates;
+use ringlite_tests::lone_node::LoneNode;
 use ringlite_tests::nodes::{Nodes, wait_until};
-use ringlite_tests::process;
+use ringlite_tests::{certificates, machine, process};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -124,6 +127,42 @@ fn a_defective_renewal_is_reported_and_does_not_replace_a_working_certificate() 
     let before = nodes.words(0).matches("lacks clientAuth").count();
     nodes.restart(0);
     wait_for_log(&nodes, "lacks clientAuth", before + 1);
+}
+
+#[test]
+fn a_key_that_was_unreadable_is_loaded_once_its_mode_allows_it() {
+    machine::require_other_users();
+    machine::require_programs(&["setpriv"]);
+    let directory = directory();
+    let ca = make_ca(directory.path());
+    issue(directory.path(), &for_host(HOST), &ca);
+    // Without these capabilities, modes apply to root too.
+    let mut command = vec!["setpriv", "--bounding-set=-dac_override,-dac_read_search"];
+    let options = certificates::options(directory.path(), "node");
+    command.extend([PROGRAM, "serve"]);
+    command.extend(options.iter().map(String::as_str));
+    let node = LoneNode::spawn(&command, &directory.path().join("data"), 0);
+    let trusting = TlsFiles::trusting(directory.path().join("ca.pem"));
+    let wait_for = |text: &str| {
+        wait_until(text, || {
+            // A connection makes the node look at its files.
+            let options = ClientOptions::default();
+            drop(Client::connect_to_with_tls(
+                node.address(),
+                options,
+                &trusting,
+            ));
+            let log = node.words();
+            log.contains(text).then_some(()).ok_or(log)
+        });
+    };
+    wait_for("listening on");
+    let key = directory.path().join("node.key");
+    let set_mode = |mode| std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode));
+    set_mode(0o200).unwrap();
+    wait_for("the mode 200");
+    set_mode(0o600).unwrap();
+    wait_for("were reloaded");
 }
 
 #[test]

@@ -1,21 +1,24 @@
-//! Checks of the node's own certificate: at the start, and daily for defects and its expiry date.
+//! Checks of the node's own certificate: at the start, and then for defects and its expiry date.
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::error::{NodeError, settings};
 use crate::executor;
-use crate::tls::Tls;
+use crate::shard::handles::Shards;
+use crate::tls::{Tls, utc};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// How long before its expiry a certificate is reported.
 const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// An idle node notices a renewal within this time.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// An idle node notices a renewal, or a change of its clock, within this time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while there is a defect.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Refuses to create a node with a certificate that its peers would reject. An existing node
-/// starts, since its data may be needed, and [`watch`] logs the defect.
+/// starts, since its data may be needed, and [`watch`] reports the defect.
 pub(super) fn check_at_start(tls: &Tls, address: &str, data: &Path) -> Result<(), NodeError> {
     match tls.check_for_node(address) {
         Err(defect) if !data.join("identity").exists() => Err(settings(defect.to_string())),
@@ -24,36 +27,34 @@ pub(super) fn check_at_start(tls: &Tls, address: &str, data: &Path) -> Result<()
 }
 
 /// Runs for as long as the node does.
-pub(super) async fn watch(tls: Arc<Tls>) {
-    let reloads_per_day = DAY.as_secs() / RELOAD_INTERVAL.as_secs();
-    for reload in (0..reloads_per_day).cycle() {
+pub(super) async fn watch(tls: Arc<Tls>, shards: Shards, address: String) {
+    let mut reminded_at = None::<Instant>;
+    loop {
         let tls = Arc::clone(&tls);
-        let check = move || {
-            // This reloads the files if they have changed.
-            let ends = tls.ends();
-            if reload == 0 {
-                if let Some(defect) = tls.defect() {
-                    warn!("{defect}. Other nodes reject this certificate");
-                }
-                ends.into_iter().for_each(report_expiry);
+        // This reloads the files if they have changed.
+        let (defect, ends) = executor::unblock(move || (tls.defect(), tls.ends())).await;
+        if reminded_at.is_none_or(|at| at.elapsed() >= DAY) {
+            match &defect {
+                Some(defect) if reminded_at.is_some() => warn!("{defect}"),
+                _ => ends.into_iter().for_each(report_expiry),
             }
-        };
-        executor::unblock(check).await;
-        executor::sleep(RELOAD_INTERVAL).await;
+            reminded_at = Some(Instant::now());
+        }
+        let interval = defect.as_ref().map_or(CHECK_INTERVAL, |_| RECHECK_INTERVAL);
+        let warning = defect.map(|defect| format!("TLS on {address}: {defect}"));
+        shards.set_warnings("certificate", Vec::from_iter(warning));
+        executor::sleep(interval).await;
     }
 }
 
 fn report_expiry(ends: SystemTime) {
-    const REMEDY: &str = "replace the file; no restart is needed";
-    match ends.duration_since(SystemTime::now()) {
-        Err(_) => error!(
-            "the certificate of this node has expired, so clients and other nodes reject it: \
-             {REMEDY}"
-        ),
-        Ok(left) if left < WARNING_PERIOD => warn!(
-            "the certificate of this node expires in {} days: {REMEDY}",
-            left.as_secs() / DAY.as_secs()
-        ),
-        Ok(_) => {}
+    let left = ends.duration_since(SystemTime::now()).ok();
+    if let Some(left) = left.filter(|left| *left < WARNING_PERIOD) {
+        warn!(
+            "the certificate of this node expires in {} days: replace the file (no restart is \
+             needed), unless this machine's clock is wrong. It expires at {}",
+            left.as_secs() / DAY.as_secs(),
+            utc(ends)
+        );
     }
 }

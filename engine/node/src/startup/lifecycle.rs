@@ -99,7 +99,8 @@ pub(super) async fn run(
     let gateway = gateway_of(&directory, &setup);
     executor::spawn(server::serve(listeners, Rc::clone(&gateway))).detach();
     if let Some(tls) = &setup.tls {
-        executor::spawn(certificate_checks::watch(Arc::clone(tls))).detach();
+        let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());
+        executor::spawn(certificate_checks::watch(Arc::clone(tls), shards, address)).detach();
     }
     form_and_run(
         directory,

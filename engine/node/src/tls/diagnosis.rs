@@ -1,10 +1,13 @@
 //! A node verifies its own certificate as its peers will, and explains why they would reject it.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use rustls::CertificateError;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier as _;
 
+use super::error::wrong_dates;
 use super::subject::Subject;
 use super::verifier::Verifier;
 
@@ -14,9 +17,10 @@ pub(super) fn defect(
     verifier: &Verifier,
     chain: &[CertificateDer<'_>],
     host: &str,
+    now: SystemTime,
 ) -> Option<String> {
     let (own, intermediates) = chain.split_first()?;
-    let now = UnixTime::now();
+    let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
     let explain = |error, purpose| explain(&error, Subject::of(own).as_ref(), host, purpose);
     if !host.is_empty() {
         let Ok(name) = ServerName::try_from(host) else {
@@ -38,13 +42,10 @@ fn explain(error: &rustls::Error, subject: Option<&Subject>, host: &str, purpose
     let rustls::Error::InvalidCertificate(defect) = error else {
         return format!("the certificate is invalid: {error}");
     };
+    if let Some(problem) = wrong_dates(defect) {
+        return format!("the certificate, or an intermediate one, {problem}");
+    }
     match defect {
-        Defect::Expired | Defect::ExpiredContext { .. } => {
-            "the certificate, or an intermediate one, has expired: renew it".into()
-        }
-        Defect::NotValidYet | Defect::NotValidYetContext { .. } => {
-            "the certificate is not valid yet: check this machine's clock".into()
-        }
         Defect::UnknownIssuer | Defect::BadSignature => {
             "the certificate was not signed by a CA in --tls-ca: name the right CA, or append the \
              missing intermediate certificates to this file"

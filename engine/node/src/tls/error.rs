@@ -1,8 +1,10 @@
 //! TLS errors, with messages that name the remedy.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError};
 
 /// A certificate or key file cannot be used.
@@ -15,20 +17,75 @@ pub struct TlsError {
     pub(super) reason: String,
 }
 
+pub(super) fn wrong(path: &Path, reason: impl Into<String>) -> TlsError {
+    TlsError {
+        path: path.to_owned(),
+        reason: reason.into(),
+    }
+}
+
+/// A time as `2030-01-31T14:05:00Z`.
+pub fn utc(time: SystemTime) -> String {
+    let last = UNIX_EPOCH + Duration::from_secs(253_402_300_799);
+    humantime::format_rfc3339_seconds(time.clamp(UNIX_EPOCH, last)).to_string()
+}
+
+/// Only the date, so that a repeated error has the same text and is logged once.
+pub(super) fn today() -> String {
+    utc(SystemTime::now())[..10].to_owned()
+}
+
+/// Completes "the certificate", if its dates are the defect.
+pub(super) fn wrong_dates(defect: &CertificateError) -> Option<String> {
+    let at = |time: &UnixTime| utc(UNIX_EPOCH + Duration::from_secs(time.as_secs()));
+    let (problem, remedy) = match defect {
+        CertificateError::Expired => ("has expired".into(), "renew it"),
+        CertificateError::ExpiredContext { not_after, .. } => {
+            (format!("has expired (at {})", at(not_after)), "renew it")
+        }
+        CertificateError::NotValidYet => ("is not valid yet".into(), "wait"),
+        CertificateError::NotValidYetContext { not_before, .. } => (
+            format!("is not valid yet (only from {})", at(not_before)),
+            "wait",
+        ),
+        CertificateError::BadEncoding => ("is malformed or dated before 1970".into(), "replace it"),
+        _ => return None,
+    };
+    Some(format!(
+        "{problem}: {remedy}, unless a clock is wrong. Check this machine's clock, which says {}, \
+         and that of the machine that created the certificate",
+        today()
+    ))
+}
+
+/// The explanation of an error that is about the dates of either side's certificate.
+pub fn date_error(error: &rustls::Error) -> Option<String> {
+    match error {
+        rustls::Error::InvalidCertificate(defect) => {
+            Some(format!("its certificate {}", wrong_dates(defect)?))
+        }
+        // TLS has one alert for both cases.
+        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => Some(format!(
+            "it rejected the local certificate, which has expired or is not valid yet according to \
+             its clock: check the certificate's dates, and the clocks of both machines (this one \
+             says {})",
+            today()
+        )),
+        _ => None,
+    }
+}
+
 /// The error of a connection whose TLS has failed.
 pub(super) fn broken(error: &rustls::Error) -> io::Error {
     io::Error::new(ErrorKind::PermissionDenied, words(error))
 }
 
 fn words(error: &rustls::Error) -> String {
+    if let Some(why) = date_error(error) {
+        return format!("TLS fails: {why}");
+    }
     let why = match error {
         rustls::Error::InvalidCertificate(certificate) => match certificate {
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "its certificate has expired"
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "its certificate is not valid yet (check the clocks)"
-            }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "its certificate was not signed by a trusted CA (--tls-ca)"
             }
@@ -46,9 +103,6 @@ fn words(error: &rustls::Error) -> String {
         }
         rustls::Error::InvalidMessage(_) => "it does not use TLS",
         rustls::Error::AlertReceived(alert) => match alert {
-            AlertDescription::CertificateExpired => {
-                "it rejected the local certificate, which has expired"
-            }
             // The second one if another authority has the same name.
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
                 "it does not trust the CA that signed the local certificate"

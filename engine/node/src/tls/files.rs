@@ -1,16 +1,17 @@
 //! Certificate and key files, which are reloaded when they change.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
 
-use super::error::{TlsError, broken};
+use super::error::{TlsError, broken, wrong};
+use super::pem::{certificates, private_key};
 use super::subject::Subject;
 use super::verifier::Verifier;
 use super::{diagnosis, host_of};
@@ -112,15 +113,18 @@ impl TlsFiles {
         own.chain([self.authority.as_path()])
     }
 
-    /// By what a change of the files shows.
-    fn stamps(&self) -> Vec<Option<(SystemTime, u64)>> {
+    fn stamps(&self) -> Vec<Option<Stamp>> {
         let stamp = |path: &Path| {
-            let metadata = path.metadata().ok()?;
-            Some((metadata.modified().ok()?, metadata.len()))
+            let it = path.metadata().ok()?;
+            Some((it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
         };
         self.paths().map(stamp).collect()
     }
 }
+
+/// The inode, size and status change time of a file. Unlike the modification time, the latter also
+/// changes with the owner or mode, and with a copy that preserves times.
+type Stamp = (u64, u64, i64, i64);
 
 /// What the files hold.
 pub(super) struct Certificates {
@@ -156,11 +160,7 @@ impl Certificates {
             });
         };
         let chain = certificates(&own.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&own.key);
-        let key = key.map_err(|error| {
-            let reason = format!("cannot read an unencrypted PEM private key from it: {error}");
-            wrong(&own.key, reason)
-        })?;
+        let key = private_key(&own.key)?;
         let client = client
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(|error| unusable_pair(own, &error))?;
@@ -206,28 +206,6 @@ impl Certificates {
 )]
 fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let unreadable = |error| {
-        wrong(
-            path,
-            format!("cannot read a PEM certificate from it: {error}"),
-        )
-    };
-    let found = CertificateDer::pem_file_iter(path).map_err(unreadable)?;
-    let found: Vec<_> = found.collect::<Result<_, _>>().map_err(unreadable)?;
-    match found.is_empty() {
-        true => Err(wrong(path, "it contains no PEM certificate")),
-        false => Ok(found),
-    }
-}
-
-fn wrong(path: &Path, reason: impl Into<String>) -> TlsError {
-    TlsError {
-        path: path.to_owned(),
-        reason: reason.into(),
-    }
 }
 
 fn unusable_pair(own: &OwnFiles, error: &rustls::Error) -> TlsError {
@@ -279,7 +257,9 @@ pub struct Tls {
 
 struct Current {
     certificates: Arc<Certificates>,
-    stamps: Vec<Option<(SystemTime, u64)>>,
+    stamps: Vec<Option<Stamp>>,
+    /// Why the files could not be loaded. They are tried again until that succeeds.
+    failure: Option<String>,
     looked_at: Instant,
     /// A reloaded certificate that is not used because it has a defect. It replaces the current one
     /// when it becomes valid.
@@ -305,34 +285,49 @@ impl Tls {
             current: Mutex::new(Current {
                 certificates,
                 stamps,
+                failure: None,
                 looked_at: Instant::now(),
                 rejected: None,
             }),
         }))
     }
 
-    /// Checks that this is a certificate for the node at `address`, now and at each reload.
+    /// Checks that this is a certificate for the node at `address`, now and at each reload. Here it
+    /// may be not valid yet, since a machine often sets its clock only after the node has started.
     ///
     /// # Errors
     /// Why other nodes would reject it.
     pub(crate) fn check_for_node(&self, address: &str) -> Result<(), TlsError> {
         self.node_host.get_or_init(|| host_of(address).to_owned());
-        self.check(&self.current())
+        let certificates = self.current();
+        let starts = certificates.own.iter().map(|subject| subject.starts);
+        self.check_at(
+            &certificates,
+            starts.fold(SystemTime::now(), SystemTime::max),
+        )
     }
 
-    /// The defect of the certificate that the node uses, or of the one that it will use after a
+    /// The defect of the certificate that the node uses, or of the files that it will use after a
     /// restart. Not for the core of a shard.
-    pub(crate) fn defect(&self) -> Option<TlsError> {
+    pub(crate) fn defect(&self) -> Option<String> {
         let used = self.current();
-        let rejected = self.lock().rejected.clone();
-        self.check(&rejected.unwrap_or(used)).err()
+        let (rejected, failure) = {
+            let current = self.lock();
+            (current.rejected.clone(), current.failure.clone())
+        };
+        let defect = self.check(&rejected.unwrap_or(used)).err();
+        failure.or(defect.map(|defect| format!("{defect}. Other nodes reject this certificate")))
     }
 
     fn check(&self, certificates: &Certificates) -> Result<(), TlsError> {
+        self.check_at(certificates, SystemTime::now())
+    }
+
+    fn check_at(&self, certificates: &Certificates, time: SystemTime) -> Result<(), TlsError> {
         let (Some(host), Some(own)) = (self.node_host.get(), &self.files.own) else {
             return Ok(());
         };
-        let defect = diagnosis::defect(&certificates.verifier, &certificates.chain, host);
+        let defect = diagnosis::defect(&certificates.verifier, &certificates.chain, host, time);
         defect.map_or(Ok(()), |defect| Err(wrong(&own.certificate, defect)))
     }
 
@@ -367,7 +362,7 @@ impl Tls {
         if current.looked_at.elapsed() >= LOOK_AGAIN_AFTER {
             current.looked_at = Instant::now();
             let stamps = self.files.stamps();
-            if stamps != current.stamps {
+            if stamps != current.stamps || current.failure.is_some() {
                 current.stamps = stamps;
                 self.reload(&mut current);
             } else if let Some(valid) = current.rejected.take_if(|it| self.check(it).is_ok()) {
@@ -380,10 +375,18 @@ impl Tls {
 
     fn reload(&self, current: &mut Current) {
         current.rejected = None;
+        let previous_failure = current.failure.take();
         let new = match Certificates::read(&self.files, self.policy.asks_clients) {
             Ok(new) => Arc::new(new),
             // Most likely one of two files has been replaced, and the other one will be.
-            Err(error) => return warn!("keeping the previous certificates: {error}"),
+            Err(error) => {
+                let failure = format!("keeping the previous certificates: {error}");
+                if previous_failure.as_ref() != Some(&failure) {
+                    warn!("{failure}");
+                }
+                current.failure = Some(failure);
+                return;
+            }
         };
         // A change of the trusted CAs always takes effect, since it may revoke one.
         let previous = &current.certificates;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate};
 
 /// What a certificate says of its owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,8 @@ pub struct Subject {
     /// A peer can present a CA certificate only if it is the shared one, which is valid for every
     /// address.
     pub(super) is_ca: bool,
-    /// Until when it can be used.
+    /// From when and until when it can be used.
+    pub(super) starts: SystemTime,
     pub(super) ends: SystemTime,
 }
 
@@ -33,13 +34,16 @@ impl Subject {
         let common = certificate.subject().iter_common_name().next();
         let common = common.and_then(|name| name.as_str().ok());
         let common = common.filter(|name| !name.is_empty()).map(str::to_owned);
-        let ends = certificate.validity().not_after.timestamp();
+        let time = |at: ASN1Time| {
+            UNIX_EPOCH + Duration::from_secs(u64::try_from(at.timestamp()).unwrap_or(0))
+        };
         let name = common.or_else(|| names.iter().find_map(|name| plain(name)));
         Some(Self {
             name: name.or_else(|| certificate.is_ca().then(String::new))?,
             hosts: hosts.filter(|_| serves).collect(),
             is_ca: certificate.is_ca(),
-            ends: UNIX_EPOCH + Duration::from_secs(u64::try_from(ends).unwrap_or(0)),
+            starts: time(certificate.validity().not_before),
+            ends: time(certificate.validity().not_after),
         })
     }
 
@@ -94,6 +98,7 @@ mod tests {
             name: "node".into(),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
             is_ca: false,
+            starts: UNIX_EPOCH,
             ends: UNIX_EPOCH,
         };
         for (hosts, host, expected) in [

@@ -6,6 +6,7 @@
 //! handshake proves that the peer has the CA's key, with which it could issue any certificate.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -17,7 +18,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use x509_parser::prelude::{ExtendedKeyUsage, FromDer as _, X509Certificate};
+use x509_parser::prelude::{ASN1Time, ExtendedKeyUsage, FromDer as _, X509Certificate};
 
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
@@ -70,12 +71,17 @@ impl Verifier {
         if !certificate.is_ca() || certificate.name_constraints().ok()?.is_some() {
             return None;
         }
-        let now = i64::try_from(now.as_secs()).ok()?;
-        let purposes = certificate.extended_key_usage().ok()?;
-        Some(if now < certificate.validity().not_before.timestamp() {
-            Err(CertificateError::NotValidYet)
-        } else if now > certificate.validity().not_after.timestamp() {
-            Err(CertificateError::Expired)
+        let time = |at: ASN1Time| {
+            let seconds = u64::try_from(at.timestamp()).unwrap_or(0);
+            UnixTime::since_unix_epoch(Duration::from_secs(seconds))
+        };
+        let validity = certificate.validity();
+        let (not_before, not_after) = (time(validity.not_before), time(validity.not_after));
+        let (time, purposes) = (now, certificate.extended_key_usage().ok()?);
+        Some(if time < not_before {
+            Err(CertificateError::NotValidYetContext { time, not_before })
+        } else if time > not_after {
+            Err(CertificateError::ExpiredContext { time, not_after })
         } else if purposes.is_some_and(|purposes| !has_purpose(purposes.value)) {
             Err(CertificateError::InvalidPurpose)
         } else {

@@ -3,6 +3,7 @@
 
 pub use ringlite_node::startup::settings;
 pub use ringlite_node::storage::shard_directory;
+pub use ringlite_node::users::hash_password;
 pub use ringlite_session::BorrowedTransaction;
 
 pub mod sql {
@@ -62,9 +63,11 @@ pub fn discovery_source(text: &str) {
     ringlite_node::peers::seeds::assert_read_again(text);
 }
 
-/// Reads a configuration file.
+/// Reads a configuration file and a PEM file.
 #[cfg(fuzzing)]
 pub fn configuration(bytes: &[u8]) {
+    assert!(ringlite_node::tls::normalise_pem(bytes).is_ascii());
+    let bytes = &ringlite_node::typed_input::to_utf8(bytes.to_vec())[..];
     let root = std::path::Path::new("/");
     if let Err((offset, _)) = settings::NodeSettings::new(root).load_toml(bytes, root) {
         assert!(offset <= bytes.len());

@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use ring::rand::{SecureRandom as _, SystemRandom};
+use ringlite_node::typed_input::read_text;
+use ringlite_node::users::as_typed;
 
 /// The length of a token, in bytes before it is written out.
 const TOKEN_BYTES: usize = 32;
@@ -13,6 +15,8 @@ const TOKEN_BYTES: usize = 32;
 pub(crate) enum SecretError {
     #[error("cannot read the password from {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
+    #[error("{} has several lines: it must contain only the password", .0.display())]
+    Lines(PathBuf),
     #[error("cannot prompt for the password: {0}")]
     Terminal(#[source] io::Error),
     #[error("there is no terminal to prompt for the password of {0}: pass a file that contains it")]
@@ -23,14 +27,31 @@ pub(crate) enum SecretError {
     NoRandomness,
 }
 
-/// The password in a file, whose last line may end as lines do.
+/// The password in a file, for a login. It keeps the extra bytes that earlier versions stored as
+/// part of a password. The node also tries it without them.
 pub(super) fn read(path: &Path) -> Result<String, SecretError> {
-    let text = std::fs::read_to_string(path).map_err(|source| SecretError::File {
+    let text = read_text(path, 1).map_err(|source| SecretError::File {
         path: path.to_owned(),
         source,
     })?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
+}
+
+/// A new password in a file, as its user would type it.
+pub(super) fn read_new(path: &Path) -> Result<String, SecretError> {
+    let text = read(path)?;
+    let password = as_typed(&text);
+    if password.contains(['\r', '\n']) {
+        return Err(SecretError::Lines(path.to_owned()));
+    }
+    if password.trim() != password {
+        warn!(
+            "the password in {} begins or ends with a space, which is part of it",
+            path.display()
+        );
+    }
+    Ok(password.to_owned())
 }
 
 /// Asks for the password of somebody, which the terminal does not show.

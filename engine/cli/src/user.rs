@@ -7,12 +7,13 @@ mod rqlite;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use ringlite_api::{Database, Node};
 use ringlite_node::client::{Client, ClientError};
 use ringlite_node::storage;
+use ringlite_node::typed_input::read_text;
 use ringlite_node::users::{
     ANYBODY, CREATE_TABLES, HashError, Rights, USERS_DATABASE, hash_password,
 };
@@ -64,8 +65,7 @@ enum UserCommand {
     },
     /// Change a user's password; prompts for it by default
     ///
-    /// Connections that authenticated with the old password stay open. To close them, remove the
-    /// user and add it again.
+    /// Connections that authenticated with the old password are denied further requests.
     Password {
         #[command(flatten)]
         nodes: Nodes,
@@ -320,7 +320,7 @@ impl NewPassword {
     /// The password that is wanted; `None` if none is.
     fn take(&self) -> Result<Option<String>, UserError> {
         if let Some(path) = &self.password_from {
-            return Ok(Some(secrets::read(path)?));
+            return Ok(Some(secrets::read_new(path)?));
         }
         if self.token {
             let token = secrets::token()?;
@@ -345,6 +345,7 @@ fn grants(words: &[String], database: Option<&str>) -> Result<Vec<[Value; 2]>, U
     }
     let mut rights = Rights::NONE;
     for word in words {
+        let word = &word.trim().to_lowercase();
         rights |= match (Rights::of_word(word), database) {
             _ if word == ALL => match database {
                 Some(_) => Rights::ALL.without(Rights::OF_CLUSTER),
@@ -504,7 +505,7 @@ fn add(
     check_name(name)?;
     let (mut client, is_first) = open_or_create(nodes)?;
     let words = match is_first {
-        true if !grant.grant.is_empty() && grant.grant != [ALL] => {
+        true if !grant.grant.iter().all(|it| it.eq_ignore_ascii_case(ALL)) => {
             return Err(UserError::FirstHasAll);
         }
         true => vec![ALL.to_owned()],
@@ -603,7 +604,14 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
         .truncate(true)
         .mode(0o600)
         .open(&path);
-    let written = file.and_then(|mut file| file.write_all(word.to_string().as_bytes()));
+    let written = file.and_then(|mut file| {
+        // Under sudo, the node could not read a file of root.
+        if rustix::process::geteuid().is_root() {
+            let owner = fs::metadata(directory.join("identity"))?;
+            fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+        }
+        file.write_all(word.to_string().as_bytes())
+    });
     written.map_err(|source| UserError::Regain { path, source })?;
     tell(format_args!(
         "start the node: {name:?} can then log in, and has all permissions"
@@ -614,8 +622,10 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
 /// Applies a pending `ringlite user reset-admin`.
 pub(super) fn apply_admin_reset(node: &Node, directory: &Path) {
     let path = directory.join(ADMIN_RESET_FILE);
-    let Ok(word) = fs::read_to_string(&path) else {
-        return;
+    let word = match read_text(&path, 1) {
+        Ok(word) => word,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+        Err(error) => return error!("cannot reset access from {}: {error}", path.display()),
     };
     let word: serde_json::Value = serde_json::from_str(&word).unwrap_or_default();
     let (Some(name), Some(password)) = (word["user"].as_str(), word["password"].as_str()) else {

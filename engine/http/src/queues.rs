@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use delivery::Loss;
 use futures_lite::FutureExt as _;
@@ -286,10 +286,13 @@ impl Queues {
         }
     }
 
+    /// As in rqlite, the clock provides only the first number, so that its jumps have no effect.
     fn next_number(&self) -> u64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
-        self.newest.set(now.max(self.newest.get() + 1));
+        if self.newest.get() == 0 {
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+            self.newest.set(u64::try_from(now.as_nanos()).unwrap_or(0));
+        }
+        self.newest.update(|newest| newest + 1);
         self.newest.get()
     }
 

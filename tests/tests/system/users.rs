@@ -1,5 +1,8 @@
 //! Users and their rights: who may do what, by every way into a node.
 
+mod passwords;
+mod revocation;
+
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

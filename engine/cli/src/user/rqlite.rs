@@ -2,8 +2,12 @@
 
 use std::path::Path;
 
+use ringlite_node::typed_input::read_text;
 use ringlite_node::users::{ANYBODY, Rights};
 use serde::Deserialize;
+use serde_json::{Map, Value};
+
+const FILE_MIB_MAX: u64 = 64;
 
 /// One of its users.
 #[derive(Debug, PartialEq)]
@@ -53,14 +57,12 @@ struct Entry {
 /// Reads the users of a file. Who may do everything comes first.
 pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
     let name = || path.display().to_string();
-    let text = std::fs::read(path);
+    let text = read_text(path, FILE_MIB_MAX);
     let text = text.map_err(|source| ImportError::Read {
         path: name(),
         source,
     })?;
-    // As some editors begin a file.
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
-    let entries: Vec<Entry> = serde_json::from_slice(text).map_err(|source| ImportError::Form {
+    let entries = parse(&text).map_err(|source| ImportError::Form {
         path: name(),
         source,
     })?;
@@ -76,11 +78,22 @@ pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
     Ok(users)
 }
 
+/// As in rqlite, the names of fields may be in any case.
+fn parse(text: &str) -> serde_json::Result<Vec<Entry>> {
+    let objects: Vec<Map<_, _>> = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    let entries = objects.into_iter().map(|object| {
+        let fields = object.into_iter().filter(|(_, value)| !value.is_null());
+        let fields = fields.map(|(name, value)| (name.to_lowercase(), value));
+        serde_json::from_value(Value::Object(fields.collect()))
+    });
+    entries.collect()
+}
+
 fn imported(entry: Entry) -> Result<Imported, ImportError> {
     let all_sql = Rights::READ | Rights::WRITE | Rights::SCHEMA | Rights::CREATE;
     let mut rights = Rights::NONE;
     for name in &entry.perms {
-        rights |= match name.as_str() {
+        rights |= match name.to_lowercase().as_str() {
             "all" => Rights::ALL,
             "execute" | "load" => all_sql,
             "query" => Rights::READ,
@@ -101,7 +114,11 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
     }
     let is_anybody = entry.username == "*";
     Ok(Imported {
-        loads: entry.perms.iter().any(|name| name == "load") && !rights.has(Rights::OPERATE),
+        loads: entry
+            .perms
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case("load"))
+            && !rights.has(Rights::OPERATE),
         name: match is_anybody {
             true => ANYBODY.to_owned(),
             false => entry.username,
@@ -117,7 +134,7 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
 mod tests {
     use super::*;
 
-    fn read_text(text: &str) -> Result<Vec<Imported>, ImportError> {
+    fn read_bytes(text: impl AsRef<[u8]>) -> Result<Vec<Imported>, ImportError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), text).unwrap();
         read(file.path())
@@ -125,7 +142,7 @@ mod tests {
 
     #[test]
     fn users_of_rqlite_get_the_rights_that_do_the_same() {
-        let read = read_text(
+        let read = read_bytes(
             "\u{feff}[{\"username\": \"bob\", \"password\": \"b\",
                 \"perms\": [\"query\", \"load\"]},
               {\"username\": \"*\", \"perms\": [\"status\", \"ready\"]},
@@ -149,6 +166,15 @@ mod tests {
     }
 
     #[test]
+    fn the_encoding_and_the_case_of_fields_and_permissions_do_not_matter() {
+        let plain = r#"[{"username": "Ada", "password": "Ä", "perms": ["load"]}]"#;
+        let other = "\u{feff}[{\"Username\": \"Ada\", \"PASSWORD\": \"Ä\", \"Perms\": [\"Load\"]}]";
+        let utf16 = Vec::from_iter(other.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(read_bytes(other).unwrap(), read_bytes(plain).unwrap());
+        assert_eq!(read_bytes(utf16).unwrap(), read_bytes(plain).unwrap());
+    }
+
+    #[test]
     fn another_file_is_refused_with_what_is_wrong() {
         for (text, words) in [
             ("", "not an rqlite user file"),
@@ -166,7 +192,7 @@ mod tests {
                 "everything",
             ),
         ] {
-            let error = read_text(text).unwrap_err().to_string();
+            let error = read_bytes(text).unwrap_err().to_string();
             assert!(error.contains(words), "{text}: {error}");
         }
     }

@@ -132,7 +132,7 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
         return Outcome::Lost(loss);
     };
     let is_transaction = parameters.has("transaction");
-    let context = RequestContext {
+    let mut context = RequestContext {
         parameters,
         principal: write.principal.clone(),
         account: write.client.0,
@@ -147,6 +147,8 @@ async fn run(http: &Rc<Http>, write: &Queued, body: Bytes, is_merged: bool) -> O
     }
     let request = Forwardable { parts, body };
     loop {
+        // The write was acknowledged, so a change of its user's password must not lose it.
+        context.account = http.node.shards.users().account(&write.principal);
         let response = queries::execute(http, &context, BatchUse::Execute, &request).await;
         match interpret(response, is_transaction).await {
             Outcome::NotExecuted => executor::sleep(RETRY_AFTER).await,

@@ -131,7 +131,11 @@ impl Logins {
             }
             let attempt = Attempt::new(&address, credentials);
             attempt.wait_for_admission(deadline).await?;
-            let id = self.verify(stored, &login.password).await?;
+            let id = self.verify(stored.clone(), &login.password).await?;
+            if self.users.password_of(&login.user) != stored {
+                // The password has changed while this login waited.
+                continue;
+            }
             if id.is_none() {
                 let mut throttle = address.throttle.borrow_mut();
                 throttle.record_wrong(credentials, Instant::now());

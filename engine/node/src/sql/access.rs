@@ -12,6 +12,7 @@ use std::ffi::CString;
 use std::sync::Arc;
 
 use ringlite_replica::{Error, request::Account};
+use ringlite_syntax::tokens::is_one_of;
 use rusqlite::hooks::{AuthAction, AuthContext};
 use rusqlite::{Connection, ffi};
 
@@ -43,7 +44,10 @@ impl Access {
             let name = at.database.name().to_owned();
             DatabaseRights {
                 schema: at.schema.to_string_lossy().into(),
-                rights: self.users.rights(self.account, Some(&name)),
+                rights: match self.users.rights(self.account, Some(&name)) {
+                    Rights::NONE => Rights::NONE,
+                    rights => rights | Rights::SEE_SCHEMA,
+                },
                 name,
             }
         });
@@ -61,6 +65,20 @@ impl Access {
             Rights::NONE => Err(self.refused(Rights::NONE, database)),
             _ => Ok(()),
         }
+    }
+
+    /// Whether any of `rights` is held in a database.
+    pub(super) fn check_one_of(&self, rights: Rights, database: &str) -> Result<(), Error> {
+        let held = self.users.rights(self.account, Some(database));
+        match held.overlaps(rights) {
+            true => Ok(()),
+            false => Err(self.refused(rights, database)),
+        }
+    }
+
+    /// The id of the user, if there are users.
+    pub(super) fn user_id(&self) -> Option<i64> {
+        self.users.user_id(self.account)
     }
 
     fn refused(&self, lacking: Rights, database: &str) -> Error {
@@ -98,16 +116,24 @@ pub(super) struct Needs {
 }
 
 impl Needs {
+    /// What is needed to see the schemas of all databases of a connection.
+    pub(super) fn all_schemas() -> Self {
+        Self {
+            everywhere: Rights::SEE_SCHEMA,
+            ..Self::default()
+        }
+    }
+
     /// Adds what is needed in one database, or in all. Temporary tables are their session's own.
     pub(super) fn add(&mut self, schema: Option<&str>, rights: Rights) {
         match schema {
             _ if rights == Rights::NONE => {}
             None => self.everywhere |= rights,
-            Some("main") => self.main |= rights,
+            Some(schema) if schema.eq_ignore_ascii_case("main") => self.main |= rights,
             Some("temp") => {}
             Some(schema) => {
                 let mut attached = self.attached.iter_mut();
-                match attached.find(|(known, _)| **known == *schema) {
+                match attached.find(|(known, _)| known.eq_ignore_ascii_case(schema)) {
                     Some((_, known)) => *known |= rights,
                     None => self.attached.push((schema.into(), rights)),
                 }
@@ -124,6 +150,12 @@ impl Needs {
                 self.unplaced.push(table_name.into());
             }
             ((schema, rights), _) => self.add(schema, rights),
+        }
+        if context.database_name.is_some() {
+            self.add(context.database_name, Rights::SEE_SCHEMA);
+        }
+        if searches_schemas(context) {
+            self.add(None, Rights::SEE_SCHEMA);
         }
     }
 
@@ -182,7 +214,7 @@ impl Needs {
             "main" => self.main,
             _ => {
                 let mut attached = self.attached.iter();
-                let found = attached.find(|(known, _)| **known == *schema);
+                let found = attached.find(|(known, _)| known.eq_ignore_ascii_case(schema));
                 found.map_or(Rights::NONE, |(_, rights)| *rights)
             }
         };
@@ -249,6 +281,28 @@ impl Allowed {
 fn is_of_all(table: &str) -> bool {
     let names = ["dbstat", "sqlite_dbpage"];
     names.iter().any(|name| table.eq_ignore_ascii_case(name))
+}
+
+/// Whether an action can describe a table of any database of the connection. A temporary view or
+/// trigger may refer to all of them.
+fn searches_schemas(context: &AuthContext<'_>) -> bool {
+    const PRAGMAS: [&str; 7] = [
+        "foreign_key_list",
+        "index_info",
+        "index_list",
+        "index_xinfo",
+        "table_info",
+        "table_list",
+        "table_xinfo",
+    ];
+    match context.action {
+        AuthAction::Pragma { pragma_name, .. } => {
+            (context.database_name).is_none_or(|schema| schema.eq_ignore_ascii_case("temp"))
+                && is_one_of(pragma_name, &PRAGMAS)
+        }
+        AuthAction::CreateTempTrigger { .. } => true,
+        _ => false,
+    }
 }
 
 /// What an action of a statement needs, and in which database: `None` for all of the connection.

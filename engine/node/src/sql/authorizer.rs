@@ -343,6 +343,7 @@ impl Conversation {
         let checked = match self.call {
             // The permission `backup` covers the statements that make the copy.
             Call::Prepare | Call::Own | Call::VacuumInto => Ok(()),
+            _ if self.observed.control == Some(Control::RollBack) => Ok(()),
             Call::Step(kind) if kind.is_readonly => {
                 self.observed.needs.keep_reading();
                 allowed.check(&self.observed.needs)

@@ -148,6 +148,11 @@ impl Program {
         self.opens_dbstat || self.uses_virtual_table() && self.used.contains(&TEMP)
     }
 
+    /// Whether it begins a transaction on a database.
+    pub(super) fn uses(&self, database: c_int) -> bool {
+        self.used.contains(&database)
+    }
+
     /// Whether it calls a module that may run statements of its own.
     pub(super) fn uses_virtual_table(&self) -> bool {
         self.opens_virtual_table || self.changes_virtual_table

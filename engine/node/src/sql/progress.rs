@@ -94,6 +94,27 @@ pub(super) fn script(counts: Executed, point: ResumePoint) -> Vec<u8> {
     out
 }
 
+/// Adds the id of the user whose write it is. Earlier versions take the result for malformed.
+pub(super) fn of_user(user: Option<i64>, progress: Vec<u8>) -> Vec<u8> {
+    let Some(user) = user.filter(|_| !progress.is_empty()) else {
+        return progress;
+    };
+    let mut out = Vec::with_capacity(progress.len() + 4);
+    put_kind(&mut out, LOST, 0);
+    put_signed(&mut out, user);
+    out.extend_from_slice(&progress);
+    out
+}
+
+/// The reverse of [`of_user`].
+pub(super) fn split_user(bytes: &[u8]) -> (Option<i64>, &[u8]) {
+    let mut rest = bytes;
+    match (take_kind(&mut rest), take_signed(&mut rest)) {
+        (Some((LOST, 0)), Some(user)) if !rest.is_empty() => (Some(user), rest),
+        _ => (None, bytes),
+    }
+}
+
 /// Encodes the answers of a batch incrementally, since each of its statements may commit.
 #[derive(Default)]
 pub(super) struct BatchEncoder {
@@ -423,7 +444,7 @@ fn take_row_batch(from: &mut &[u8]) -> Option<RowBatch> {
 /// Decodes arbitrary bytes as progress.
 #[cfg(any(fuzzing, test))]
 pub fn fuzz(bytes: &[u8]) {
-    if let Some((counts, Progress::Batch(answers))) = decode(bytes, 1_000) {
+    if let Some((counts, Progress::Batch(answers))) = decode(split_user(bytes).1, 1_000) {
         let encoded = BatchEncoder::default().finished(counts, &answers);
         let again = decode(&encoded, 1_000);
         assert!(matches!(again, Some((_, Progress::Batch(all))) if all.len() == answers.len()));

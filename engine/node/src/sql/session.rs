@@ -17,6 +17,7 @@ mod prepared;
 mod read_validation;
 mod rebuild;
 mod recording;
+mod replay;
 mod script;
 mod shared_writer;
 mod slow_query_log;

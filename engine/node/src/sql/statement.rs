@@ -173,7 +173,8 @@ impl Statement {
             subject: observed.subject,
             is_own: call == Call::Own,
         };
-        if call == Call::Prepare {
+        // A user who has lost all permissions must still be able to release the write lock.
+        if call == Call::Prepare && statement.control != Some(Control::RollBack) {
             if is_vacuum {
                 statement.add_vacuum_needs()?;
             }
@@ -560,7 +561,12 @@ fn compile(
         (code, observed) = attempt();
     }
     if code != ffi::SQLITE_OK {
-        return Err(explained((last_error(connection, code), observed.refusal)));
+        let error = explained((last_error(connection, code), observed.refusal));
+        if call == Call::Prepare && code == ffi::SQLITE_ERROR {
+            // An error such as "no such column" describes a schema.
+            authorizer::check(connection, &mut Needs::all_schemas())?;
+        }
+        return Err(error);
     }
     let consumed = (tail as usize)
         .checked_sub(sql.as_ptr() as usize)

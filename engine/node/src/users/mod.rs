@@ -11,6 +11,7 @@ mod table;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+pub use passwords::as_typed;
 pub(crate) use passwords::{PasswordError, Passwords};
 pub use permissions::Rights;
 use ringlite_replica::request::Account;
@@ -19,6 +20,7 @@ pub use setup::{CREATE_TABLES, HashError};
 pub use table::{ANYBODY, HAS_TABLES, USERS_DATABASE};
 pub(crate) use table::{READ_ALL, Table};
 
+use self::table::User;
 use crate::wire::Principal;
 
 /// What is known of the users.
@@ -35,8 +37,42 @@ enum Known {
 #[derive(Debug, Default)]
 struct State {
     known: Known,
-    /// Each with the number of its account, from 1 on.
-    principals: Vec<Principal>,
+    /// The holder of each account, from account 1 on.
+    holders: Vec<Holder>,
+}
+
+/// The identity behind an account.
+#[derive(Debug)]
+struct Holder {
+    principal: Principal,
+    /// The hash of the password with which it has logged in. The account ends when that changes.
+    password: Option<String>,
+    may_create: bool,
+}
+
+impl Holder {
+    /// The user whose permissions apply.
+    fn user<'a>(&self, table: &'a Table) -> Option<&'a User> {
+        let own = match &self.principal {
+            Principal::Certificate { name } => table.get(name),
+            principal => logged_in(table, principal).filter(|user| user.password == self.password),
+        };
+        own.or_else(|| table.get(ANYBODY))
+    }
+}
+
+impl State {
+    fn holder(&self, account: Account) -> Option<&Holder> {
+        self.holders.get(account.0.checked_sub(1)? as usize)
+    }
+
+    /// The current password hash of a principal that has logged in with a password.
+    fn password(&self, principal: &Principal) -> Option<&str> {
+        match &self.known {
+            Known::Users(table) => logged_in(table, principal)?.password.as_deref(),
+            _ => None,
+        }
+    }
 }
 
 /// The users of the cluster, as this node knows them. All its shards share them.
@@ -113,14 +149,26 @@ impl Users {
         matches!(self.read().known, Known::Nothing)
     }
 
-    /// The account of somebody, for as long as this process lives.
+    /// The account of a principal that has just authenticated. After a change of its password it
+    /// gets a new account, and the previous one has no permissions.
     pub fn account(&self, principal: &Principal) -> Account {
+        self.find_or_add(principal, true)
+    }
+
+    /// As [`Users::account`], but without the permission `create`.
+    pub fn account_without_create(&self, principal: &Principal) -> Account {
+        self.find_or_add(principal, false)
+    }
+
+    fn find_or_add(&self, principal: &Principal, may_create: bool) -> Account {
         if *principal == Principal::Node {
             return Account::NODE;
         }
         let place = |state: &State| {
-            let mut known = state.principals.iter();
-            let place = known.position(|known| known == principal)?;
+            let wanted = (principal, state.password(principal), may_create);
+            let mut holders = state.holders.iter();
+            let place = holders
+                .position(|it| (&it.principal, it.password.as_deref(), it.may_create) == wanted)?;
             u32::try_from(place + 1).ok()
         };
         if let Some(place) = place(&self.read()) {
@@ -128,18 +176,43 @@ impl Users {
         }
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         Account(place(&state).unwrap_or_else(|| {
-            state.principals.push(principal.clone());
-            u32::try_from(state.principals.len()).unwrap_or(u32::MAX)
+            let holder = Holder {
+                principal: principal.clone(),
+                password: state.password(principal).map(str::to_owned),
+                may_create,
+            };
+            state.holders.push(holder);
+            u32::try_from(state.holders.len()).unwrap_or(u32::MAX)
         }))
     }
 
     /// Whose account it is.
     pub fn principal(&self, account: Account) -> Principal {
-        let place = account.0.checked_sub(1);
-        let principal = |place| self.read().principals.get(place as usize).cloned();
-        place.map_or(Principal::Node, |place| {
-            principal(place).unwrap_or(Principal::Stranger)
-        })
+        match self.read().holder(account) {
+            _ if account == Account::NODE => Principal::Node,
+            Some(holder) => holder.principal.clone(),
+            None => Principal::Stranger,
+        }
+    }
+
+    /// The principal to name to another node, which would take it for one that has just logged in.
+    pub(crate) fn forwarded_principal(&self, account: Account) -> Principal {
+        let principal = self.principal(account);
+        let state = self.read();
+        let password = state.holder(account).and_then(|it| it.password.as_deref());
+        match password == state.password(&principal) {
+            true => principal,
+            false => Principal::Stranger,
+        }
+    }
+
+    /// The id of the user whose permissions an account has. A later user of that name has another.
+    pub(crate) fn user_id(&self, account: Account) -> Option<i64> {
+        let state = self.read();
+        match &state.known {
+            Known::Users(table) => Some(state.holder(account)?.user(table)?.id),
+            _ => None,
+        }
     }
 
     /// The id and the password of a user who has one.
@@ -156,10 +229,11 @@ impl Users {
     /// What an account may do in a database, or with the cluster.
     pub fn rights(&self, account: Account, database: Option<&str>) -> Rights {
         let state = self.read();
-        let Some(place) = account.0.checked_sub(1) else {
+        if account == Account::NODE {
             return Rights::ALL;
-        };
-        match &state.known {
+        }
+        let holder = state.holder(account);
+        let rights = match &state.known {
             Known::Nothing => Rights::NONE,
             Known::NoUsers if database == Some(USERS_DATABASE) => match self.is_protected() {
                 true => Rights::ALL.without(Rights::OPERATE),
@@ -167,10 +241,13 @@ impl Users {
             },
             Known::NoUsers => Rights::ALL,
             Known::Users(table) => {
-                let principal = state.principals.get(place as usize);
-                let user = principal.and_then(|principal| user_of(table, principal));
+                let user = holder.and_then(|holder| holder.user(table));
                 user.map_or(Rights::NONE, |user| user.rights(database))
             }
+        };
+        match holder.is_none_or(|holder| holder.may_create) {
+            true => rights,
+            false => rights.without(Rights::CREATE),
         }
     }
 
@@ -197,27 +274,30 @@ impl Users {
     /// Says what to do.
     pub fn check_known(&self, account: Account) -> Result<(), Refused> {
         let state = self.read();
-        let Some(place) = account.0.checked_sub(1) else {
-            return Ok(());
+        let table = match &state.known {
+            _ if account == Account::NODE => return Ok(()),
+            Known::Nothing => return Err(Refused::Starting),
+            Known::NoUsers => return Ok(()),
+            Known::Users(table) => table,
         };
-        match &state.known {
-            Known::Nothing => Err(Refused::Starting),
-            Known::NoUsers => Ok(()),
-            Known::Users(table) => match state.principals.get(place as usize) {
-                Some(principal) if user_of(table, principal).is_some() => Ok(()),
-                Some(Principal::Certificate { name }) => Err(Refused::Because(format!(
-                    "the certificate's name {name:?} is not a user"
-                ))),
-                Some(Principal::User { name, .. }) => {
-                    Err(Refused::Because(format!("{name:?} is no longer a user")))
-                }
-                _ => Err(Refused::Because(
-                    "authentication required: present a user's certificate, or log in with a \
-                     password (--user)"
-                        .into(),
-                )),
-            },
+        let holder = state.holder(account);
+        if holder.is_some_and(|holder| holder.user(table).is_some()) {
+            return Ok(());
         }
+        Err(Refused::Because(match holder.map(|it| &it.principal) {
+            Some(Principal::Certificate { name }) => {
+                format!("the certificate's name {name:?} is not a user")
+            }
+            Some(user @ Principal::User { name, .. }) => match logged_in(table, user) {
+                Some(_) => format!("the password of {name:?} has changed: connect again"),
+                None => format!("{name:?} is no longer a user"),
+            },
+            _ => {
+                "authentication required: present a user's certificate, or log in with a password \
+                  (--user)"
+                    .into()
+            }
+        }))
     }
 
     /// Why an account may not do what needs the rights `lacking`.
@@ -261,11 +341,10 @@ impl Users {
     }
 }
 
-fn user_of<'a>(table: &'a Table, principal: &Principal) -> Option<&'a table::User> {
-    let own = match principal {
-        Principal::Node | Principal::Stranger => None,
-        Principal::Certificate { name } => table.get(name),
+/// The user that has logged in with a password, unless it has been removed.
+fn logged_in<'a>(table: &'a Table, principal: &Principal) -> Option<&'a User> {
+    match principal {
         Principal::User { name, id } => table.get(name).filter(|user| user.id == *id),
-    };
-    own.or_else(|| table.get(ANYBODY))
+        _ => None,
+    }
 }

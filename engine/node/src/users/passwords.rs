@@ -44,6 +44,22 @@ pub(super) fn check_length(password: &str) -> Result<(), PasswordError> {
     }
 }
 
+/// The password in the text of a file: without a byte order mark, and without the line ending and
+/// blank lines after it.
+pub fn as_typed(text: &str) -> &str {
+    let text = text.trim_start_matches('\u{feff}');
+    let end = text.trim_end().len();
+    let line_end = text[end..].find(['\r', '\n']);
+    &text[..line_end.map_or(text.len(), |offset| end + offset)]
+}
+
+/// What a client may mean by a password. One from a file can have extra bytes, and earlier versions
+/// stored those as part of the password.
+fn readings(password: &str) -> impl Iterator<Item = &str> {
+    let typed = Some(as_typed(password)).filter(|typed| *typed != password);
+    std::iter::once(password).chain(typed)
+}
+
 /// Whether a password is the one that `hash` was made of.
 fn verify(hash: &str, password: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else {
@@ -63,7 +79,8 @@ fn verify(hash: &str, password: &str) -> bool {
 struct Check {
     hash: String,
     password: String,
-    is_right: flume::Sender<bool>,
+    /// Gets the reading of the password that is correct.
+    correct: flume::Sender<Option<String>>,
 }
 
 /// Checks passwords.
@@ -93,7 +110,8 @@ impl Passwords {
     pub(crate) fn check_known(&self, hash: &str, password: &str) -> Option<bool> {
         let proof = self.proofs().get(hash).copied()?;
         let key = self.key.as_ref()?;
-        Some(hmac::verify(key, password.as_bytes(), proof.as_ref()).is_ok())
+        let is_correct = |text: &str| hmac::verify(key, text.as_bytes(), proof.as_ref()).is_ok();
+        Some(readings(password).any(is_correct))
     }
 
     /// Whether a password is the one that `hash` was made of.
@@ -106,28 +124,26 @@ impl Passwords {
         if let Some(is_right) = self.check_known(&hash, &password) {
             return Ok(is_right);
         }
-        let proof = self.key.as_ref();
-        let proof = proof.map(|key| hmac::sign(key, password.as_bytes()));
-        let (is_right, answer) = flume::bounded(1);
+        let (correct, answer) = flume::bounded(1);
         let check = Check {
             hash: hash.clone(),
             password,
-            is_right,
+            correct,
         };
         let thread = self.checks.get_or_init(|| start(self.cores.clone()));
         // If the queue is full the login waits, since its password may be correct.
         let sent = thread.send_async(check).await;
         sent.map_err(|_| PasswordError::NoThread)?;
-        let is_right = answer.recv_async().await;
-        let is_right = is_right.map_err(|_| PasswordError::NoThread)?;
-        if is_right && let Some(proof) = proof {
+        let correct = answer.recv_async().await;
+        let correct = correct.map_err(|_| PasswordError::NoThread)?;
+        if let (Some(password), Some(key)) = (&correct, &self.key) {
             let mut proofs = self.proofs();
             if proofs.len() >= PROOFS_MAX {
                 proofs.clear();
             }
-            proofs.insert(hash, proof);
+            proofs.insert(hash, hmac::sign(key, password.as_bytes()));
         }
-        Ok(is_right)
+        Ok(correct.is_some())
     }
 
     fn proofs(&self) -> std::sync::MutexGuard<'_, HashMap<String, hmac::Tag>> {
@@ -150,8 +166,9 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
             }
             while let Ok(check) = waiting.recv() {
                 // Whoever asked may have gone away.
-                if !check.is_right.is_disconnected() {
-                    let _ = check.is_right.send(verify(&check.hash, &check.password));
+                if !check.correct.is_disconnected() {
+                    let correct = readings(&check.password).find(|it| verify(&check.hash, it));
+                    let _ = check.correct.send(correct.map(str::to_owned));
                 }
             }
         });
@@ -186,6 +203,20 @@ mod tests {
             check(&"x".repeat(2_000)),
             Err(PasswordError::Length)
         ));
+    }
+
+    #[test]
+    fn a_password_from_a_file_matches_with_and_without_its_extra_bytes() {
+        let saved = "\u{feff}a b \r\n \n";
+        assert_eq!(as_typed(saved), "a b ");
+        let passwords = Passwords::new(WorkerCores::beside(None, &[0]));
+        for stored in [saved, "a b "] {
+            let hash = hash_password(stored).unwrap();
+            let check = |text: &str| block_on(passwords.check(hash.clone(), text.into())).unwrap();
+            // The later checks use the cache.
+            assert!(check(saved) && check(saved) && check(stored), "{stored:?}");
+            assert!(!check("a b\n"));
+        }
     }
 
     #[test]

@@ -20,6 +20,8 @@ impl Rights {
     pub const OPERATE: Self = Self(1 << 5);
     /// To say who may do what.
     pub(crate) const USERS: Self = Self(1 << 6);
+    /// To see a database's schema. It is never granted: any other right there implies it.
+    pub(crate) const SEE_SCHEMA: Self = Self(1 << 7);
     pub const ALL: Self = Self(0x7f);
     /// Those that are of the whole cluster, and of no single database.
     pub const OF_CLUSTER: Self = Self(Self::BACKUP.0 | Self::OPERATE.0 | Self::USERS.0);

@@ -38,6 +38,13 @@ pub struct WriteId {
     pub(crate) sequence: u32,
 }
 
+impl WriteId {
+    /// Whether it stands for a client's idempotency key, which can be repeated at any later time.
+    pub fn is_key(self) -> bool {
+        matches!(self.owner, Owner::Key(_))
+    }
+}
+
 /// One attempt of a write. [`PendingWrite::tag`](super::PendingWrite::tag) creates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WriteTag {

@@ -148,7 +148,7 @@ impl ClientConnection {
     async fn vouch(&self, there: &mut Stream) -> std::io::Result<()> {
         let mut bytes = self.version().to_le_bytes().to_vec();
         let users = self.gateway.shards.users();
-        let principal = users.principal(self.caller.account);
+        let principal = users.forwarded_principal(self.caller.account);
         let request = Request::ActFor { principal };
         request.encode(&mut bytes).map_err(std::io::Error::other)?;
         there.write_all(&bytes).await?;

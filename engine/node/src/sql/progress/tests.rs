@@ -139,3 +139,16 @@ proptest! {
         fuzz(&bytes);
     }
 }
+
+#[test]
+fn the_user_precedes_the_progress() {
+    let counts = Executed::default();
+    assert_eq!(of_user(Some(7), executed(counts)), [3, 14, 0, 0]);
+    for progress in [executed(counts), lost(counts)] {
+        for user in [None, Some(7)] {
+            let bytes = of_user(user, progress.clone());
+            assert_eq!(split_user(&bytes), (user, &progress[..]));
+        }
+    }
+    assert!(of_user(Some(7), Vec::new()).is_empty());
+}

@@ -19,6 +19,8 @@ pub(super) struct Recording {
     id: WriteId,
     /// The progress of an earlier attempt.
     earlier: Option<Vec<u8>>,
+    /// The user to record with the progress.
+    user: Option<i64>,
     answers: BatchEncoder,
 }
 
@@ -29,6 +31,7 @@ impl SqlSession {
         self.recording = Some(Recording {
             id: recorded.id,
             earlier: recorded.progress,
+            user: self.user_to_record(recorded.id),
             answers: BatchEncoder::default(),
         });
         recorded.work
@@ -45,9 +48,16 @@ impl SqlSession {
             _ => 0,
         };
         let unknown = Some(Outcome::Reply(Reply::Expired));
-        let Some((counts, progress)) = progress::decode(&earlier, answers_max) else {
+        let (user, earlier) = progress::split_user(&earlier);
+        let Some((counts, progress)) = progress::decode(earlier, answers_max) else {
             return unknown;
         };
+        // Any other retry is the node's own, within the request that was authorized.
+        if id.is_some_and(WriteId::is_key)
+            && let Err(denied) = self.check_replay(user, work, &progress)
+        {
+            return Some(Outcome::Failed(denied));
+        }
         let total_changes = match &progress {
             Progress::Script(point) | Progress::PartialBatch(point, ..) => point.total_changes,
             _ => (self.total_changes()).saturating_add_unsigned(counts.changes),
@@ -73,7 +83,7 @@ impl SqlSession {
         };
         watch.complete_note(|| {
             let counts = self.executed_counts();
-            match &outcome {
+            let progress = match &outcome {
                 Outcome::Reply(Reply::Executed(_)) => progress::executed(counts),
                 Outcome::Reply(Reply::Rows(rows)) if rows.complete => progress::rows(counts, rows),
                 Outcome::Reply(Reply::Batch { answers, .. }) => {
@@ -84,7 +94,8 @@ impl SqlSession {
                     progress::failed(counts, error)
                 }
                 _ => Vec::new(),
-            }
+            };
+            progress::of_user(recording.user, progress)
         });
         match self.cursor.is_some() && self.has_write_lock() && !self.in_transaction() {
             // The query commits when it ends, which another request will cause.
@@ -122,8 +133,10 @@ impl SqlSession {
     /// A batch is about to run its next statement.
     pub(super) fn record_batch(&mut self, batch: &Batch) {
         if let Some(mut recording) = self.recording.take() {
-            let answers = &mut recording.answers;
-            self.record_unfinished(|counts, total| answers.partial(counts, total, &batch.progress));
+            let (user, answers) = (recording.user, &mut recording.answers);
+            self.record_unfinished(|counts, total| {
+                progress::of_user(user, answers.partial(counts, total, &batch.progress))
+            });
             self.recording = Some(recording);
         }
     }

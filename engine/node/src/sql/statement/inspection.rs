@@ -77,6 +77,9 @@ impl Statement {
         }
         for (database, schema) in (0..).zip(schemas(&self.connection)) {
             let schema = schema.to_string_lossy();
+            if program.uses(database) {
+                needs.add(Some(&schema), Rights::SEE_SCHEMA);
+            }
             // Without a SELECT, only the search for the rows to update or delete reads there.
             let is_own_scan = self.modified.reads(&schema) && !self.selects;
             if program.reads_btree(database) && !is_own_scan

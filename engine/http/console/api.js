@@ -31,7 +31,8 @@ export class RequestError extends Error {
 export async function request(path, { method = "GET", body, signal } = {}) {
   const headers = new Headers();
   if (authorization) headers.set("Authorization", authorization);
-  if (body !== undefined) headers.set("Content-Type", "application/json");
+  // Behind a proxy without TLS, only this type shows that a POST is not from a foreign page.
+  if (method === "POST") headers.set("Content-Type", "application/json");
   const options = { method, headers, signal, credentials, body: JSON.stringify(body) };
   const response = await fetch(path, { ...options, cache: "no-store" }).catch((error) => {
     throw signal?.aborted ? error : new RequestError("the node does not respond", 0);

@@ -98,11 +98,13 @@ async fn probe(http: Rc<Http>, member: MemberStatus, is_own: bool, timeout: Dura
     }
 }
 
-/// The leader, if there is one.
-pub(super) async fn leader(http: &Http) -> Option<Value> {
+/// The leader, if there is one, probed as for `/nodes`.
+pub(super) async fn leader(http: &Rc<Http>, parameters: &Parameters) -> Option<Value> {
     let status = http.node.shard_status(0).await?;
-    let member = status.members.iter().find(|member| member.leader)?;
-    Some(json!(node(http, member)))
+    let member = status.members.into_iter().find(|member| member.leader)?;
+    let is_own = member.id == status.id;
+    let timeout = parameters.timeout().min(PROBE_TIME_MAX);
+    Some(json!(probe(Rc::clone(http), member, is_own, timeout).await))
 }
 
 pub(super) async fn status(http: &Http, account: Account, parameters: &Parameters) -> Value {

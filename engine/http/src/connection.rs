@@ -92,7 +92,10 @@ async fn respond(
     socket: &ClientSocket,
     request: Request<Incoming>,
 ) -> Response {
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    if origins::may_be_foreign(&parts, &http.node.http_access) {
+        (parts.headers).insert(origins::NO_CREATE, HeaderValue::from_static("1"));
+    }
     let mut body = RequestBody::new(body);
     let (version, origin) = (parts.version, parts.headers.get(header::ORIGIN).cloned());
     let is_relayed = parts.headers.contains_key(FORWARDED);
@@ -148,7 +151,7 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
         http.node.shards.users().is_open(),
         http.node.shards.members(),
     );
-    origins::check(&parts.headers, &http.node.http_access, &members, is_open)
+    origins::check(parts, &http.node.http_access, &members, is_open)
         .map_err(|reason| deny(http, caller, StatusCode::FORBIDDEN, reason))?;
     if parts.method == Method::OPTIONS {
         return Err(plain(StatusCode::OK, ""));
@@ -165,7 +168,10 @@ async fn admit(http: &Http, caller: &Caller, parts: &Parts) -> Result<RequestCon
     }
     let principal = principal?;
     let users = http.node.shards.users();
-    let account = users.account(&principal);
+    let account = match parts.headers.contains_key(origins::NO_CREATE) {
+        true => users.account_without_create(&principal),
+        false => users.account(&principal),
+    };
     match users.check_known(account) {
         Err(Refused::Because(reason)) if !routes::is_health_check(parts.uri.path()) => {
             let who = format!("{} from {}", users.name(account), caller.address);

@@ -33,7 +33,7 @@ use rustix::net::{RecvFlags, Shutdown};
 use super::bodies::SlicedBody;
 use super::io::Io;
 use super::responses::{Body, Response};
-use super::{Http, positions};
+use super::{Http, origins, positions};
 
 /// A 503 response that starts with this means that the request was not executed, and belongs at
 /// another node. All versions send it.
@@ -306,8 +306,10 @@ async fn exchange(
     *forwarded.method_mut() = request.parts.method.clone();
     *forwarded.uri_mut() = request.parts.uri.clone();
     let headers = forwarded.headers_mut();
-    if let Some(kind) = request.parts.headers.get(header::CONTENT_TYPE) {
-        headers.insert(header::CONTENT_TYPE, kind.clone());
+    for name in ["content-type", origins::NO_CREATE] {
+        if let Some(value) = request.parts.headers.get(name) {
+            headers.insert(name, value.clone());
+        }
     }
     if let Some(tag) = relayed.tag.filter(|_| connection.knows_tags) {
         let hex = HeaderValue::from_str(&HEXLOWER.encode(&tag.to_bytes()));

@@ -154,7 +154,7 @@ async fn serve_other(
             }
             "/debug/vars" => Some(variables(http, &context).await),
             "/readyz" => return readiness::ready(http, &context.parameters).await,
-            "/leader" => cluster::leader(http).await,
+            "/leader" => cluster::leader(http, &context.parameters).await,
             "/nodes" => Some(cluster::nodes(http, &context.parameters).await),
             "/status" => Some(cluster::status(http, context.account, &context.parameters).await),
             _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),

@@ -1,5 +1,6 @@
 //! rqlite's API, as its clients see it: what each path, form and error answers.
 
+mod browsers;
 mod follower_reads;
 mod hrana;
 mod idempotency;

@@ -6,8 +6,10 @@
 mod errors;
 mod execution;
 mod output;
+mod prepared;
 mod request;
 mod script;
+mod stateless;
 mod streams;
 
 use std::collections::HashMap;
@@ -16,17 +18,21 @@ use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use ringlite_node::executor;
+use ringlite_node::users::Rights;
+use ringlite_raft::FormatLevel;
+use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
 use ringlite_session::{Attempted, BatchLevel, Failure, WriteId};
 use ringlite_syntax::statement_text::{first_keyword, is_script, is_single_select, may_commit};
 use ringlite_syntax::tokens::is_one_of;
 
 use self::errors::Problem;
-use self::execution::{Answer, Execution, Prepared};
-use self::request::{Parsed, Request, Statement};
+use self::execution::Execution;
+use self::request::{Parsed, Request};
+use self::stateless::Stateless;
 pub(super) use self::streams::Streams;
 use self::streams::{Baton, State};
-use super::queries::LARGE_BODY_BYTES;
+use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
 use super::relay::{CommitsNothing, Forwardable, HasPosition};
 use super::requests::{DEFAULT_DATABASE, RequestContext, route};
 use super::responses::{Response, plain};
@@ -104,18 +110,21 @@ async fn try_serve(
     if !is_large && commits_nothing(&parsed) {
         request.parts.extensions.insert(CommitsNothing);
     }
+    let key = request.parts.headers.get(IDEMPOTENCY_KEY);
+    let stateless = stateless(http, context, database, &parsed, key.is_some()).await?;
+    let id = match (key, &stateless) {
+        (Some(key), Some(_)) => id_of_key(http, context, key, (database, b"hrana"), &request).await,
+        (Some(_), None) => return Err(Problem::key_has_no_effect()),
+        (None, Some(_)) => WriteId::Automatic,
+        (None, None) => WriteId::None,
+    };
     let call = Call {
         http,
         context,
         database,
         is_cursor,
-        single: single_statement(&parsed).await,
+        stateless,
         parsed,
-    };
-    // Only a single statement can be completed by the next leader.
-    let id = match call.single {
-        Some(_) => WriteId::Automatic,
-        None => WriteId::None,
     };
     let attempt = async |tag| call.attempt(tag).await;
     let response = route(http, context, (database, id), &request, attempt).await;
@@ -160,16 +169,23 @@ fn commits_nothing(parsed: &Parsed) -> bool {
     }
 }
 
-/// The statement of a request that opens a stream for one read or write, and closes it.
-async fn single_statement(parsed: &Parsed) -> Option<Prepared> {
-    let (None, [Request::Execute(statement), Request::Close]) =
-        (&parsed.baton, &parsed.requests[..])
-    else {
-        return None;
-    };
-    let Statement { sql, .. } = statement;
-    let prepared = Prepared::new(&sql.as_ref()?.0, statement).await.ok()?;
-    prepared.needs_no_session().then_some(prepared)
+/// The statements of a request that any leader runs with its write id.
+async fn stateless(
+    http: &Http,
+    context: &RequestContext,
+    database: &str,
+    parsed: &Parsed,
+    has_key: bool,
+) -> Result<Option<Stateless>, Problem> {
+    let found = Stateless::of(parsed, has_key || context.tag.is_some()).await;
+    if context.tag.is_some() || !found.as_ref().is_some_and(Stateless::needs_new_leader) {
+        return Ok(found);
+    }
+    let level = async { http.node.shards.of(database)?.format_level().await };
+    match level.await {
+        None if has_key => Err(Error::NotLeader { leader: None }.into()),
+        level => Ok(found.filter(|_| level >= Some(FormatLevel::UNATTENDED))),
+    }
 }
 
 /// A request with a valid body.
@@ -179,30 +195,22 @@ struct Call<'a> {
     database: &'a str,
     is_cursor: bool,
     parsed: Parsed,
-    single: Option<Prepared>,
+    stateless: Option<Stateless>,
 }
 
 impl Call<'_> {
     async fn attempt(&self, tag: Option<WriteTag>) -> Attempted<Response> {
-        let Some(single) = &self.single else {
+        let Some(stateless) = &self.stateless else {
             return Box::pin(self.attempt_in_stream()).await;
         };
-        let (context, (mut batch, memory)) = (self.context, single.batch());
-        batch.resets_counts = true;
+        let (context, (batch, results)) = (self.context, stateless.batch(self.parsed.bytes));
         let (owner, level) = ((context.account, self.database), BatchLevel::Linearizable);
         let run = (self.http.batches).run(owner, &batch, level, tag, &context.has_created);
-        let Some(result) = run.await?.pop() else {
-            unreachable!("a statement has a result");
-        };
-        let outcome = single.outcome(result, memory, |error| {
+        let answers = stateless.answers(&self.parsed.requests, run.await?, |error| {
             context.report_denial(self.http, error);
         });
-        let answers = vec![Answer::Execute(outcome), Answer::Done("close")];
-        Ok(output::pipeline(
-            None,
-            answers,
-            Arc::clone(&self.parsed.memory),
-        ))
+        let memory = (Arc::clone(&self.parsed.memory), results);
+        Ok(output::pipeline(None, answers, memory))
     }
 
     async fn attempt_in_stream(&self) -> Attempted<Response> {
@@ -214,14 +222,24 @@ impl Call<'_> {
             baton,
             requests,
             memory,
+            bytes,
         } = &self.parsed;
+        let (users, account) = (self.http.node.shards.users(), self.context.account);
+        if users.rights(account, Some(self.database)) == Rights::NONE {
+            let refused = users.refused(account, Rights::NONE, Some(self.database));
+            return Err(Error::from(refused).into());
+        }
         let closes = matches!(requests.last(), Some(Request::Close));
-        let owner = (self.context.account, self.database);
-        let mut lease = match self.http.streams.lease(baton.as_deref(), owner, closes) {
+        let owner = (account, self.database);
+        let mut lease = match self
+            .http
+            .streams
+            .lease(users, baton.as_deref(), owner, closes)
+        {
             Ok(lease) => lease,
             Err(problem) => return Ok(problem.response()),
         };
-        let execution = Execution::new(self.http, self.context, &mut lease.stream);
+        let execution = Execution::new(self.http, self.context, &mut lease.stream, *bytes);
         let (answers, results) = execution.run_all(requests).await?;
         let (baton, memory) = (lease.end(closes), (Arc::clone(memory), results));
         Ok(match self.is_cursor {

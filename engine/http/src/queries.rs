@@ -121,20 +121,30 @@ async fn write_id(
     let key = match request.parts.headers.get(IDEMPOTENCY_KEY) {
         _ if usage == BatchUse::Query => return WriteId::None,
         None => return WriteId::Automatic,
-        Some(key) => key.clone(),
+        Some(key) => key,
     };
-    let user = http.node.shards.users().name(context.account);
-    let (database, body) = (
-        database_of(&context.parameters).to_owned(),
-        request.body.clone(),
-    );
     let form = [
         usage == BatchUse::Both,
         context.parameters.has("transaction"),
         is_text(request),
     ];
+    let scope = (database_of(&context.parameters), &form.map(u8::from)[..]);
+    id_of_key(http, context, key, scope, request).await
+}
+
+/// The write id of an idempotency key. `form` is whatever determines the meaning of the body.
+pub(super) async fn id_of_key(
+    http: &Http,
+    context: &RequestContext,
+    key: &header::HeaderValue,
+    (database, form): (&str, &[u8]),
+    request: &Forwardable,
+) -> WriteId {
+    let user = http.node.shards.users().name(context.account);
+    let (key, body) = (key.clone(), request.body.clone());
+    let (database, form) = (database.to_owned(), form.to_vec());
     let hash = move || {
-        let (user, database, form) = (user.as_bytes(), database.as_bytes(), form.map(u8::from));
+        let (user, database) = (user.as_bytes(), database.as_bytes());
         WriteId::of_key(&[key.as_bytes(), user, database, &form, &body])
     };
     match request.body.len() <= LARGE_BODY_BYTES {

@@ -417,6 +417,11 @@ pub struct Batch {
     pub keeps_transaction: bool,
     /// Whether `last_insert_rowid()` and `changes()` start at 0, for a session's new client.
     pub resets_counts: bool,
+    /// Whether a query whose rows are discarded still returns its columns.
+    pub keeps_columns: bool,
+    /// Whether the client may continue in another session, so that a final `PRAGMA foreign_keys`
+    /// or `legacy_alter_table` is stored for its table rebuild.
+    pub leaves_marks: bool,
     /// Counts the memory of their rows and error messages.
     pub meter: Option<Arc<dyn MemoryMeter>>,
     /// How far they have come.
@@ -434,6 +439,8 @@ impl Batch {
             time_max: None,
             keeps_transaction: false,
             resets_counts: false,
+            keeps_columns: false,
+            leaves_marks: false,
             meter: None,
             progress: BatchProgress::default(),
         }

@@ -91,6 +91,9 @@ pub struct PackedRows {
     pub declared: Vec<String>,
     /// That of the session after a statement that writes; otherwise 0.
     pub last_insert_rowid: i64,
+    /// Whether SQLite considers the statement read-only.
+    pub is_readonly: bool,
+    value_count: u64,
     binary_columns: BTreeSet<usize>,
     chunks: Vec<Vec<u8>>,
 }
@@ -102,9 +105,16 @@ impl PackedRows {
             columns,
             declared,
             last_insert_rowid: 0,
+            is_readonly: false,
+            value_count: 0,
             binary_columns: BTreeSet::new(),
             chunks: Vec::new(),
         }
+    }
+
+    /// The number of rows.
+    pub fn row_count(&self) -> u64 {
+        self.value_count / self.columns.len().max(1) as u64
     }
 
     /// The approximate memory of the result apart from its values.
@@ -123,6 +133,7 @@ impl PackedRows {
 
     /// Appends the next value. A TEXT that is not UTF-8 becomes a BLOB, which loses nothing.
     pub fn push(&mut self, column: usize, value: ValueRef<'_>) {
+        self.value_count += 1;
         let (mut tag, number, content) = split(value);
         if std::str::from_utf8(content).is_err() {
             tag = BLOB;

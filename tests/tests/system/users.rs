@@ -1,5 +1,7 @@
 //! Users and their rights: who may do what, by every way into a node.
 
+mod hrana;
+
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

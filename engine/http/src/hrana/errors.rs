@@ -82,6 +82,13 @@ impl Problem {
         )
     }
 
+    pub(super) fn key_has_no_effect() -> Self {
+        Self::of_request(
+            "Idempotency-Key needs format level 9, and a pipeline without a baton that has one \
+             statement or one transactional batch, and then `close`: send that, or omit the header",
+        )
+    }
+
     pub(super) fn too_many_streams() -> Self {
         let message = "too many open streams: close finished transactions, and retry";
         Self {

@@ -1,28 +1,23 @@
 //! Runs the requests of a pipeline in a stream.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::yield_now;
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_node::executor;
-use ringlite_node::machine::memory::Reservation;
+use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
 use ringlite_replica::Error;
-use ringlite_replica::request::{
-    Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Nanoseconds,
-};
-use ringlite_replica::rows::{PackedRows, Value};
+use ringlite_replica::request::{BatchAnswer, BatchUse, Executed};
 use ringlite_session::{Attempted, BatchMemory, Failure};
-use ringlite_syntax::statement_text::{first_keyword, is_script};
-use ringlite_syntax::tokens::{is_one_of, tokens};
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::is_one_of;
 
 use super::errors::Problem;
-use super::request::{Condition, NamedArgument, Request, Sql, Statement, Step};
+use super::prepared::{Outcome, Output, Prepared, begins_read_only, classify};
+use super::request::{Condition, Request, Sql, Statement, Step};
 use super::script::{Part, next_part};
 use super::streams::Stream;
 use crate::Http;
-use crate::queries::LARGE_BODY_BYTES;
 use crate::requests::RequestContext;
 
 /// The limits for the stored SQL of a stream. `@libsql/client` stores up to 450 KB unasked.
@@ -42,183 +37,22 @@ pub(super) enum Answer {
     Autocommit(bool),
     /// A response without fields, by its type.
     Done(&'static str),
-    Failed(Outcome),
-}
-
-/// What has become of a statement.
-pub(super) struct Outcome {
-    pub(super) result: Result<Output, Problem>,
-    memory: Option<Arc<BatchMemory>>,
-}
-
-pub(super) struct Output {
-    pub(super) rows: Option<Box<PackedRows>>,
-    pub(super) wants_rows: bool,
-    /// Whether each of its rows is one that it has written.
-    pub(super) has_returning: bool,
-    pub(super) executed: Executed,
-    pub(super) time: Nanoseconds,
+    Failed(Problem),
 }
 
 pub(super) struct Description {
     pub(super) text: StatementText,
     pub(super) is_explain: bool,
     /// Its rows have the columns.
-    pub(super) outcome: Outcome,
+    pub(super) output: Output,
 }
 
-impl From<Problem> for Outcome {
-    fn from(problem: Problem) -> Self {
-        Self {
-            result: Err(problem),
-            memory: None,
-        }
-    }
-}
-
-/// A statement or script with its values, in the form that a shard runs.
-pub(super) struct Prepared {
-    statements: Arc<[BatchStatement]>,
-    usage: BatchUse,
-    kind: StatementKind,
-    has_returning: bool,
-    begins_read_only: bool,
-}
-
-impl Prepared {
-    pub(super) async fn new(sql: &Arc<str>, statement: &Statement) -> Result<Self, Problem> {
-        let text = classify(sql).await?;
-        let begins_read_only = begins_read_only(sql);
-        Ok(Self {
-            statements: Arc::new([BatchStatement {
-                sql: match begins_read_only {
-                    true => "BEGIN".into(),
-                    false => Arc::clone(sql),
-                },
-                parameters: arrange(text.parameters(), statement)?,
-                named: Vec::new(),
-            }]),
-            usage: match statement.want_rows {
-                Some(false) => BatchUse::Execute,
-                _ => BatchUse::Both,
-            },
-            kind: text.kind(),
-            has_returning: text.has_returning(),
-            begins_read_only,
-        })
-    }
-
-    fn without_values(sql: Arc<str>, usage: BatchUse) -> Self {
-        let statement = BatchStatement {
-            sql,
-            ..BatchStatement::default()
-        };
-        Self {
-            statements: Arc::new([statement]),
-            usage,
-            kind: StatementKind::Other,
-            has_returning: false,
-            begins_read_only: false,
-        }
-    }
-
-    /// Whether it only reads or writes rows.
-    pub(super) fn needs_no_session(&self) -> bool {
-        use StatementKind::{Change, Insert, Select};
-        matches!(self.kind, Select | Insert | Change)
-    }
-
-    /// Its batch, and the memory of that batch's result.
-    pub(super) fn batch(&self) -> (Batch, Arc<BatchMemory>) {
-        let memory = Arc::new(BatchMemory::default());
-        let batch = Batch {
-            meter: Some(Arc::clone(&memory) as _),
-            ..Batch::new(Arc::clone(&self.statements), self.usage)
-        };
-        (batch, memory)
-    }
-
-    pub(super) fn outcome(
-        &self,
-        (answer, time): (BatchAnswer, Nanoseconds),
-        memory: Arc<BatchMemory>,
-        report: impl FnOnce(&Error),
-    ) -> Outcome {
-        let output = |rows, executed| Output {
-            rows,
-            wants_rows: self.usage != BatchUse::Execute,
-            has_returning: self.has_returning,
-            executed,
-            time,
-        };
-        let result = match answer {
-            BatchAnswer::Executed(executed) => Ok(output(None, executed)),
-            BatchAnswer::Rows(rows) => {
-                let executed = Executed {
-                    last_insert_rowid: rows.last_insert_rowid,
-                    changes: 0,
-                };
-                Ok(output(Some(rows), executed))
-            }
-            BatchAnswer::Failed(error) => {
-                report(&error);
-                Err(error.into())
-            }
-        };
-        Outcome {
-            result,
-            memory: Some(memory),
-        }
-    }
-}
-
-async fn classify(sql: &Arc<str>) -> Result<StatementText, Problem> {
-    let (is_long, sql) = (sql.len() > LARGE_BODY_BYTES, Arc::clone(sql));
-    let classify = move || {
-        StatementText::new(&sql).map_err(|error| match tokens(&sql).find(|token| *token != ";") {
-            None => Problem::new("SQL_NO_STATEMENT", error.to_string()),
-            Some(_) if is_script(&sql) => Problem::new("SQL_MANY_STATEMENTS", error.to_string()),
-            Some(_) => error.into(),
-        })
-    };
-    match is_long {
-        true => executor::unblock(classify).await,
-        false => classify(),
-    }
-}
-
-/// Whether it is libSQL's `BEGIN [TRANSACTION] READONLY`.
-fn begins_read_only(sql: &str) -> bool {
-    let words = tokens(sql).filter(|token| !is_one_of(token, &["TRANSACTION", ";"]));
-    is_one_of(first_keyword(sql), &["BEGIN"])
-        && words.map(str::to_ascii_uppercase).eq(["BEGIN", "READONLY"])
-}
-
-/// The values for parameters with these names.
-fn arrange(names: &[Option<String>], statement: &Statement) -> Result<Vec<Value>, Problem> {
-    let invalid = |message: String| Problem::new("ARGS_INVALID", message);
-    let positional = statement.args.as_deref().unwrap_or_default();
-    let named = statement.named_args.as_deref().unwrap_or_default();
-    if named.is_empty() && positional.len() == names.len() {
-        return Ok(positional.iter().map(|value| value.0.clone()).collect());
-    }
-    if named.is_empty() || !positional.is_empty() {
-        return Err(invalid(format!(
-            "the statement takes {} values, all by position or all by name, but got {} and {}",
-            names.len(),
-            positional.len(),
-            named.len()
-        )));
-    }
-    let entry = |NamedArgument { name, value }: &'_ NamedArgument| (name.clone(), value.0.clone());
-    let given: HashMap<_, _> = named.iter().map(entry).collect();
-    let value = |(number, name): (usize, &Option<String>)| {
-        let name = name.clone().unwrap_or_else(|| format!("?{number}"));
-        let value = given.get(&name).or_else(|| given.get(&name[1..]));
-        let missing = || invalid(format!("the parameter {name:.80} has no value"));
-        value.cloned().ok_or_else(missing)
-    };
-    (1..).zip(names).map(value).collect()
+/// The memory of a request's results, which it holds until its response is written.
+#[derive(Default)]
+pub(super) struct ResultMemory {
+    /// That of the small results, as of the last statement.
+    shared: Reservation,
+    large: Vec<Arc<BatchMemory>>,
 }
 
 /// One HTTP request in a stream.
@@ -229,34 +63,52 @@ pub(super) struct Execution<'a> {
     /// Whether a statement has run, so that the request cannot be sent to another node.
     has_run: bool,
     yielded_at: Instant,
-    /// The size of the small results so far, and their reservation as of the last statement.
+    /// Whether no statement of the request follows the current one.
+    is_last: bool,
+    /// The memory of the request and its large results, and the size of its small results so far.
+    request_bytes: usize,
     result_bytes: usize,
-    results: Reservation,
+    results: ResultMemory,
 }
 
 impl<'a> Execution<'a> {
-    pub(super) fn new(http: &'a Http, context: &'a RequestContext, stream: &'a mut Stream) -> Self {
+    pub(super) fn new(
+        http: &'a Http,
+        context: &'a RequestContext,
+        stream: &'a mut Stream,
+        request_bytes: usize,
+    ) -> Self {
         Self {
             http,
             context,
             stream,
             has_run: false,
             yielded_at: Instant::now(),
+            is_last: false,
+            request_bytes,
             result_bytes: 0,
-            results: Reservation::default(),
+            results: ResultMemory::default(),
         }
     }
 
-    /// Also returns the memory of the small results.
+    /// Also returns the memory of the results.
     ///
     /// # Errors
     /// The session has ended before any statement has run.
     pub(super) async fn run_all(
         mut self,
         requests: &[Request],
-    ) -> Attempted<(Vec<Answer>, Reservation)> {
+    ) -> Attempted<(Vec<Answer>, ResultMemory)> {
         let mut answers = Vec::with_capacity(requests.len());
-        for request in requests {
+        let runs = |request: &Request| {
+            matches!(
+                request,
+                Request::Execute(_) | Request::Batch(_) | Request::Sequence(_)
+            )
+        };
+        let last = requests.iter().rposition(runs);
+        for (number, request) in requests.iter().enumerate() {
+            self.is_last = Some(number) == last;
             answers.push(self.answer(request).await?);
             self.yield_if_due().await;
         }
@@ -271,17 +123,16 @@ impl<'a> Execution<'a> {
     }
 
     async fn answer(&mut self, request: &Request) -> Attempted<Answer> {
-        let failed = |problem: Problem| Answer::Failed(problem.into());
         Ok(match request {
             Request::Execute(statement) => Answer::Execute(self.execute(statement).await?),
             Request::Batch(steps) => Answer::Batch(self.batch(steps).await?),
             Request::Sequence(statement) => match self.sql_of(statement) {
                 Ok(sql) => self.sequence(&sql).await?,
-                Err(problem) => failed(problem),
+                Err(problem) => Answer::Failed(problem),
             },
             Request::Describe(statement) => self.describe(statement).await?,
             Request::StoreSql(id, sql) => {
-                (self.store(*id, sql)).map_or_else(failed, |()| Answer::Done("store_sql"))
+                (self.store(*id, sql)).map_or_else(Answer::Failed, |()| Answer::Done("store_sql"))
             }
             Request::CloseSql(id) => {
                 self.stream.texts.remove(id);
@@ -327,13 +178,15 @@ impl<'a> Execution<'a> {
         let prepared = async { Prepared::new(&self.sql_of(statement)?, statement).await };
         match prepared.await {
             Ok(prepared) => self.run(&prepared).await,
-            Err(problem) => Ok(problem.into()),
+            Err(problem) => Ok(Err(problem)),
         }
     }
 
     async fn batch(&mut self, steps: &[Step]) -> Attempted<Vec<Option<Outcome>>> {
         let mut outcomes = Vec::with_capacity(steps.len());
+        let is_last_request = self.is_last;
         for Step { condition, stmt } in steps {
+            self.is_last = is_last_request && outcomes.len() + 1 == steps.len();
             let outcome = match condition {
                 Some(condition) if !self.holds(condition, &outcomes) => None,
                 _ => Some(self.execute(stmt).await?),
@@ -346,18 +199,19 @@ impl<'a> Execution<'a> {
 
     /// Runs a script until a statement fails.
     async fn sequence(&mut self, script: &Arc<str>) -> Attempted<Answer> {
-        let mut from = 0;
+        let (mut from, is_last_request) = (0, self.is_last);
         while let Some((part, end)) = next_part(script, from).await {
+            self.is_last = is_last_request && end == script.len();
             let prepared = match part {
                 Part::Control(sql) => Prepared::new(&sql, &Statement::default()).await,
                 Part::Other(sql) => Ok(Prepared::without_values(sql, BatchUse::Execute)),
             };
             let outcome = match prepared {
                 Ok(prepared) => self.run(&prepared).await?,
-                Err(problem) => problem.into(),
+                Err(problem) => Err(problem),
             };
-            if outcome.result.is_err() {
-                return Ok(Answer::Failed(outcome));
+            if let Err(problem) = outcome {
+                return Ok(Answer::Failed(problem));
             }
             from = end;
         }
@@ -366,7 +220,7 @@ impl<'a> Execution<'a> {
 
     /// A step that was skipped counts as failed.
     fn holds(&self, condition: &Condition, earlier: &[Option<Outcome>]) -> bool {
-        let is_ok = |step: usize| earlier[step].as_ref().is_some_and(|at| at.result.is_ok());
+        let is_ok = |step: usize| earlier[step].as_ref().is_some_and(Result::is_ok);
         match condition {
             Condition::Ok(step) => is_ok(*step),
             Condition::Error(step) => !is_ok(*step),
@@ -385,7 +239,7 @@ impl<'a> Execution<'a> {
         };
         let (sql, text) = match classified.await {
             Ok(classified) => classified,
-            Err(problem) => return Ok(Answer::Failed(problem.into())),
+            Err(problem) => return Ok(Answer::Failed(problem)),
         };
         let text_bytes = 2 * sql.len() + size_of_val(text.parameters());
         let is_explain = is_one_of(first_keyword(&sql), &["EXPLAIN"]);
@@ -397,40 +251,36 @@ impl<'a> Execution<'a> {
         let outcome = self
             .run(&Prepared::without_values(sql, BatchUse::Check))
             .await?;
-        self.result_bytes += if outcome.result.is_ok() {
-            text_bytes
-        } else {
-            0
-        };
-        Ok(match outcome.result {
-            Ok(_) => Answer::Describe(Box::new(Description {
-                text,
-                is_explain,
-                outcome,
-            })),
-            Err(_) => Answer::Failed(outcome),
+        Ok(match outcome {
+            Ok(output) => {
+                self.result_bytes += text_bytes;
+                Answer::Describe(Box::new(Description {
+                    text,
+                    is_explain,
+                    output,
+                }))
+            }
+            Err(problem) => Answer::Failed(problem),
         })
     }
 
     /// Runs a statement if the results so far fit into the memory budget.
     async fn run(&mut self, prepared: &Prepared) -> Attempted<Outcome> {
-        if let Err(exhausted) = self.results.resize(self.result_bytes) {
-            return Ok(Problem::from(exhausted).into());
+        let reserved = match self.request_bytes + self.result_bytes {
+            ..=LARGE_BUDGET_BYTES => self.results.shared.resize(self.result_bytes),
+            _ => Err(Exhausted::Always),
+        };
+        // A rollback releases the write lock, and has no result.
+        if let Err(exhausted) = reserved
+            && prepared.kind != StatementKind::Rollback
+        {
+            return Ok(Err(exhausted.into()));
         }
-        let mut outcome = match self.stream.is_aborted {
+        let outcome = match self.stream.is_aborted {
             true => self.run_aborted(prepared),
             false => self.run_in_session(prepared).await?,
         };
-        let is_small = |memory: &mut Arc<BatchMemory>| memory.bytes() <= SHARED_RESULT_BYTES_MAX;
-        self.result_bytes += outcome
-            .memory
-            .take_if(is_small)
-            .map_or(0, |small| small.bytes());
-        self.result_bytes += outcome
-            .result
-            .as_ref()
-            .err()
-            .map_or(0, |error| error.message.len());
+        self.result_bytes += outcome.as_ref().err().map_or(0, |at| at.message.len());
         Ok(outcome)
     }
 
@@ -442,17 +292,18 @@ impl<'a> Execution<'a> {
         match prepared.kind {
             Rollback => {
                 let done = (BatchAnswer::Executed(Executed::default()), 0);
-                prepared.outcome(done, Arc::default(), |_| {})
+                prepared.outcome(done, |_| {})
             }
-            _ => Problem::transaction_aborted().into(),
+            _ => Err(Problem::transaction_aborted()),
         }
     }
 
     async fn run_in_session(&mut self, prepared: &Prepared) -> Attempted<Outcome> {
         let Some(session) = &mut self.stream.session else {
-            return Ok(Problem::stream_expired().into());
+            return Ok(Err(Problem::stream_expired()));
         };
-        let (mut batch, memory) = prepared.batch();
+        let (mut batch, memory) = prepared.batch(self.request_bytes + self.result_bytes);
+        batch.leaves_marks = self.is_last;
         if self.stream.is_read_only && batch.usage != BatchUse::Check {
             batch.usage = BatchUse::Query;
         }
@@ -482,7 +333,14 @@ impl<'a> Execution<'a> {
             }
         };
         self.has_run = true;
+        match memory.bytes() {
+            bytes @ ..=SHARED_RESULT_BYTES_MAX => self.result_bytes += bytes,
+            bytes => {
+                self.request_bytes += bytes;
+                self.results.large.push(memory);
+            }
+        }
         let report = |error: &Error| self.context.report_denial(self.http, error);
-        Ok(prepared.outcome(result, memory, report))
+        Ok(prepared.outcome(result, report))
     }
 }

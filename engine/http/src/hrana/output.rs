@@ -1,10 +1,10 @@
 //! Writes the responses to pipelines and cursors.
 
-use ringlite_api::StatementKind;
 use ringlite_replica::rows::{PackedRows, ValueRef};
 
 use super::errors::Problem;
-use super::execution::{Answer, Description, Outcome, Output};
+use super::execution::{Answer, Description};
+use super::prepared::{Outcome, Output};
 use super::streams::Baton;
 use crate::responses::Response;
 use crate::results::{JsonWriter, respond};
@@ -42,7 +42,7 @@ pub(super) fn cursor(
         write_baton(&mut out, baton);
         out.raw("}\n");
         for (step, outcome) in outcomes.into_iter().enumerate() {
-            match outcome.as_ref().map(|outcome| &outcome.result) {
+            match &outcome {
                 None => {}
                 Some(Ok(output)) => write_step(&mut out, step, output).await,
                 Some(Err(problem)) => {
@@ -64,9 +64,9 @@ async fn write_step(out: &mut JsonWriter, step: usize, output: &Output) {
     out.display(format_args!(r#"{{"type":"step_begin","step":{step},"#));
     write_columns(out, output.rows.as_deref()).await;
     out.raw("}\n");
-    let rows = write_rows(out, output, [r#"{"type":"row","row":"#, "}\n", ""]).await;
+    write_rows(out, output, [r#"{"type":"row","row":"#, "}\n", ""]).await;
     out.raw(r#"{"type":"step_end","#);
-    write_counts(out, output, rows);
+    write_counts(out, output);
     out.raw("}\n");
 }
 
@@ -90,18 +90,16 @@ async fn write_answer(out: &mut JsonWriter, answer: &Answer) {
         ));
     };
     match answer {
-        Answer::Execute(outcome) | Answer::Failed(outcome) => match &outcome.result {
-            Ok(output) => {
-                begin(out, "execute");
-                out.raw(",\"result\":");
-                write_output(out, output).await;
-            }
-            Err(problem) => {
-                out.raw(r#"{"type":"error","error":"#);
-                write_problem(out, problem).await;
-                return out.raw("}");
-            }
-        },
+        Answer::Execute(Ok(output)) => {
+            begin(out, "execute");
+            out.raw(",\"result\":");
+            write_output(out, output).await;
+        }
+        Answer::Execute(Err(problem)) | Answer::Failed(problem) => {
+            out.raw(r#"{"type":"error","error":"#);
+            write_problem(out, problem).await;
+            return out.raw("}");
+        }
         Answer::Batch(outcomes) => {
             begin(out, "batch");
             Box::pin(write_batch(out, outcomes)).await;
@@ -123,7 +121,7 @@ async fn write_batch(out: &mut JsonWriter, outcomes: &[Option<Outcome>]) {
     out.raw(r#","result":{"step_results":["#);
     for (number, outcome) in outcomes.iter().enumerate() {
         separate(out, number).await;
-        match outcome.as_ref().map(|outcome| &outcome.result) {
+        match outcome {
             Some(Ok(output)) => write_output(out, output).await,
             _ => out.raw("null"),
         }
@@ -131,7 +129,7 @@ async fn write_batch(out: &mut JsonWriter, outcomes: &[Option<Outcome>]) {
     out.raw(r#"],"step_errors":["#);
     for (number, outcome) in outcomes.iter().enumerate() {
         separate(out, number).await;
-        match outcome.as_ref().map(|outcome| &outcome.result) {
+        match outcome {
             Some(Err(problem)) => write_problem(out, problem).await,
             _ => out.raw("null"),
         }
@@ -148,10 +146,10 @@ async fn write_description(out: &mut JsonWriter, description: &Description) {
         out.raw("}");
     }
     out.raw("],");
-    let output = description.outcome.result.as_ref().ok();
-    write_columns(out, output.and_then(|output| output.rows.as_deref())).await;
+    let rows = description.output.rows.as_deref();
+    write_columns(out, rows).await;
     let is_explain = description.is_explain;
-    let is_readonly = is_explain || description.text.kind() == StatementKind::Select;
+    let is_readonly = rows.is_some_and(|rows| rows.is_readonly);
     out.display(format_args!(
         r#","is_explain":{is_explain},"is_readonly":{is_readonly}}}"#
     ));
@@ -173,27 +171,23 @@ async fn write_output(out: &mut JsonWriter, output: &Output) {
     out.raw(",\"rows\":[");
     let rows = write_rows(out, output, ["", "", ","]).await;
     out.raw("],");
-    let changes = write_counts(out, output, rows);
+    write_counts(out, output);
+    let changes = output.changes;
     let time = output.time as f64 / NANOSECONDS_PER_MILLISECOND;
     out.display(format_args!(
         r#","rows_read":{rows},"rows_written":{changes},"query_duration_ms":{time:?}}}"#
     ));
 }
 
-/// Returns the number of changed rows.
-fn write_counts(out: &mut JsonWriter, output: &Output, rows: u64) -> u64 {
-    let changes = match output.has_returning {
-        true => rows,
-        false => output.executed.changes,
-    };
+fn write_counts(out: &mut JsonWriter, output: &Output) {
+    let changes = output.changes;
     out.display(format_args!(
         r#""affected_row_count":{changes},"last_insert_rowid":"#
     ));
-    match output.executed.last_insert_rowid {
-        0 => out.raw("null"),
-        rowid => out.display(format_args!("\"{rowid}\"")),
+    match output.rowid {
+        None => out.raw("null"),
+        Some(rowid) => out.display(format_args!("\"{rowid}\"")),
     }
-    changes
 }
 
 async fn write_optional(out: &mut JsonWriter, text: Option<&str>) {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64_NOPAD;
-use ringlite_node::machine::memory::Reservation;
+use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
 use ringlite_replica::rows::Value;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -26,6 +26,8 @@ pub(super) struct Parsed {
     pub(super) baton: Option<String>,
     pub(super) requests: Vec<Request>,
     pub(super) memory: Arc<Reservation>,
+    /// That memory and the body's own.
+    pub(super) bytes: usize,
 }
 
 #[derive(Deserialize)]
@@ -255,7 +257,12 @@ pub(super) fn parse(body: &[u8], is_cursor: bool) -> Result<Parsed, Problem> {
         )));
     }
     // A text is unescaped, and copied once more for its statement.
-    let memory = Reservation::new(objects * OBJECT_BYTES + 2 * body.len())?;
+    let parsed_bytes = objects * OBJECT_BYTES + 2 * body.len();
+    let bytes = parsed_bytes + body.len();
+    if bytes > LARGE_BUDGET_BYTES {
+        return Err(Exhausted::Always.into());
+    }
+    let memory = Reservation::new(parsed_bytes)?;
     let body: Body = serde_json::from_slice(body).map_err(|error| match error.to_string() {
         text if text.starts_with("recursion limit") => too_deep(),
         text => Problem::of_request(format!("invalid request: {text:.200}")),
@@ -282,5 +289,6 @@ pub(super) fn parse(body: &[u8], is_cursor: bool) -> Result<Parsed, Problem> {
         baton: body.baton.filter(|baton| !baton.is_empty()),
         requests,
         memory: Arc::new(memory),
+        bytes,
     })
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_node::executor;
+use ringlite_node::users::{Rights, Users};
 use ringlite_replica::request::Account;
 use ringlite_session::StreamSession;
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -20,7 +21,7 @@ const STREAMS_MAX: usize = 512;
 /// How long a stream is kept that a new one can replace, and one with a transaction or other state.
 const REPLACEABLE_IDLE_MAX: Duration = Duration::from_secs(10);
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// At the limit, a new stream ends one that has been idle for this long.
+/// At the limit, a new stream ends one of its own user that has been idle for this long.
 const CROWDED_IDLE_MAX: Duration = Duration::from_secs(5);
 const RETIRED_MAX: usize = 4_096;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,6 +131,8 @@ pub(crate) struct Streams {
     slots: RefCell<HashMap<u128, Slot>>,
     /// The ids that were closed or replaced most recently, whose batons must not open a stream.
     retired: RefCell<VecDeque<u128>>,
+    /// The version of the users with which the idle streams were last checked.
+    users_version: Cell<u64>,
     /// Whether [`Streams::expire`] is running.
     is_watched: Cell<bool>,
 }
@@ -163,10 +166,14 @@ impl Streams {
     /// count towards the limit.
     pub(super) fn lease(
         self: &Rc<Self>,
+        users: &Arc<Users>,
         baton: Option<&str>,
         owner: (Account, &str),
         closes: bool,
     ) -> Result<Lease, Problem> {
+        if self.users_version.replace(users.version()) != users.version() {
+            self.end_unauthorized(users);
+        }
         let baton = baton.map(Baton::from_str).transpose()?;
         if let Some(baton) = baton {
             if let Some(stream) = self.take(baton, owner)? {
@@ -180,7 +187,7 @@ impl Streams {
                 return Err(Problem::stream_expired());
             }
         }
-        let place = (!closes).then(|| self.add(owner)).transpose()?;
+        let place = (!closes).then(|| self.add(users, owner)).transpose()?;
         let stream = Stream {
             session: Some(StreamSession::new(owner.0, owner.1)),
             texts: HashMap::new(),
@@ -229,10 +236,19 @@ impl Streams {
         Ok(Some(stream))
     }
 
-    fn add(self: &Rc<Self>, (account, database): (Account, &str)) -> Result<Place, Problem> {
+    fn add(
+        self: &Rc<Self>,
+        users: &Arc<Users>,
+        (account, database): (Account, &str),
+    ) -> Result<Place, Problem> {
         let mut slots = self.slots.borrow_mut();
         if slots.len() >= STREAMS_MAX {
-            slots.retain(|_, slot| !slot.has_expired(CROWDED_IDLE_MAX, Duration::ZERO));
+            slots.retain(|_, slot| !slot.has_expired(IDLE_MAX, Duration::ZERO));
+        }
+        if slots.len() >= STREAMS_MAX
+            && let Some(id) = yielding(&slots, account)
+        {
+            slots.remove(&id);
         }
         let mut id = [0; size_of::<u128>()];
         if slots.len() >= STREAMS_MAX || getrandom(&mut id, GetRandomFlags::empty()).is_err() {
@@ -247,7 +263,7 @@ impl Streams {
         let id = u128::from_le_bytes(id);
         slots.insert(id, slot);
         if !self.is_watched.replace(true) {
-            executor::spawn(Rc::clone(self).expire()).detach();
+            executor::spawn(Rc::clone(self).expire(Arc::clone(users))).detach();
         }
         Ok(self.place(id))
     }
@@ -257,15 +273,41 @@ impl Streams {
         Place { streams, id }
     }
 
+    /// Ends the idle streams of accounts that have lost all permissions in their database. That
+    /// includes a deleted user and a changed password.
+    fn end_unauthorized(&self, users: &Users) {
+        let is_allowed =
+            |slot: &Slot| users.rights(slot.account, Some(&slot.database)) != Rights::NONE;
+        let mut slots = self.slots.borrow_mut();
+        slots.retain(|_, slot| slot.idle.is_none() || is_allowed(slot));
+    }
+
     /// Ends idle streams until none is left.
-    async fn expire(self: Rc<Self>) {
+    async fn expire(self: Rc<Self>, users: Arc<Users>) {
         while !self.slots.borrow().is_empty() {
             executor::sleep(EXPIRY_INTERVAL).await;
+            self.end_unauthorized(&users);
             let mut slots = self.slots.borrow_mut();
             slots.retain(|_, slot| !slot.has_expired(IDLE_MAX, REPLACEABLE_IDLE_MAX));
         }
         self.is_watched.set(false);
     }
+}
+
+/// The stream that ends so that `account` can open one at the limit: the longest idle one of the
+/// account that holds most. No account yields to one that would then hold more.
+fn yielding(slots: &HashMap<u128, Slot>, account: Account) -> Option<u128> {
+    let mut held = HashMap::<Account, usize>::new();
+    for slot in slots.values() {
+        *held.entry(slot.account).or_default() += 1;
+    }
+    let own = held.get(&account).copied().unwrap_or(0);
+    let candidates = slots.iter().filter_map(|(id, slot)| {
+        let (count, idle_for) = (held[&slot.account], slot.idle.as_ref()?.1.elapsed());
+        let yields = count > own + 1 || count >= own && idle_for >= CROWDED_IDLE_MAX;
+        yields.then_some((count, idle_for, *id))
+    });
+    candidates.max().map(|(.., id)| id)
 }
 
 impl Lease {

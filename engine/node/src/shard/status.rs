@@ -24,6 +24,12 @@ impl ShardHandle {
     pub async fn status(&self) -> Option<Status> {
         query(&self.commands, ShardCommand::Status).await.ok()
     }
+
+    /// The format level that the shard has reached; `None` if it is not running.
+    pub async fn format_level(&self) -> Option<ringlite_raft::FormatLevel> {
+        let levels = query(&self.commands, ShardCommand::FormatLevels).await;
+        Some(levels.ok()?.reached)
+    }
 }
 
 impl Shards {

@@ -18,6 +18,7 @@ use rusqlite::{Connection, ffi};
 use super::pragmas;
 use super::schemas::{SessionDatabase, schemas};
 use crate::users::{Refused, Rights, Users};
+use crate::wire::Principal;
 
 /// Somebody from outside for whom SQL runs. What runs for the node itself has none.
 #[derive(Clone, Debug)]
@@ -52,6 +53,14 @@ impl Access {
             is_open: self.users.is_open(),
             access: self.clone(),
             version,
+        }
+    }
+
+    /// The name of the user, which is the same on all nodes. Empty for an anonymous client.
+    pub(super) fn user_name(&self) -> String {
+        match self.users.principal(self.account) {
+            Principal::Certificate { name } | Principal::User { name, .. } => name,
+            _ => String::new(),
         }
     }
 

@@ -16,6 +16,7 @@ pub mod functions;
 mod joint_commit;
 mod large;
 mod last_error;
+mod leader_clock;
 mod limits;
 mod long_work;
 mod page_buffer;

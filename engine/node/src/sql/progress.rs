@@ -220,7 +220,13 @@ pub(super) fn decode(mut bytes: &[u8], answers_max: usize) -> Option<(Executed, 
         LOST => Progress::Failed(Error::ResultLost),
         SCRIPT => Progress::Script(take_point(from)?),
         BATCH_OF_ONE => Progress::Batch(vec![(BatchAnswer::Executed(counts), 0)]),
-        BATCH => Progress::Batch(take_answers(from, answers_max)?),
+        BATCH => {
+            let mut answers = take_answers(from, answers_max)?;
+            if let Some((BatchAnswer::Rows(rows), _)) = answers.last_mut() {
+                rows.last_insert_rowid = counts.last_insert_rowid;
+            }
+            Progress::Batch(answers)
+        }
         _ => {
             let point = take_point(from)?;
             let executed = Executed {

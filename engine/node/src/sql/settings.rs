@@ -5,12 +5,13 @@
 //! PRAGMAs from one connection to the next.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ringlite_raft::FormatLevel;
 
 use super::functions::Functions;
+use super::leader_clock::{LeaderClock, Timestamp};
 
 /// The values that a PRAGMA accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,6 +88,11 @@ pub struct Setting {
 }
 
 impl Setting {
+    pub(super) const FOREIGN_KEYS_OFF: Self = Self {
+        index: FOREIGN_KEYS,
+        value: 0,
+    };
+
     /// Interprets a PRAGMA as SQLite does. `None` if it is not a session setting, if SQLite would
     /// ignore the value, or if it applies to an attached database only.
     pub fn parse(schema: Option<&str>, name: &str, value: &str) -> Option<Self> {
@@ -237,6 +243,7 @@ pub struct Environment {
     pub(crate) temporary_directory: Arc<Path>,
     format_level: Arc<AtomicU16>,
     leader_period: Arc<AtomicU64>,
+    leader_clock: Arc<Mutex<LeaderClock>>,
 }
 
 impl Environment {
@@ -247,6 +254,7 @@ impl Environment {
             temporary_directory: temporary_directory.into(),
             format_level: Arc::default(),
             leader_period: Arc::default(),
+            leader_clock: Arc::default(),
         }
     }
 
@@ -257,6 +265,13 @@ impl Environment {
 
     pub(super) fn end_leader_period(&self) {
         self.leader_period.fetch_add(1, Ordering::Relaxed);
+        let clock = self.leader_clock.lock();
+        *clock.unwrap_or_else(PoisonError::into_inner) = LeaderClock::default();
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        let clock = self.leader_clock.lock();
+        clock.unwrap_or_else(PoisonError::into_inner).now()
     }
 
     pub(super) fn format_level(&self) -> FormatLevel {

@@ -12,6 +12,16 @@ pub(super) struct TableName {
     pub(super) name: String,
 }
 
+impl TableName {
+    /// Another table of the same database.
+    pub(super) fn sibling(&self, name: &str) -> Self {
+        Self {
+            schema: self.schema.clone(),
+            name: name.to_owned(),
+        }
+    }
+}
+
 /// What a statement acts on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Subject {

@@ -185,7 +185,7 @@ fn a_new_stream_does_not_see_the_last_rowid_of_another() {
     let (insert, update) = ("INSERT INTO t VALUES (1)", "UPDATE t SET a = 2");
     assert_eq!(result(&[insert])["last_insert_rowid"], "1");
     assert_eq!(result(&[update])["last_insert_rowid"], Value::Null);
-    assert_eq!(result(&[insert, update])["last_insert_rowid"], "2");
+    assert_eq!(result(&[update, insert])["last_insert_rowid"], "2");
     let counts = "SELECT last_insert_rowid() + total_changes()";
     assert_eq!(result(&["SELECT 1", counts])["rows"][0][0]["value"], "0");
 }
@@ -296,4 +296,97 @@ fn abandoned_streams_take_bounded_memory_and_expire() {
             .ok_or(code.to_string())
     });
     assert_rejected(&post(&address, &first, &[]), 400, "STREAM_EXPIRED");
+}
+
+#[test]
+fn counts_rowids_and_columns_are_those_of_each_statement() {
+    let (_directory, _nodes, address) = one_node();
+    let upsert = "INSERT INTO t VALUES (0) ON CONFLICT DO UPDATE SET a = 0";
+    let cases = [
+        (
+            "CREATE TABLE t (a INTEGER PRIMARY KEY)",
+            json!([0, null, 0]),
+        ),
+        ("INSERT INTO t VALUES (0)", json!([1, "0", 0])),
+        (upsert, json!([1, null, 0])),
+        (
+            "INSERT INTO t VALUES (4), (5) RETURNING a",
+            json!([2, "5", 1]),
+        ),
+        ("INSERT OR IGNORE INTO t VALUES (4)", json!([0, null, 0])),
+        ("SELECT a, 2 FROM t", json!([0, null, 2])),
+        ("DELETE FROM t WHERE a > 0 RETURNING a", json!([2, null, 1])),
+        ("DROP TABLE t", json!([0, null, 0])),
+    ];
+    let request = |sql| json!({"type": "execute", "stmt": {"sql": sql, "want_rows": false}});
+    let summary = |result: &Value| {
+        let result = &result["response"]["result"];
+        assert_eq!(result["rows"], json!([]));
+        let columns = result["cols"].as_array().unwrap().len();
+        json!([
+            result["affected_row_count"],
+            result["last_insert_rowid"],
+            columns
+        ])
+    };
+    let requests = Vec::from_iter(cases.iter().map(|(sql, _)| request(sql)));
+    let together = post(&address, &Value::Null, &requests).json();
+    for (number, (sql, expected)) in cases.iter().enumerate() {
+        assert_eq!(summary(&together["results"][number]), *expected, "{sql}");
+        let alone = post(
+            &address,
+            &Value::Null,
+            &[request(sql), json!({"type": "close"})],
+        );
+        assert_eq!(summary(&alone.json()["results"][0]), *expected, "{sql}");
+    }
+    let argument = json!({"name": "@a", "value": {"type": "null"}});
+    let named = json!({"type": "execute", "stmt": {"sql": "SELECT :a", "named_args": [argument]}});
+    assert_eq!(
+        codes(&post(&address, &Value::Null, &[named])),
+        json!([null])
+    );
+}
+
+#[test]
+fn describe_agrees_with_sqlite_and_executes_nothing() {
+    let (_directory, _nodes, address) = one_node();
+    let plain = rusqlite::Connection::open_in_memory().unwrap();
+    plain.execute_batch("CREATE TABLE t (a)").unwrap();
+    let statements = "SELECT * FROM t; DELETE FROM t RETURNING a; COMMIT; BEGIN; BEGIN IMMEDIATE; \
+        SAVEPOINT s; PRAGMA table_info(t); PRAGMA user_version = 1; EXPLAIN DELETE FROM t; \
+        DROP TABLE t; PRAGMA query_only = ON; PRAGMA foreign_keys = OFF";
+    let mut baton = run(&address, &Value::Null, &["CREATE TABLE t (a)"]);
+    for sql in statements.split("; ") {
+        let answer = post(&address, &baton, &[json!({"type": "describe", "sql": sql})]).json();
+        let found = &answer["results"][0]["response"]["result"];
+        let expected = plain.prepare(sql).unwrap();
+        assert_eq!(found["is_readonly"], expected.readonly(), "{sql}");
+        assert_eq!(
+            found["cols"].as_array().unwrap().len(),
+            expected.column_count()
+        );
+        baton = answer["baton"].clone();
+    }
+    let requests = ["INSERT INTO t VALUES (1)", "PRAGMA foreign_keys"].map(execute);
+    let after = &post(&address, &baton, &requests).json()["results"];
+    assert_eq!(after[0]["type"], "ok");
+    assert_eq!(after[1]["response"]["result"]["rows"][0][0]["value"], "1");
+}
+
+#[test]
+fn a_request_that_alone_exceeds_the_memory_budget_is_not_told_to_retry() {
+    let (_directory, _nodes, address) = one_node();
+    run(&address, &Value::Null, &["CREATE TABLE t (a)"]);
+    for (bytes, count) in [(1_000_000, 400), (50_000_000, 8)] {
+        // The rows of a write are gathered even if they are not sent.
+        let sql = format!("INSERT INTO t VALUES (1) RETURNING zeroblob({bytes})");
+        let request = json!({"type": "execute", "stmt": {"sql": sql, "want_rows": false}});
+        let mut requests = vec![request; count];
+        requests.push(execute("SELECT zeroblob(60000000)"));
+        let answer = post(&address, &Value::Null, &requests).json();
+        let error = &answer["results"][count]["error"];
+        assert_eq!(error["code"], "SQLITE_TOOBIG", "{error}");
+        assert!(error["message"].to_string().contains("split"), "{error}");
+    }
 }

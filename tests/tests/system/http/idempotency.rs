@@ -80,3 +80,81 @@ fn a_key_that_cannot_take_effect_is_rejected() {
     let tables = ask(address, "POST", "/db/query", r#"["SELECT * FROM t"]"#);
     assert!(tables.text().contains("no such table"), "{tables:?}");
 }
+
+fn pipeline(address: &str, key: &str, requests: &Value) -> super::Answer {
+    let (header, body) = (
+        format!("Idempotency-Key: {key}\r\n"),
+        json!({"requests": requests}),
+    );
+    ask_with(address, "POST", "/v2/pipeline", &header, &body.to_string())
+}
+
+fn execute(sql: &str) -> Value {
+    json!({"type": "execute", "stmt": {"sql": sql}})
+}
+
+/// What `batch()` of `@libsql/client` sends for a stored statement and another.
+fn transaction(second: &str) -> Value {
+    let ok = |step: usize| json!({"type": "ok", "step": step});
+    let steps = json!([
+        {"stmt": {"sql": "BEGIN IMMEDIATE"}},
+        {"stmt": {"sql_id": 1}, "condition": ok(0)},
+        {"stmt": {"sql": second}, "condition": ok(1)},
+        {"stmt": {"sql": "COMMIT"}, "condition": ok(2)},
+        {"stmt": {"sql": "ROLLBACK"}, "condition": {"type": "not", "cond": ok(3)}},
+    ]);
+    let store = json!({"type": "store_sql", "sql_id": 1, "sql": "INSERT INTO t VALUES (1)"});
+    json!([store, {"type": "batch", "batch": {"steps": steps}}, {"type": "close"}])
+}
+
+#[test]
+fn a_hrana_pipeline_of_one_write_runs_once_and_any_other_is_rejected() {
+    let (_directory, mut nodes) = three_nodes();
+    let (leader, follower) = leader_and_follower(&nodes);
+    let (close, insert) = (
+        json!({"type": "close"}),
+        "INSERT INTO t VALUES (random()) RETURNING a",
+    );
+    let writes = [
+        json!([execute("CREATE TABLE t (a NOT NULL)"), close]),
+        json!([execute(insert), close]),
+        transaction(insert),
+    ];
+    // Without the durations, which are not recorded.
+    let send = |address: &str, requests| {
+        let answer = pipeline(address, "a", requests);
+        assert!(
+            answer.status == 200 && !answer.text().contains("SQLITE"),
+            "{answer:?}"
+        );
+        let parts = answer.text().split("query_duration_ms");
+        String::from_iter(parts.map(|part| part.split_once('}').unwrap().1))
+    };
+    let first = writes.each_ref().map(|write| send(&follower, write));
+    for address in nodes.addresses() {
+        assert_eq!(writes.each_ref().map(|write| send(&address, write)), first);
+    }
+    nodes.kill(leader);
+    assert_eq!(writes.each_ref().map(|write| send(&follower, write)), first);
+
+    let failed = pipeline(&follower, "b", &transaction("INSERT INTO t VALUES (NULL)")).json();
+    let result = &failed["results"][1]["response"]["result"];
+    assert_eq!(result["step_errors"][2]["code"], "SQLITE_CONSTRAINT");
+    let has_run = [0, 1, 2, 3, 4].map(|step| result["step_results"][step].is_object());
+    assert_eq!(has_run, [true, true, false, false, true]);
+    let mut unconditional = transaction(insert);
+    unconditional[1]["batch"]["steps"][3]["condition"] = Value::Null;
+    for requests in [
+        json!([execute(insert)]),
+        json!([execute(insert), execute(insert), close]),
+        json!([{"type": "sequence", "sql": insert}, close]),
+        unconditional,
+    ] {
+        let answer = pipeline(&follower, "c", &requests);
+        assert!(
+            answer.status == 400 && answer.text().contains("Idempotency-Key"),
+            "{answer:?}"
+        );
+    }
+    assert_eq!(values(&follower, "SELECT count(*) FROM t"), json!([[3]]));
+}

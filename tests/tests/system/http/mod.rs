@@ -3,6 +3,7 @@
 mod follower_reads;
 mod hrana;
 mod idempotency;
+mod migrations;
 mod queues;
 mod reads;
 mod results;

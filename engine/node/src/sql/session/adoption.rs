@@ -72,7 +72,10 @@ fn is_valid(name: &str, sql: &str) -> bool {
     sql.starts_with("CREATE VIRTUAL TABLE ") && !is_reserved && load().unwrap_or(false)
 }
 
-fn allow_schema_writes(connection: &Connection, is_allowed: bool) -> rusqlite::Result<()> {
+pub(super) fn allow_schema_writes(
+    connection: &Connection,
+    is_allowed: bool,
+) -> rusqlite::Result<()> {
     let writable = connection.set_db_config(DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, is_allowed);
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, !is_allowed)?;
     writable.map(drop)

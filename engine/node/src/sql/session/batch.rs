@@ -28,7 +28,11 @@ const RESERVE_BYTES: usize = 4 << 10;
 
 impl SqlSession {
     pub(super) fn batch(&mut self, mut batch: Batch) -> Outcome {
-        match self.run_batch(&mut batch) {
+        let ran = match batch.usage {
+            BatchUse::Check => self.check_batch(&mut batch),
+            _ => self.run_batch(&mut batch),
+        };
+        match ran {
             Ok(()) => Outcome::Reply(self.batch_reply(batch.progress.answers)),
             Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Batch(batch)),
             Err(Stop::Failed(error)) => Outcome::Failed(error),
@@ -48,6 +52,14 @@ impl SqlSession {
             Outcome::Failed(error) => Outcome::Failed(self.told(error)),
             outcome => outcome,
         }
+    }
+
+    /// SQLite applies a PRAGMA when it compiles it, which a check has to undo.
+    fn check_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        let settings = authorizer::settings(&self.connection);
+        let checked = self.run_batch(batch);
+        self.adopt(&settings)?;
+        checked
     }
 
     fn run_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
@@ -108,6 +120,14 @@ impl SqlSession {
     }
 
     fn end_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        if batch.leaves_marks {
+            match (self.leave_marks(), batch.progress.answers.last_mut()) {
+                (Err(Stop::Failed(error)), Some((last, _))) if !error.is_interrupt() => {
+                    *last = BatchAnswer::Failed(error);
+                }
+                (left, _) => left?,
+            }
+        }
         // A setting lasts only as long as its request, so one that nothing has used is an error.
         if !batch.keeps_transaction
             && let Err(error) = self.check_settings_used()
@@ -199,10 +219,7 @@ impl SqlSession {
         batch: &Batch,
     ) -> Result<(BatchAnswer, usize), Error> {
         self.check_rights(statement)?;
-        match statement.has_columns() {
-            true => self.read_all(statement, Step::Done, batch),
-            false => Ok((BatchAnswer::Executed(Executed::default()), 0)),
-        }
+        self.read_all(statement, Step::Done, batch)
     }
 
     /// Returns the result and its memory.
@@ -232,6 +249,9 @@ impl SqlSession {
         }
         while step == Step::Row {
             step = self.step(statement)?;
+        }
+        if batch.keeps_columns && statement.has_columns() {
+            return Ok(self.read_all(statement, step, batch)?);
         }
         if statement.is_write_of_rows() {
             batch.progress.executed = self.executed_counts();
@@ -285,6 +305,7 @@ impl SqlSession {
             });
         }
         rows.finish();
+        rows.is_readonly = statement.is_readonly();
         if writes {
             rows.last_insert_rowid = self.connection.last_insert_rowid();
         }

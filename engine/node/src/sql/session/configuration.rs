@@ -8,8 +8,8 @@ use super::super::authorizer;
 use super::super::settings::{Environment, Setting, Settings};
 use super::super::statement::{Control, Statement};
 use super::super::subject::Subject;
-use super::SqlSession;
 use super::connection_setup::cannot_open;
+use super::{SqlSession, marks};
 
 /// What a session tracks about its settings. Their values are recorded by the authorizer, because
 /// SQLite applies a PRAGMA when it compiles it.
@@ -23,6 +23,8 @@ pub(super) struct Configuration {
     /// The other settings that differ from their defaults.
     unused: Settings,
     has_unused: bool,
+    /// The settings since the last other statement that can leave or remove a mark.
+    pub(super) trailing: Vec<Setting>,
 }
 
 impl SqlSession {
@@ -88,6 +90,10 @@ impl SqlSession {
         match statement.subject() {
             Some(Subject::Setting(setting)) => {
                 self.check_encoding(*setting)?;
+                if marks::concerns(*setting) {
+                    (configuration.trailing).retain(|at| at.name() != setting.name());
+                    configuration.trailing.push(*setting);
+                }
                 configuration.unused.unset(*setting);
                 if !setting.is_hint() && !setting.is_initial(configuration.default_in_transaction) {
                     configuration.unused.set(*setting);
@@ -95,11 +101,13 @@ impl SqlSession {
                 }
             }
             Some(Subject::OtherPragma) => {}
-            _ if std::mem::take(&mut configuration.has_unused) => {
-                let unused = std::mem::take(&mut configuration.unused);
-                unused.iter().for_each(|at| configuration.used.set(at));
+            _ => {
+                configuration.trailing.clear();
+                if std::mem::take(&mut configuration.has_unused) {
+                    let unused = std::mem::take(&mut configuration.unused);
+                    unused.iter().for_each(|at| configuration.used.set(at));
+                }
             }
-            _ => {}
         }
         Ok(())
     }

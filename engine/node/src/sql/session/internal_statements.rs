@@ -1,9 +1,11 @@
 //! Statements that the node itself runs on a session's connection.
 
 use ringlite_replica::{Error, rows::Value};
+use ringlite_syntax::literal::quoted;
 
 use super::super::authorizer::Call;
 use super::super::statement::{Statement, Step};
+use super::super::subject::TableName;
 use super::{SqlSession, empty_statement};
 
 impl SqlSession {
@@ -61,4 +63,12 @@ pub(super) fn run_to_end(statement: Option<Statement>) -> Result<(), Error> {
     let mut statement = statement.ok_or_else(empty_statement)?;
     while statement.step()? == Step::Row {}
     Ok(())
+}
+
+pub(super) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+pub(super) fn qualified(table: &TableName) -> String {
+    format!("{}.{}", quoted(&table.schema), quoted(&table.name))
 }

@@ -12,12 +12,15 @@
 //!
 //! Other tools rename the old table first, and the foreign keys follow it. They are redirected to
 //! the successor that has its former name: at the commit, or before another parent takes its name.
+//!
+//! `drop_guard.rs` covers rebuilds without a transaction.
 
 use std::collections::BTreeSet;
 
 use ringlite_replica::Error;
 use ringlite_syntax::literal::quoted;
-use ringlite_syntax::tokens::{tokens, unquoted};
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 use rusqlite::config::DbConfig;
 use rusqlite::ffi;
 use rusqlite::hooks::TransactionOperation;
@@ -28,7 +31,8 @@ use super::super::statement::{Control, Statement, Step};
 use super::super::subject::{Subject, TableName};
 use super::super::verb::Verb;
 use super::SqlSession;
-use super::internal_statements::run_to_end;
+use super::internal_statements::{literal, qualified, run_to_end};
+use super::marks::{FOREIGN_KEYS_OFF, LEGACY_ALTER_TABLE_ON, Mark};
 use crate::users::Rights;
 
 const FOREIGN_KEYS: DbConfig = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
@@ -42,6 +46,16 @@ pub(super) struct Rebuilds {
     pub(super) altered: Vec<(TableName, i64)>,
     /// The open savepoints, if the transaction began with one.
     savepoints: Vec<String>,
+    /// Whether a mark has switched `legacy_alter_table` on for the running statement.
+    is_legacy_by_mark: bool,
+}
+
+/// A column of a foreign key.
+pub(super) struct Reference {
+    pub(super) child: String,
+    pub(super) column: String,
+    /// Whether its ON DELETE action deletes or updates rows.
+    pub(super) changes_rows: bool,
 }
 
 /// A table whose foreign key actions are deferred.
@@ -68,20 +82,45 @@ impl SqlSession {
     ) -> Result<Option<DroppedParent>, Error> {
         if !self.in_transaction() {
             self.rebuilds.take();
-            return Ok(None);
-        }
-        if self.commits_dropped_parents(statement) {
+        } else if self.commits_dropped_parents(statement) {
             self.atomically(|| self.settle_dropped_parents())?;
         }
         // `DROP TABLE IF EXISTS` looks like a VACUUM if the table was missing at compile time.
         let may_affect = statement.verb() == Verb::Vacuum
+            && statement.text().is_some_and(|text| is_drop(&text))
             || matches!(
                 statement.subject(),
                 Some(Subject::DropTable(_) | Subject::AlterTable(_))
             );
-        if !defers || !may_affect || statement.explains() {
+        if !may_affect || statement.explains() {
             return Ok(None);
         }
+        let parent = match defers {
+            true => self.choose_foreign_keys(statement)?,
+            false => None,
+        };
+        if let Some(Subject::AlterTable(table)) = statement.subject() {
+            self.follow_legacy_mark(table)?;
+        }
+        Ok(parent)
+    }
+
+    fn follow_legacy_mark(&self, table: &TableName) -> Result<(), Error> {
+        let chosen = authorizer::settings(&self.connection);
+        if chosen.iter().all(|at| at.name() != LEGACY_ALTER_TABLE_ON)
+            && self.mark(&table.schema, LEGACY_ALTER_TABLE_ON)? == Mark::Valid
+        {
+            self.rebuilds.borrow_mut().is_legacy_by_mark = true;
+            self.switch(LEGACY_ALTER_TABLE, true)?;
+        }
+        Ok(())
+    }
+
+    /// Switches foreign keys on or off for a DROP or an ALTER.
+    fn choose_foreign_keys(
+        &self,
+        statement: &mut Statement,
+    ) -> Result<Option<DroppedParent>, Error> {
         // The name may refer to another table than when the statement was compiled.
         for at in self.databases().iter() {
             let schema = quoted(&at.schema.to_string_lossy());
@@ -90,7 +129,15 @@ impl SqlSession {
         self.switch(FOREIGN_KEYS, false)?;
         statement.recompile()?;
         self.check_rights(statement)?;
+        let is_off = match statement.subject() {
+            Some(Subject::AlterTable(table)) => {
+                self.mark(&table.schema, FOREIGN_KEYS_OFF)? == Mark::Valid
+            }
+            Some(Subject::DropTable(table)) => self.drop_keeps_children(table)?,
+            _ => false,
+        };
         let parent = match statement.subject() {
+            _ if !self.in_transaction() => None,
             Some(Subject::AlterTable(table)) => {
                 if let Some(name) = new_name(&statement.text().unwrap_or_default()) {
                     self.vacate_name(&name, table)?;
@@ -99,10 +146,12 @@ impl SqlSession {
                 self.rebuilds.borrow_mut().altered.push(altered);
                 None
             }
-            Some(Subject::DropTable(table)) if self.defers_drop(table)? => self.save_keys(table)?,
+            Some(Subject::DropTable(table)) if !is_off && self.defers_drop(table)? => {
+                self.save_keys(table)?
+            }
             _ => None,
         };
-        self.switch(FOREIGN_KEYS, parent.is_none())?;
+        self.switch(FOREIGN_KEYS, !is_off && parent.is_none())?;
         Ok(parent)
     }
 
@@ -114,7 +163,7 @@ impl SqlSession {
         match Statement::prepare(&self.connection, sql) {
             Err(error)
                 if error.code() == ffi::SQLITE_ERROR
-                    && !self.rebuilds.borrow().dropped.is_empty() =>
+                    && (is_drop(sql) || !self.rebuilds.borrow().dropped.is_empty()) =>
             {
                 self.switch(FOREIGN_KEYS, false)?;
                 Statement::prepare(&self.connection, sql)
@@ -143,6 +192,10 @@ impl SqlSession {
         succeeded: bool,
     ) {
         let rebuilds = &mut *self.rebuilds.borrow_mut();
+        if std::mem::take(&mut rebuilds.is_legacy_by_mark) {
+            // SQLite knows the flag, so this cannot fail.
+            drop(self.switch(LEGACY_ALTER_TABLE, false));
+        }
         match (parent, statement.subject()) {
             (Some(parent), _) if succeeded => rebuilds.dropped.push(parent),
             // If this fails too, the session keeps a temporary table that nothing uses.
@@ -214,7 +267,7 @@ impl SqlSession {
         earlier.retain(|at| {
             at.table.schema == table.schema && at.table.name.eq_ignore_ascii_case(name)
         });
-        let is_other = |(child, _): &(String, String)| !child.eq_ignore_ascii_case(&table.name);
+        let is_other = |at: &Reference| !at.child.eq_ignore_ascii_case(&table.name);
         if earlier.is_empty() || !self.references(table)?.iter().any(is_other) {
             return Ok(());
         }
@@ -270,6 +323,7 @@ impl SqlSession {
                     self.create_stand_in(later)?;
                 }
             }
+            self.check_mark_of_drop(&parent.table)?;
             self.switch(FOREIGN_KEYS, true)?;
             // Triggers of the children run with the permissions of the session.
             self.run_checked(&format!("DROP TABLE {}", qualified(&parent.table)))?;
@@ -482,12 +536,10 @@ impl SqlSession {
             let (handle, what) = (self.connection.handle(), ffi::SQLITE_DBSTATUS_DEFERRED_FKS);
             ffi::sqlite3_db_status(handle, what, &raw mut violations, &raw mut peak, 0);
         }
-        let changes_rows = |action: &str| !matches!(action, "NO ACTION" | "RESTRICT");
-        let mut actions = self
-            .references(table)?
-            .into_iter()
-            .map(|(_, action)| action);
-        Ok(actions.any(|at| violations == 0 || changes_rows(&at)))
+        let references = self.references(table)?;
+        Ok(references
+            .iter()
+            .any(|at| violations == 0 || at.changes_rows))
     }
 
     /// Whether a foreign key refers to this name.
@@ -495,8 +547,8 @@ impl SqlSession {
         Ok(!self.references(table)?.is_empty())
     }
 
-    /// The child table and the ON DELETE action of each foreign key that refers to this name.
-    fn references(&self, table: &TableName) -> Result<Vec<(String, String)>, Error> {
+    /// The foreign keys that refer to this name.
+    pub(super) fn references(&self, table: &TableName) -> Result<Vec<Reference>, Error> {
         // A cheap filter first. Quotes within the name may be doubled in the schema.
         let plain = table
             .name
@@ -510,11 +562,13 @@ impl SqlSession {
         ))?;
         let mut references = Vec::new();
         for name in candidates.concat() {
-            let schema = table.schema.clone();
-            let child = TableName { schema, name };
-            for mut key in self.describe("foreign_key_list", &child)? {
+            for key in self.describe("foreign_key_list", &table.sibling(&name))? {
                 if key[2].eq_ignore_ascii_case(&table.name) {
-                    references.push((child.name.clone(), key.swap_remove(6)));
+                    references.push(Reference {
+                        child: name.clone(),
+                        column: key[3].clone(),
+                        changes_rows: !matches!(&*key[6], "NO ACTION" | "RESTRICT"),
+                    });
                 }
             }
         }
@@ -522,7 +576,7 @@ impl SqlSession {
     }
 
     /// The rowid in `sqlite_schema` of the table, view or index of this name; 0 if there is none.
-    fn schema_rowid(&self, table: &TableName) -> Result<i64, Error> {
+    pub(super) fn schema_rowid(&self, table: &TableName) -> Result<i64, Error> {
         let (schema, name) = (quoted(&table.schema), literal(&table.name));
         self.own_number(&format!(
             "SELECT max(rowid) FROM {schema}.sqlite_schema \
@@ -530,7 +584,7 @@ impl SqlSession {
         ))
     }
 
-    fn is_table(&self, table: &TableName) -> bool {
+    pub(super) fn is_table(&self, table: &TableName) -> bool {
         let (schema, name) = (table.schema.as_str(), table.name.as_str());
         let exists = self.connection.table_exists(Some(schema), name);
         exists.unwrap_or(false)
@@ -545,7 +599,11 @@ impl SqlSession {
     }
 
     /// The rows of a PRAGMA that describes a table or an index.
-    fn describe(&self, pragma: &str, object: &TableName) -> Result<Vec<Vec<String>>, Error> {
+    pub(super) fn describe(
+        &self,
+        pragma: &str,
+        object: &TableName,
+    ) -> Result<Vec<Vec<String>>, Error> {
         let (schema, name) = (quoted(&object.schema), quoted(&object.name));
         self.own_texts(&format!("PRAGMA {schema}.{pragma}({name})"))
     }
@@ -562,16 +620,12 @@ pub(super) fn new_name(alter: &str) -> Option<String> {
     rest.next().map(unquoted)
 }
 
+fn is_drop(sql: &str) -> bool {
+    is_one_of(first_keyword(sql), &["DROP"])
+}
+
 /// The savepoint that a name refers to.
 fn innermost(savepoints: &[String], name: &str) -> Option<usize> {
     let mut savepoints = savepoints.iter();
     savepoints.rposition(|known| known.eq_ignore_ascii_case(name))
-}
-
-fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
-}
-
-fn qualified(table: &TableName) -> String {
-    format!("{}.{}", quoted(&table.schema), quoted(&table.name))
 }

@@ -1,0 +1,206 @@
+//! A statement with its values, and what has become of it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ringlite_api::{StatementKind, StatementText};
+use ringlite_node::executor;
+use ringlite_node::machine::memory::Reservation;
+use ringlite_replica::Error;
+use ringlite_replica::request::{Batch, BatchAnswer, BatchStatement, BatchUse, Nanoseconds};
+use ringlite_replica::rows::{PackedRows, Value};
+use ringlite_session::BatchMemory;
+use ringlite_syntax::statement_text::{first_keyword, is_script};
+use ringlite_syntax::tokens::{is_one_of, tokens};
+
+use super::errors::Problem;
+use super::request::{NamedArgument, Statement};
+use crate::queries::LARGE_BODY_BYTES;
+
+pub(super) type Outcome = Result<Output, Problem>;
+
+pub(super) struct Output {
+    pub(super) rows: Option<Box<PackedRows>>,
+    pub(super) wants_rows: bool,
+    pub(super) changes: u64,
+    /// `None` unless it has inserted a row.
+    pub(super) rowid: Option<i64>,
+    pub(super) time: Nanoseconds,
+}
+
+/// What a statement acts on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// It reads or writes rows.
+    Rows,
+    /// CREATE, ALTER or DROP.
+    Schema,
+    Pragma,
+    /// It begins a transaction that may write.
+    Begin,
+    Other,
+}
+
+/// A statement or script with its values, in the form that a shard runs.
+pub(super) struct Prepared {
+    pub(super) statements: Arc<[BatchStatement]>,
+    usage: BatchUse,
+    pub(super) kind: StatementKind,
+    pub(super) scope: Scope,
+    has_returning: bool,
+    pub(super) begins_read_only: bool,
+}
+
+impl Prepared {
+    pub(super) async fn new(sql: &Arc<str>, statement: &Statement) -> Result<Self, Problem> {
+        use StatementKind::{Change, Insert, Select};
+        let text = classify(sql).await?;
+        let begins_read_only = begins_read_only(sql);
+        let starts_with = |keywords| is_one_of(first_keyword(sql), keywords);
+        Ok(Self {
+            statements: Arc::new([BatchStatement {
+                sql: match begins_read_only {
+                    true => "BEGIN".into(),
+                    false => Arc::clone(sql),
+                },
+                parameters: arrange(text.parameters(), statement)?,
+                named: Vec::new(),
+            }]),
+            usage: match statement.want_rows {
+                Some(false) => BatchUse::Execute,
+                _ => BatchUse::Both,
+            },
+            kind: text.kind(),
+            scope: match text.kind() {
+                Select | Insert | Change => Scope::Rows,
+                _ if starts_with(&["CREATE", "ALTER", "DROP"][..]) => Scope::Schema,
+                _ if starts_with(&["PRAGMA"]) => Scope::Pragma,
+                _ if starts_with(&["BEGIN"]) && !begins_read_only => Scope::Begin,
+                _ => Scope::Other,
+            },
+            has_returning: text.has_returning(),
+            begins_read_only,
+        })
+    }
+
+    pub(super) fn without_values(sql: Arc<str>, usage: BatchUse) -> Self {
+        let statement = BatchStatement {
+            sql,
+            ..BatchStatement::default()
+        };
+        Self {
+            statements: Arc::new([statement]),
+            usage,
+            kind: StatementKind::Other,
+            scope: Scope::Other,
+            has_returning: false,
+            begins_read_only: false,
+        }
+    }
+
+    /// Whether a pooled session can run it if its stream ends with it.
+    pub(super) fn needs_no_stream(&self) -> bool {
+        matches!(self.scope, Scope::Rows | Scope::Schema | Scope::Pragma)
+    }
+
+    /// Its batch, and the memory of that batch's result. Its request already has `request_bytes`.
+    pub(super) fn batch(&self, request_bytes: usize) -> (Batch, Arc<BatchMemory>) {
+        let memory = Arc::new(BatchMemory::new(request_bytes, Reservation::default()));
+        let batch = Batch {
+            meter: Some(Arc::clone(&memory) as _),
+            keeps_columns: true,
+            ..Batch::new(Arc::clone(&self.statements), self.usage)
+        };
+        (batch, memory)
+    }
+
+    pub(super) fn outcome(
+        &self,
+        (answer, time): (BatchAnswer, Nanoseconds),
+        report: impl FnOnce(&Error),
+    ) -> Outcome {
+        let (changes, rowid, rows) = match answer {
+            BatchAnswer::Executed(counts) => (counts.changes, counts.last_insert_rowid, None),
+            BatchAnswer::Rows(rows) if self.has_returning => {
+                (rows.row_count(), rows.last_insert_rowid, Some(rows))
+            }
+            BatchAnswer::Rows(rows) => (0, 0, Some(rows)),
+            BatchAnswer::Failed(error) => {
+                report(&error);
+                return Err(error.into());
+            }
+        };
+        let has_inserted = self.kind == StatementKind::Insert && changes > 0;
+        Ok(Output {
+            rows,
+            wants_rows: self.usage != BatchUse::Execute,
+            changes,
+            rowid: has_inserted
+                .then_some(rowid)
+                .filter(|at| *at != 0 || self.sets_rowid()),
+            time,
+        })
+    }
+
+    /// Whether a rowid of 0 is the INSERT's own, rather than that of a new session. An upsert may
+    /// only have updated, and the record of a write does not keep the rowid with its rows.
+    fn sets_rowid(&self) -> bool {
+        let sql = &self.statements[0].sql;
+        !self.has_returning
+            && sql.len() <= LARGE_BODY_BYTES
+            && !tokens(sql).any(|token| is_one_of(token, &["UPDATE"]))
+    }
+}
+
+pub(super) async fn classify(sql: &Arc<str>) -> Result<StatementText, Problem> {
+    let (is_long, sql) = (sql.len() > LARGE_BODY_BYTES, Arc::clone(sql));
+    let classify = move || {
+        StatementText::new(&sql).map_err(|error| match tokens(&sql).find(|token| *token != ";") {
+            None => Problem::new("SQL_NO_STATEMENT", error.to_string()),
+            Some(_) if is_script(&sql) => Problem::new("SQL_MANY_STATEMENTS", error.to_string()),
+            Some(_) => error.into(),
+        })
+    };
+    match is_long {
+        true => executor::unblock(classify).await,
+        false => classify(),
+    }
+}
+
+/// Whether it is libSQL's `BEGIN [TRANSACTION] READONLY`.
+pub(super) fn begins_read_only(sql: &str) -> bool {
+    let words = tokens(sql).filter(|token| !is_one_of(token, &["TRANSACTION", ";"]));
+    is_one_of(first_keyword(sql), &["BEGIN"])
+        && words.map(str::to_ascii_uppercase).eq(["BEGIN", "READONLY"])
+}
+
+/// The values for parameters with these names.
+fn arrange(names: &[Option<String>], statement: &Statement) -> Result<Vec<Value>, Problem> {
+    let invalid = |message: String| Problem::new("ARGS_INVALID", message);
+    let positional = statement.args.as_deref().unwrap_or_default();
+    let named = statement.named_args.as_deref().unwrap_or_default();
+    if named.is_empty() && positional.len() == names.len() {
+        return Ok(positional.iter().map(|value| value.0.clone()).collect());
+    }
+    if named.is_empty() || !positional.is_empty() {
+        return Err(invalid(format!(
+            "the statement takes {} values, all by position or all by name, but got {} and {}",
+            names.len(),
+            positional.len(),
+            named.len()
+        )));
+    }
+    let entry = |NamedArgument { name, value }: &'_ NamedArgument| (name.clone(), value.0.clone());
+    let given: HashMap<_, _> = named.iter().map(entry).collect();
+    let value = |(number, name): (usize, &Option<String>)| {
+        let name = name.clone().unwrap_or_else(|| format!("?{number}"));
+        let with_any_prefix = || {
+            let mut prefixes = ["", ":", "@", "$"].iter();
+            prefixes.find_map(|prefix| given.get(&format!("{prefix}{}", &name[1..])))
+        };
+        let value = given.get(&name).or_else(with_any_prefix);
+        let missing = || invalid(format!("the parameter {name:.80} has no value"));
+        value.cloned().ok_or_else(missing)
+    };
+    (1..).zip(names).map(value).collect()
+}

@@ -22,7 +22,9 @@ use ringlite_node::users::Rights;
 use ringlite_raft::FormatLevel;
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
-use ringlite_session::{Attempted, BatchLevel, Failure, WriteId};
+use ringlite_session::{
+    Attempted, BatchLevel, Failure, ShardClient, WriteId, only_disables_foreign_keys,
+};
 use ringlite_syntax::statement_text::{first_keyword, is_script, is_single_select, may_commit};
 use ringlite_syntax::tokens::is_one_of;
 
@@ -110,6 +112,9 @@ async fn try_serve(
     if !is_large && commits_nothing(&parsed) {
         request.parts.extensions.insert(CommitsNothing);
     }
+    if !is_large && may_lose_pragma(http, database, &parsed).await {
+        return Err(Problem::pragma_needs_level());
+    }
     let key = request.parts.headers.get(IDEMPOTENCY_KEY);
     let stateless = stateless(http, context, database, &parsed, key.is_some()).await?;
     let id = match (key, &stateless) {
@@ -181,11 +186,28 @@ async fn stateless(
     if context.tag.is_some() || !found.as_ref().is_some_and(Stateless::needs_new_leader) {
         return Ok(found);
     }
-    let level = async { http.node.shards.of(database)?.format_level().await };
-    match level.await {
+    match format_level(http, database).await {
         None if has_key => Err(Error::NotLeader { leader: None }.into()),
         level => Ok(found.filter(|_| level >= Some(FormatLevel::UNATTENDED))),
     }
+}
+
+/// Whether a request has only a `PRAGMA foreign_keys = OFF`, and would go to a leader that may be
+/// too old to leave a mark for it or to reject it.
+async fn may_lose_pragma(http: &Http, database: &str, parsed: &Parsed) -> bool {
+    let [Request::Execute(only) | Request::Sequence(only), rest @ ..] = &parsed.requests[..] else {
+        return false;
+    };
+    let is_relayed = |shard: &Arc<ShardClient>| !shard.leadership().is_serving();
+    matches!(rest, [] | [Request::Close])
+        && parsed.baton.is_none()
+        && (only.sql.as_ref()).is_some_and(|sql| only_disables_foreign_keys(&sql.0))
+        && http.router.shard(database).is_some_and(is_relayed)
+        && (format_level(http, database).await).is_some_and(|at| at < FormatLevel::UNATTENDED)
+}
+
+async fn format_level(http: &Http, database: &str) -> Option<FormatLevel> {
+    http.node.shards.of(database)?.format_level().await
 }
 
 /// A request with a valid body.

@@ -54,7 +54,7 @@ pub use failure::{Attempted, Failure};
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;
-pub use recorded_settings::{Probe, RecordedSettings};
+pub use recorded_settings::{Probe, RecordedSettings, only_disables_foreign_keys};
 pub use route::{Route, Step, WriteId};
 pub use router::Router;
 pub use session::{InterruptHandle, Session};

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use ringlite_replica::rows::Value;
-use ringlite_syntax::tokens::{tokens, unquoted};
+use ringlite_syntax::statement_text::first_keyword;
+use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 
 use ringlite_node::sql::settings::{Setting, Settings};
 
@@ -106,6 +107,14 @@ impl RecordedSettings {
         let in_effect = results.filter(|(_, result)| **result == Value::Integer(1));
         self.change(|settings| in_effect.for_each(|(setting, _)| settings.set(*setting)));
     }
+}
+
+/// Whether a text is one PRAGMA that switches foreign keys off.
+pub fn only_disables_foreign_keys(sql: &str) -> bool {
+    let mut all = statements(sql);
+    is_one_of(first_keyword(sql), &["PRAGMA"])
+        && all.next() == Some(Parsed::Setting(Setting::FOREIGN_KEYS_OFF))
+        && all.next().is_none()
 }
 
 /// Bounds the columns of a probe.

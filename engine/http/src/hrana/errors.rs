@@ -89,6 +89,13 @@ impl Problem {
         )
     }
 
+    pub(super) fn pragma_needs_level() -> Self {
+        let message = "below format level 9, PRAGMA foreign_keys does not apply to statements in \
+                       other streams, which could then delete child rows: send it in one request \
+                       with them, or run all members with this version, without --format-level-max";
+        Self::new("SQLITE_ERROR", message)
+    }
+
     pub(super) fn too_many_streams() -> Self {
         let message = "too many open streams: close finished transactions, and retry";
         Self {

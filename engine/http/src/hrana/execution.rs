@@ -185,8 +185,14 @@ impl<'a> Execution<'a> {
     async fn batch(&mut self, steps: &[Step]) -> Attempted<Vec<Option<Outcome>>> {
         let mut outcomes = Vec::with_capacity(steps.len());
         let is_last_request = self.is_last;
+        // Go's driver appends a step that rolls back after a failure.
+        let rolls_back = |step: &Step| {
+            let sql = step.stmt.sql.as_ref();
+            sql.is_some_and(|Sql(sql)| is_one_of(first_keyword(sql), &["ROLLBACK"]))
+        };
+        let last = steps.iter().rposition(|step| !rolls_back(step));
         for Step { condition, stmt } in steps {
-            self.is_last = is_last_request && outcomes.len() + 1 == steps.len();
+            self.is_last = is_last_request && Some(outcomes.len()) == last;
             let outcome = match condition {
                 Some(condition) if !self.holds(condition, &outcomes) => None,
                 _ => Some(self.execute(stmt).await?),

@@ -88,7 +88,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    pub(super) const FOREIGN_KEYS_OFF: Self = Self {
+    pub const FOREIGN_KEYS_OFF: Self = Self {
         index: FOREIGN_KEYS,
         value: 0,
     };

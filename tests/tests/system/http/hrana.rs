@@ -272,15 +272,20 @@ fn abandoned_streams_take_bounded_memory_and_expire() {
     let first = post(&address, &Value::Null, &begin).json()["baton"].clone();
     let before = resident_bytes(nodes.process_of(0));
     // On a busy machine, one client would open streams no faster than they expire.
+    let rejected = std::sync::OnceLock::new();
     std::thread::scope(|scope| {
         for _ in 0..8 {
             scope.spawn(|| {
-                let mut answers = (0..5_000).map(|_| post(&address, &Value::Null, &begin));
-                let rejected = answers.find(|answer| answer.status != 200).unwrap();
-                assert_rejected(&rejected, 503, "SQLITE_BUSY");
+                for _ in (0..5_000).take_while(|_| rejected.get().is_none()) {
+                    let answer = post(&address, &Value::Null, &begin);
+                    if answer.status != 200 {
+                        rejected.get_or_init(|| answer);
+                    }
+                }
             });
         }
     });
+    assert_rejected(rejected.get().unwrap(), 503, "SQLITE_BUSY");
     let grown = resident_bytes(nodes.process_of(0)).saturating_sub(before);
     assert!(grown < 128 << 20, "{grown}");
     // A request that leaves no stream open is not affected.

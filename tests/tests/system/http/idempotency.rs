@@ -128,7 +128,8 @@ fn a_hrana_pipeline_of_one_write_runs_once_and_any_other_is_rejected() {
             "{answer:?}"
         );
         let parts = answer.text().split("query_duration_ms");
-        String::from_iter(parts.map(|part| part.split_once('}').unwrap().1))
+        let is_duration = |letter: char| "\":.e-".contains(letter) || letter.is_ascii_digit();
+        String::from_iter(parts.map(|part| part.trim_start_matches(is_duration)))
     };
     let first = writes.each_ref().map(|write| send(&follower, write));
     for address in nodes.addresses() {

@@ -45,12 +45,16 @@ enum Form {
 /// Returns the response if it has an error.
 fn send(address: &str, form: Form, sql: &str) -> Result<(), String> {
     let execute = json!({"type": "execute", "stmt": {"sql": sql}});
+    let rollback = json!({"stmt": {"sql": "ROLLBACK"}, "condition": {"type": "error", "step": 0}});
     let pipeline = |requests: Value| ("/v2/pipeline", json!({"requests": requests}));
     let (path, body) = match form {
         Form::Execute => pipeline(json!([execute, {"type": "close"}])),
         Form::LeftOpen => pipeline(json!([execute])),
         Form::Sequence => pipeline(json!([{"type": "sequence", "sql": sql}, {"type": "close"}])),
-        Form::Cursor => ("/v3/cursor", json!({"batch": {"steps": [execute]}})),
+        Form::Cursor => (
+            "/v3/cursor",
+            json!({"batch": {"steps": [execute, rollback]}}),
+        ),
     };
     let answer = ask(address, "POST", path, &body.to_string());
     match answer.text().contains("\"error\"") {
@@ -220,10 +224,14 @@ fn without_a_mark_the_drop_of_a_copied_table_fails() {
 #[test]
 fn below_format_level_9_a_lone_pragma_fails() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "8"]);
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &["--format-level-max", "8"]);
     let address = &nodes.addresses()[0];
     family(address, "RESTRICT");
     run(address, &[OFF]);
+    // The leader of another node could be of the previous release.
+    nodes.join();
+    let (_, follower) = leader_and_follower(&nodes);
+    assert!(error_of(&follower, OFF).contains("level 9"));
     family(address, "CASCADE");
     for form in [Form::Execute, Form::LeftOpen] {
         assert!(send(address, form, OFF).unwrap_err().contains("level 9"));

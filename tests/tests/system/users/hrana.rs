@@ -3,7 +3,6 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ringlite_tests::nodes::wait_until;
 use ringlite_tests::process;
 use serde_json::{Value, json};
 
@@ -74,16 +73,20 @@ fn a_stream_ends_with_the_permissions_or_the_password_of_its_user() {
     let ended = script(&guarded, "bob", &stateful, "SELECT * FROM own");
     assert_eq!(ended["code"], "STREAM_EXPIRED");
 
-    for change in [&["password", "bob", "--token"][..], &["remove", "ada"]] {
+    // The same password again is stored with another salt.
+    let file = guarded.path().join("password");
+    std::fs::write(&file, "secret").unwrap();
+    let password = ["password", "bob", "--password-from", file.to_str().unwrap()];
+    for (change, code) in [
+        (&password[..], "STREAM_EXPIRED"),
+        (&["remove", "ada"], "SQLITE_AUTH"),
+    ] {
         let open = run(&guarded, change[1], "BEGIN; INSERT INTO t VALUES (1)");
         guarded.user(change).succeeded();
-        let mut root = guarded.client_of("root", "main.db").unwrap();
-        wait_until("the write lock is free", || {
-            let locked = root.execute("BEGIN IMMEDIATE; COMMIT", &[]);
-            locked.map_err(|error| error.to_string())
-        });
         let commit = script(&guarded, change[1], &open, "COMMIT");
-        assert_eq!(commit["code"], "SQLITE_AUTH");
+        assert_eq!(commit["code"], code, "{commit}");
+        // The write lock is free.
+        run(&guarded, "bob", "BEGIN IMMEDIATE; COMMIT");
     }
     assert_eq!(count(&guarded, "t"), ringlite::Value::Integer(0));
 }

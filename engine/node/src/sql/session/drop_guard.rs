@@ -14,7 +14,8 @@ use rusqlite::ffi;
 use super::super::subject::TableName;
 use super::SqlSession;
 use super::internal_statements::qualified;
-use super::marks::{FOREIGN_KEYS_OFF, Mark, TABLE};
+use super::marks::{FOREIGN_KEYS_OFF, Mark};
+use crate::changes::TABLE;
 
 /// Starts the name of drizzle-kit's copies. A migration of several tables that it generates
 /// switches foreign keys on again after the first.
@@ -86,7 +87,7 @@ impl SqlSession {
         let (schema, rowid) = (quoted(&table.schema), self.schema_rowid(table)?);
         let newer = self.own_texts(&format!(
             "SELECT name FROM {schema}.sqlite_schema WHERE type = 'table' AND rootpage > 0 \
-             AND rowid > {rowid} AND name <> '{TABLE}' ORDER BY rowid DESC"
+             AND rowid > {rowid} AND name NOT GLOB 'sqlite_*' AND name <> '{TABLE}'"
         ))?;
         let (columns, children) = (self.column_names(table)?, self.children(table)?);
         let own_name = table.name.to_ascii_lowercase();

@@ -22,7 +22,7 @@ use crate::users::Rights;
 
 /// It exists only while there is a mark. Schema tools and dumps skip names that start with
 /// `sqlite_`, and of those SQLite can drop the ones that continue with `stat`.
-pub(super) const TABLE: &str = "sqlite_state_ringlite";
+const TABLE: &str = "sqlite_state_ringlite";
 const DEFINITION: &str = "(user TEXT, pragma TEXT, time INTEGER, period INTEGER, \
     period_time INTEGER, PRIMARY KEY (user, pragma)) WITHOUT ROWID";
 

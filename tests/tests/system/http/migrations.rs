@@ -191,6 +191,19 @@ fn the_copies_of_drizzle_need_no_pragma() {
     for sql in [CREATE, FILL, DROP, RENAME] {
         run(&address, &[&sql.replace("copy", "__new_author")]);
     }
+    let script = [OFF, ON, CREATE, FILL, DROP, RENAME].join(";");
+    let script = script.replace("copy", "__new_author");
+    assert_eq!(send(&address, Form::Sequence, &script), Ok(()));
+    assert_eq!(books(&address), 2);
+}
+
+/// In SQLite, foreign keys would stay off until the commit.
+#[test]
+fn a_rebuild_keeps_its_rows_if_its_transaction_has_switched_foreign_keys_on_again() {
+    let (_directory, _nodes, address) = one_node();
+    family(&address, "CASCADE");
+    let script = [OFF, "BEGIN", ON, CREATE, FILL, DROP, RENAME, "COMMIT"].join(";");
+    assert_eq!(send(&address, Form::Sequence, &script), Ok(()));
     assert_eq!(books(&address), 2);
 }
 
@@ -230,6 +243,7 @@ fn below_format_level_9_a_lone_pragma_fails() {
     run(address, &[OFF]);
     // The leader of another node could be of the previous release.
     nodes.join();
+    nodes.wait_for_roles([1, 1, 0]);
     let (_, follower) = leader_and_follower(&nodes);
     assert!(error_of(&follower, OFF).contains("level 9"));
     family(address, "CASCADE");

@@ -18,6 +18,8 @@ pub(super) struct Configuration {
     pub(super) environment: Environment,
     /// The default for foreign keys when the open transaction began.
     default_in_transaction: bool,
+    /// Whether foreign keys have been off in the open transaction.
+    were_off_in_transaction: bool,
     /// The settings that have applied to a statement.
     used: Settings,
     /// The other settings that differ from their defaults.
@@ -62,16 +64,19 @@ impl SqlSession {
     }
 
     /// Switches foreign keys to the session's choice, or else to the default. Unlike the PRAGMA,
-    /// this also works within a transaction. Returns whether they are on by default only.
+    /// this also works within a transaction. Returns whether they are on by default only, or
+    /// by a PRAGMA that SQLite would have ignored for the rest of a transaction that had them off.
     pub(super) fn apply_foreign_keys(&self) -> Result<bool, Error> {
         let mut configuration = self.configuration.borrow_mut();
         if !self.in_transaction() {
             configuration.default_in_transaction = configuration.environment.foreign_keys.get();
+            configuration.were_off_in_transaction = false;
         }
         let chosen = authorizer::foreign_keys(&self.connection);
         let is_on = chosen.unwrap_or(configuration.default_in_transaction);
         self.switch(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)?;
-        Ok(is_on && chosen.is_none())
+        configuration.were_off_in_transaction |= !is_on;
+        Ok(is_on && (chosen.is_none() || configuration.were_off_in_transaction))
     }
 
     /// Sets a flag of the connection. If it changes, SQLite recompiles all statements.

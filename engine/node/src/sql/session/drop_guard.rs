@@ -33,7 +33,7 @@ impl SqlSession {
         if self.in_transaction() {
             return Ok(false);
         }
-        if self.is_table(&table.sibling(&format!("{DRIZZLE_PREFIX}{}", table.name))) {
+        if self.is_rebuilt_by_drizzle(table) {
             return Ok(true);
         }
         self.check_mark_of_drop(table)?;
@@ -44,6 +44,10 @@ impl SqlSession {
             return Err(ambiguous(table, &child, &reason));
         }
         Ok(false)
+    }
+
+    pub(super) fn is_rebuilt_by_drizzle(&self, table: &TableName) -> bool {
+        self.is_table(&table.sibling(&format!("{DRIZZLE_PREFIX}{}", table.name)))
     }
 
     /// # Errors

@@ -99,8 +99,12 @@ impl SqlSession {
             true => self.choose_foreign_keys(statement)?,
             false => None,
         };
-        if let Some(Subject::AlterTable(table)) = statement.subject() {
-            self.follow_legacy_mark(table)?;
+        match statement.subject() {
+            Some(Subject::AlterTable(table)) => self.follow_legacy_mark(table)?,
+            Some(Subject::DropTable(table)) if !defers && self.is_rebuilt_by_drizzle(table) => {
+                self.switch(FOREIGN_KEYS, false)?;
+            }
+            _ => {}
         }
         Ok(parent)
     }

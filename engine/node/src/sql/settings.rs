@@ -5,12 +5,13 @@
 //! PRAGMAs from one connection to the next.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use ringlite_raft::FormatLevel;
 
 use super::functions::Functions;
+use super::leader_clock::{LeaderClock, Timestamp};
 use crate::changes::epochs::Tenure;
 
 /// The values that a PRAGMA accepts.
@@ -88,6 +89,11 @@ pub struct Setting {
 }
 
 impl Setting {
+    pub const FOREIGN_KEYS_OFF: Self = Self {
+        index: FOREIGN_KEYS,
+        value: 0,
+    };
+
     /// Interprets a PRAGMA as SQLite does. `None` if it is not a session setting, if SQLite would
     /// ignore the value, or if it applies to an attached database only.
     pub fn parse(schema: Option<&str>, name: &str, value: &str) -> Option<Self> {
@@ -239,6 +245,7 @@ pub struct Environment {
     format_level: Arc<AtomicU16>,
     leader_period: Arc<AtomicU64>,
     pub(super) tenure: Arc<Tenure>,
+    leader_clock: Arc<Mutex<LeaderClock>>,
 }
 
 impl Environment {
@@ -250,6 +257,7 @@ impl Environment {
             format_level: Arc::default(),
             leader_period: Arc::default(),
             tenure: Arc::default(),
+            leader_clock: Arc::default(),
         }
     }
 
@@ -261,6 +269,13 @@ impl Environment {
     pub(super) fn end_leader_period(&self) {
         self.leader_period.fetch_add(1, Ordering::Relaxed);
         self.tenure.begin();
+        let clock = self.leader_clock.lock();
+        *clock.unwrap_or_else(PoisonError::into_inner) = LeaderClock::default();
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        let clock = self.leader_clock.lock();
+        clock.unwrap_or_else(PoisonError::into_inner).now()
     }
 
     pub(super) fn format_level(&self) -> FormatLevel {

@@ -4,6 +4,7 @@ mod browsers;
 mod follower_reads;
 mod hrana;
 mod idempotency;
+mod migrations;
 mod queues;
 mod reads;
 mod results;

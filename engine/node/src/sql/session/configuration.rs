@@ -8,8 +8,8 @@ use super::super::authorizer;
 use super::super::settings::{Environment, Setting, Settings};
 use super::super::statement::{Control, Statement};
 use super::super::subject::Subject;
-use super::SqlSession;
 use super::connection_setup::cannot_open;
+use super::{SqlSession, marks};
 
 /// What a session tracks about its settings. Their values are recorded by the authorizer, because
 /// SQLite applies a PRAGMA when it compiles it.
@@ -18,11 +18,15 @@ pub(super) struct Configuration {
     pub(super) environment: Environment,
     /// The default for foreign keys when the open transaction began.
     default_in_transaction: bool,
+    /// Whether foreign keys have been off in the open transaction.
+    were_off_in_transaction: bool,
     /// The settings that have applied to a statement.
     used: Settings,
     /// The other settings that differ from their defaults.
     unused: Settings,
     has_unused: bool,
+    /// The settings since the last other statement that can leave or remove a mark.
+    pub(super) trailing: Vec<Setting>,
 }
 
 impl SqlSession {
@@ -60,16 +64,19 @@ impl SqlSession {
     }
 
     /// Switches foreign keys to the session's choice, or else to the default. Unlike the PRAGMA,
-    /// this also works within a transaction. Returns whether they are on by default only.
+    /// this also works within a transaction. Returns whether they are on by default only, or
+    /// by a PRAGMA that SQLite would have ignored for the rest of a transaction that had them off.
     pub(super) fn apply_foreign_keys(&self) -> Result<bool, Error> {
         let mut configuration = self.configuration.borrow_mut();
         if !self.in_transaction() {
             configuration.default_in_transaction = configuration.environment.foreign_keys.get();
+            configuration.were_off_in_transaction = false;
         }
         let chosen = authorizer::foreign_keys(&self.connection);
         let is_on = chosen.unwrap_or(configuration.default_in_transaction);
         self.switch(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)?;
-        Ok(is_on && chosen.is_none())
+        configuration.were_off_in_transaction |= !is_on;
+        Ok(is_on && (chosen.is_none() || configuration.were_off_in_transaction))
     }
 
     /// Sets a flag of the connection. If it changes, SQLite recompiles all statements.
@@ -88,6 +95,10 @@ impl SqlSession {
         match statement.subject() {
             Some(Subject::Setting(setting)) => {
                 self.check_encoding(*setting)?;
+                if marks::concerns(*setting) {
+                    (configuration.trailing).retain(|at| at.name() != setting.name());
+                    configuration.trailing.push(*setting);
+                }
                 configuration.unused.unset(*setting);
                 if !setting.is_hint() && !setting.is_initial(configuration.default_in_transaction) {
                     configuration.unused.set(*setting);
@@ -95,11 +106,13 @@ impl SqlSession {
                 }
             }
             Some(Subject::OtherPragma) => {}
-            _ if std::mem::take(&mut configuration.has_unused) => {
-                let unused = std::mem::take(&mut configuration.unused);
-                unused.iter().for_each(|at| configuration.used.set(at));
+            _ => {
+                configuration.trailing.clear();
+                if std::mem::take(&mut configuration.has_unused) {
+                    let unused = std::mem::take(&mut configuration.unused);
+                    unused.iter().for_each(|at| configuration.used.set(at));
+                }
             }
-            _ => {}
         }
         Ok(())
     }

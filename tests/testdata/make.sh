@@ -174,9 +174,72 @@ make_with_users() {
   pack users-killed data
 }
 
+# Waits until the backup restores a database in which a query finds a row, and prints its moment.
+backed_up() {
+  until "$ringlite" archive restore backup "$1" probe --replace --key backup.key >restored 2>&1 &&
+    [[ -n $(sqlite3 probe "$2" 2>/dev/null) ]]; do
+    sleep 0.2
+  done
+  grep --only-matching --max-count=1 '[0-9-]*T[0-9:.]*Z' restored
+}
+
+# An encrypted backup of two shards, with compacted objects, a replaced and a dropped database.
+make_backup() {
+  local name number
+  "$ringlite" archive keygen backup.key
+  start data --shards 2 --backup-to "$PWD/backup" --backup-key backup.key \
+    --backup-interval 1s --backup-coarse-interval 3s
+  for name in main.db a.db replaced.db dropped.db; do fill "$name"; done
+  for name in main.db a.db replaced.db dropped.db; do
+    backed_up "$name" "SELECT 1 FROM change"
+  done | sort | tail -n 1 >moment
+  mkdir earlier
+  for name in main.db replaced.db dropped.db; do sql "$name" .dump >"earlier/$name.sql"; done
+  sqlite3 file "PRAGMA page_size = 1024; CREATE TABLE t AS SELECT 'après', 1.5"
+  "$ringlite" restore --replace "$address" replaced.db file
+  "$ringlite" cluster drop --yes "$address" dropped.db
+  for number in {1..8}; do
+    for name in main.db a.db; do sql "$name" "INSERT INTO written VALUES ($number, 'é')"; done
+    backed_up main.db "SELECT 1 FROM written WHERE number = $number"
+  done
+  stop
+  dump
+  pack backup data backup backup.key expected earlier moment
+  rm -r copy file
+}
+
+# A change stream that is only in the log, a cursor within it, and the batches after that cursor.
+make_changes() {
+  start data
+  fill main.db
+  sql main.db "CREATE TABLE \"a b\" (k TEXT PRIMARY KEY, v) WITHOUT ROWID;
+    PRAGMA capture_changes = '*'; PRAGMA change_retention = '1GiB, 100years'"
+  stop
+  start data
+  sql main.db "INSERT INTO written VALUES (1, 'before the cursor')"
+  "$ringlite" watch "$address" --from copy --count 1 |
+    sed -n 's/.*"cursor": *"\([^"]*\)".*/\1/p' >cursor
+  sql main.db "UPDATE person SET height = 2, photo = x'ff00' WHERE id = 1"
+  sql main.db "BEGIN; INSERT INTO \"a b\" VALUES ('é', NULL); DELETE FROM written; COMMIT"
+  sql main.db "ALTER TABLE written ADD note"
+  # Two batches.
+  sql main.db "INSERT INTO written
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 20)
+    SELECT i, printf('%.1000c', 'x'), i FROM n"
+  "$ringlite" watch "$address" --cursor "$(<cursor)" --count 5 >batches
+  tail -n 1 batches | grep '"last": *true'
+  kill -9 "$node"
+  wait "$node" 2>/dev/null || true
+  node=
+  while "$ringlite" inspect data | grep '"in_use": true' >/dev/null; do :; done
+  pack changes-killed data cursor batches
+}
+
 make stopped stopped 1 main.db
 make killed killed 1 main.db
 # The second database is in the second shard.
 make two-shards-stopped stopped 2 main.db a.db
 make two-shards-killed killed 2 main.db a.db
 make_with_users >/dev/null
+make_backup >/dev/null
+make_changes >/dev/null

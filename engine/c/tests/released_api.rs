@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 const CURRENT: &str = include_str!("../include/ringlite.h");
-const RELEASED: &str = include_str!("../../../tests/testdata/1d1f9ef/ringlite.h");
+const RELEASED: [&str; 2] = [
+    include_str!("../../../tests/testdata/1d1f9ef/ringlite.h"),
+    include_str!("../../../tests/testdata/19d996e/ringlite.h"),
+];
 
 /// The constants, types and functions of a header, without comments and with normalised spacing.
 /// A struct is one declaration, so a new or moved field changes it.
@@ -29,8 +32,10 @@ fn declarations(header: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_released_declaration_is_unchanged() {
-    let (released, current) = (declarations(RELEASED), declarations(CURRENT));
-    assert!(released.len() > 70, "{released:#?}");
-    let missing: Vec<_> = released.difference(&current).collect();
-    assert!(missing.is_empty(), "changed or removed: {missing:#?}");
+    let current = declarations(CURRENT);
+    for released in RELEASED.map(declarations) {
+        assert!(released.len() > 70, "{released:#?}");
+        let missing: Vec<_> = released.difference(&current).collect();
+        assert!(missing.is_empty(), "changed or removed: {missing:#?}");
+    }
 }

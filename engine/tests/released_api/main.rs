@@ -4,8 +4,8 @@
 //! It uses everything that a release lets a program get from a node, a client or an error, and
 //! names each type by its released path. A program may destructure a struct with public fields,
 //! and match an enum exhaustively unless it is `non_exhaustive`. This one does both, so neither
-//! can grow. `since_1d1f9ef` covers the additions of the second release; the other modules cover
-//! the first one, ee7340a.
+//! can grow. Each module `since_VERSION` covers the additions of that release; the other modules
+//! cover the first one, ee7340a.
 
 mod client;
 mod client_errors;
@@ -14,6 +14,7 @@ mod errors;
 mod machine;
 mod members;
 mod node;
+mod since_19d996e;
 mod since_1d1f9ef;
 mod storage_errors;
 mod traits;

@@ -4,14 +4,18 @@
 """
 
 import inspect
+import re
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import NoReturn
 
 import ringlite
 
 TESTDATA = Path(__file__).parents[2] / "testdata"
 PROTOCOLS = {"__enter__", "__exit__", "__iter__", "__next__", "__getitem__", "__len__"}
+CONSTRUCTED = {"Aggregate", "Change", "ChangeBatch", "Cluster", "Collation", "Connection"}
+CONSTRUCTED |= {"Function", "Node"}
 
 
 def signature_facts(name: str, function: Callable[..., object]) -> Iterator[str]:
@@ -20,7 +24,8 @@ def signature_facts(name: str, function: Callable[..., object]) -> Iterator[str]
     for place, parameter in enumerate(inspect.signature(function).parameters.values()):
         is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         has_default = parameter.default is not parameter.empty
-        default = f" = {parameter.default!r}" if has_default else ""
+        # The repr of a class or a sentinel has a private path or an address.
+        default = re.sub("<.*>", "...", f" = {parameter.default!r}") if has_default else ""
         required += not (is_variadic or has_default)
         if is_variadic:
             yield f"{name} takes {parameter.kind.description} arguments"
@@ -35,14 +40,13 @@ def signature_facts(name: str, function: Callable[..., object]) -> Iterator[str]
 def member_facts(instance: object) -> Iterator[str]:
     kind = type(instance)
     for member in dir(instance):
-        if member in PROTOCOLS:
+        if member in PROTOCOLS or not member.startswith("_"):
             yield f"{kind.__name__}.{member}"
-        elif member.startswith("_"):
-            continue
-        elif inspect.isfunction(function := getattr(kind, member, None)):
+        function = getattr(kind, member, None)
+        is_method = inspect.isfunction(function) and not member.startswith("_")
+        # A method that only raises may get parameters when it becomes supported.
+        if function and is_method and function.__annotations__.get("return") is not NoReturn:
             yield from signature_facts(f"{kind.__name__}.{member}", function)
-        else:
-            yield f"{kind.__name__}.{member}"
 
 
 def module_facts() -> Iterator[str]:
@@ -51,9 +55,10 @@ def module_facts() -> Iterator[str]:
         yield name
         if inspect.isclass(value) and issubclass(value, Exception):
             yield from (f"{name} is a {base.__name__}" for base in value.__mro__[1:-2])
-        elif inspect.isfunction(value) or name in ("Node", "Cluster"):
+        elif inspect.isfunction(value) or name in CONSTRUCTED:
             yield from signature_facts(name, value)
-    for name in ("apilevel", "paramstyle", "threadsafety"):
+    codes = [name for name in dir(ringlite) if name.startswith("SQLITE_")]
+    for name in ("apilevel", "paramstyle", "threadsafety", *codes):
         yield f"{name} = {getattr(ringlite, name)!r}"
 
 
@@ -63,14 +68,17 @@ def api(cluster: ringlite.Cluster) -> set[str]:
     connection.row_factory = ringlite.Row
     cursor = connection.execute("SELECT 1")
     instances = [cluster, node, connection, cursor, cursor.fetchone()]
+    connection.executescript("CREATE TABLE t AS SELECT x'00' AS b; PRAGMA capture_changes = '*'")
+    instances += [connection.blobopen("t", "b", 1), node.changes("released")]
     facts = {fact for instance in instances for fact in member_facts(instance)}
     connection.close()
     return facts.union(module_facts())
 
 
 def test_every_released_name_and_parameter_remains(cluster: ringlite.Cluster) -> None:
-    released = set((TESTDATA / "1d1f9ef/python-api.txt").read_text().splitlines())
-    assert "Cursor.fetchmany takes size = None" in released
+    files = TESTDATA.glob("*/python-api.txt")
+    released = {fact for file in files for fact in file.read_text().splitlines()}
+    assert {"Cursor.fetchmany takes size = None", "Changes.poll requires 2 arguments"} <= released
     assert sorted(released - api(cluster)) == []
 
 

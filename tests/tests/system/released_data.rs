@@ -1,5 +1,8 @@
 //! Data that a released version has stored (`tests/testdata`) opens completely and accepts writes.
 
+mod backup;
+mod changes;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,9 +50,12 @@ fn of_two_shards_that_were_killed() {
 /// One user and the large transaction are only in the log. `make.sh` has what was written.
 #[test]
 fn with_users_and_a_large_transaction() {
-    let archive = "testdata/1d1f9ef/users-killed.tar.gz";
-    let directory = unpacked(&Path::new(env!("CARGO_MANIFEST_DIR")).join(archive));
-    let keys = directory.path();
+    for directory in each_with("users-killed.tar.gz") {
+        check_users(directory.path());
+    }
+}
+
+fn check_users(keys: &Path) {
     let clients = ["--client=root", "--client=writer", "--client=stranger"];
     certificates::make(
         PROGRAM,
@@ -88,14 +94,26 @@ fn with_users_and_a_large_transaction() {
     node.stop().unwrap();
 }
 
-fn open_those_of_all_versions(archive: &str) {
+fn versions() -> Vec<PathBuf> {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let paths = fs::read_dir(all)
         .unwrap()
         .map(|entry| entry.unwrap().path());
     let versions: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
     assert!(!versions.is_empty());
-    for version in versions {
+    versions
+}
+
+/// Unpacks an archive that only later versions have.
+fn each_with(archive: &str) -> Vec<TempDir> {
+    let paths = versions().into_iter().map(|version| version.join(archive));
+    let found = Vec::from_iter(paths.filter(|it| it.exists()).map(|it| unpacked(&it)));
+    assert!(!found.is_empty(), "no version has {archive}");
+    found
+}
+
+fn open_those_of_all_versions(archive: &str) {
+    for version in versions() {
         open_and_go_on(&version.join(archive));
     }
 }
@@ -146,7 +164,11 @@ fn expected_in(dumps: &Path) -> Expected {
 
 /// Starts a node, which has to have what is expected and nothing else.
 fn serve(data: &Path, expected: &Expected) -> LoneNode {
-    let mut node = LoneNode::spawn(&[PROGRAM, "serve"], data, 0);
+    serve_with(&[], data, expected)
+}
+
+fn serve_with(options: &[&str], data: &Path, expected: &Expected) -> LoneNode {
+    let mut node = LoneNode::spawn(&[&[PROGRAM, "serve"], options].concat(), data, 0);
     let mut client = node
         .wait_until_it_serves()
         .unwrap_or_else(|finished| panic!("it does not open the data: {finished:?}"));

@@ -36,7 +36,7 @@ fuzz_target!(|data: &[u8]| {
     }
     for aggregate in AGGREGATES {
         let mut accumulator = (aggregate.start)();
-        for row in arguments.chunks(1) {
+        for row in arguments.chunks(aggregate.arguments as usize) {
             let _ = accumulator.step(row);
         }
         let _ = accumulator.finish();

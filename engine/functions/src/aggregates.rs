@@ -1,4 +1,6 @@
-//! Aggregate functions. Their memory does not grow with the number of rows.
+//! Aggregate functions. Except for `percentile`, their memory does not grow with the rows.
+
+mod percentile;
 
 use crate::arithmetic::real;
 use crate::value::{Argument, Output, Result, exactly};
@@ -32,6 +34,10 @@ pub static AGGREGATES: &[Aggregate] = &[
     aggregate("bit_and", || Box::new(Bits(None, |a, b| a & b))),
     aggregate("bit_or", || Box::new(Bits(None, |a, b| a | b))),
     aggregate("bit_xor", || Box::new(Bits(None, |a, b| a ^ b))),
+    Aggregate {
+        arguments: 2,
+        ..aggregate("percentile", percentile::start)
+    },
 ];
 
 const fn aggregate(name: &'static str, start: fn() -> Box<dyn Accumulator>) -> Aggregate {

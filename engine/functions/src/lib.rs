@@ -1,4 +1,4 @@
-//! The SQL functions that Django's SQLite backend expects on every connection.
+//! The SQL functions that Django's SQLite backend and MLflow expect on every connection.
 //!
 //! Results equal Django's for the arguments that Django generates. Any client can call the
 //! functions, so the time and memory of each call are bounded.

@@ -1,16 +1,21 @@
 //! The `REGEXP` operator, with Python's syntax.
 //!
 //! A regular pattern runs in linear time. One with look-arounds, backreferences or atomic groups
-//! needs backtracking. Neither engine can be interrupted, so the work is bounded in advance.
+//! needs backtracking. Neither engine can be interrupted, so the work of each call is bounded.
 
+mod backtracking;
 mod cost;
 mod dialect;
+mod program;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fancy_regex::Expr;
 
+use self::program::Program;
 use crate::value::{Argument, Error, Limits, Output, Result, exactly, excerpt, has_null};
 
 const PATTERN_BYTES_MAX: usize = 16 << 10;
@@ -21,9 +26,8 @@ const CACHE_BYTES_MAX: usize = 48 << 20;
 const LAZY_DFA_BYTES_MAX: usize = 1 << 20;
 /// The limit on the size of a regular pattern multiplied by the length of the string.
 const LINEAR_STEPS_MAX: usize = 1 << 28;
-/// The limit on the number of backtracks multiplied by the worst-case steps between two.
-const BACKTRACKING_STEPS_MAX: usize = 1 << 30;
-const BACKTRACKS_MAX: usize = 1 << 22;
+/// About a second of work.
+const BACKTRACKING_STEPS_MAX: usize = 1 << 27;
 
 /// The most recently used pattern is first. The cache is shared because a statement may move
 /// between threads. The lock is never held while a pattern is compiled or matched.
@@ -33,20 +37,13 @@ struct Compiled {
     pattern: String,
     /// Whether `$` also matches before a final newline. Only some strings need that.
     has_final_newline: bool,
-    tree: Expr,
     engine: Engine,
     program_bytes_max: usize,
 }
 
 enum Engine {
-    Linear {
-        regex: regex::Regex,
-        size: usize,
-    },
-    Backtracking {
-        regex: fancy_regex::Regex,
-        backtracks_max: usize,
-    },
+    Linear { regex: regex::Regex, size: usize },
+    Backtracking(Program),
 }
 
 pub(crate) fn regexp(arguments: &[Argument<'_>], _: &Limits) -> Result<Output> {
@@ -59,8 +56,9 @@ pub(crate) fn regexp(arguments: &[Argument<'_>], _: &Limits) -> Result<Output> {
         Engine::Linear { regex, size } => {
             (size.saturating_mul(text.len()) <= LINEAR_STEPS_MAX).then(|| regex.is_match(&text))
         }
-        Engine::Backtracking { backtracks_max, .. } if *backtracks_max == 0 => None,
-        Engine::Backtracking { regex, .. } => regex.is_match(&*text).ok(),
+        Engine::Backtracking(program) => {
+            backtracking::is_match(program, &text, BACKTRACKING_STEPS_MAX).ok()
+        }
     };
     let is_match = is_match.ok_or_else(|| {
         Error::Invalid(format!(
@@ -82,21 +80,14 @@ fn compiled(pattern: &str, text: &str) -> Result<Arc<Compiled>> {
     {
         let mut cache = cache();
         let index = cache.iter().position(|entry| {
-            entry.pattern == pattern
-                && entry.has_final_newline == has_final_newline
-                && match entry.engine {
-                    Engine::Linear { .. } => true,
-                    Engine::Backtracking { backtracks_max, .. } => {
-                        backtracks_max == backtrack_limit(&entry.tree, text.len())
-                    }
-                }
+            entry.pattern == pattern && entry.has_final_newline == has_final_newline
         });
         if let Some(entry) = index.and_then(|index| cache.remove(index)) {
             cache.push_front(Arc::clone(&entry));
             return Ok(entry);
         }
     }
-    let entry = compile(pattern, has_final_newline, text.len()).map_err(|cause| {
+    let entry = compile(pattern, has_final_newline).map_err(|cause| {
         Error::Invalid(format!(
             "invalid regular expression '{}' ({}): correct or simplify it",
             excerpt(pattern),
@@ -114,18 +105,7 @@ fn compiled(pattern: &str, text: &str) -> Result<Arc<Compiled>> {
     Ok(entry)
 }
 
-/// The limit is fixed at compilation. A power of four lets similar strings share a cache entry.
-fn backtrack_limit(tree: &Expr, text_bytes: usize) -> usize {
-    let limit = BACKTRACKING_STEPS_MAX / cost::steps_per_backtrack(tree, text_bytes).max(1);
-    let exponent = limit.min(BACKTRACKS_MAX).checked_ilog2();
-    exponent.map_or(0, |exponent| 1 << (exponent & !1))
-}
-
-fn compile(
-    pattern: &str,
-    has_final_newline: bool,
-    text_bytes: usize,
-) -> std::result::Result<Compiled, String> {
+fn compile(pattern: &str, has_final_newline: bool) -> std::result::Result<Compiled, String> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(format!("longer than {PATTERN_BYTES_MAX} bytes"));
     }
@@ -139,52 +119,39 @@ fn compile(
             r"more than {LARGE_CLASSES_MAX} large classes, such as \w"
         ));
     }
-    let build = |bytes_max| build(&translated, &tree, text_bytes, bytes_max);
     let [small, large] = PROGRAM_BYTES_MAX;
-    let (engine, program_bytes_max) = match build(small) {
-        Ok(engine) => (engine, small),
-        Err(_) => (build(large)?, large),
+    let (engine, program_bytes_max) = if !cost::is_regular(&tree) {
+        let program = Program::compile(&tree)?;
+        let bytes = program.bytes().max(small);
+        (Engine::Backtracking(program), bytes)
+    } else if let Ok(engine) = build_linear(&tree, small) {
+        (engine, small)
+    } else {
+        (build_linear(&tree, large)?, large)
     };
     Ok(Compiled {
         pattern: pattern.to_owned(),
         has_final_newline,
-        tree,
         engine,
         program_bytes_max,
     })
 }
 
-fn build(
-    translated: &str,
-    tree: &Expr,
-    text_bytes: usize,
-    bytes_max: usize,
-) -> std::result::Result<Engine, String> {
-    if cost::is_regular(tree) {
-        let mut source = String::new();
-        tree.to_str(&mut source, 0);
-        let regex = regex::RegexBuilder::new(&source)
-            .size_limit(bytes_max)
-            .dfa_size_limit(LAZY_DFA_BYTES_MAX)
-            .build()
-            // The earlier lines of a syntax error show the translated pattern.
-            .map_err(|error| error.to_string().lines().last().unwrap_or("").to_owned())?;
-        let size = cost::size(tree);
-        return Ok(Engine::Linear { regex, size });
-    }
-    // The size limits apply to each automaton, and a pattern may have many.
-    let automata = cost::automata_max(tree);
-    let backtracks_max = backtrack_limit(tree, text_bytes);
-    let regex = fancy_regex::RegexBuilder::new(translated)
-        .backtrack_limit(backtracks_max)
-        .delegate_size_limit(bytes_max / automata)
-        .delegate_dfa_size_limit(bytes_max / automata)
+fn build_linear(tree: &Expr, bytes_max: usize) -> std::result::Result<Engine, String> {
+    let mut source = String::new();
+    tree.to_str(&mut source, 0);
+    let regex = regex::RegexBuilder::new(&source)
+        .size_limit(bytes_max)
+        .dfa_size_limit(LAZY_DFA_BYTES_MAX)
         .build()
-        .map_err(describe)?;
-    Ok(Engine::Backtracking {
-        regex,
-        backtracks_max,
-    })
+        .map_err(last_line)?;
+    let size = cost::size(tree);
+    Ok(Engine::Linear { regex, size })
+}
+
+/// The earlier lines of a syntax error show the translated pattern.
+fn last_line(error: impl std::error::Error) -> String {
+    error.to_string().lines().last().unwrap_or("").to_owned()
 }
 
 /// Omits the position, which refers to the translated pattern.

@@ -49,7 +49,9 @@ fn check(prefix: &str, table: &str) {
         let result = match AGGREGATES.iter().find(|aggregate| aggregate.name == name) {
             Some(aggregate) => {
                 let mut state = (aggregate.start)();
-                let steps = arguments.chunks(1).try_for_each(|row| state.step(row));
+                let steps = arguments
+                    .chunks(aggregate.arguments as usize)
+                    .try_for_each(|row| state.step(row));
                 steps.and_then(|()| state.finish())
             }
             None => (scalar(&name).call)(&arguments, &LIMITS),
@@ -154,6 +156,16 @@ fn generic_functions_and_aggregates() {
         stddev_pop|1|5.0 => 2.0
         stddev_samp|1|3|5 => 2.0
         stddev_pop => NULL
+        percentile|40|25|NULL|25|10|25|30.0|25|20|25 => 17.5
+        percentile|1|100|3|100|2|100 => 3.0
+        percentile|7|0 => 7.0
+        percentile|1e308|50|-1e308|50 => 0.0
+        percentile|NULL|50 => NULL
+        percentile => NULL
+        percentile|1|101 => !from 0 to 100
+        percentile|1|50|2|60 => !the same percentage
+        percentile|inf|50 => !a finite number
+        percentile|x|50 => !an INTEGER or a REAL
         any_value|x|y => 'x'
         any_value => NULL";
     check("", table);
@@ -199,9 +211,14 @@ fn regular_expressions_have_pythons_syntax_and_bounded_cost() {
         ("[a&&b][a~~a][+--]", "aa,", "1"),
         (&long, "", "!longer than"),
         ("a{1000}b", &longer, "!too expensive"),
-        ("(?:(?=.*$).)*", &long, "!too expensive"),
-        ("(?:(?:(?=a)a?){99999}){99999}", "a", "!too expensive"),
-        (r"^(a|aa)+\1(?=b)", &long[..100], "!too expensive"),
+        ("^(?:(?=.*$).)*$", &long, "1"),
+        (r"(?i)^(?=.*\bb\b)(?=.*\ba\b)", &long, "0"),
+        (r"(?i)(é)\1(?<=\1)", "éÉ", "1"),
+        (r"^(a|)*\1(?=b)", "aab", "1"),
+        (r"(?=a)\2(a)", "", "!invalid regular expression"),
+        ("(?<=a+)b", "", "!fixed length"),
+        ("(?:(?:(?=a)a?){99999}){99999}", "a", "!size limit"),
+        (r"^(a+)\1+(?=b)", &longer, "!too expensive"),
     ] {
         let arguments = [Text(pattern.as_bytes()), Text(text.as_bytes())];
         let result = (scalar("regexp").call)(&arguments, &LIMITS);

@@ -29,7 +29,7 @@ pub(super) fn is_regular(tree: &Expr) -> bool {
     is_regular_node(tree) && tree.children_iter().all(is_regular)
 }
 
-/// Rejects extensions that Python lacks and the estimates do not cover, such as recursion.
+/// Rejects extensions that Python lacks, such as recursion.
 pub(super) fn is_supported(tree: &Expr) -> bool {
     let is_known = matches!(
         tree,
@@ -67,36 +67,4 @@ pub(super) fn large_classes(tree: &Expr) -> usize {
     let has_wide_range = inner.contains('-') && inner.chars().any(|member| member > '\u{fff}');
     let is_wide = inner.starts_with('[') && (has_wide_range || has_any([r"\D", r"\S"]));
     usize::from(has_any([r"\w", r"\W"]) || (*casei && is_wide))
-}
-
-/// An upper bound on the number of parts that the backtracking engine compiles separately.
-pub(super) fn automata_max(tree: &Expr) -> usize {
-    let parts = tree
-        .children_iter()
-        .filter(|child| !matches!(child, Expr::Literal { casei: false, .. }));
-    parts.map(automata_max).sum::<usize>().max(1)
-}
-
-/// The work that the engine can do without a backtrack, which its own limit does not count.
-/// For example, `(?:(?=.*$).)*` takes quadratic time and never backtracks.
-pub(super) fn steps_per_backtrack(tree: &Expr, text_bytes: usize) -> usize {
-    let positions = text_bytes.saturating_add(1);
-    if is_regular(tree) {
-        let has_loop =
-            tree.has_descendant_or_self(|node| matches!(node, Expr::Repeat { hi: usize::MAX, .. }));
-        let size = size(tree);
-        // An automaton may have all of its states active at each position that it reads.
-        return size.saturating_mul(if has_loop {
-            positions
-        } else {
-            size.min(positions)
-        });
-    }
-    let iterations = match *tree {
-        Expr::Repeat { lo, hi, .. } if hi == usize::MAX => lo.saturating_add(positions),
-        Expr::Repeat { hi, .. } => hi.max(1),
-        Expr::Backref { .. } => positions,
-        _ => 1,
-    };
-    sum(tree, |child| steps_per_backtrack(child, text_bytes)).saturating_mul(iterations)
 }

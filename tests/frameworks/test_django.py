@@ -11,7 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import dj_database_url
 import django
+import environ  # type: ignore[import-untyped]
 import pytest
 import ringlite
 from django.conf import settings
@@ -67,6 +69,22 @@ def test_settings() -> None:
     for entry in ({"NAME": "db"}, {"OPTIONS": {"directory": "data"}}):
         with pytest.raises(ImproperlyConfigured, match="needs either HOST"):
             backend(**entry).get_connection_params()
+
+
+@pytest.mark.parametrize("parse", [dj_database_url.parse, environ.Env.db_url_config])
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("u:p%40+@a,b:7/db", {"directory": "ringlite://u:p%40%2B@a:7,b:7/db"}),
+        ("[::1]:7/", {"directory": "ringlite://[::1]:7/main.db"}),
+        ("a?timeout=2.5", {"directory": "ringlite://a/main.db", "timeout": 2.5}),
+        ("/?host=a:7,b:8&tls_ca=ca", {"directory": "ringlite://a:7,b:8/main.db", "tls_ca": "ca"}),
+        ("/db?directory=data", {"directory": "data", "database": "db"}),
+    ],
+)
+def test_a_database_url(parse: Any, url: str, expected: dict[str, object]) -> None:
+    dj_database_url.register("ringlite", "ringlite.django")
+    assert backend(**parse(f"ringlite://{url}")).get_connection_params() == expected
 
 
 def test_a_password_never_becomes_the_user() -> None:
@@ -236,6 +254,18 @@ def test_regex_lookups_and_functions() -> None:
         models.Value(uuid.UUID(int=1)),
     ).get() == ("aeT", "*Tea", 8, decimal.Decimal("1.5"), uuid.UUID(int=1))
     assert Choice.objects.aggregate(spread=models.StdDev("votes")) == {"spread": 0}
+
+
+def test_queries_with_more_values_than_a_statement_has_parameters(choice: Choice) -> None:
+    assert Choice.objects.filter(pk__in=range(40_000, 0, -1)).get() == choice
+    # Each object needs 63 parameters.
+    choices = Choice.objects.bulk_create(Choice(question_id=1, text="x") for _ in range(600))
+    for one in choices:
+        one.votes = models.Func(
+            *[0.5] * 59, 1.0, function="max", output_field=models.IntegerField()
+        )
+    assert Choice.objects.bulk_update(choices, ["votes"]) == 600
+    assert Choice.objects.filter(votes=1).count() == 600
 
 
 @pytest.mark.usefixtures("choice")

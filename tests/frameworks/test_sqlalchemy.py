@@ -76,10 +76,75 @@ def test_connection_options_in_a_url_are_typed(start: str) -> None:
         "check_same_thread": False,
         "detect_types": 1,
     }
-    with pytest.raises(exc.ArgumentError, match='isolation_level="AUTOCOMMIT"'):
+    with pytest.raises(exc.ArgumentError, match="isolation_level=AUTOCOMMIT"):
         sa.create_engine(f"{start}&autocommit=true")
     with pytest.raises(exc.ArgumentError, match="invalid value for timeout"):
         sa.create_engine(f"{start}&timeout=soon")
+
+
+@pytest.mark.parametrize("level", ["READ+COMMITTED", "read_committed", "Read%20Committed"])
+def test_a_long_session_with_read_committed_in_the_url(
+    cluster: Cluster, database: str, engine: sa.Engine, level: str
+) -> None:
+    own = sa.create_engine(f"{cluster.url(database)}&isolation_level={level}", pool_size=1)
+    # The pool restores the URL's level.
+    own.connect().execution_options(isolation_level="SERIALIZABLE").close()
+    with orm.Session(own) as session:
+        assert not session.execute(items.select()).all()
+        insert(engine, 1)
+        session.get_one(Item, 1).n += 1
+        session.commit()
+    own.dispose()
+
+
+def test_other_isolation_levels_in_the_url(
+    cluster: Cluster, database: str, engine: sa.Engine
+) -> None:
+    url = f"{cluster.url(database)}&isolation_level="
+    own = sa.create_engine(url + "autocommit", isolation_level="AUTOCOMMIT")
+    with own.connect() as connection:
+        connection.execute(items.insert().values(id=1))
+    own.dispose()
+    assert ids(engine) == [1]
+    with pytest.raises(exc.ArgumentError, match=r"write SERIALIZABLE, READ\+COMMITTED"):
+        sa.create_engine(url + "REPEATABLE+READ")
+    with pytest.raises(exc.ArgumentError, match="different values"):
+        sa.create_engine(url + "AUTOCOMMIT", isolation_level="SERIALIZABLE")
+
+
+def test_an_application_that_expects_sqlite(cluster: Cluster, database: str) -> None:
+    engine = sa.create_engine(f"sqlite+{cluster.url(database)}")
+
+    @sa.event.listens_for(engine, "connect")
+    def add_functions(connection: Any, _: object) -> None:
+        connection.create_function("regexp", 2, max)
+        connection.create_aggregate("percentile", 2, list)
+
+    query = "SELECT percentile(value, 50) FROM json_each('[1, 2, 30]') WHERE value REGEXP '^.$'"
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql(query).scalar() == 1.5
+    engine.dispose()
+
+
+@pytest.mark.parametrize("statement", ["VACUUM", "BEGIN IMMEDIATE"])
+def test_reads_do_not_prevent_statements_that_need_no_transaction(
+    engine: sa.Engine, statement: str
+) -> None:
+    with engine.connect() as connection:
+        for read in "PRAGMA foreign_keys = ON", "PRAGMA freelist_count", "SELECT * FROM items":
+            connection.exec_driver_sql(read)
+        connection.exec_driver_sql(statement)
+    for write in "INSERT INTO items (id) VALUES (1)", "DROP TABLE items", "raw":
+        with engine.connect() as connection:
+            connection.execute(items.select())
+            if write == "raw":
+                connection.connection.cursor().execute("INSERT INTO items (id) VALUES (1)")
+            else:
+                connection.exec_driver_sql(write)
+            connection.execute(sa.select(1))
+            with pytest.raises(exc.DBAPIError, match="within a transaction"):
+                connection.exec_driver_sql(statement)
+        assert ids(engine) == []
 
 
 def test_an_embedded_node(tmp_path: Path) -> None:

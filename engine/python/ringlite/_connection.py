@@ -14,7 +14,7 @@ from ._converters import PARSE_COLNAMES, PARSE_DECLTYPES, Converter
 from ._cursor import AnyCursor, Cursor, RowFactory
 from ._dump import dump
 from ._errors import Error, NotSupportedError, ProgrammingError
-from ._functions import Definition, callback_threads, check_not_in_callback
+from ._functions import Definition, callback_threads, check_not_in_callback, is_provided
 from ._open import MAIN, open_session
 from ._settings import Path
 from ._stream import Stream
@@ -49,6 +49,7 @@ class Connection:
         "_autocommit",
         "_converts",
         "_detect_types",
+        "_has_only_read",
         "_is_embedded",
         "_isolation_level",
         "_lock",
@@ -104,6 +105,8 @@ class Connection:
         """What new cursors make of each row, such as ringlite.Row. Without it a row is a tuple."""
         self._isolation_level = level
         self._detect_types = detect_types
+        # The SQLAlchemy dialect sets it when it begins a transaction for a read.
+        self._has_only_read = False
         self.text_factory = str
         self._session = opened.session
         self._stream: weakref.ref[Stream] | None = None
@@ -340,15 +343,32 @@ class Connection:
         self._turn()
         return dump(self._query)
 
-    def create_function(self, *_: object, **__: object) -> NoReturn:
+    def create_function(
+        self,
+        name: str,
+        narg: int,
+        func: Callable[..., object] | None,
+        *,
+        deterministic: bool = False,  # noqa: ARG002
+    ) -> None:
+        """Accepts a function that the node provides, such as regexp, and never calls func.
+
+        Any other raises NotSupportedError, since statements may run on another node.
+        """
+        if func is None or not is_provided(self._query, name, narg, is_aggregate=False):
+            raise _not_provided(f"function {name} with {narg} arguments")
+
+    def create_aggregate(
+        self, name: str, n_arg: int, aggregate_class: Callable[[], object] | None
+    ) -> None:
+        """Like create_function, for an aggregate such as percentile."""
+        if aggregate_class is None or not is_provided(self._query, name, n_arg, is_aggregate=True):
+            raise _not_provided(f"aggregate {name} with {n_arg} arguments")
+
+    def create_collation(self, name: str, *_: object, **__: object) -> NoReturn:
         """Raises NotSupportedError, since statements may run on another node."""
         self._turn()
-        raise NotSupportedError(
-            "functions and collations belong to a node: pass functions=[ringlite.Function(...)], "
-            "Aggregate or Collation to Node or connect"
-        )
-
-    create_aggregate = create_collation = create_function
+        raise _not_provided(f"collation {name}")
 
     def set_authorizer(self, *_: object, **__: object) -> NoReturn:
         """Raises NotSupportedError, since statements may run on another node."""
@@ -386,6 +406,13 @@ class Connection:
                     self.commit()
             finally:
                 self.rollback()
+
+
+def _not_provided(what: str) -> NotSupportedError:
+    return NotSupportedError(
+        f"a connection cannot define the {what}, because statements run on a node: pass "
+        "functions=[ringlite.Function(...)], Aggregate or Collation to Node or connect"
+    )
 
 
 def _checked_level(level: str | None) -> str | None:

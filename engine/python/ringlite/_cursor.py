@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _converters, _native
 from ._adapters import for_adapters, overridden_types
-from ._errors import ProgrammingError
+from ._errors import DatabaseError, ProgrammingError
+from ._inlining import inline_excess
 from ._sql_text import is_blank
 from ._types import TYPE_CODES, Parameters
 
@@ -94,10 +95,16 @@ class Cursor:
             self._forget()
             try:
                 statement = _statement(sql)
-            except ProgrammingError:
-                if is_blank(sql):
+            except DatabaseError:
+                if inlined := inline_excess(sql, parameters):
+                    sql, parameters = inlined
+                    statement = _native.Statement(sql)
+                elif is_blank(sql):
                     return self
-                raise
+                else:
+                    raise
+            if connection._has_only_read and statement.changes_rows:
+                connection._has_only_read = False
             session, autocommit = connection._session, connection._autocommit
             if connection._trace is not None:
                 connection._trace.statement(sql, statement.changes_rows and not autocommit)
@@ -164,6 +171,7 @@ class Cursor:
                 raise ProgrammingError(
                     "executemany runs INSERT, REPLACE, UPDATE or DELETE: use execute for others"
                 )
+            connection._has_only_read = False
             session, autocommit = connection._idle_session(), connection._autocommit
             if connection._trace:
                 parameters = connection._trace.each(sql, parameters)

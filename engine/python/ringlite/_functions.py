@@ -12,6 +12,9 @@ from ._errors import ProgrammingError
 callback_threads: set[int] = set()
 os.register_at_fork(after_in_child=callback_threads.clear)
 
+# SQLite's full-text modules define these, and do not mark them as built in.
+_FULL_TEXT = {"bm25", "highlight", "match", "matchinfo", "offsets", "optimize", "snippet"}
+
 
 @dataclasses.dataclass(frozen=True)
 class Function:
@@ -71,6 +74,22 @@ def native_lists(definitions: Iterable[Definition]) -> NativeLists:
                 "wrap it in ringlite.Function, Aggregate or Collation"
             )
     return lists
+
+
+def is_provided(
+    query: Callable[[str], list[tuple[Any, ...]]], name: str, arguments: int, *, is_aggregate: bool
+) -> bool:
+    """Whether the node adds this function to those of SQLite.
+
+    An application redefines one of SQLite's own, such as lower, only to get different results.
+    """
+    name = str.lower(name)
+    rows = [row for row in query("PRAGMA function_list") if row[0] == name]
+    if name in _FULL_TEXT or any(is_sqlites for _, is_sqlites, *_ in rows):
+        return False
+    return any(
+        (kind != "s", count) == (is_aggregate, arguments) for _, _, kind, _, count, _ in rows
+    )
 
 
 def check_not_in_callback() -> None:

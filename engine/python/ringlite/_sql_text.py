@@ -1,6 +1,7 @@
 """SQL text: quoted names, and the ends of statements."""
 
 import re
+from collections.abc import Iterator
 
 _BLANK = r"[ \t\n\f\r]+|--[^\n]*|/\*.*?\*/"
 # An unterminated string, name or comment is one token, which extends to the end of the text.
@@ -11,8 +12,13 @@ _TOKEN = re.compile(
 _TRIGGER = re.compile(r"(EXPLAIN (QUERY PLAN )?)?CREATE (TEMP |TEMPORARY )?TRIGGER ")
 
 
+def significant_tokens(sql: str) -> Iterator[tuple[int, str]]:
+    """Yields the offset and the upper-case text of each token, without whitespace and comments."""
+    return ((match.start(), match[1].upper()) for match in _TOKEN.finditer(sql) if match[1])
+
+
 def _tokens(sql: str) -> list[str]:
-    return [token.upper() for token in _TOKEN.findall(sql) if token]
+    return [token for _, token in significant_tokens(sql)]
 
 
 def quoted(name: str) -> str:

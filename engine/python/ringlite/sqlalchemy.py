@@ -4,6 +4,7 @@ Example:
     create_engine("ringlite://host1,host2,host3:9001/shop")
     create_engine("ringlite://user:password@/shop?host=host1:9001&host=host2:9002&tls_ca=ca.pem")
     create_engine("ringlite:///shop?directory=data")  # a node within this process
+    create_engine("sqlite+ringlite://host/shop?isolation_level=READ+COMMITTED")
 """
 
 import re
@@ -33,9 +34,8 @@ _OPTION_TYPES: dict[str, Callable[[str], object]] = {
 _FIRST_KEYWORD = re.compile(r"(?:\s|--[^\n]*\n|/\*(?:(?!\*/).)*\*/)*(\w*)", re.DOTALL)
 _WRITE_KEYWORD = re.compile(r"\b(?:INSERT|REPLACE(?=\s+INTO)|UPDATE|DELETE)\b", re.IGNORECASE)
 _READS = frozenset({"SELECT", "VALUES", "EXPLAIN", "PRAGMA"})
-_OUTSIDE_TRANSACTIONS = frozenset(
-    {"ATTACH", "DETACH", "VACUUM", "BEGIN", "COMMIT", "END", "ROLLBACK"}
-)
+_FAIL_IN_TRANSACTIONS = frozenset({"VACUUM", "BEGIN", "DETACH"})
+_OUTSIDE_TRANSACTIONS = _FAIL_IN_TRANSACTIONS | {"ATTACH", "COMMIT", "END", "ROLLBACK"}
 
 # SQLITE_NOTFOUND and SQLITE_CANTOPEN: the database was dropped, or replaced by a restore.
 _DATABASE_GONE = (12, 14)
@@ -83,6 +83,8 @@ class RingliteDialect(SQLiteDialect):
             key: value if isinstance(value, str) else list(value) for key, value in query.items()
         }
         options = _pop_options(settings)
+        if "isolation_level" in settings:
+            self._use_isolation_level(str(settings.pop("isolation_level")))
         directory = settings.pop("directory", None)
         if bool(directory) == bool(addresses):
             raise exc.ArgumentError(
@@ -96,6 +98,20 @@ class RingliteDialect(SQLiteDialect):
         if settings:
             target += "?" + urlencode(settings, doseq=True, quote_via=quote)
         return [target], options
+
+    def _use_isolation_level(self, text: str) -> None:
+        """Has the effect of create_engine's argument, which SQLAlchemy reads after the URL."""
+        level = _level_name(text)
+        if level not in _DRIVER_LEVELS:
+            raise exc.ArgumentError(
+                "the URL has an invalid value for isolation_level: write SERIALIZABLE, "
+                "READ+COMMITTED or AUTOCOMMIT"
+            )
+        if _level_name(self._on_connect_isolation_level or level) != level:
+            raise exc.ArgumentError(
+                "the URL and create_engine have different values for isolation_level: remove one"
+            )
+        self._on_connect_isolation_level = cast("Any", level)
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         connection = ringlite.connect(*cargs, **cparams)
@@ -146,6 +162,10 @@ class RingliteDialect(SQLiteDialect):
         return False
 
 
+def _level_name(text: str) -> str:
+    return " ".join(re.split(r"[\s_+-]+", text.strip())).upper()
+
+
 def _pop_options(settings: dict[str, Any]) -> dict[str, Any]:
     """Removes a connection's options from a URL's query, and returns them as keyword arguments."""
     options: dict[str, Any] = {"isolation_level": _DRIVER_LEVELS["SERIALIZABLE"]}
@@ -156,7 +176,7 @@ def _pop_options(settings: dict[str, Any]) -> dict[str, Any]:
             raise exc.ArgumentError(f"the URL has an invalid value for {name}: {error}") from None
     if options.pop("autocommit", False):
         raise exc.ArgumentError(
-            'a URL cannot turn autocommit on: pass isolation_level="AUTOCOMMIT" to create_engine'
+            "autocommit would not take effect in a URL: write isolation_level=AUTOCOMMIT"
         )
     return options
 
@@ -171,13 +191,23 @@ def _addresses(url: URL) -> list[str]:
 
 def _begin_if_needed(connection: ringlite.Connection, statement: str, context: Any) -> None:
     """Begins at the first statement, which shows whether the write lock is needed."""
-    if connection.isolation_level is None or connection.in_transaction:
+    if connection.isolation_level is None:
+        return
+    if connection.in_transaction and not connection._has_only_read:
         return
     keyword = cast("re.Match[str]", _FIRST_KEYWORD.match(statement))[1].upper()
+    is_read = keyword in _READS or (keyword == "WITH" and not _WRITE_KEYWORD.search(statement))
+    is_read = is_read and not _requests_write_lock(context)
+    if connection.in_transaction:
+        # Applications written for sqlite3 do not expect that a read has begun a transaction.
+        if keyword in _FAIL_IN_TRANSACTIONS:
+            connection.commit()
+        connection._has_only_read = is_read or keyword == "ATTACH"
+        return
+    connection._has_only_read = is_read
     if keyword in _OUTSIDE_TRANSACTIONS:
         return
-    is_read = keyword in _READS or (keyword == "WITH" and not _WRITE_KEYWORD.search(statement))
-    if not is_read or _requests_write_lock(context):
+    if not is_read:
         connection.begin()
     elif connection.isolation_level == _DRIVER_LEVELS["SERIALIZABLE"]:
         connection.execute("BEGIN DEFERRED")

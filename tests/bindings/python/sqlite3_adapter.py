@@ -39,12 +39,10 @@ class Connection(ringlite.Connection):
         self.directory: Path | None = None
         connections.add(self)
 
-    def create_function(  # type: ignore[override]
-        self, name: str, narg: int, func: Any, deterministic: bool = False
-    ) -> None:
+    def create_function(self, name: str, narg: int, func: Any, deterministic: bool = False) -> None:
         self.define((name, narg), func and ringlite.Function(name, narg, func, deterministic))
 
-    def create_aggregate(self, name: str, n_arg: int, cls: Any) -> None:  # type: ignore[override]
+    def create_aggregate(self, name: str, n_arg: int, cls: Any) -> None:
         self.define((name, n_arg), cls and ringlite.Aggregate(name, n_arg, cls))
 
     def create_collation(self, name: str, compare: Any) -> None:  # type: ignore[override]

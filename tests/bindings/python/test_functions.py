@@ -40,6 +40,22 @@ def test_a_callback_cannot_use_a_connection(connect: Connect) -> None:
     used_by_callbacks.pop().close()
 
 
+def test_create_function_accepts_only_what_the_node_provides(connect: Connect) -> None:
+    db = connect()
+    db.create_function("REGEXP", 2, max, deterministic=True)
+    db.create_function("floor", 1, max)
+    db.create_function("title", 1, str.title)
+    db.create_aggregate("percentile", 2, list)
+    assert db.execute("SELECT 'a' REGEXP '^a', floor(1.5)").fetchone() == (1, 1)
+    for name, count in ("regexp", 3), ("percentile", 2), ("lower", 1), ("trim", 2), ("match", 2):
+        with pytest.raises(ringlite.NotSupportedError, match=f"{name} with {count} arguments"):
+            db.create_function(name, count, max)
+    with pytest.raises(ringlite.NotSupportedError):
+        db.create_function("regexp", 2, None)
+    with pytest.raises(ringlite.NotSupportedError):
+        db.create_aggregate("regexp", 2, list)
+
+
 def test_connections_to_a_directory_share_its_functions(tmp_path: Path) -> None:
     db = ringlite.connect(tmp_path, functions=FUNCTIONS)
     for same in FUNCTIONS, []:
@@ -47,7 +63,7 @@ def test_connections_to_a_directory_share_its_functions(tmp_path: Path) -> None:
     with pytest.raises(ringlite.ProgrammingError, match="other functions"):
         ringlite.connect(tmp_path, functions=FUNCTIONS[:1])
     with pytest.raises(ringlite.NotSupportedError, match=r"functions=\[ringlite.Function"):
-        db.create_function("title", 1, str.title)
+        db.create_function("other", 1, str.title)
     db.close()
     with pytest.raises(ringlite.ProgrammingError, match="wrap it"):
         ringlite.Node(tmp_path, functions=[str.title])  # type: ignore[list-item]

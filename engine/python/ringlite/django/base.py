@@ -16,7 +16,7 @@ from .creation import DatabaseCreation
 from .cursor import FormatCursor
 from .features import DatabaseFeatures
 from .operations import DatabaseOperations
-from .settings import connect_arguments
+from .settings import addresses, connect_arguments
 
 ringlite.register_adapter(decimal.Decimal, str)
 ringlite.register_converter("bool", lambda data: data == b"1")
@@ -41,7 +41,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **options: Any) -> None:
         # The test runner and dbshell also read NAME.
-        if settings_dict["HOST"] and not settings_dict["NAME"]:
+        if addresses(settings_dict) and not settings_dict["NAME"]:
             settings_dict["NAME"] = DEFAULT_DATABASE
         super().__init__(settings_dict, *arguments, **options)
 

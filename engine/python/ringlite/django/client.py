@@ -22,8 +22,8 @@ class DatabaseClient(BaseDatabaseClient):
         options = settings_dict["OPTIONS"]
         # Unlike arguments, the environment is hidden from other users.
         variables = {
-            "RINGLITE_USER": settings_dict["USER"],
-            "RINGLITE_PASSWORD": settings_dict["PASSWORD"],
+            "RINGLITE_USER": settings_dict["USER"] or options.get("user"),
+            "RINGLITE_PASSWORD": settings_dict["PASSWORD"] or options.get("password"),
             "RINGLITE_TLS_CA": options.get("tls_ca"),
             "RINGLITE_TLS_CERT": options.get("tls_cert"),
             "RINGLITE_TLS_KEY": options.get("tls_key"),

@@ -6,18 +6,24 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ringlite import _url
 
-# The backend handles these options of Django's SQLite backend itself.
-_BACKEND_OPTIONS = ("init_command", "transaction_mode")
+# The backend handles these options itself.
+_BACKEND_OPTIONS = ("host", "init_command", "transaction_mode")
 
 
 def addresses(settings: dict[str, Any]) -> str:
-    """Returns the addresses in HOST, a string with commas or a list. PORT is their default port."""
-    hosts = settings["HOST"] or []
+    """Returns the addresses in HOST and OPTIONS["host"]. PORT is their default port.
+
+    A DATABASE_URL needs the option for several ports, because its parsers accept only one.
+    """
     found = []
-    for entry in hosts.split(",") if isinstance(hosts, str) else hosts:
-        host = entry.strip()
-        has_port = ":" in host.rpartition("]")[2]
-        found.append(host if has_port or not settings["PORT"] else f"{host}:{settings['PORT']}")
+    for hosts in settings["HOST"], settings["OPTIONS"].get("host"):
+        joined = hosts if isinstance(hosts, str) else ",".join(hosts or [])
+        for host in filter(None, map(str.strip, joined.split(","))):
+            # Those parsers also remove the brackets of an IPv6 address.
+            is_bare = host.count(":") > 1 and "[" not in host
+            has_port = not is_bare and ":" in host.rpartition("]")[2]
+            port = "" if has_port or not settings["PORT"] else f":{settings['PORT']}"
+            found.append((f"[{host}]" if is_bare else host) + port)
     return ",".join(found)
 
 
@@ -26,6 +32,14 @@ def connect_arguments(settings: dict[str, Any]) -> dict[str, Any]:
     options = {
         key: value for key, value in settings["OPTIONS"].items() if key not in _BACKEND_OPTIONS
     }
+    # It is a string if it comes from a DATABASE_URL.
+    if isinstance(timeout := options.get("timeout"), str):
+        try:
+            options["timeout"] = float(timeout)
+        except ValueError:
+            raise ImproperlyConfigured(
+                f"the database's timeout is {timeout!r}: write a number of seconds"
+            ) from None
     hosts = addresses(settings)
     if not settings["NAME"] or bool(hosts) == ("directory" in options):
         raise ImproperlyConfigured(

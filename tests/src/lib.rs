@@ -28,6 +28,7 @@ pub mod sim_farm;
 #[cfg(feature = "mutations")]
 pub mod sim_mutations;
 pub mod small_disk;
+pub mod soak;
 pub mod trace;
 pub mod upgrade;
 pub mod victim;

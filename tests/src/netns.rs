@@ -79,9 +79,14 @@ impl Network {
         format!("{}-switch", self.prefix)
     }
 
+    /// The IP address of `host`.
+    pub fn ip_address(&self, host: usize) -> String {
+        format!("10.77.0.{}", host + 1)
+    }
+
     /// Where a node on `host` listens.
     pub fn address(&self, host: usize) -> String {
-        format!("10.77.0.{}:{PORT}", host + 1)
+        format!("{}:{PORT}", self.ip_address(host))
     }
 
     /// The words that run a program on `host`.
@@ -126,6 +131,21 @@ impl Network {
     /// If that cannot be done.
     pub fn reconnect(&self, host: usize) {
         self.set_port(host, "up");
+    }
+
+    /// Silently drops the packets from one host to another, or delivers them again.
+    ///
+    /// # Panics
+    /// If that cannot be done.
+    pub fn drop_packets(&self, from: usize, to: usize, is_dropping: bool) {
+        // No interface has this hardware address.
+        let (verb, entry) = match is_dropping {
+            true => ("replace", " lladdr 02:00:00:00:00:00 nud permanent"),
+            false => ("delete", ""),
+        };
+        let (name, to) = (self.name(from), self.ip_address(to));
+        let command = format!("-n {name} neighbour {verb} {to} dev lan{entry}");
+        ip(&Vec::from_iter(command.split(' '))).expect("the neighbour table can be changed");
     }
 
     /// Limits what `host` sends to `mbit` Mbit/s.

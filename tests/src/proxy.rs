@@ -74,7 +74,15 @@ impl Proxy {
     /// # Panics
     /// If it cannot listen.
     pub fn before(address: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("there are ports");
+        Self::on("127.0.0.1", address)
+    }
+
+    /// Like [`Proxy::before`], listening on the IP address `host`.
+    ///
+    /// # Panics
+    /// If it cannot listen.
+    pub fn on(host: &str, address: &str) -> Self {
+        let listener = TcpListener::bind((host, 0)).expect("there are ports");
         let own = listener.local_addr().expect("a listener has an address");
         let proxy = Self {
             address: own.to_string(),

@@ -1,7 +1,10 @@
 //! A small file system, for tests that run out of space.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// A tmpfs that is mounted until this is dropped.
 #[derive(Debug)]
@@ -17,6 +20,37 @@ impl SmallDisk {
         command.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "small"]);
         assert!(command.arg(&path).status().unwrap().success());
         Self(path)
+    }
+
+    /// Mounts this file system on another directory too. Later mounts on either do not affect the
+    /// other.
+    ///
+    /// # Panics
+    /// If the process may not mount file systems.
+    pub fn bind(&self, path: PathBuf, is_read_only: bool) -> Self {
+        let mut command = Command::new("mount");
+        let access = if is_read_only { "ro" } else { "rw" };
+        command.args(["--bind", "--make-private", "-o", access]);
+        assert!(command.arg(&self.0).arg(&path).status().unwrap().success());
+        Self(path)
+    }
+
+    /// Takes all free space but `free_bytes`, until the returned file is closed.
+    ///
+    /// # Panics
+    /// If no file can be created.
+    pub fn fill(&self, free_bytes: u64) -> File {
+        let file = tempfile::tempfile_in(&self.0).unwrap();
+        loop {
+            let space = statvfs(&self.0).unwrap();
+            let excess = (space.f_bavail * space.f_frsize).saturating_sub(free_bytes);
+            if excess == 0 {
+                return file;
+            }
+            // This fails if another process has taken some of the space meanwhile.
+            let end = file.metadata().unwrap().len();
+            let _ = fallocate(&file, FallocateFlags::empty(), end, excess);
+        }
     }
 
     /// The mount point.

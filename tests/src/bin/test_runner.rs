@@ -29,6 +29,7 @@ const SLOW: &[&str] = &[
     "/system faults::",
     "/system in_and_out::",
     "/system snapshot::",
+    "/system soak::",
     "/system limits::",
     "/system bit_flips::",
     "/system heavy_requests::",

@@ -59,6 +59,7 @@ mod slow_disk;
 mod slow_links;
 mod snapshot;
 mod snapshot_deltas;
+mod soak;
 mod sql;
 mod startup;
 mod surface;

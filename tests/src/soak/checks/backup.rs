@@ -1,0 +1,252 @@
+//! The backup follows the database, each restorable moment is a real state, and `--at` restores
+//! the state of that time.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use rusqlite::Connection;
+use serde_json::Value;
+
+use super::Outcome;
+use crate::process;
+use crate::soak::journal::Time;
+use crate::soak::ledger::{self, Action, DATABASES};
+use crate::soak::tables::Tables;
+use crate::soak::world::clock::Clock;
+use crate::soak::world::store::Sample;
+use crate::soak::world::troubles::Trouble;
+use crate::soak::world::{TIMEOUT, World};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(3);
+/// For the rounding of times.
+const TOLERANCE: Duration = Duration::from_millis(100);
+
+/// A restored database.
+pub(crate) struct State {
+    moment: Timestamp,
+    tables: Tables,
+    ledger: Vec<u64>,
+}
+
+/// Restores the latest state periodically.
+pub(super) fn observe(world: &World<'_>) {
+    for database in DATABASES.into_iter().cycle() {
+        if !world.is_quiet.stays_down(SAMPLE_INTERVAL) {
+            return;
+        }
+        let (start, state) = (world.journal.now(), latest(world, database));
+        let (time, samples) = (world.journal.now(), &world.store.samples);
+        let known = samples.newest_length(database);
+        let is_excused = |since| {
+            let troubles = world.troubles.between(since, time);
+            (troubles.iter()).any(|it| matches!(it, Trouble::LostObjects | Trouble::Takeover(_)))
+        };
+        let problem = match state.map(|state| state.ledger.len() as u64) {
+            Ok(length) => {
+                let previous = samples.of(database).last().map_or(start, |it| it.time);
+                samples.add(Sample {
+                    database,
+                    time,
+                    length,
+                });
+                let is_lost = length < known && !is_excused(previous);
+                is_lost.then(|| format!("it has {length} rows, but had {known}"))
+            }
+            Err(error) => (known > 0 && !is_excused(start)).then_some(error),
+        };
+        if let Some(problem) = problem {
+            (world.journal).finding("latest backup", format_args!("{database}: {problem}"));
+        }
+    }
+}
+
+pub(crate) fn latest(world: &World<'_>, database: &str) -> Result<State, String> {
+    restore(world, database, None)
+}
+
+pub(super) fn check_is_current(world: &World<'_>, outcome: &Outcome) {
+    world.expect("backup resumes", || {
+        let state = latest(world, outcome.database)?;
+        outcome.tables.compare(&state.tables)
+    });
+}
+
+/// The nodes must have stopped, so that nothing expires meanwhile.
+pub(super) fn check_history(world: &World<'_>, outcomes: &[Outcome]) {
+    let end = world.journal.now();
+    let troubles = world.troubles.between(Time::ZERO, end);
+    let has_lost_objects = troubles.contains(&Trouble::LostObjects);
+    if let Err(error) = archive(world, &["verify"], None)
+        && !has_lost_objects
+    {
+        world.journal.finding("verify", error);
+    }
+    for outcome in outcomes {
+        let report = |check, result: Result<(), String>| {
+            if let Err(error) = result {
+                (world.journal).finding(check, format_args!("{}: {error}", outcome.database));
+            }
+        };
+        report(
+            "real states",
+            check_moments(world, outcome, has_lost_objects),
+        );
+        for sample in world.store.samples.of(outcome.database) {
+            report("restore at a time", check_time(world, outcome, sample, end));
+        }
+    }
+}
+
+/// Restores every moment of every timeline, from the last one back.
+fn check_moments(world: &World<'_>, outcome: &Outcome, may_fail: bool) -> Result<(), String> {
+    let list = archive(world, &["list", "--json"], None).or_else(|error| match may_fail {
+        true => Ok(error),
+        false => Err(error),
+    })?;
+    let ranges = serde_json::Deserializer::from_str(&list).into_iter().next();
+    let ranges: Vec<Value> = ranges.and_then(Result::ok).ok_or(list)?;
+    let mut count = 0;
+    for range in ranges
+        .iter()
+        .filter(|it| it["database"] == outcome.database)
+    {
+        let moment = |name: &str| range[name].as_str()?.parse::<Timestamp>().ok();
+        let (first, mut at) = moment("from").zip(moment("to")).ok_or(range.to_string())?;
+        while at >= first {
+            let state = match restore(world, outcome.database, Some(at)) {
+                Err(_) if may_fail => break,
+                state => state.map_err(|error| format!("{error}, within {range}"))?,
+            };
+            check_is_real(outcome, &state)?;
+            (at, count) = (state.moment.min(at) - Duration::from_millis(1), count + 1);
+        }
+    }
+    (world.journal).note(format_args!("{}: {count} moments", outcome.database));
+    (count > 0)
+        .then_some(())
+        .ok_or("no moment is listed".into())
+}
+
+fn check_is_real(outcome: &Outcome, state: &State) -> Result<(), String> {
+    match outcome.ledger.starts_with(&state.ledger) {
+        true => Ok(()),
+        false => Err(format!("the state of {} has never existed", state.moment)),
+    }
+}
+
+/// A restore to the time of a sample has no later write, and what the backup had then.
+fn check_time(
+    world: &World<'_>,
+    outcome: &Outcome,
+    sample: Sample,
+    end: Time,
+) -> Result<(), String> {
+    let (setup, age, at) = (world.setup, end - sample.time, sample.time + TOLERANCE);
+    let calls = world.history.calls(outcome.database).into_iter();
+    let starts: HashMap<_, _> = HashMap::from_iter(calls.filter_map(|call| match call.action {
+        Action::Append(op, _) => Some((op, call.start)),
+        Action::Read(..) => None,
+    }));
+    let start_of = |length: u64| {
+        let op = outcome.ledger.get((length as usize).checked_sub(1)?)?;
+        starts.get(op).copied()
+    };
+    let Some(written) = start_of(sample.length).filter(|_| age < setup.retention) else {
+        return Ok(());
+    };
+    // Under these troubles the backup may have stored the sample's state with another time.
+    let is_timed = !(world.troubles.between(written, at).iter())
+        .any(|it| matches!(it, Trouble::WrongClock | Trouble::Takeover(_)));
+    let is_lost = (world.troubles.between(written, end)).contains(&Trouble::LostObjects);
+    let (is_fine, wall) = (age < setup.fine_retention, world.journal.wall_clock(at));
+    let state = match restore(world, outcome.database, Some(wall)) {
+        Ok(state) => state,
+        Err(_) if is_lost || !is_timed => return Ok(()),
+        // The first coarse moment can precede the database.
+        Err(error) if !is_fine && error.contains("did not exist") => return Ok(()),
+        Err(error) => return Err(format!("{wall}: {error}")),
+    };
+    check_is_real(outcome, &state)?;
+    let (length, moment, wanted) = (state.ledger.len() as u64, state.moment, sample.length);
+    match start_of(length) {
+        Some(start) if start > at + TOLERANCE => {
+            let start = world.journal.wall_clock(start);
+            Err(format!(
+                "{wall} gives {moment}, which has a write of {start}"
+            ))
+        }
+        _ if length < wanted && is_fine && is_timed && !is_lost => Err(format!(
+            "{wall} gives {moment} with {length} rows, but the backup had {wanted} then"
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn restore(world: &World<'_>, database: &str, at: Option<Timestamp>) -> Result<State, String> {
+    let directory = tempfile::tempdir_in(world.directory).unwrap();
+    let (file, time) = (
+        directory.path().join("restored"),
+        at.map(|it| format!("{it:.3}")),
+    );
+    let mut arguments = vec!["restore", database, file.to_str().unwrap()];
+    arguments.extend(time.iter().flat_map(|time| ["--at", time]));
+    // The command rejects a time in its future.
+    let clock = at.filter(|at| *at > Timestamp::now()).map(|at| {
+        let clock = Clock::new(directory.path().join("clock"));
+        clock.set_offset(at.as_second() - Timestamp::now().as_second());
+        clock
+    });
+    let output = archive(world, &arguments, clock.as_ref())?;
+    let moment = output
+        .split_once(" as of ")
+        .and_then(|it| it.1.split(' ').next());
+    let moment = moment.and_then(|text| text.parse().ok()).ok_or(output)?;
+    let state = read(&file).and_then(|tables| {
+        let ledger = ledger::of(&tables)?;
+        Ok(State {
+            moment,
+            tables,
+            ledger,
+        })
+    });
+    // No trouble excuses a restore that succeeds with a broken database.
+    state.inspect_err(|error| {
+        (world.journal).finding(
+            "real states",
+            format_args!("{database} at {moment}: {error}"),
+        );
+    })
+}
+
+fn read(file: &Path) -> Result<Tables, String> {
+    let read = || {
+        let connection = Connection::open(file)?;
+        let verdict = connection.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
+        Ok((Tables::of_sqlite(&connection)?, verdict))
+    };
+    match read().map_err(|error: rusqlite::Error| error.to_string())? {
+        (tables, verdict) if verdict == "ok" => Ok(tables),
+        (_, verdict) => Err::<_, String>(verdict),
+    }
+}
+
+/// Runs a subcommand of `ringlite archive`, and returns all its output, also as the error.
+fn archive(world: &World<'_>, arguments: &[&str], clock: Option<&Clock>) -> Result<String, String> {
+    let mut command = world.command();
+    command.args(["archive", arguments[0], &world.store.direct_url]);
+    command.args(&arguments[1..]);
+    if let Some(key) = &world.store.key {
+        command.arg("--key").arg(key);
+    }
+    if let Some(clock) = clock {
+        clock.apply(&mut command);
+    }
+    let finished = process::run(&mut command, b"", TIMEOUT);
+    let output = format!("{}{}", finished.stdout, finished.stderr.trim_end());
+    match finished.code {
+        Some(0) => Ok(output),
+        _ => Err(output),
+    }
+}

@@ -1,0 +1,75 @@
+//! Faults of the nodes' disks.
+
+use std::fs::{self, File};
+
+use serde_json::json;
+
+use super::Injection;
+use crate::soak::ledger::{DATABASES, READ};
+use crate::soak::world::World;
+use crate::soak::world::access::Request;
+use crate::soak::world::machine::{DISK_BYTES, Machine};
+use crate::soak::world::troubles::{Ongoing, Trouble};
+
+/// Less than the twentieth of the disk below which a node counts it as nearly full.
+const LITTLE_BYTES: u64 = DISK_BYTES as u64 / 25;
+
+/// Another program takes the free space, until the result is dropped.
+fn fill<'a>(world: &'a World<'_>, machine: &Machine, free_bytes: u64) -> (File, Ongoing<'a>) {
+    let trouble = world.troubles.begin(Trouble::FullDisk(machine.number));
+    (machine.disk.fill(free_bytes), trouble)
+}
+
+pub(super) fn fill_one(fault: &mut Injection<'_>) {
+    let free_bytes = fault.choose(&[0, LITTLE_BYTES]);
+    let _full = fill(fault.world, fault.machine, free_bytes);
+    let number = fault.machine.number;
+    fault.hold(format_args!("node {number} has {free_bytes} bytes"));
+}
+
+/// A statement that frees space must still run.
+pub(super) fn fill_all(fault: &mut Injection<'_>) {
+    let world = fault.world;
+    let run = |sql: &str| {
+        let client = world.access.open("app", DATABASES[1]);
+        let executed = client.and_then(|mut client| client.execute(sql, &[]));
+        executed.map_err(|error| format!("{sql}: {error}"))
+    };
+    drop(run(
+        "INSERT INTO scratch (data) VALUES (hex(zeroblob(9000)))",
+    ));
+    let machines = world.machines.iter();
+    let _full = Vec::from_iter(machines.map(|machine| fill(world, machine, LITTLE_BYTES)));
+    fault.hold("all nodes");
+    world.expect("delete on full disks", || run("DELETE FROM scratch"));
+}
+
+/// The power fails while the disk is full. The node must start, and serve reads.
+pub(super) fn start(fault: &mut Injection<'_>) {
+    let (world, machine) = (fault.world, fault.machine);
+    let _full = fill(world, machine, 0);
+    fault.hold(format_args!("node {}", machine.number));
+    machine.kill();
+    let _rest = machine.disk.fill(0);
+    fault.start(machine);
+    world.expect("start on a full disk", || {
+        let body = json!([READ]);
+        let request = Request::post(machine.number, "/db/query?level=none", &body);
+        match world.access.http(request) {
+            Ok(response) if response.body["results"][0]["values"].is_array() => Ok(()),
+            other => Err(format!("{other:?}; {}", machine.last_log_line())),
+        }
+    });
+}
+
+pub(super) fn replace(fault: &mut Injection<'_>) {
+    let _trouble = fault.world.troubles.begin(Trouble::AbsentNode);
+    wipe(fault.machine);
+    fault.hold(format_args!("node {}", fault.machine.number));
+    fault.start(fault.machine);
+}
+
+pub(super) fn wipe(machine: &Machine) {
+    machine.kill();
+    fs::remove_dir_all(machine.data()).expect("the node has run");
+}

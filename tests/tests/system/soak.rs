@@ -1,0 +1,21 @@
+//! One short seed of the soak test. `src/bin/soak.rs` runs more.
+
+use std::fs;
+use std::time::Duration;
+
+use ringlite_tests::soak::{self, plan::Plan};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const SEED: u64 = 1;
+
+#[test]
+fn a_short_mix_of_faults_has_no_finding() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let plan = Plan::new(SEED, Duration::from_secs(15), &[]).unwrap();
+    let findings = soak::run(&plan, PROGRAM.as_ref(), directory.path());
+    if !findings.is_empty() {
+        let logs = directory.keep();
+        let journal = fs::read_to_string(logs.join(soak::JOURNAL)).unwrap();
+        panic!("{journal}\n{findings:#?}\nsee {}", logs.display());
+    }
+}

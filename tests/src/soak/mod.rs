@@ -30,6 +30,7 @@ pub const JOURNAL: &str = "soak.log";
 /// # Panics
 /// If the machine lacks a prerequisite, or the cluster cannot be set up.
 pub fn run(plan: &Plan, program: &Path, directory: &Path) -> Vec<String> {
+    crate::machine::require_programs(&["setpriv"]);
     let network = Network::new(plan.setup.nodes);
     let journal = Journal::create(&directory.join(JOURNAL));
     journal.note(plan);
@@ -39,6 +40,9 @@ pub fn run(plan: &Plan, program: &Path, directory: &Path) -> Vec<String> {
             let _end = world.has_ended.raise_on_drop();
             world.start(scope);
             world.provision();
+            if !checks::recovery::await_start(&world) {
+                return;
+            }
             thread::scope(|scope| {
                 let _end = world.is_quiet.raise_on_drop();
                 workloads::start(&world, scope);

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use ringlite::Node;
+
 use super::backup;
 use crate::soak::ledger::DATABASES;
 use crate::soak::workloads;
@@ -22,6 +24,7 @@ pub(crate) fn await_start(world: &World<'_>) -> bool {
 /// Waits until each node is a member that has caught up, and returns whether that has happened.
 pub(crate) fn await_members(world: &World<'_>) -> bool {
     let recovered = world.expect("recovery", || {
+        stop_embedded(world, Node::has_stopped);
         for machine in &world.machines {
             world.access.probe(machine.number, "/readyz?sync")?;
         }
@@ -41,6 +44,14 @@ pub(crate) fn await_members(world: &World<'_>) -> bool {
         }
     });
     recovered.is_some()
+}
+
+/// Reports the cause if the embedded node has failed.
+fn stop_embedded(world: &World<'_>, condition: impl FnOnce(&Node) -> bool) {
+    let node = world.embedded.write().unwrap().take_if(|it| condition(it));
+    if let Some(Err(error)) = node.map(Node::stop) {
+        world.journal.finding("embedded node", error);
+    }
 }
 
 /// Each client writes to each database again.
@@ -78,6 +89,7 @@ pub(super) fn check_replicas(world: &World<'_>, database: &str) {
 /// All nodes stop cleanly, and none has ever panicked.
 pub(super) fn stop(world: &World<'_>) {
     world.streams.iter().for_each(|stream| stream.pause());
+    stop_embedded(world, |_| true);
     for machine in &world.machines {
         let (number, code) = (machine.number, machine.stop(world));
         if code != Some(0) {

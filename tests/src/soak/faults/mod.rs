@@ -131,11 +131,8 @@ fn numbers(machines: &[&Machine]) -> Vec<usize> {
     machines.iter().map(|machine| machine.number).collect()
 }
 
-/// Runs the episodes, the first on a healthy cluster. Afterwards every fault is healed.
+/// Runs the episodes. Afterwards every fault is healed.
 pub(super) fn inject(world: &World<'_>, episodes: &[Episode]) {
-    if !checks::recovery::await_start(world) {
-        return;
-    }
     for (number, episode) in episodes.iter().enumerate() {
         let needs_health = (episode.steps.iter()).any(|step| step.fault.uses.contains(&Health));
         if needs_health && !checks::recovery::await_members(world) {

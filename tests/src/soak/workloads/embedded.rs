@@ -14,7 +14,8 @@ impl Embedded {
     fn database(&mut self, statement: &Statement<'_>) -> Result<&Database, Error> {
         let name = statement.database;
         if !self.0.contains_key(name) {
-            let node = statement.world.embedded.get().expect("the setup has one");
+            let node = statement.world.embedded.read().unwrap();
+            let node = node.as_ref().ok_or(Error::Stopped)?;
             self.0.insert(name, node.database(name)?);
         }
         Ok(&self.0[name])

@@ -1,5 +1,6 @@
 //! Certificates, and the clients that use them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,12 +9,15 @@ use std::time::{Duration, UNIX_EPOCH};
 use ringlite::{Client, ClientError, ClientOptions, TlsFiles};
 use serde_json::Value;
 use ureq::Agent;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 use crate::certificates;
 use crate::netns::Network;
 
-/// The password of all users that have one.
+/// Users that log in with a certificate. A busy machine can delay the check of a password for
+/// minutes, so no check may depend on one.
+const CERTIFIED_USERS: [&str; 4] = ["root", "app", "migrator-0", "migrator-1"];
+/// The password of the other users.
 pub(crate) const PASSWORD: &str = "soak-password";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -21,7 +25,8 @@ pub(crate) struct Access {
     certificates: PathBuf,
     /// Of the nodes that are processes.
     pub(crate) addresses: Vec<String>,
-    agent: Agent,
+    /// By user, and without a certificate under `None`.
+    agents: BTreeMap<Option<&'static str>, Agent>,
 }
 
 /// An HTTP request: a POST if it has a body.
@@ -73,11 +78,12 @@ impl Access {
         for host in (0..=nodes).map(|host| network.ip_address(host)) {
             certificates::make_for_days(&certificates, &host, &[&host], days);
         }
-        for user in ["root", "app"] {
+        for user in CERTIFIED_USERS {
             certificates::make_for_days(&certificates, user, &[], days);
         }
+        let users = CERTIFIED_USERS.map(Some).into_iter().chain([None]);
         Self {
-            agent: agent(&certificates.join("ca.pem")),
+            agents: users.map(|it| (it, agent(&certificates, it))).collect(),
             addresses: (1..=nodes).map(|host| network.address(host)).collect(),
             certificates,
         }
@@ -110,19 +116,23 @@ impl Access {
 
     pub(crate) fn http(&self, request: Request<'_>) -> Result<Response, String> {
         let url = format!("https://{}{}", self.addresses[request.node], request.path);
-        let token = format!("Bearer {}:{PASSWORD}", request.user);
+        let certified = CERTIFIED_USERS.into_iter().find(|it| *it == request.user);
+        let agent = &self.agents[&certified];
         let mut builder = ureq::http::Request::builder()
             .method(request.body.map_or("GET", |_| "POST"))
             .uri(url)
-            .header("authorization", token)
             .header("content-type", "application/json");
+        if certified.is_none() {
+            let token = format!("Bearer {}:{PASSWORD}", request.user);
+            builder = builder.header("authorization", token);
+        }
         if let Some(key) = request.idempotency_key {
             builder = builder.header("idempotency-key", key);
         }
         let body = request.body.map(Value::to_string).unwrap_or_default();
-        let configured = self.agent.configure_request(builder.body(body).unwrap());
+        let configured = agent.configure_request(builder.body(body).unwrap());
         let configured = configured.timeout_global(Some(request.timeout)).build();
-        let mut response = self.agent.run(configured).map_err(|it| it.to_string())?;
+        let mut response = agent.run(configured).map_err(|it| it.to_string())?;
         let text = response.body_mut().read_to_string();
         let text = text.map_err(|error| error.to_string())?;
         let kind = response.headers().get("x-ringlite-error");
@@ -160,10 +170,17 @@ fn client_options() -> ClientOptions {
 }
 
 #[allow(deprecated, reason = "the alternative, aws-lc-rs, is slow to build")]
-fn agent(authority: &Path) -> Agent {
-    let authority = Certificate::from_pem(&fs::read(authority).unwrap()).unwrap();
+fn agent(certificates: &Path, user: Option<&str>) -> Agent {
+    let read =
+        |name: &str, ending| fs::read(certificates.join(format!("{name}.{ending}"))).unwrap();
+    let certificate = |name| Certificate::from_pem(&read(name, "pem")).unwrap();
+    let own = user.map(|name| {
+        let key = PrivateKey::from_pem(&read(name, "key")).unwrap();
+        ClientCert::new_with_certs(&[certificate(name)], key)
+    });
     let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&[authority]))
+        .root_certs(RootCerts::new_with_certs(&[certificate("ca")]))
+        .client_cert(own)
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let configuration = Agent::config_builder()
         .http_status_as_error(false)

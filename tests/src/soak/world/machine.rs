@@ -87,7 +87,7 @@ impl Machine {
         let mut command = world.command();
         self.clock.apply(&mut command);
         command.arg("serve").arg(self.data()).args(options);
-        command.arg("--stop-with-parent").stdin(Stdio::null());
+        command.stdin(Stdio::null());
         command.stdout(log.try_clone().unwrap()).stderr(log);
         command.spawn().expect("the binary starts")
     }

@@ -12,7 +12,7 @@ pub(super) mod troubles;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::RwLock;
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,7 @@ pub(super) struct World<'a> {
     pub(super) journal: &'a Journal,
     program: &'a Path,
     pub(super) access: Access,
-    pub(super) embedded: OnceLock<ringlite::Node>,
+    pub(super) embedded: RwLock<Option<ringlite::Node>>,
     pub(super) machines: Vec<Machine>,
     pub(super) store: Store,
     pub(super) receiver: Receiver,
@@ -73,7 +73,7 @@ impl<'a> World<'a> {
             program,
             machines: machines.collect(),
             access: Access::new(program, directory, network, setup.nodes),
-            embedded: OnceLock::new(),
+            embedded: RwLock::default(),
             store: Store::new(setup, program, directory, &host),
             receiver: Receiver::new(&host),
             streams: DATABASES.map(Stream::new).into(),
@@ -96,7 +96,10 @@ impl<'a> World<'a> {
     }
 
     pub(super) fn command(&self) -> Command {
-        Command::new(self.program)
+        // It must not outlive a test that is killed.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL"]).arg(self.program);
+        command
     }
 
     /// Runs a command of the binary as the user `root`.

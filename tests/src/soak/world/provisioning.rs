@@ -7,10 +7,9 @@ use super::machine::Options;
 use super::{CLIENT_HOST, World};
 use crate::soak::ledger::{DATABASES, SCHEMA};
 
-/// Each user with a password, and its permissions. `app` also has a certificate.
 const USERS: [(&str, &str); 4] = [
+    ("root", "all"),
     ("app", "read,write"),
-    ("reader", "read"),
     ("migrator-0", "read,write,schema"),
     ("migrator-1", "read,write,schema"),
 ];
@@ -68,19 +67,19 @@ impl World<'_> {
                 client.execute("PRAGMA capture_changes = '*'", &[])
             });
         }
-        self.add_user("root", &[]);
+        for (name, permissions) in USERS {
+            self.add_user(name, &["--grant", permissions]);
+        }
         let password = self.directory.join("password");
         std::fs::write(&password, PASSWORD).unwrap();
-        for (name, permissions) in USERS {
-            let file = password.to_str().unwrap();
-            self.add_user(name, &["--grant", permissions, "--password-from", file]);
-        }
+        let file = password.to_str().unwrap();
+        self.add_user("reader", &["--grant", "read", "--password-from", file]);
         for machine in &self.machines {
             // The first node gets `--join` at its next start.
             machine.start(self.options(machine.number));
         }
         if self.setup.embedded {
-            self.embedded.get_or_init(|| self.embed());
+            *self.embedded.write().unwrap() = Some(self.embed());
         }
         self.streams.iter().for_each(|stream| stream.resume());
         self.journal.note("the cluster is set up");

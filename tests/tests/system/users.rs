@@ -650,6 +650,17 @@ fn served_clients_hardly_notice_a_flood_of_wrong_passwords() {
 }
 
 #[test]
+fn a_read_replica_joins_a_cluster_with_users() {
+    let mut guarded = Guarded::start(1, &[], &[]);
+    let mut arguments = certificates::options(guarded.path(), HOST);
+    arguments.push("--read-replica".into());
+    let arguments = Vec::from_iter(arguments.iter().map(String::as_str));
+    guarded.nodes.set_arguments(&arguments);
+    guarded.nodes.join();
+    guarded.nodes.wait_for_roles([1, 1, 0]);
+}
+
+#[test]
 fn the_status_of_each_shard_omits_databases_without_a_permission() {
     let guarded = Guarded::start(1, &["eve"], &["--shards", "2"]);
     for database in ["app", "secret"] {

@@ -149,7 +149,9 @@ impl Caller {
                 Request::Leader
                 | Request::LeaderOf { .. }
                 | Request::Client { .. }
-                | Request::Cluster { .. } => Ok(()),
+                | Request::Cluster { .. }
+                // A read replica checks the format level before it joins.
+                | Request::Status => Ok(()),
                 _ => because("the node is not a member of the cluster yet"),
             },
             (_, Needed::Known | Needed::Node(_)) => users.check_known(self.account),

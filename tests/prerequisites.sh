@@ -3,6 +3,7 @@
 
 # A program or file, and the Debian package that provides it.
 PREREQUISITES=(
+  faketime:faketime setpriv:util-linux
   cc:gcc c++:g++ git:git pkg-config:pkg-config /usr/include/sqlite3.h:libsqlite3-dev
   age:age ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
   mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck go:golang-go npm:npm

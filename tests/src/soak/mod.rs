@@ -1,6 +1,6 @@
 //! The soak test: real processes with all features under load and a seeded mix of faults.
 //!
-//! A seed determines the [plan](plan): the cluster's shape and the fault schedule. The `world` has
+//! A seed determines the [`plan`]: the cluster's shape and the fault schedule. The `world` has
 //! the machines, the backup store and the change consumers; `workloads` use it, `faults` break it,
 //! and `checks` judge it. Each of these three lists its members in its `mod.rs`.
 

@@ -1,4 +1,4 @@
-//! The health status shows whatever is wrong for longer than a minute, and nothing once all is well.
+//! The health status shows whatever is wrong for longer than a minute, and nothing afterwards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// A tmpfs that is mounted until this is dropped.
 #[derive(Debug)]
@@ -36,24 +36,34 @@ impl SmallDisk {
         disk
     }
 
-    /// Takes all free space but `left_bytes`, until the file is dropped.
+    /// Mounts this file system on another directory too. Later mounts on either do not affect the
+    /// other.
     ///
     /// # Panics
-    /// If the disk fails.
-    pub fn fill(&self, left_bytes: u64) -> File {
-        let file = tempfile::tempfile_in(self.path()).unwrap();
+    /// If the process may not mount file systems.
+    pub fn bind(&self, path: PathBuf, is_read_only: bool) -> Self {
+        let mut command = Command::new("mount");
+        let access = if is_read_only { "ro" } else { "rw" };
+        command.args(["--bind", "--make-private", "-o", access]);
+        assert!(command.arg(&self.0).arg(&path).status().unwrap().success());
+        Self(path)
+    }
+
+    /// Takes all free space but `free_bytes`, until the returned file is closed.
+    ///
+    /// # Panics
+    /// If no file can be created.
+    pub fn fill(&self, free_bytes: u64) -> File {
+        let file = tempfile::tempfile_in(&self.0).unwrap();
         loop {
-            let disk = rustix::fs::fstatvfs(&file).unwrap();
-            let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(left_bytes);
-            if bytes == 0 {
+            let space = statvfs(&self.0).unwrap();
+            let excess = (space.f_bavail * space.f_frsize).saturating_sub(free_bytes);
+            if excess == 0 {
                 return file;
             }
-            let (end, plainly) = (file.metadata().unwrap().len(), FallocateFlags::empty());
-            match rustix::fs::fallocate(&file, plainly, end, bytes.min(16 << 20)) {
-                // A node has taken some of it meanwhile.
-                Err(rustix::io::Errno::NOSPC) => {}
-                allocated => allocated.unwrap(),
-            }
+            // This fails if another process has taken some of the space meanwhile.
+            let end = file.metadata().unwrap().len();
+            let _ = fallocate(&file, FallocateFlags::empty(), end, excess);
         }
     }
 

@@ -301,7 +301,8 @@ mod tests {
         fn choices_are_read_back(choices in prop::collection::vec(any::<(u32, u64)>(), 0..3)) {
             let choices = Vec::from_iter(choices.into_iter().map(|it| (it.0, Moment(it.1))));
             let at = At { time: PLAUSIBLE_MIN, choices };
-            prop_assert!(At::parse(&format!("{at}#2")).is_err());
+            let numbered = format!("{at}#2");
+            prop_assert!(At::parse(&numbered).is_err());
             prop_assert_eq!(At::parse(&at.to_string()), Ok(at));
         }
 

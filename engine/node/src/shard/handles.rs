@@ -141,9 +141,10 @@ impl Shards {
     /// Every user can read them, so they must name no database and no secret. The text should stay
     /// the same while the cause lasts.
     pub fn set_warnings(&self, source: &str, warnings: Vec<String>) {
-        let known = lock(&self.0.warnings).insert(source.to_owned(), warnings.clone());
+        let new = warnings.clone();
+        let known = lock(&self.0.warnings).insert(source.to_owned(), warnings);
         let known = known.unwrap_or_default();
-        for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
+        for warning in new.iter().filter(|warning| !known.contains(warning)) {
             warn!("{warning}");
         }
     }

@@ -237,6 +237,8 @@ pub enum ClusterNews {
     Settings(ClusterSettings),
     /// The incarnations of the members on which `ringlite recover` was run.
     Recovered(BTreeSet<u64>),
+    /// Whether each of these nodes, which may include this one, was built with change capture.
+    Capture(Vec<(NodeId, bool)>),
 }
 
 /// What a replica wants done.

@@ -470,6 +470,7 @@ impl Replica {
         self.now += 1;
         self.raft.step(ToRaft::Tick);
         self.react_to_full_disks();
+        self.yield_without_capture();
         self.expire();
         self.expire_uploads();
         self.expire_snapshots();

@@ -37,6 +37,8 @@ const AT_ADDRESS: usize = AT_ADDRESS_BYTES + 2;
 const AT_LEASE_PROMISE: usize = AT_CRC - 4;
 const AT_CRC: usize = HELLO_BYTES - 4;
 const _: () = assert!(AT_ADDRESS + ADDRESS_BYTES_MAX <= AT_LEASE_PROMISE);
+/// Set in the purpose field.
+const FLAG_LACKS_CAPTURE: u16 = 1 << 15;
 
 /// Why a node connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +155,9 @@ pub struct Hello {
     /// For how long the sender refuses to elect another leader after it has heard of one, in ms; 0
     /// without leases.
     pub(crate) lease_promise_ms: u32,
+    /// The sender was built without change capture. Set only in a response to a node that supports
+    /// [`FormatLevel::UNATTENDED`].
+    pub(crate) lacks_capture: bool,
     /// Where the sender is reached, `HOST:PORT`, at most [`ADDRESS_BYTES_MAX`] bytes: it is
     /// answered there, wherever the log has it. Empty if it does not say.
     pub address: String,
@@ -176,7 +181,8 @@ impl Hello {
         put(0, &PEER_MAGIC);
         put(AT_VERSION_MIN, &self.version_min.to_le_bytes());
         put(AT_VERSION_MAX, &self.version_max.to_le_bytes());
-        put(AT_PURPOSE, &(self.purpose as u16).to_le_bytes());
+        let flags = u16::from(self.lacks_capture) * FLAG_LACKS_CAPTURE;
+        put(AT_PURPOSE, &(self.purpose as u16 | flags).to_le_bytes());
         put(AT_VERDICT, &(self.verdict as u16).to_le_bytes());
         put(AT_CLUSTER, &self.cluster.to_le_bytes());
         put(AT_SENDER, &self.sender.0.to_le_bytes());
@@ -213,7 +219,7 @@ impl Hello {
         if u32::from_le_bytes(field(bytes, AT_CRC)) != crc32fast::hash(&bytes[..AT_CRC]) {
             return Err(HelloError::Checksum);
         }
-        let purpose = match u16_at(AT_PURPOSE) {
+        let purpose = match u16_at(AT_PURPOSE) & !FLAG_LACKS_CAPTURE {
             1 => Purpose::Link,
             2 => Purpose::Formation,
             3 => Purpose::Snapshot,
@@ -253,6 +259,7 @@ impl Hello {
             shards: u16_at(AT_SHARDS),
             extensions: u64_at(AT_EXTENSIONS),
             lease_promise_ms: u32::from_le_bytes(field(bytes, AT_LEASE_PROMISE)),
+            lacks_capture: u16_at(AT_PURPOSE) & FLAG_LACKS_CAPTURE != 0,
             address,
         })
     }
@@ -307,6 +314,7 @@ mod tests {
             shards: 4,
             extensions: 79,
             lease_promise_ms: 80,
+            lacks_capture: true,
             address: "[::1]:9001".into(),
         }
     }

@@ -165,6 +165,7 @@ impl PeerLink {
                 Ok((stream, answer)) if answer.verdict == Verdict::Welcome => {
                     last_refusal = None;
                     peers.note_home(&answer);
+                    peers.note_capture(&answer);
                     if outage.is_told {
                         info!("{} is reachable again", self.peer);
                     }

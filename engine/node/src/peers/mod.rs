@@ -104,6 +104,8 @@ pub struct Peers {
     homes_changed: Signal,
     recognition: RefCell<Recognition>,
     recovered: RecoveredMembers,
+    /// Which peers were built with change capture, as reported since the last look.
+    capture_reports: RefCell<Vec<(NodeId, bool)>>,
     ranking: RefCell<Ranking>,
 }
 
@@ -118,6 +120,7 @@ impl Peers {
             homes_changed: Signal::default(),
             recognition: RefCell::default(),
             recovered: RecoveredMembers::default(),
+            capture_reports: RefCell::default(),
             ranking: RefCell::default(),
             identity,
             shard,
@@ -187,6 +190,18 @@ impl Peers {
 
     pub(crate) fn recovered(&self) -> &RecoveredMembers {
         &self.recovered
+    }
+
+    /// Notes whether the sender of a welcome has change capture. Older versions do not report it.
+    fn note_capture(&self, welcome: &Hello) {
+        if welcome.format_level_max() >= FormatLevel::UNATTENDED {
+            let report = (welcome.sender, !welcome.lacks_capture);
+            self.capture_reports.borrow_mut().push(report);
+        }
+    }
+
+    pub(crate) fn take_capture_reports(&self) -> Vec<(NodeId, bool)> {
+        self.capture_reports.take()
     }
 
     /// Notes where the sender of a welcome lives, and forgets nodes that have left.
@@ -398,6 +413,7 @@ impl Peers {
         Hello {
             verdict,
             home: self.identity.home,
+            lacks_capture: !cfg!(capture) && asks.format_level_max() >= FormatLevel::UNATTENDED,
             ..answer
         }
     }
@@ -502,6 +518,7 @@ fn hello(identity: &Identity, target: NodeId, purpose: Purpose) -> Hello {
         shards: identity.shards as u16,
         extensions: identity.extensions,
         lease_promise_ms: identity.lease_promise_ms,
+        lacks_capture: false,
         address: String::new(),
     }
 }

@@ -1,5 +1,6 @@
 //! A shard's view of the other members, and its links to them.
 
+mod capture;
 mod duplicate_cluster;
 mod recovered;
 mod settings;

@@ -131,6 +131,8 @@ pub struct Shard {
     /// passed.
     has_leases: bool,
     disk_report: DiskReport,
+    /// As last reported.
+    members_without_capture: RefCell<Vec<NodeId>>,
     /// Whether the timer is set to fire once in several ticks.
     is_quiet: Cell<bool>,
     /// Raised when ticks are to come one by one again.
@@ -208,6 +210,7 @@ impl Shard {
             users_database,
             has_leases: promise_ticks.is_some(),
             disk_report: DiskReport::default(),
+            members_without_capture: RefCell::default(),
             is_quiet: Cell::new(false),
             disturbed: Signal::default(),
             snapshots,
@@ -326,6 +329,7 @@ impl Shard {
             }
             self.repair_damaged();
             self.measure_disk();
+            self.compare_capture();
             self.readers.expire_waiting();
             self.check_replication();
             self.workers.borrow_mut().iter_mut().for_each(Workers::tick);

@@ -115,7 +115,7 @@ impl Replica {
         let has_quorum = others.len() >= quorum;
         let is_full_here = full.contains(&self.raft.id());
         if has_quorum && is_full_here && !self.is_flushing() {
-            let can_lead = others.iter().copied().find(|id| self.is_caught_up(*id));
+            let can_lead = others.iter().copied().find(|id| self.can_take_over(*id));
             if let Some(to) = self.successor().or(can_lead) {
                 self.move_leadership(Some(to));
                 if self.is_handing_over() {

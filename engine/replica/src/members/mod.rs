@@ -1,5 +1,6 @@
 //! Cluster membership, roles and leadership.
 
+mod capture;
 mod changes;
 pub mod discovery;
 mod duplicate_cluster;
@@ -40,6 +41,8 @@ pub(crate) struct Members {
     disks: Disks,
     /// The data directories on which `ringlite recover` was run.
     recovered_incarnations: BTreeSet<u64>,
+    /// Whether each node was built with change capture, if that is known.
+    has_capture: BTreeMap<NodeId, bool>,
     /// The highest format level that each node understands which is connected to this one.
     format_levels_max: BTreeMap<NodeId, FormatLevel>,
 }
@@ -67,6 +70,7 @@ impl Replica {
             ClusterNews::OptionsRecorded => self.options_recorded(),
             ClusterNews::VotersOfOtherShards(ids) => self.members.voters_of_other_shards = ids,
             ClusterNews::Recovered(all) => self.members.recovered_incarnations = all,
+            ClusterNews::Capture(reports) => self.members.has_capture.extend(reports),
             ClusterNews::Settings(settings) => self.adopt_settings(settings),
         }
     }

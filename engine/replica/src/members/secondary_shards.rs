@@ -205,12 +205,17 @@ impl Replica {
     pub(crate) fn successor(&self) -> Option<NodeId> {
         let guidance = self.members.following.guidance.as_ref()?;
         let wanted = self.wanted_leader(guidance)?;
-        let can_lead = wanted != self.raft.id()
-            && self.raft.configuration().is_voter(wanted)
-            && !self.is_silent(wanted)
-            && self.is_caught_up(wanted)
-            && self.space_on(wanted).is_free();
-        can_lead.then_some(wanted)
+        self.can_take_over(wanted).then_some(wanted)
+    }
+
+    /// Whether another node can become the leader now, and would keep the role.
+    pub(super) fn can_take_over(&self, id: NodeId) -> bool {
+        id != self.raft.id()
+            && self.raft.configuration().is_voter(id)
+            && !self.is_silent(id)
+            && self.is_caught_up(id)
+            && self.space_on(id).is_free()
+            && !self.lacks_capture(id)
     }
 
     /// Begins to hand leadership over, unless that was tried not long ago.
@@ -225,7 +230,8 @@ impl Replica {
             Some(attempt) => (attempt.again_at, attempt.pause * 2),
             None => (0, ATTEMPT_AGAIN_TIMEOUTS * timeout),
         };
-        if self.now < may_at || !self.has_settled() {
+        let is_urgent = self.lacks_capture(self.raft.id());
+        if self.now < may_at || !(self.has_settled() || is_urgent) {
             self.members.following.attempt = before;
             return;
         }

@@ -1,6 +1,7 @@
 //! Single moments that went wrong once, or would with a likely mistake.
 
 mod attach;
+mod capture;
 mod databases;
 mod deltas;
 mod exactly_once;

@@ -125,7 +125,7 @@ fn run(
             let running = running.clone();
             threads.spawn(move || {
                 let _logs = node.cores.logs();
-                Writer::new(shard, node).run(stopping);
+                Writer::new(shard, node, stopping).run();
                 drop(running);
             });
             threads.spawn(move || {

@@ -26,6 +26,7 @@ macro_rules! mutation {
 #[macro_use]
 pub mod log;
 
+pub mod boot_clock;
 pub mod changes;
 pub mod client;
 pub mod deadline;

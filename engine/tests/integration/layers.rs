@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 const LAYERS: &[&str] = &[
     "printable",
     "log",
+    "boot_clock",
     "deadline",
     "stages",
     "status",

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
+use ringlite_node::boot_clock::uptime;
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::storage::predecessors;
 use ringlite_node::whole_file::WholeFile;
@@ -20,7 +21,7 @@ use super::context::{PIN_TIME_MAX, Progress, ShardBackup};
 use super::destination::Destination;
 use super::maintenance::free_space;
 use super::settings::apply_retention;
-use super::stopwatch::{Stopwatch, Witness, uptime};
+use super::stopwatch::{Stopwatch, Witness};
 use crate::error::{Error, Result};
 use crate::manifest::{CORRUPT, Manifest};
 use crate::moment::Moment;
@@ -87,8 +88,8 @@ impl<'a> Claimant<'a> {
     }
 
     /// Returns whether this node is the writer now. `attempted` is the moment of its last upload.
-    pub(super) fn claim(&mut self, attempted: Moment) -> Result<bool> {
-        let is_writer = self.try_claim(attempted)?;
+    pub(super) fn claim(&mut self, attempted: Moment, is_stopping: bool) -> Result<bool> {
+        let is_writer = self.try_claim(attempted, is_stopping)?;
         if !is_writer {
             self.shard.release();
             self.shard.set_progress(|_| None);
@@ -97,9 +98,14 @@ impl<'a> Claimant<'a> {
         Ok(is_writer)
     }
 
-    fn try_claim(&mut self, attempted: Moment) -> Result<bool> {
+    fn try_claim(&mut self, attempted: Moment, is_stopping: bool) -> Result<bool> {
         let status = self.shard.replica_status()?;
-        let leads = status.leader.as_ref().ok_or(Error::Unavailable)?.id == status.id;
+        let leads = match &status.leader {
+            Some(leader) => leader.id == status.id,
+            // The other nodes have stopped first, while this one was claiming the manifest.
+            None if is_stopping && self.has_read_manifest => true,
+            None => return Err(Error::Unavailable),
+        };
         self.witness.observe(status.commit.0);
         self.take_back()?;
         if self.term.0 != status.term {
@@ -368,7 +374,10 @@ impl<'a> Claimant<'a> {
 
     /// A stored state is committed, so a confirmed replica of the same history has applied it.
     fn check_is_current(&self, manifest: &Manifest, before: &Status) -> Result<()> {
-        block_on(self.shard.handle.catch_up(None)).map_err(|_| Error::Unavailable)?;
+        // Confirmation needs a quorum, which the last node of a stopping cluster lacks.
+        if manifest.index > before.applied.0 || manifest.term > before.term {
+            block_on(self.shard.handle.catch_up(None)).map_err(|_| Error::Unavailable)?;
+        }
         let status = self.shard.replica_status()?;
         if status.term != before.term {
             return Err(Error::Unavailable);

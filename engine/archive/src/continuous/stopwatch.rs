@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
+use ringlite_node::boot_clock::uptime;
 
 use crate::clock::Expected;
 use crate::manifest::Manifest;
@@ -12,11 +12,6 @@ use crate::moment::Moment;
 /// A follower that has just started or was paused may be far behind its leader.
 const STEADY_TIME: Duration = Duration::from_secs(2);
 const SAMPLES_MAX: usize = 256;
-
-/// The time since the machine has booted. Unlike `Instant`, it includes suspension.
-pub(super) fn uptime() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
-}
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stopwatch {

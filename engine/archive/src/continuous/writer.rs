@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use futures_lite::future::block_on;
+use futures_lite::future::{block_on, or};
+use ringlite_node::boot_clock::uptime;
 use ringlite_node::shard::backup::PinnedShard;
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::startup::NodeHandle;
@@ -15,7 +16,7 @@ use ringlite_vfs::{Database, PageSet, PastState, VfsError};
 use super::claim::{Claimant, GRACE_PERIOD};
 use super::context::{PIN_TIME_MAX, Progress, ShardBackup, Task, try_in_parallel};
 use super::settings::disagreements;
-use super::stopwatch::{Stopwatch, uptime};
+use super::stopwatch::Stopwatch;
 use super::tracked::Tracked;
 use crate::clock::Stamp;
 use crate::error::{Error, Result};
@@ -56,6 +57,8 @@ struct Unread {
 pub(super) struct Writer<'a> {
     shard: &'a ShardBackup<'a>,
     node: &'a NodeHandle,
+    /// Disconnects when the node stops.
+    stopping: &'a flume::Receiver<()>,
     claimant: Claimant<'a>,
     /// By database id.
     databases: BTreeMap<u64, Tracked>,
@@ -70,10 +73,15 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(shard: &'a ShardBackup<'a>, node: &'a NodeHandle) -> Self {
+    pub(super) fn new(
+        shard: &'a ShardBackup<'a>,
+        node: &'a NodeHandle,
+        stopping: &'a flume::Receiver<()>,
+    ) -> Self {
         Self {
             shard,
             node,
+            stopping,
             claimant: Claimant::new(shard, &node.data),
             databases: BTreeMap::new(),
             spool: None,
@@ -84,12 +92,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Runs until the shard has halted, or for one more round after `stopping` disconnects.
-    pub(super) fn run(mut self, stopping: &flume::Receiver<()>) {
+    pub(super) fn run(mut self) {
         let interval = self.shard.context.settings.interval;
         let leadership = self.shard.handle.readers.leadership();
         let mut retry_delay = FIRST_RETRY_DELAY;
         while !leadership.is_stopped() {
-            self.is_last_round = stopping.is_disconnected();
+            self.is_last_round = self.stopping.is_disconnected();
             let leadership_changes = leadership.next_change();
             let began = Instant::now();
             let outcome = self.round();
@@ -113,7 +121,7 @@ impl<'a> Writer<'a> {
                 Ok(_) => FIRST_RETRY_DELAY,
                 Err(_) => (2 * retry_delay).min(interval),
             };
-            let selector = flume::Selector::new().recv(stopping, drop);
+            let selector = flume::Selector::new().recv(self.stopping, drop);
             let _ = selector.recv(&leadership_changes, drop).wait_timeout(delay);
         }
     }
@@ -145,7 +153,7 @@ impl<'a> Writer<'a> {
         }
         // The other nodes may have stopped first, and a claim needs a leader.
         let keeps_claim = self.is_last_round && self.shard.manifest().is_some();
-        if !keeps_claim && !self.claimant.claim(self.attempted)? {
+        if !keeps_claim && !self.claimant.claim(self.attempted, self.is_last_round)? {
             if self.claimant.stands_by() {
                 self.forget();
             }
@@ -332,16 +340,20 @@ impl<'a> Writer<'a> {
         let pinned = block_on(async {
             // Without a quorum, the applied state is still committed, and the newest there is.
             if !self.is_last_round {
-                handle.catch_up(None).await?;
+                // A stop must not wait for a quorum that has gone: its last round follows.
+                let stop = async { self.stopping.recv_async().await.is_ok() };
+                let is_confirmed = or(async { handle.catch_up(None).await.is_ok() }, stop);
+                is_confirmed.await.then_some(())?;
             } else if !handle.readers.leadership().is_serving() {
                 drop(handle.catch_up(None).await);
             }
-            query(&handle.commands, ShardCommand::PinDatabases).await?
+            query(&handle.commands, ShardCommand::PinDatabases)
+                .await
+                .ok()?
+                .ok()
         });
         let (time, taken_at) = (Moment::now(), uptime());
-        let pinned = pinned
-            .ok()
-            .filter(|_| taken_at - complete_at <= PIN_TIME_MAX);
+        let pinned = pinned.filter(|_| taken_at - complete_at <= PIN_TIME_MAX);
         let PinnedShard {
             applied,
             applied_term,

@@ -6,17 +6,16 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ringlite_replica::{Result, rows::Value};
-use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ChangeCursor;
 use super::tables::{Queries, malformed};
+use crate::boot_clock;
 
 /// The ids of epochs in the reserved table. Each is the start plus the epoch's first batch.
 pub const IDS: Range<i64> = -(1 << 62)..-(1 << 61);
@@ -24,18 +23,8 @@ pub const IDS: Range<i64> = -(1 << 62)..-(1 << 61);
 const STEP_MAX_MS: u64 = 250;
 const NS_PER_MS: i64 = 1_000_000;
 
-/// Identifies the monotonic clock: the machine's boot, and the offset of a time namespace.
-static BOOT: LazyLock<u64> = LazyLock::new(|| {
-    let offsets = std::fs::read("/proc/self/timens_offsets").unwrap_or_default();
-    match std::fs::read("/proc/sys/kernel/random/boot_id") {
-        Ok(id) => xxh3_64(&[id, offsets].concat()),
-        Err(_) => RandomState::new().hash_one(()),
-    }
-});
-
 fn boot_ns() -> i64 {
-    let time = clock_gettime(ClockId::Boottime);
-    time.tv_sec * 1_000 * NS_PER_MS + time.tv_nsec
+    boot_clock::uptime().as_nanos() as i64
 }
 
 /// A shard's current period of leadership.
@@ -63,7 +52,7 @@ impl Tenure {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH);
         Now {
             origin: origin.stream,
-            boot: *BOOT,
+            boot: boot_clock::id(),
             leader_since_ns: self.since_ns.load(Relaxed),
             boot_ms: boot_ns() / NS_PER_MS,
             wall_ms: wall.unwrap_or_default().as_millis() as i64,

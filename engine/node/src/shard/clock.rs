@@ -6,9 +6,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
-
 use super::TICK;
+use crate::boot_clock::uptime;
 
 /// Counts the ticks of one shard.
 pub(super) struct Clock {
@@ -22,14 +21,14 @@ impl Clock {
     /// up for.
     pub(super) fn new(at_once_max: u32) -> Self {
         Self {
-            given: Cell::new(now()),
+            given: Cell::new(uptime()),
             at_once_max,
         }
     }
 
     /// The ticks that have passed since they were taken last.
     pub(super) fn take(&self) -> u32 {
-        self.take_at(now())
+        self.take_at(uptime())
     }
 
     fn take_at(&self, now: Duration) -> u32 {
@@ -44,7 +43,7 @@ impl Clock {
 
     /// How many ticks wait to be taken.
     pub(super) fn passed(&self) -> u32 {
-        self.passed_at(now())
+        self.passed_at(uptime())
     }
 
     fn passed_at(&self, now: Duration) -> u32 {
@@ -60,18 +59,8 @@ impl Clock {
 
     /// How long until so many wait.
     pub(super) fn until(&self, ticks: u32) -> Duration {
-        (self.given.get() + TICK * ticks).saturating_sub(now())
+        (self.given.get() + TICK * ticks).saturating_sub(uptime())
     }
-}
-
-/// The time since the machine was started, including the time that it was suspended.
-pub(super) fn now() -> Duration {
-    let time = clock_gettime(ClockId::Boottime);
-    // The kernel's is never negative, and its nanoseconds are below a second.
-    Duration::new(
-        time.tv_sec.unsigned_abs(),
-        time.tv_nsec.unsigned_abs() as u32,
-    )
 }
 
 #[cfg(test)]

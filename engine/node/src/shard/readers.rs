@@ -27,9 +27,9 @@ use ringlite_replica::{
 };
 use threads::{JOBS_MAX, Threads};
 
-use super::clock;
 use super::leadership::Leadership;
 use super::watches::Watch;
+use crate::boot_clock;
 use crate::deadline;
 use crate::machine::cores::WorkerCores;
 use crate::machine::memory::Reservation;
@@ -272,7 +272,7 @@ impl Readers {
         match self.alone_until.load(Ordering::Acquire) {
             0 => false,
             u64::MAX => true,
-            until => clock::now().as_nanos() < u128::from(until),
+            until => boot_clock::uptime().as_nanos() < u128::from(until),
         }
     }
 
@@ -756,7 +756,7 @@ mod tests {
         let cores = WorkerCores::beside(None, &[0]);
         let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores);
         assert!(!readers.leads_alone());
-        readers.leads_alone_until(clock::now() + Duration::from_millis(200));
+        readers.leads_alone_until(boot_clock::uptime() + Duration::from_millis(200));
         assert!(readers.leads_alone());
         std::thread::sleep(Duration::from_millis(201));
         assert!(!readers.leads_alone());

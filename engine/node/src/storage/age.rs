@@ -5,8 +5,9 @@
 
 use std::time::UNIX_EPOCH;
 
-use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+
+use crate::boot_clock;
 
 /// 2026-01-01, in seconds since 1970. A clock that shows an earlier time has not been set.
 pub const CLOCK_SET_SECONDS_MIN: u64 = 1_767_225_600;
@@ -14,18 +15,16 @@ pub const CLOCK_SET_SECONDS_MIN: u64 = 1_767_225_600;
 /// A moment within one boot of a machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Uptime {
-    boot: String,
+    boot: u64,
     seconds: u64,
 }
 
 impl Uptime {
-    pub(super) fn now() -> Option<Self> {
-        static BOOT: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
-        let read = || std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
-        Some(Self {
-            boot: BOOT.get_or_init(read).as_ref()?.trim().to_owned(),
-            seconds: clock_gettime(ClockId::Boottime).tv_sec.unsigned_abs(),
-        })
+    pub(super) fn now() -> Self {
+        Self {
+            boot: boot_clock::id(),
+            seconds: boot_clock::uptime().as_secs(),
+        }
     }
 }
 
@@ -36,9 +35,9 @@ pub(super) fn wall_clock() -> u64 {
 
 /// The time `now` on the clock that once showed `then`. Each is a wall clock time and an uptime.
 /// Returns 0 if that is unknown.
-pub(super) fn continued(then: (u64, Option<&Uptime>), now: (u64, Option<&Uptime>)) -> u64 {
+pub(super) fn continued(then: (u64, Option<&Uptime>), now: (u64, &Uptime)) -> u64 {
     match (then.1, now.1) {
-        (Some(first), Some(last)) if first.boot == last.boot && first.seconds <= last.seconds => {
+        (Some(first), last) if first.boot == last.boot && first.seconds <= last.seconds => {
             then.0.saturating_add(last.seconds - first.seconds)
         }
         // A clock without a battery shows the same times after each boot.
@@ -54,11 +53,8 @@ mod tests {
     #[test]
     fn the_wall_clock_counts_only_across_boots_and_if_it_was_set() {
         const SET: u64 = CLOCK_SET_SECONDS_MIN;
-        let uptime = |boot: &str, seconds| Uptime {
-            boot: boot.into(),
-            seconds,
-        };
-        let (first, later, rebooted) = (uptime("a", 20), uptime("a", 50), uptime("b", 50));
+        let uptime = |boot, seconds| Uptime { boot, seconds };
+        let (first, later, rebooted) = (uptime(1, 20), uptime(1, 50), uptime(2, 50));
         for (then, now, uptime, expected) in [
             (20, SET, &later, 50),
             (SET, 2 * SET, &later, SET + 30),
@@ -66,11 +62,8 @@ mod tests {
             (SET, SET + 99, &rebooted, SET + 99),
             (20, 50, &rebooted, 0),
         ] {
-            assert_eq!(
-                continued((then, Some(&first)), (now, Some(uptime))),
-                expected
-            );
+            assert_eq!(continued((then, Some(&first)), (now, uptime)), expected);
         }
-        assert_eq!(continued((SET, None), (SET + 9, Some(&later))), SET + 9);
+        assert_eq!(continued((SET, None), (SET + 9, &later)), SET + 9);
     }
 }

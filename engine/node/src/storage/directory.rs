@@ -494,7 +494,7 @@ fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError
     let mut identity = Identity::new(node, incarnation, members);
     identity.joins = joins;
     identity.created = super::age::wall_clock();
-    identity.created_uptime = super::age::Uptime::now();
+    identity.created_uptime = Some(super::age::Uptime::now());
     if owner.alone_at.is_some() && owner.cluster.is_empty() {
         identity.begun = identity.created;
     }

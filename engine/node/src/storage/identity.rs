@@ -281,7 +281,7 @@ impl Identity {
     /// The current time, to compare with `created` and `begun`.
     pub(crate) fn now(&self) -> u64 {
         let then = (self.created.max(self.begun), self.created_uptime.as_ref());
-        age::continued(then, (age::wall_clock(), Uptime::now().as_ref()))
+        age::continued(then, (age::wall_clock(), &Uptime::now()))
     }
 
     pub(crate) fn incarnation_of(&self, node: NodeId) -> u64 {

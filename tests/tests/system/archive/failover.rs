@@ -306,6 +306,20 @@ fn a_leader_that_stops_last_backs_up_its_last_commits() {
 }
 
 #[test]
+fn a_cluster_that_stops_leader_first_reports_no_failure() {
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 3, &["--shards", "2", "--election-timeout", "5s"]);
+    for round in 0..3 {
+        write(&nodes, "main.db", &format!("CREATE TABLE t{round} (x)"));
+        // Each successor begins to claim the backup, and the last one loses its quorum meanwhile.
+        let leader = nodes.at(nodes.leader().address());
+        let stops = (0..3).map(|node| nodes.stop((leader + node) % 3));
+        assert_eq!(Vec::from_iter(stops), [Some(0); 3]);
+        (0..3).for_each(|node| nodes.restart(node));
+    }
+}
+
+#[test]
 fn a_hanging_store_holds_neither_checkpoints_nor_a_stop() {
     let minio = Minio::start();
     let proxy = minio.proxy();

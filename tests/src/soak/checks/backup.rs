@@ -10,11 +10,11 @@ use rusqlite::Connection;
 use serde_json::Value;
 
 use super::Outcome;
+use crate::clock::Clock;
 use crate::process;
 use crate::soak::journal::Time;
 use crate::soak::ledger::{self, Action, DATABASES};
 use crate::soak::tables::Tables;
-use crate::soak::world::clock::Clock;
 use crate::soak::world::store::Sample;
 use crate::soak::world::troubles::Trouble;
 use crate::soak::world::{TIMEOUT, World};
@@ -63,7 +63,7 @@ pub(super) fn observe(world: &World<'_>) {
 }
 
 pub(crate) fn latest(world: &World<'_>, database: &str) -> Result<State, String> {
-    restore(world, database, None)
+    restore(world, database, None, None)
 }
 
 pub(super) fn check_is_current(world: &World<'_>, outcome: &Outcome) {
@@ -112,21 +112,35 @@ fn check_moments(world: &World<'_>, outcome: &Outcome, may_fail: bool) -> Result
         .iter()
         .filter(|it| it["database"] == outcome.database)
     {
-        let moment = |name: &str| range[name].as_str()?.parse::<Timestamp>().ok();
-        let (first, mut at) = moment("from").zip(moment("to")).ok_or(range.to_string())?;
-        while at >= first {
-            let state = match restore(world, outcome.database, Some(at)) {
-                Err(_) if may_fail => break,
-                state => state.map_err(|error| format!("{error}, within {range}"))?,
-            };
-            check_is_real(outcome, &state)?;
-            (at, count) = (state.moment.min(at) - Duration::from_millis(1), count + 1);
+        for (first, mut at) in periods(range).ok_or(range.to_string())? {
+            while at >= first {
+                let states = match candidates(world, outcome.database, at) {
+                    Err(_) if may_fail => break,
+                    states => states.map_err(|error| format!("{error}, within {range}"))?,
+                };
+                (states.iter()).try_for_each(|state| check_is_real(outcome, state))?;
+                count += states.len();
+                let earlier = states.iter().map(|it| it.moment).filter(|it| *it <= at);
+                at = earlier.max().unwrap_or(first) - Duration::from_millis(1);
+            }
         }
     }
     (world.journal).note(format_args!("{}: {count} moments", outcome.database));
     (count > 0)
         .then_some(())
         .ok_or("no moment is listed".into())
+}
+
+/// The first and last time of each part of a listed range between two jumps of the clock.
+fn periods(range: &Value) -> Option<Vec<(Timestamp, Timestamp)>> {
+    let time = |value: &Value| value.as_str()?.parse::<Timestamp>().ok();
+    let (mut periods, mut start) = (Vec::new(), time(&range["from"])?);
+    for jump in range["clock_jumps"].as_array().into_iter().flatten() {
+        periods.push((start, time(&jump["from"])?));
+        start = time(&jump["to"])?;
+    }
+    periods.push((start, time(&range["to"])?));
+    Some(periods)
 }
 
 fn check_is_real(outcome: &Outcome, state: &State) -> Result<(), String> {
@@ -161,47 +175,71 @@ fn check_time(
         .any(|it| matches!(it, Trouble::WrongClock | Trouble::Takeover(_)));
     let is_lost = (world.troubles.between(written, end)).contains(&Trouble::LostObjects);
     let (is_fine, wall) = (age < setup.fine_retention, world.journal.wall_clock(at));
-    let state = match restore(world, outcome.database, Some(wall)) {
-        Ok(state) => state,
+    let states = match candidates(world, outcome.database, wall) {
+        Ok(states) => states,
         Err(_) if is_lost || !is_timed => return Ok(()),
         // The first coarse moment can precede the database.
         Err(error) if !is_fine && error.contains("did not exist") => return Ok(()),
         Err(error) => return Err(format!("{wall}: {error}")),
     };
-    check_is_real(outcome, &state)?;
-    let (length, moment, wanted) = (state.ledger.len() as u64, state.moment, sample.length);
-    match start_of(length) {
-        Some(start) if start > at + TOLERANCE => {
-            let start = world.journal.wall_clock(start);
-            Err(format!(
-                "{wall} gives {moment}, which has a write of {start}"
-            ))
+    (states.iter()).try_for_each(|state| check_is_real(outcome, state))?;
+    let check = |state: &State| {
+        let (length, moment, wanted) = (state.ledger.len() as u64, state.moment, sample.length);
+        match start_of(length) {
+            Some(start) if start > at + TOLERANCE => {
+                let start = world.journal.wall_clock(start);
+                Err(format!(
+                    "{wall} gives {moment}, which has a write of {start}"
+                ))
+            }
+            _ if length < wanted && is_fine && is_timed && !is_lost => Err(format!(
+                "{wall} gives {moment} with {length} rows, but the backup had {wanted} then"
+            )),
+            _ => Ok(()),
         }
-        _ if length < wanted && is_fine && is_timed && !is_lost => Err(format!(
-            "{wall} gives {moment} with {length} rows, but the backup had {wanted} then"
-        )),
-        _ => Ok(()),
-    }
+    };
+    // One right candidate suffices.
+    let verdict = states.iter().map(check).reduce(Result::or);
+    verdict.unwrap_or(Ok(()))
 }
 
-fn restore(world: &World<'_>, database: &str, at: Option<Timestamp>) -> Result<State, String> {
-    let directory = tempfile::tempdir_in(world.directory).unwrap();
-    let (file, time) = (
-        directory.path().join("restored"),
-        at.map(|it| format!("{it:.3}")),
-    );
-    let mut arguments = vec!["restore", database, file.to_str().unwrap()];
-    arguments.extend(time.iter().flat_map(|time| ["--at", time]));
+/// Restores the state of a time, or each candidate if a wrong clock has made the time ambiguous.
+fn candidates(world: &World<'_>, database: &str, at: Timestamp) -> Result<Vec<State>, String> {
     // The command rejects a time in its future.
-    let clock = at.filter(|at| *at > Timestamp::now()).map(|at| {
+    let directory = tempfile::tempdir_in(world.directory).unwrap();
+    let clock = (at > Timestamp::now()).then(|| {
         let clock = Clock::new(directory.path().join("clock"));
         clock.set_offset(at.as_second() - Timestamp::now().as_second());
         clock
     });
-    let output = archive(world, &arguments, clock.as_ref())?;
+    let restore = |at: &str| restore(world, database, Some(at), clock.as_ref());
+    let troubles = world.troubles.between(Time::ZERO, world.journal.now());
+    match restore(&format!("{at:.3}")) {
+        Err(error) if error.contains("is ambiguous") && troubles.contains(&Trouble::WrongClock) => {
+            let lines = error.lines().skip(1);
+            let states = lines.filter_map(|line| line.split_whitespace().next().map(restore));
+            let existed =
+                |it: &Result<_, String>| !it.as_ref().is_err_and(|it| it.contains("did not exist"));
+            states.filter(existed).collect()
+        }
+        state => Ok(vec![state?]),
+    }
+}
+
+fn restore(
+    world: &World<'_>,
+    database: &str,
+    at: Option<&str>,
+    clock: Option<&Clock>,
+) -> Result<State, String> {
+    let directory = tempfile::tempdir_in(world.directory).unwrap();
+    let file = directory.path().join("restored");
+    let mut arguments = vec!["restore", database, file.to_str().unwrap()];
+    arguments.extend(at.iter().flat_map(|time| ["--at", time]));
+    let output = archive(world, &arguments, clock)?;
     let moment = output
         .split_once(" as of ")
-        .and_then(|it| it.1.split(' ').next());
+        .and_then(|it| it.1.split([' ', '#']).next());
     let moment = moment.and_then(|text| text.parse().ok()).ok_or(output)?;
     let state = read(&file).and_then(|tables| {
         let ledger = ledger::of(&tables)?;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use rustix::fs::OFlags;
 use rustix::process::Signal;
 
-use super::clock::Clock;
 use super::troubles::Trouble;
 use super::{World, create_directory};
+use crate::clock::Clock;
 use crate::netns::Network;
 use crate::small_disk::SmallDisk;
 use crate::{machine, process};

@@ -1,7 +1,6 @@
 //! Everything that a run consists of, shared by its workloads, faults and checks.
 
 pub(super) mod access;
-pub(super) mod clock;
 pub(super) mod flag;
 pub(super) mod machine;
 mod provisioning;

@@ -9,7 +9,11 @@ const YEARS: i64 = 10 * 365 * 86_400;
 const OFTEN: [&str; 2] = ["--backup-coarse-interval", "1s"];
 
 fn start_with(site: &Site, clock: &Clock, more: &[&str]) -> Nodes {
-    Nodes::start(&clock.program, site.directory.path(), &site.options(more))
+    Nodes::start(
+        &clock.wrap(PROGRAM),
+        site.directory.path(),
+        &site.options(more),
+    )
 }
 
 fn set_flag(nodes: &Nodes, flag: &str) -> Moment {
@@ -40,7 +44,7 @@ fn candidates(site: &Site, at: Moment) -> Vec<String> {
 #[test]
 fn a_wrong_clock_neither_expires_nor_misplaces_states_nor_stops_compaction() {
     let site = Site::new();
-    let clock = Clock::new(PROGRAM, &site.path("clock"));
+    let clock = Clock::new(site.path("clock"));
     let mut nodes = start_with(&site, &clock, &OFTEN);
     let first = write(&nodes, "main.db", &fill(1));
     set_flag(&nodes, "right");
@@ -79,7 +83,7 @@ fn a_wrong_clock_neither_expires_nor_misplaces_states_nor_stops_compaction() {
 #[test]
 fn a_restart_with_a_clock_that_is_ahead_expires_nothing_below_level_9() {
     let site = Site::new();
-    let clock = Clock::new(PROGRAM, &site.path("clock"));
+    let clock = Clock::new(site.path("clock"));
     let mut nodes = start_with(
         &site,
         &clock,
@@ -108,9 +112,9 @@ fn a_restart_with_a_clock_that_is_ahead_expires_nothing_below_level_9() {
 fn times_after_a_failover_to_a_clock_that_is_behind_are_ambiguous() {
     let site = Site::new();
     let mut nodes = site.start("nodes", 1, &[]);
-    let clock = Clock::new(PROGRAM, &site.path("clock"));
+    let clock = Clock::new(site.path("clock"));
     clock.set_offset(-3_000);
-    nodes.set_program(&clock.program);
+    nodes.set_program(&clock.wrap(PROGRAM));
     (0..2).for_each(|_| _ = nodes.join());
     nodes.wait_for_roles([3, 0, 0]);
     let first = write(&nodes, "main.db", &fill(1));

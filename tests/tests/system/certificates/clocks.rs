@@ -1,51 +1,15 @@
 //! Certificates on machines whose wall clock is wrong.
 
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
-use std::time::UNIX_EPOCH;
+use ringlite_tests::clock::Clock;
 
 use super::*;
 
-/// A wall clock for [`PROGRAM`], which starts in 1970.
-struct Clock {
-    offset: PathBuf,
-    /// A script that runs the program with this clock.
-    program: String,
-}
-
-impl Clock {
-    fn new(directory: &Path) -> Self {
-        let arch = std::env::consts::ARCH;
-        let library = format!("/usr/lib/{arch}-linux-gnu/faketime/libfaketimeMT.so.1");
-        if !Path::new(&library).exists() {
-            machine::lacks("libfaketime");
-        }
-        let (offset, program) = (directory.join("offset"), directory.join("with-clock"));
-        let script = format!(
-            "#!/bin/sh\nexec env LD_PRELOAD={library} FAKETIME_TIMESTAMP_FILE='{}' \
-             FAKETIME_NO_CACHE=1 FAKETIME_DONT_FAKE_MONOTONIC=1 '{PROGRAM}' \"$@\"\n",
-            offset.display()
-        );
-        // A child writes it: a descriptor that another test's fork inherits would make it busy.
-        let mut tee = Command::new("tee");
-        process::run(
-            tee.arg(&program),
-            script.as_bytes(),
-            Duration::from_secs(60),
-        )
-        .succeeded();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let program = program.display().to_string();
-        let clock = Self { offset, program };
-        clock.set(20 - UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed());
-        clock
-    }
-
-    fn set(&self, offset_seconds: i64) {
-        let new = self.offset.with_extension("new");
-        std::fs::write(&new, format!("{offset_seconds:+}\n")).unwrap();
-        std::fs::rename(new, &self.offset).unwrap();
-    }
+/// A clock in 1970, and a script that runs [`PROGRAM`] with it.
+fn unset_clock(directory: &Path) -> (Clock, String) {
+    let clock = Clock::new(directory.join("clock"));
+    clock.set_to_1970();
+    let program = clock.wrap(PROGRAM);
+    (clock, program)
 }
 
 fn warnings(address: &str, files: &TlsFiles) -> Result<Vec<String>, String> {
@@ -63,8 +27,8 @@ fn nodes_that_start_in_1970_name_the_clock_and_form_their_cluster_once_it_is_set
         &["--host", HOST, "--client", "app"],
     );
     let mut nodes = start_cluster(directory.path(), HOST);
-    let clock = Clock::new(directory.path());
-    nodes.set_program(&clock.program);
+    let (clock, program) = unset_clock(directory.path());
+    nodes.set_program(&program);
     nodes.stop(0);
     nodes.restart(0);
     let number = nodes.join();
@@ -81,13 +45,13 @@ fn nodes_that_start_in_1970_name_the_clock_and_form_their_cluster_once_it_is_set
     let certified = certificates::client(directory.path(), "app");
     let error = warnings(&address, &certified).unwrap_err();
     assert!(error.contains("the clocks of both machines"), "{error}");
-    let mut command = Command::new(&clock.program);
+    let mut command = Command::new(&program);
     command.current_dir(directory.path());
     command.args(["shell", &nodes.addresses()[0], "--tls-ca=ca.pem"]);
     let finished = process::run(&mut command, b"SELECT 1", Duration::from_secs(60));
     assert!(finished.refusal().contains("says 1970"), "{finished:?}");
 
-    clock.set(0);
+    clock.set_offset(0);
     wait_until("a healthy member", || {
         let state = (nodes.members().len(), warnings(&address, &certified)?);
         (state == (2, Vec::new()))
@@ -99,8 +63,8 @@ fn nodes_that_start_in_1970_name_the_clock_and_form_their_cluster_once_it_is_set
 #[test]
 fn certificates_that_were_created_in_1970_outlast_the_setting_of_the_clock() {
     let directory = directory();
-    let clock = Clock::new(directory.path());
-    let mut command = Command::new(&clock.program);
+    let (_, program) = unset_clock(directory.path());
+    let mut command = Command::new(&program);
     command.arg("certificates").arg(directory.path());
     command.args(["--host", HOST, "--days", "3650"]);
     let finished = process::run(&mut command, b"", Duration::from_secs(60));
@@ -118,11 +82,11 @@ fn a_node_with_a_replaced_disk_steps_aside_although_its_clock_was_set_since_its_
     nodes.stop(1);
     nodes.stop(0);
     std::fs::remove_dir_all(&nodes.nodes[0].data).unwrap();
-    let clock = Clock::new(directory.path());
-    nodes.set_program(&clock.program);
+    let (clock, program) = unset_clock(directory.path());
+    nodes.set_program(&program);
     nodes.restart(0);
     drop(nodes.leader());
-    clock.set(0);
+    clock.set_offset(0);
     nodes.restart(1);
     wait_until("the new cluster stops", || {
         let log = nodes.words(0);

@@ -128,10 +128,10 @@ fn capture_stays_on_when_a_file_without_a_stream_replaces_the_database() {
 #[test]
 fn wrong_clocks_neither_expire_changes_nor_stop_their_pruning() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let clocks = ["a", "b"].map(|name| Clock::new(PROGRAM, &directory.path().join(name)));
+    let clocks = ["a", "b"].map(|name| Clock::new(directory.path().join(name)));
     clocks[0].set_to_1970();
     clocks[1].set_offset(TEN_YEARS_SECONDS);
-    let mut nodes = Nodes::start(&clocks[0].program, directory.path(), &[]);
+    let mut nodes = Nodes::start(&clocks[0].wrap(PROGRAM), directory.path(), &[]);
     let address = &nodes.addresses()[0];
     let first_retained = |nodes: &Nodes| {
         // Large enough to run the retention.
@@ -148,7 +148,7 @@ fn wrong_clocks_neither_expire_changes_nor_stop_their_pruning() {
         assert_eq!(first_retained(&nodes), [1, last]);
     }
     nodes.stop(0);
-    nodes.set_program(&clocks[1].program);
+    nodes.set_program(&clocks[1].wrap(PROGRAM));
     nodes.restart(0);
     assert_eq!(first_retained(&nodes), [1, 5]);
     write(&nodes, "PRAGMA change_retention = '300ms'");
@@ -157,6 +157,4 @@ fn wrong_clocks_neither_expire_changes_nor_stop_their_pruning() {
         let ids = first_retained(&nodes);
         (ids[0] > 5).then_some(()).ok_or(format!("{ids:?}"))
     });
-    // libfaketime leaves shared memory behind in a process that is killed.
-    nodes.stop(0);
 }

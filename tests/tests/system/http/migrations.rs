@@ -208,29 +208,13 @@ fn a_rebuild_keeps_its_rows_if_its_transaction_has_switched_foreign_keys_on_agai
 }
 
 #[test]
-fn without_a_mark_the_drop_of_a_copied_table_fails() {
-    let (_directory, nodes, address) = one_node();
+fn without_a_mark_a_drop_cascades_as_in_sqlite() {
+    let (_directory, _nodes, address) = one_node();
     let request = |sql: &str| results(&address, "/db/execute", &json!([sql]))[0]["error"].clone();
     family(&address, "CASCADE");
+    // rqlite's API rejects the lone PRAGMA instead of leaving a mark.
     assert!(request(OFF).to_string().contains("has no effect here"));
-    assert_eq!([request(CREATE), request(FILL)], [Value::Null, Value::Null]);
-    assert!(request(DROP).to_string().contains("looks like its copy"));
-    // Two connections of a pool. The copy has other rows and columns.
-    family(&address, "SET NULL");
-    let [mut first, mut second] = [(); 2].map(|()| nodes.leader());
-    first.open("main.db").unwrap();
-    second.open("main.db").unwrap();
-    first.execute(OFF, &[]).unwrap();
-    let copy = "CREATE TABLE authors (id, title); INSERT INTO authors VALUES (1, 'a'), (2, 'b')";
-    second.execute(copy, &[]).unwrap();
-    let error = second.execute(DROP, &[]).unwrap_err().to_string();
-    assert!(error.contains("looks like its copy"), "{error}");
-    assert_eq!(books(&address), 2);
-    // A table that is a parent itself is no copy.
-    run(
-        &address,
-        &["CREATE TABLE note (a REFERENCES authors)", DROP],
-    );
+    run(&address, &[CREATE, FILL, DROP]);
     assert_eq!(books(&address), 0);
 }
 

@@ -580,7 +580,7 @@ impl SqlSession {
     }
 
     /// The rowid in `sqlite_schema` of the table, view or index of this name; 0 if there is none.
-    pub(super) fn schema_rowid(&self, table: &TableName) -> Result<i64, Error> {
+    fn schema_rowid(&self, table: &TableName) -> Result<i64, Error> {
         let (schema, name) = (quoted(&table.schema), literal(&table.name));
         self.own_number(&format!(
             "SELECT max(rowid) FROM {schema}.sqlite_schema \
@@ -603,11 +603,7 @@ impl SqlSession {
     }
 
     /// The rows of a PRAGMA that describes a table or an index.
-    pub(super) fn describe(
-        &self,
-        pragma: &str,
-        object: &TableName,
-    ) -> Result<Vec<Vec<String>>, Error> {
+    fn describe(&self, pragma: &str, object: &TableName) -> Result<Vec<Vec<String>>, Error> {
         let (schema, name) = (quoted(&object.schema), quoted(&object.name));
         self.own_texts(&format!("PRAGMA {schema}.{pragma}({name})"))
     }

@@ -237,17 +237,23 @@ impl Clock {
         let later = spans.iter().filter(|it| it.start() > time);
         let later = later.filter(|it| follows(it) || !is_future(it));
         let after = later.min_by_key(|it| it.start());
-        let is_downtime = before.zip(after).is_some_and(|(before, after)| {
-            before.until.next() == after.first && !after.period.is_step && !is_future(after)
-        });
+        let is_adjacent = before
+            .zip(after)
+            .is_some_and(|(before, after)| before.until.next() == after.first);
+        let is_downtime =
+            is_adjacent && after.is_some_and(|it| !it.period.is_step && !is_future(it));
         let limit = match after.filter(|it| follows(it)) {
             Some(after) => after.first.previous(),
             None => spans.last().map_or(Moment(0), |it| it.until),
         };
-        let mut moments = vec![limit];
+        // Between adjacent periods, the limit is the last state of the first one.
+        let mut moments = Vec::from_iter((!is_adjacent).then_some(limit));
         if let Some(before) = before {
             let elapsed_ms = self.elapsed_ms(before.last) + (time.0 - before.end().0);
-            let continued = self.moment_after(elapsed_ms, spans).map(|it| it.min(limit));
+            // If the later clock is the wrong one, the time lies within its period.
+            let is_unlimited = is_adjacent || after.is_some_and(is_future);
+            let continued = self.moment_after(elapsed_ms, spans);
+            let continued = continued.map(|it| if is_unlimited { it } else { it.min(limit) });
             moments.extend(continued.into_iter().chain([before.moment_at(time)]));
         }
         if let Some(after) = after {
@@ -362,6 +368,13 @@ mod tests {
                 assert_eq!(corrected.after(state), [state]);
             }
             assert!(corrected.after(6).contains(&6) && corrected.after(6).len() > 1);
+        }
+    }
+
+    #[test]
+    fn the_true_state_is_a_candidate_while_the_clock_is_still_ahead() {
+        for error in [HOUR, YEARS] {
+            assert_eq!(right(5).run(None, error, 90).after(6), [4, 6]);
         }
     }
 

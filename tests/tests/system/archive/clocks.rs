@@ -46,6 +46,7 @@ fn a_wrong_clock_neither_expires_nor_misplaces_states_nor_stops_compaction() {
     set_flag(&nodes, "right");
     clock.set_offset(YEARS);
     let ahead = set_flag(&nodes, "ahead");
+    assert_eq!(candidates(&site, ahead), ["right", "ahead"]);
     nodes.stop(0);
     nodes.restart(0);
     set_flag(&nodes, "still ahead");

@@ -240,8 +240,8 @@ impl<'a> Chain<'a> {
         match self.store.read(key) {
             Ok(input) => Ok(Ok(input)),
             Err(StoreError::NotFound { .. }) => Ok(Err(io::ErrorKind::NotFound.into())),
-            // The manifest was readable, so a key is given if one is needed. `WrongKey` is not
-            // damage, since the object may be older than a rotation of the key.
+            // The manifest was readable, so a key is given if one is needed. `WrongKey` makes the
+            // object only unreadable: its header may be corrupt, or its key may have been removed.
             Err(
                 StoreError::Corrupt { .. }
                 | StoreError::KeyRequired { .. }
@@ -250,9 +250,7 @@ impl<'a> Chain<'a> {
                 io::ErrorKind::InvalidData,
                 "it cannot be decrypted",
             ))),
-            Err(error @ (StoreError::WrongKey { .. } | StoreError::Cancelled { .. })) => {
-                Err(error.into())
-            }
+            Err(error @ StoreError::Cancelled { .. }) => Err(error.into()),
             Err(StoreError::Failed { cause, .. }) => Ok(Err(io::Error::other(cause))),
             Err(error) => Ok(Err(io::Error::other(error))),
         }

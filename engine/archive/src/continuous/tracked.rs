@@ -5,7 +5,6 @@
 
 use std::path::Path;
 
-use ringlite_store::StoreError;
 use ringlite_vfs::{Database, PageNumber, PageSet, PageSize, PastState, Pin};
 
 use super::context::{Context, ShardBackup};
@@ -142,12 +141,7 @@ impl Tracked {
                 false => {
                     let chain = Chain::list(&context.store, timeline, &context.scratch)?;
                     match chain.checksums_at_tip() {
-                        // A missing old key must not stop the backup.
-                        Err(Error::Store(error @ StoreError::WrongKey { .. })) => {
-                            warn!("uploading all pages of {}: {error}", self.name);
-                            Checksums::new(&context.scratch)
-                        }
-                        // Nor must an archived object.
+                        // An archived object or a missing old key must not stop the backup.
                         Err(Error::Unreadable(damage)) if shard.check_claim().is_ok() => {
                             warn!("uploading all pages of {}: {damage}", self.name);
                             Checksums::new(&context.scratch)

@@ -91,3 +91,28 @@ fn all_other_databases_are_restored() {
         "{errors}"
     );
 }
+
+#[test]
+fn a_corrupt_encryption_header_affects_only_its_database() {
+    let site = Site::new();
+    let key = site.path("key");
+    ringlite(&["archive", "keygen", text(&key)]).succeeded();
+    let mut nodes = site.start("nodes", 1, &["--backup-key", text(&key)]);
+    write(&nodes, "a.db", &fill(1));
+    write(&nodes, "b.db", &fill(1));
+    nodes.stop(0);
+    // Another valid character in the recipient's stanza makes it look like that of another key.
+    let object = site.full_copy("a.db");
+    let mut bytes = std::fs::read(&object).unwrap();
+    let at = bytes.windows(7).position(|it| it == b"X25519 ").unwrap() + 12;
+    bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
+    std::fs::write(&object, bytes).unwrap();
+
+    let verified = site.archive("verify", &["--key", text(&key)]);
+    assert!(verified.stderr.contains(text(&object)), "{verified:?}");
+    assert!(verified.stdout.contains("b.db: ok"), "{verified:?}");
+    let options = ["--restore-from", &site.url, "--backup-key", text(&key)];
+    let restored = site.start("restored", 1, &options);
+    wait_for_warning(&restored, "has omitted databases", true);
+    execute(&restored, "b.db", "UPDATE t SET flag = 'b'");
+}

@@ -62,7 +62,7 @@ fn a_printed_moment_restores_the_same_state() {
 }
 
 #[test]
-fn a_missing_old_key_is_not_damage() {
+fn a_missing_old_key_leads_to_a_new_full_copy_and_keeps_the_history() {
     let site = Site::new();
     let [old, new, both] = ["old", "new", "both"].map(|name| site.path(name));
     let keys = [&new, &old].map(|key| {
@@ -87,17 +87,26 @@ fn a_missing_old_key_is_not_damage() {
         .execute("UPDATE t SET flag = 'b' WHERE id = 1", &[])
         .unwrap();
     nodes.stop(0);
-    let often = [
-        "--backup-coarse-interval",
-        "1s",
-        "--backup-full-interval",
-        "1s",
-    ];
-    nodes.set_arguments(&site.options(&[&["--backup-key", text(&new)], &often[..]].concat()));
+    let mut options = vec!["--backup-key", text(&new)];
+    nodes.set_arguments(&site.options(&options));
     nodes.restart(0);
-    wait_for_backup(&mut nodes.leader());
-    wait_for_error(&nodes, "add the key that encrypted it");
+    let earlier = wait_for_backup(&mut nodes.leader()).to_string();
     assert!(nodes.words(0).contains("uploading all pages of main.db"));
+    nodes.stop(0);
+    options.extend(["--backup-coarse-interval", "1s"]);
+    nodes.set_arguments(&site.options(&options));
+    nodes.restart(0);
+    let file = site.path("file.db");
+    let restore = |more: &[&str]| {
+        let arguments = [&["main.db", text(&file), "--replace"][..], more].concat();
+        site.archive("restore", &arguments)
+    };
+    wait_until("a backup that the new key restores", || {
+        let finished = restore(&["--key", text(&new)]);
+        (finished.code == Some(0))
+            .then_some(())
+            .ok_or(finished.stderr)
+    });
     nodes.stop(0);
 
     let verified = site.archive("verify", &["--key", text(&new)]);
@@ -105,10 +114,8 @@ fn a_missing_old_key_is_not_damage() {
     let verified = site
         .archive("verify", &["main.db", "--key", text(&both)])
         .succeeded();
-    assert_eq!(verified.lines().count(), 1, "one timeline: {verified}");
-    let file = site.path("file.db");
-    site.archive("restore", &["main.db", text(&file), "--key", text(&both)])
-        .succeeded();
+    assert_eq!(verified.lines().count(), 2, "two timelines: {verified}");
+    restore(&["--key", text(&both), "--at", &earlier]).succeeded();
     assert_eq!(value_in(&file, FLAG), "b");
 }
 

@@ -8,8 +8,8 @@ pub(super) const OPENED_MAX: usize = 16;
 
 pub(super) fn check(chain: &Chain<'_>, opens_full_copy: bool) -> Result<()> {
     let path = chain.path_to(chain.timeline.tip.moment)?;
-    match opens_full_copy {
-        true => chain.open(path[0]).map(drop),
-        false => Ok(()),
-    }
+    // A crash of a file server can leave files empty. Opening one gives the error.
+    let empty = path.iter().filter(|name| chain.bytes([**name]) == 0);
+    let mut opened = empty.chain(opens_full_copy.then_some(&path[0]));
+    opened.try_for_each(|name| chain.open(*name).map(drop))
 }

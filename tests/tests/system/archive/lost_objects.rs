@@ -32,6 +32,21 @@ fn an_idle_node_replaces_a_missing_or_unreadable_full_copy() {
 }
 
 #[test]
+fn an_idle_node_replaces_a_timeline_with_an_empty_file() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &OFTEN);
+    write(&nodes, "main.db", &fill(1));
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    site.wait_for_compaction();
+    let files = files_in(&Path::new(&site.url).join("databases"));
+    for changes in files.iter().filter(|it| !text(it).contains("/ltx/9/")) {
+        std::fs::write(changes, b"").unwrap();
+    }
+    site.assert_current(&nodes, "main.db");
+    assert_eq!(site.ranges("main.db").len(), 2);
+}
+
+#[test]
 fn a_running_node_rewrites_a_missing_or_corrupt_manifest() {
     let site = Site::new();
     let nodes = site.start("nodes", 1, &OFTEN);

@@ -70,7 +70,7 @@ fn nothing_is_deleted_for_a_file_that_fails_verification() {
     nodes.stop(0);
     let before = files_in(Path::new(&site.url));
     for coarse in before.iter().filter(|it| text(it).contains("/ltx/1/")) {
-        std::fs::write(coarse, b"").unwrap();
+        std::fs::write(coarse, b"LTX1").unwrap();
     }
     options.extend(["--backup-fine-retention", "1s"]);
     nodes.set_arguments(&site.options(&options));

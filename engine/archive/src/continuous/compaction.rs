@@ -73,7 +73,11 @@ pub(super) fn write_coarse_file(chain: &Chain<'_>, time: Moment) -> Result<()> {
     let fine = chain.files().filter(|name| name.level == Level::Fine);
     let covered = fine.filter(|name| compacted <= name.from && name.from < tip.moment);
     let mut orphans = covered.filter(|name| path.binary_search(name).is_err());
-    orphans.try_for_each(|name| chain.delete(name))
+    // Orphans are harmless, and retention deletes them too, so a locked one must not stop this.
+    if let Err(error) = orphans.try_for_each(|name| chain.delete(name)) {
+        warn!("an unused upload remains in the backup: {error}");
+    }
+    Ok(())
 }
 
 /// Writes a full copy of the tip, from the previous one and the changes since.

@@ -1,5 +1,8 @@
 //! Compaction and deletion.
 
+use ringlite_tests::machine;
+use ringlite_tests::small_disk::SmallDisk;
+
 use super::*;
 
 const FLAG: &str = "SELECT flag FROM t";
@@ -145,4 +148,26 @@ fn the_manifest_keeps_its_first_format_until_level_9() {
     site.wait_for_manifest("the second format", |it| it["format"] == 2);
     assert_eq!(site.ranges("main.db").len(), 1);
     assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+}
+
+#[test]
+fn an_orphan_that_cannot_be_deleted_does_not_stop_compaction() {
+    machine::require_namespaces();
+    let site = Site::new();
+    let mut nodes = site.start("nodes", 1, &[]);
+    write(&nodes, "main.db", &fill(1));
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    let start = site.manifest()["timelines"][0]["start"].as_u64().unwrap();
+    // The directory of fine files, in the form that a bucket has.
+    let fine = Path::new(site.ranges("main.db")[0]["location"].as_str().unwrap()).join("0000");
+    std::fs::create_dir(&fine).unwrap();
+    std::fs::create_dir(site.path("disk")).unwrap();
+    let disk = SmallDisk::mount(site.path("disk"), 1 << 20);
+    let orphan = format!("{0:016x}-{0:016x}.ltx", start + 1);
+    std::fs::write(disk.path().join(orphan), b"LTX1").unwrap();
+    let _read_only = disk.bind(fine, true);
+    restart_with(&site, &mut nodes, 0, &["--backup-coarse-interval", "1s"]);
+    site.wait_for_compaction();
+    assert!(nodes.words(0).contains("an unused upload remains"));
+    site.archive("verify", &[]).succeeded();
 }

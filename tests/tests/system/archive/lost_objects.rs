@@ -32,6 +32,21 @@ fn an_idle_node_replaces_a_missing_or_unreadable_full_copy() {
 }
 
 #[test]
+fn an_idle_node_replaces_a_timeline_with_an_empty_file() {
+    let site = Site::new();
+    let nodes = site.start("nodes", 1, &OFTEN);
+    write(&nodes, "main.db", &fill(1));
+    write(&nodes, "main.db", "UPDATE t SET flag = 'b'");
+    site.wait_for_compaction();
+    let files = files_in(&Path::new(&site.url).join("databases"));
+    for changes in files.iter().filter(|it| !text(it).contains("/ltx/9/")) {
+        std::fs::write(changes, b"").unwrap();
+    }
+    site.assert_current(&nodes, "main.db");
+    assert_eq!(site.ranges("main.db").len(), 2);
+}
+
+#[test]
 fn a_running_node_rewrites_a_missing_or_corrupt_manifest() {
     let site = Site::new();
     let nodes = site.start("nodes", 1, &OFTEN);
@@ -90,4 +105,29 @@ fn all_other_databases_are_restored() {
         (1..4).contains(&count) && errors.contains("shard-0.manifest"),
         "{errors}"
     );
+}
+
+#[test]
+fn a_corrupt_encryption_header_affects_only_its_database() {
+    let site = Site::new();
+    let key = site.path("key");
+    ringlite(&["archive", "keygen", text(&key)]).succeeded();
+    let mut nodes = site.start("nodes", 1, &["--backup-key", text(&key)]);
+    write(&nodes, "a.db", &fill(1));
+    write(&nodes, "b.db", &fill(1));
+    nodes.stop(0);
+    // Another valid character in the recipient's stanza makes it look like that of another key.
+    let object = site.full_copy("a.db");
+    let mut bytes = std::fs::read(&object).unwrap();
+    let at = bytes.windows(7).position(|it| it == b"X25519 ").unwrap() + 12;
+    bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
+    std::fs::write(&object, bytes).unwrap();
+
+    let verified = site.archive("verify", &["--key", text(&key)]);
+    assert!(verified.stderr.contains(text(&object)), "{verified:?}");
+    assert!(verified.stdout.contains("b.db: ok"), "{verified:?}");
+    let options = ["--restore-from", &site.url, "--backup-key", text(&key)];
+    let restored = site.start("restored", 1, &options);
+    wait_for_warning(&restored, "has omitted databases", true);
+    execute(&restored, "b.db", "UPDATE t SET flag = 'b'");
 }

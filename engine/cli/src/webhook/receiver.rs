@@ -80,14 +80,7 @@ impl Receiver {
         let sent = request
             .header("content-length", bytes)
             .send(SendBody::from_reader(body));
-        let closed = [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset];
-        let mut response = sent.map_err(|error| match error {
-            ureq::Error::Timeout(_) => Rejection::Timeout(self.timeout),
-            ureq::Error::Io(io) if bytes >= CUT_OFF_BYTES_MIN && closed.contains(&io.kind()) => {
-                Rejection::CutOff
-            }
-            error => Rejection::Unreachable(error.to_string()),
-        })?;
+        let mut response = sent.map_err(|error| self.rejection(&error, bytes))?;
         // Only a connection whose response has been read is used again.
         drop(response.body_mut().read_to_vec());
         match response.status().as_u16() {
@@ -95,6 +88,36 @@ impl Receiver {
             status @ 300..400 => Err(Rejection::Redirect(status)),
             413 => Err(Rejection::TooLarge),
             status => Err(Rejection::Status(status)),
+        }
+    }
+
+    /// Classifies a request of `bytes` that got no response.
+    fn rejection(&self, error: &ureq::Error, bytes: u64) -> Rejection {
+        let closed = [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset];
+        match error {
+            ureq::Error::Timeout(_) => Rejection::Timeout(self.timeout),
+            ureq::Error::Io(io) if bytes >= CUT_OFF_BYTES_MIN && closed.contains(&io.kind()) => {
+                Rejection::CutOff
+            }
+            _ => Rejection::Unreachable(http_client::describe(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+
+    use super::*;
+
+    #[test]
+    fn an_error_about_the_dates_of_a_certificate_names_the_clocks() {
+        let receiver = Receiver::new("https://example.com", Duration::from_secs(1)).unwrap();
+        for defect in [CertificateError::Expired, CertificateError::NotValidYet] {
+            let error = rustls::Error::InvalidCertificate(defect);
+            let error = ureq::Error::Io(io::Error::new(ErrorKind::InvalidData, error));
+            let message = receiver.rejection(&error, 0).to_string();
+            assert!(message.contains("unless a clock is wrong"), "{message}");
         }
     }
 }

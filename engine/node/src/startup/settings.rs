@@ -175,7 +175,7 @@ pub struct WebhookSettings {
 }
 
 /// The settings of the continuous backup, which `ringlite-archive` validates and applies.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct BackupSettings {
     pub destination: Option<String>,
     pub key_file: Option<PathBuf>,

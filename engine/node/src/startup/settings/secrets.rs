@@ -3,9 +3,12 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 use std::sync::LazyLock;
 
-use super::WebhookSettings;
+use super::{BackupSettings, WebhookSettings};
+
+const HIDDEN_VALUE: &str = "(redacted)";
 
 /// Fails if a value contains a private key. No setting takes one, but deployments often put a key
 /// into the variable for its file, and messages quote paths.
@@ -29,6 +32,34 @@ impl fmt::Debug for WebhookSettings {
     }
 }
 
+/// A valid location has no secret, but these are not validated yet.
+impl fmt::Debug for BackupSettings {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [destination, restore_from] = [&self.destination, &self.restore_from].map(|location| {
+            location.as_deref().map(|text| match text.contains('@') {
+                true => HIDDEN_VALUE,
+                false => text.split_once('?').map_or(text, |(place, _)| place),
+            })
+        });
+        let key_file = self
+            .key_file
+            .as_deref()
+            .map(|path| reject_key(path.as_os_str()).map_or(Path::new(HIDDEN_VALUE), |()| path));
+        formatter
+            .debug_struct("BackupSettings")
+            .field("destination", &destination)
+            .field("key_file", &key_file)
+            .field("interval", &self.interval)
+            .field("fine_retention", &self.fine_retention)
+            .field("coarse_interval", &self.coarse_interval)
+            .field("full_interval", &self.full_interval)
+            .field("retention", &self.retention)
+            .field("restore_from", &restore_from)
+            .field("restore_at", &self.restore_at)
+            .finish()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::startup::NodeSettings;
@@ -45,5 +76,22 @@ mod tests {
         }
         settings.webhook.url = Some("https://example.com/HIDDEN".into());
         assert!(!format!("{settings:?}").contains("HIDDEN"));
+    }
+
+    #[test]
+    fn an_invalid_backup_location_is_not_shown() {
+        let mut settings = NodeSettings::new("".as_ref());
+        settings.backup.key_file = Some("AGE-SECRET-KEY-1HIDDEN".into());
+        for url in [
+            "s3://id:HIDDEN@b",
+            "s3://b?secret=HIDDEN",
+            "s3//id:$HIDDEN@b",
+        ] {
+            for name in ["backup-to", "restore-from"] {
+                // The error comes from the parser of locations, which quotes nothing.
+                settings.set(name, url).unwrap();
+            }
+            assert!(!format!("{settings:?}").contains("HIDDEN"), "{url}");
+        }
     }
 }

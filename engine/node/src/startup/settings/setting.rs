@@ -107,7 +107,11 @@ impl Setting {
 
     /// Whether this value of it is a path, which a configuration file resolves.
     pub(super) fn is_path_value(&self, value: &str) -> bool {
-        let is_url = || value.split('/').next().is_some_and(|it| it.ends_with(':'));
+        // A URL that lacks its colon may have a secret too, and errors quote paths.
+        let is_url = || {
+            value.split('/').next().is_some_and(|it| it.ends_with(':'))
+                || value.trim().to_ascii_lowercase().starts_with("s3//")
+        };
         self.is_path() || (matches!(self.field, Field::Location(_)) && !is_url())
     }
 

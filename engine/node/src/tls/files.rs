@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ServerConfig};
 
 use super::error::{TlsError, broken, wrong};
-use super::pem::{certificates, private_key};
+use super::pem::{certificates, private_key, without_pem_text};
 use super::subject::Subject;
 use super::verifier::Verifier;
 use super::{diagnosis, host_of};
@@ -63,7 +63,7 @@ impl TlsFiles {
     /// Trusts certificates signed by the certificate authorities (CAs) in this file.
     pub fn trusting(authority: impl Into<PathBuf>) -> Self {
         Self {
-            authority: authority.into(),
+            authority: without_pem_text(authority.into()),
             own: None,
             login: None,
         }
@@ -88,8 +88,8 @@ impl TlsFiles {
         key: impl Into<PathBuf>,
     ) -> Self {
         self.own = Some(OwnFiles {
-            certificate: certificate.into(),
-            key: key.into(),
+            certificate: without_pem_text(certificate.into()),
+            key: without_pem_text(key.into()),
         });
         self
     }

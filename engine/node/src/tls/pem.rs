@@ -1,6 +1,6 @@
 //! Reads PEM files as editors and shells leave them, and explains why one cannot be used.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -9,9 +9,24 @@ use super::error::{TlsError, wrong};
 use crate::typed_input::read_file;
 
 const FILE_MIB_MAX: u64 = 16;
+/// Replaces PEM text that was given as a path.
+const PEM_TEXT: &str = "(PEM text)";
+
+/// Errors and debug output quote paths, so a path must not hold the content of a key file.
+pub(super) fn without_pem_text(path: PathBuf) -> PathBuf {
+    let text = path.to_string_lossy().to_ascii_uppercase();
+    match text.contains("-----BEGIN") {
+        true => PEM_TEXT.into(),
+        false => path,
+    }
+}
 
 /// Reads a PEM file, in the strict form that PEM parsers expect.
 pub fn read_pem(path: &Path) -> Result<String, TlsError> {
+    if path == Path::new(PEM_TEXT) {
+        let reason = "a path is expected: save the text in a file, and pass its path";
+        return Err(wrong(path, reason));
+    }
     let bytes = read_file(path, FILE_MIB_MAX);
     let bytes = bytes.map_err(|error| wrong(path, format!("cannot read it: {error}")))?;
     match bytes[..] {
@@ -134,6 +149,18 @@ mod tests {
             let error = private_key(file(bytes).path()).unwrap_err().to_string();
             assert!(error.contains(cause) && !error.contains('['), "{error}");
         }
+    }
+
+    #[test]
+    fn pem_text_in_place_of_a_path_is_not_shown() {
+        let files = crate::tls::TlsFiles::trusting(PEM).with_certificate(PEM, PEM);
+        assert!(!format!("{files:?}").contains("YWJj"));
+        let (_, key) = files.into_paths().1.unwrap();
+        let error = private_key(&key).unwrap_err().to_string();
+        assert!(
+            error.contains("its path") && !error.contains("YWJj"),
+            "{error}"
+        );
     }
 
     proptest! {

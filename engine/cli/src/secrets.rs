@@ -15,6 +15,8 @@ const TOKEN_BYTES: usize = 32;
 pub(crate) enum SecretError {
     #[error("cannot read the password from {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
+    #[error("cannot open the password file: {0}; pass the path of a file, not the password itself")]
+    NoFile(#[source] io::Error),
     #[error("{} has several lines: it must contain only the password", .0.display())]
     Lines(PathBuf),
     #[error("cannot prompt for the password: {0}")]
@@ -30,9 +32,13 @@ pub(crate) enum SecretError {
 /// The password in a file, for a login. It keeps the extra bytes that earlier versions stored as
 /// part of a password. The node also tries it without them.
 pub(super) fn read(path: &Path) -> Result<String, SecretError> {
-    let text = read_text(path, 1).map_err(|source| SecretError::File {
-        path: path.to_owned(),
-        source,
+    let text = read_text(path, 1).map_err(|source| match path.symlink_metadata() {
+        Ok(_) => SecretError::File {
+            path: path.to_owned(),
+            source,
+        },
+        // The path may be the password.
+        Err(_) => SecretError::NoFile(source),
     })?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     Ok(line.strip_suffix('\r').unwrap_or(line).to_owned())
@@ -77,4 +83,20 @@ pub(super) fn token() -> Result<String, SecretError> {
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| SecretError::NoRandomness)?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_quotes_only_a_path_that_exists() {
+        let error = read(Path::new("HIDDEN")).unwrap_err().to_string();
+        assert!(
+            error.contains("not the password") && !error.contains("HIDDEN"),
+            "{error}"
+        );
+        let error = read(Path::new("/")).unwrap_err().to_string();
+        assert!(error.contains("from /:"), "{error}");
+    }
 }

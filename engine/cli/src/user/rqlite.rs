@@ -5,6 +5,7 @@ use std::path::Path;
 use ringlite_node::typed_input::read_text;
 use ringlite_node::users::{ANYBODY, Rights};
 use serde::Deserialize;
+use serde::de::Error as _;
 use serde_json::{Map, Value};
 
 const FILE_MIB_MAX: u64 = 64;
@@ -44,12 +45,14 @@ pub(crate) enum ImportError {
     Hash(String),
     #[error("the file has more than one entry for {0:?}: merge them")]
     Duplicate(String),
+    #[error("the password of {0:?} is not a string: put it in double quotes")]
+    Unquoted(String),
 }
 
 #[derive(Deserialize)]
 struct Entry {
     username: String,
-    password: Option<String>,
+    password: Option<Value>,
     #[serde(default)]
     perms: Vec<String>,
 }
@@ -80,7 +83,10 @@ pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
 
 /// As in rqlite, the names of fields may be in any case.
 fn parse(text: &str) -> serde_json::Result<Vec<Entry>> {
-    let objects: Vec<Map<_, _>> = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    // The parser's errors about types quote the value, which may be a password.
+    let json: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    let objects: Vec<Map<String, Value>> = serde_json::from_value(json)
+        .map_err(|_| serde_json::Error::custom("it is not a list of objects"))?;
     let entries = objects.into_iter().map(|object| {
         let fields = object.into_iter().filter(|(_, value)| !value.is_null());
         let fields = fields.map(|(name, value)| (name.to_lowercase(), value));
@@ -108,8 +114,13 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
             }
         };
     }
+    let password = match entry.password {
+        None => None,
+        Some(Value::String(password)) => Some(password),
+        Some(_) => return Err(ImportError::Unquoted(entry.username)),
+    };
     let is_hash = |password: &String| password.len() == 60 && password.starts_with("$2");
-    if entry.password.as_ref().is_some_and(is_hash) {
+    if password.as_ref().is_some_and(is_hash) {
         return Err(ImportError::Hash(entry.username));
     }
     let is_anybody = entry.username == "*";
@@ -123,9 +134,7 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
             true => ANYBODY.to_owned(),
             false => entry.username,
         },
-        password: entry
-            .password
-            .filter(|password| !is_anybody && !password.is_empty()),
+        password: password.filter(|password| !is_anybody && !password.is_empty()),
         rights,
     })
 }
@@ -194,6 +203,21 @@ mod tests {
         ] {
             let error = read_bytes(text).unwrap_err().to_string();
             assert!(error.contains(words), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_error_quotes_no_password() {
+        for (text, words) in [
+            (r#"[{"username": "ada", "password": 31415926}]"#, "quotes"),
+            (r#"["31415926"]"#, "list of objects"),
+            ("31415926", "list of objects"),
+        ] {
+            let error = read_bytes(text).unwrap_err().to_string();
+            assert!(
+                error.contains(words) && !error.contains("31415926"),
+                "{error}"
+            );
         }
     }
 }

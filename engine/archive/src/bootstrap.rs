@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_node::startup::{NodeError, NodeHandle, NodeSettings};
 use ringlite_node::storage::{self, predecessors};
+use ringlite_node::typed_input::minutes_warning;
 use ringlite_node::users::USERS_DATABASE;
 use ringlite_node::whole_file::WholeFile;
 use ringlite_session::Router;
@@ -67,6 +68,9 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
     }
     let backup = &settings.backup;
     let at = backup.restore_at.as_deref().map(At::parse).transpose()?;
+    if let Some(warning) = backup.restore_at.as_deref().and_then(minutes_warning) {
+        warn!("restore-at: {warning}");
+    }
     let archive = Archive::open(&source.parse::<Location>()?, backup.key_file.as_deref())?;
     let databases = archive.databases(at.as_ref())?;
     let users_shard = ringlite_replica::shard_of(USERS_DATABASE, archive.manifests[0].shards);

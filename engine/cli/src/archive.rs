@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytesize::ByteSize;
 use ringlite_archive::{Archive, At, Location, Moment, Range, Restored, Verified};
+use ringlite_node::typed_input::minutes_warning;
 use serde_json::json;
 
 use super::backup::{RestoreArgs, run_restore};
@@ -99,8 +100,8 @@ struct Restore {
     /// "2030-01-31 15:05" [default: the latest]
     ///
     /// If a wrong clock has made the time ambiguous, the error lists the candidates to give instead.
-    #[arg(long, value_name = "TIME", value_parser = At::parse, allow_hyphen_values = true)]
-    at: Option<At>,
+    #[arg(long, value_name = "TIME", value_parser = parse_time, allow_hyphen_values = true)]
+    at: Option<Time>,
     /// Restore into the running cluster at these addresses, through a file in TMPDIR
     #[arg(long, value_name = "ADDR[,ADDR...]", conflicts_with_all = ["file", "all"])]
     into: Option<String>,
@@ -118,6 +119,20 @@ struct Restore {
     /// Replace an existing file or database
     #[arg(long)]
     replace: bool,
+}
+
+/// The value of `--at`. Its warning is kept until logging has started.
+#[derive(Clone, Debug)]
+struct Time {
+    at: At,
+    warning: Option<String>,
+}
+
+fn parse_time(text: &str) -> Result<Time, String> {
+    Ok(Time {
+        at: At::parse(text)?,
+        warning: minutes_warning(text),
+    })
 }
 
 pub(crate) fn run(args: ArchiveArgs) -> Outcome {
@@ -297,7 +312,14 @@ fn fail_on(problems: impl Iterator<Item = impl ToString>) -> Outcome {
 }
 
 impl Restore {
+    fn at(&self) -> Option<&At> {
+        self.at.as_ref().map(|time| &time.at)
+    }
+
     fn run(&self) -> Outcome {
+        if let Some(warning) = self.at.as_ref().and_then(|time| time.warning.as_ref()) {
+            warn!("--at: {warning}");
+        }
         if self
             .file
             .iter()
@@ -318,7 +340,7 @@ impl Restore {
                 self.to_cluster(&mut archive, database, Nodes { list: list.clone() })
             }
             (.., Some(directory)) => {
-                let databases = archive.databases(self.at.as_ref())?;
+                let databases = archive.databases(self.at())?;
                 let files = databases.iter().map(|name| (name, directory.join(name)));
                 files.clone().try_for_each(|it| self.check_is_free(&it.1))?;
                 super::backup::create_directory(directory)?;
@@ -384,8 +406,7 @@ impl Restore {
     ) -> Result<Restored, String> {
         let progress = Progress::begin(&format!("restoring {database}"));
         let advance = |done, total| progress.advance(done, total);
-        let restore =
-            |archive: &Archive| archive.restore(database, self.at.as_ref(), file, advance);
+        let restore = |archive: &Archive| archive.restore(database, self.at(), file, advance);
         let restored = match self.all {
             // All files have to come from the same manifests.
             Some(_) => restore(archive),
@@ -401,7 +422,7 @@ impl Restore {
 
     /// Names the moment that was restored, and why it is earlier than the requested one.
     fn describe(&self, database: &str, restored: &Restored) -> String {
-        let reason = match &self.at {
+        let reason = match self.at() {
             None => "its latest backup".to_owned(),
             Some(at) if restored.is_rounded => format!("its coarse backup for {at}"),
             Some(at) => format!("its last backup at or before {at}"),

@@ -25,8 +25,8 @@ const PROBE_EVERY: u64 = 64;
 pub(super) trait Link {
     /// Retries until the body is delivered. Returns false if it is too large.
     fn send(&self, body: &mut SpooledTempFile) -> Result<bool>;
-    /// Reports that no request is small enough, and waits before the next attempt.
-    fn report_stuck(&self);
+    /// Makes one attempt. If it fails, reports why, waits and returns false.
+    fn send_once(&self, body: &mut SpooledTempFile) -> Result<bool>;
     /// Reports that an event was delivered without its rows.
     fn report_omission(&self);
 }
@@ -151,7 +151,7 @@ impl<'a> Outbox<'a> {
             }
             put_cursor(&mut body, commit.cursor.as_deref().unwrap_or_default())?;
         }
-        if self.send(body)? {
+        if self.send(body, false)? {
             return Ok(count);
         }
         match count {
@@ -166,7 +166,7 @@ impl<'a> Outbox<'a> {
         while commit.bytes() > 0 {
             let (mut body, mut sent) = (self.begin_body()?, commit.clone());
             let bytes = self.put_events(&mut body, &mut sent, omits_rows)?;
-            if self.send(body)? {
+            if self.send(body, omits_rows)? {
                 if std::mem::take(&mut omits_rows) {
                     self.link.report_omission();
                 }
@@ -174,10 +174,6 @@ impl<'a> Outbox<'a> {
             } else if sent.events_sent - commit.events_sent > 1 {
                 self.bytes_max = bytes / 2;
             } else {
-                // A receiver that rejects everything must not cause a loss.
-                if omits_rows {
-                    self.link.report_stuck();
-                }
                 omits_rows = !omits_rows;
             }
         }
@@ -232,10 +228,15 @@ impl<'a> Outbox<'a> {
         body.write_all(self.envelope.as_bytes()).map(|()| body)
     }
 
-    fn send(&mut self, mut body: BufWriter<SpooledTempFile>) -> Result<bool> {
+    /// A body that omits rows is not retried. If it fails too, the size may not have been the
+    /// cause: a receiver that is down also cuts off requests, and must get the rows once it is up.
+    fn send(&mut self, mut body: BufWriter<SpooledTempFile>, omits_rows: bool) -> Result<bool> {
         body.write_all(b"]}")?;
         body.flush()?;
-        let is_accepted = self.link.send(body.get_mut())?;
+        let is_accepted = match omits_rows {
+            true => self.link.send_once(body.get_mut())?,
+            false => self.link.send(body.get_mut())?,
+        };
         self.accepted = if is_accepted { self.accepted + 1 } else { 0 };
         if self.accepted == PROBE_EVERY {
             (self.accepted, self.bytes_max) = (0, self.bytes_max.saturating_mul(2));

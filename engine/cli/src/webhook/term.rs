@@ -1,7 +1,7 @@
 //! The webhook's access to its database and its receiver, for as long as neither the database nor
 //! this node's role changes.
 
-use std::io::Seek as _;
+use std::io::{Seek as _, SeekFrom};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -93,6 +93,18 @@ impl Term<'_> {
         drop(self.store(None));
     }
 
+    /// Posts the whole body, and returns why it was not delivered.
+    fn attempt(&self, body: &mut SpooledTempFile) -> Result<Option<Rejection>> {
+        self.check_leadership()?;
+        let bytes = body.seek(SeekFrom::End(0))?;
+        body.rewind()?;
+        let rejection = self.receiver.post(body, bytes).err();
+        if rejection.is_none() {
+            self.health.succeed(Activity::Sending);
+        }
+        Ok(rejection)
+    }
+
     fn wait_after(&self, rejection: &Rejection) {
         self.health.fail(Activity::Sending, rejection);
         thread::sleep(RETRY_INTERVAL);
@@ -101,19 +113,14 @@ impl Term<'_> {
 
 impl Link for Term<'_> {
     fn send(&self, body: &mut SpooledTempFile) -> Result<bool> {
-        let (bytes, mut was_cut_off) = (body.stream_position()?, false);
+        let mut was_cut_off = false;
         loop {
-            self.check_leadership()?;
-            body.rewind()?;
-            match self.receiver.post(body, bytes) {
-                Ok(()) => {
-                    self.health.succeed(Activity::Sending);
-                    return Ok(true);
-                }
-                Err(Rejection::TooLarge) => return Ok(false),
+            match self.attempt(body)? {
+                None => return Ok(true),
+                Some(Rejection::TooLarge) => return Ok(false),
                 // Once, it may be a restart of the receiver.
-                Err(Rejection::CutOff) if was_cut_off => return Ok(false),
-                Err(rejection) => {
+                Some(Rejection::CutOff) if was_cut_off => return Ok(false),
+                Some(rejection) => {
                     was_cut_off = rejection == Rejection::CutOff;
                     self.wait_after(&rejection);
                 }
@@ -121,8 +128,12 @@ impl Link for Term<'_> {
         }
     }
 
-    fn report_stuck(&self) {
-        self.wait_after(&Rejection::TooLarge);
+    fn send_once(&self, body: &mut SpooledTempFile) -> Result<bool> {
+        let Some(rejection) = self.attempt(body)? else {
+            return Ok(true);
+        };
+        self.wait_after(&rejection);
+        Ok(false)
     }
 
     fn report_omission(&self) {

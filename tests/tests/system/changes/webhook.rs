@@ -183,3 +183,19 @@ fn a_request_that_the_receiver_cuts_off_is_split() {
         assert_eq!(commits[0]["events"][0]["after"]["id"], id);
     }
 }
+
+/// A proxy whose backend is down cuts off requests, which looks like a size limit.
+#[test]
+fn a_row_is_sent_again_if_the_request_without_it_fails_too() {
+    let (address, posts) = receiver();
+    let (_directory, nodes) = start(1, &["--webhook", &format!("http://{address}")]);
+    write(
+        &nodes,
+        &format!("{CAPTURED_TABLE}; INSERT INTO t VALUES (1, 1)"),
+    );
+    let has_row = [413, 413, 503, 200].map(|status| {
+        let (_, body) = respond(&posts, status);
+        body["payload"][0]["events"][0].get("after").is_some()
+    });
+    assert_eq!(has_row, [true, true, false, true]);
+}

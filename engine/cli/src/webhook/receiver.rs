@@ -53,6 +53,13 @@ impl Receiver {
             Some((credentials, host)) => (Some(credentials), host),
             None => (None, authority.as_str()),
         };
+        // An unescaped delimiter in a password makes its start the port, which the status shows.
+        if host.trim_end_matches(':') != authority.host() && authority.port_u16().is_none() {
+            return Err(
+                "--webhook has an invalid port: in a password, write / as %2F, ? as %3F \
+                        and # as %23",
+            );
+        }
         let configuration = http_client::configuration(http_client::system_tls())
             .timeout_resolve(Some(timeout))
             .timeout_connect(Some(timeout))
@@ -118,6 +125,18 @@ mod tests {
             let error = ureq::Error::Io(io::Error::new(ErrorKind::InvalidData, error));
             let message = receiver.rejection(&error, 0).to_string();
             assert!(message.contains("unless a clock is wrong"), "{message}");
+        }
+    }
+
+    #[test]
+    fn the_origin_has_no_part_of_a_password() {
+        let origin = |url| Receiver::new(url, Duration::from_secs(1)).map(|it| it.origin);
+        for url in ["http://me:pa/ss@h", "http://me:pa#ss@h", "http://h:99999"] {
+            assert!(origin(url).unwrap_err().contains("invalid port"), "{url}");
+        }
+        assert_eq!(origin("http://me:p%2Fw@h/a@b").unwrap(), "http://h");
+        for url in ["http://[::1]", "http://[::1]:9", "http://h:"] {
+            assert_eq!(origin(url).unwrap(), url);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Delivers a database's changes to a URL, at least once, while this node is the leader.
 //!
 //! The position is stored in the database, so that the next leader continues from it.
-//! `docs/internals/webhook.md` explains the design.
+//! `docs/guides/webhook.md` describes what the receiver gets.
 
 mod delivery;
 mod event;

@@ -25,7 +25,7 @@ use super::event::{Event, Layout, Row, put_json};
 use super::failure::Result;
 use super::report::Incarnation;
 
-/// `name` and `layout` refer to `texts`. `docs/FORMAT.md` explains the rest.
+/// `name` and `layout` refer to `texts`. `key`, `row_id` and `json` are those of a [`Row`].
 const ROW_COLUMNS: &str = "(name, key, layout, row_id, json, UNIQUE (name, key))";
 /// The free space is checked each time that a transaction has written this much.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;

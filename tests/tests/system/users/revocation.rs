@@ -4,15 +4,20 @@ use super::*;
 
 /// Sends statements with an idempotency key. Returns the body, followed by the status.
 fn send(guarded: &Guarded, user: &str, statements: &[&str]) -> String {
+    let body = serde_json::json!(statements).to_string();
+    post_with_key(guarded, user, "/db/request?database=app", &body)
+}
+
+fn post_with_key(guarded: &Guarded, user: &str, path: &str, body: &str) -> String {
     let mut command = Command::new("curl");
     command.current_dir(guarded.path());
     command.args(["-s", "--cacert", "ca.pem", "-w", "%{http_code}"]);
     command.args(["--cert", &format!("client-{user}.pem")]);
     command.args(["--key", &format!("client-{user}.key")]);
     command.args(["-H", "Idempotency-Key: job", "-d"]);
-    command.arg(serde_json::json!(statements).to_string());
+    command.arg(body);
     let address = &guarded.nodes.addresses()[0];
-    command.arg(format!("https://{address}/db/request?database=app"));
+    command.arg(format!("https://{address}{path}"));
     process::run(&mut command, b"", Duration::from_secs(60)).succeeded()
 }
 
@@ -79,6 +84,25 @@ fn a_stored_result_needs_the_permissions_of_its_request() {
     assert!(send(&guarded, "ada", REQUESTS[4].0).ends_with("401"));
     let mut root = guarded.client_of("root", "app").unwrap();
     assert_eq!(root.query("SELECT a FROM log", &[]).unwrap().rows.len(), 6);
+}
+
+#[test]
+fn a_stored_result_of_a_hrana_pipeline_needs_its_permissions() {
+    const PIPELINE: &str = r#"{"requests": [
+        {"type": "execute", "stmt": {"sql": "UPDATE pay SET salary = salary + 1 RETURNING salary"}},
+        {"type": "close"}]}"#;
+    let guarded = with_two_databases(&[]);
+    let run = || post_with_key(&guarded, "ada", "/hrana/app/v2/pipeline", PIPELINE);
+    for result in [run(), run()] {
+        assert!(result.contains("98765"), "{result}");
+    }
+    let revoke = ["revoke", "ada", "read", "--on", "app"];
+    guarded.user(&revoke).succeeded();
+    let again = run();
+    assert!(
+        again.ends_with("401") && again.contains("withheld"),
+        "{again}"
+    );
 }
 
 #[test]

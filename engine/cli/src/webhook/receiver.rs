@@ -53,6 +53,13 @@ impl Receiver {
             Some((credentials, host)) => (Some(credentials), host),
             None => (None, authority.as_str()),
         };
+        // An unescaped delimiter in a password makes its start the port, which the status shows.
+        if host.trim_end_matches(':') != authority.host() && authority.port_u16().is_none() {
+            return Err(
+                "--webhook has an invalid port: in a password, write / as %2F, ? as %3F \
+                        and # as %23",
+            );
+        }
         let configuration = http_client::configuration(http_client::system_tls())
             .timeout_resolve(Some(timeout))
             .timeout_connect(Some(timeout))
@@ -80,14 +87,7 @@ impl Receiver {
         let sent = request
             .header("content-length", bytes)
             .send(SendBody::from_reader(body));
-        let closed = [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset];
-        let mut response = sent.map_err(|error| match error {
-            ureq::Error::Timeout(_) => Rejection::Timeout(self.timeout),
-            ureq::Error::Io(io) if bytes >= CUT_OFF_BYTES_MIN && closed.contains(&io.kind()) => {
-                Rejection::CutOff
-            }
-            error => Rejection::Unreachable(error.to_string()),
-        })?;
+        let mut response = sent.map_err(|error| self.rejection(&error, bytes))?;
         // Only a connection whose response has been read is used again.
         drop(response.body_mut().read_to_vec());
         match response.status().as_u16() {
@@ -95,6 +95,48 @@ impl Receiver {
             status @ 300..400 => Err(Rejection::Redirect(status)),
             413 => Err(Rejection::TooLarge),
             status => Err(Rejection::Status(status)),
+        }
+    }
+
+    /// Classifies a request of `bytes` that got no response.
+    fn rejection(&self, error: &ureq::Error, bytes: u64) -> Rejection {
+        let closed = [ErrorKind::BrokenPipe, ErrorKind::ConnectionReset];
+        match error {
+            ureq::Error::Timeout(_) => Rejection::Timeout(self.timeout),
+            ureq::Error::Io(io) if bytes >= CUT_OFF_BYTES_MIN && closed.contains(&io.kind()) => {
+                Rejection::CutOff
+            }
+            _ => Rejection::Unreachable(http_client::describe(error)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+
+    use super::*;
+
+    #[test]
+    fn an_error_about_the_dates_of_a_certificate_names_the_clocks() {
+        let receiver = Receiver::new("https://example.com", Duration::from_secs(1)).unwrap();
+        for defect in [CertificateError::Expired, CertificateError::NotValidYet] {
+            let error = rustls::Error::InvalidCertificate(defect);
+            let error = ureq::Error::Io(io::Error::new(ErrorKind::InvalidData, error));
+            let message = receiver.rejection(&error, 0).to_string();
+            assert!(message.contains("unless a clock is wrong"), "{message}");
+        }
+    }
+
+    #[test]
+    fn the_origin_has_no_part_of_a_password() {
+        let origin = |url| Receiver::new(url, Duration::from_secs(1)).map(|it| it.origin);
+        for url in ["http://me:pa/ss@h", "http://me:pa#ss@h", "http://h:99999"] {
+            assert!(origin(url).unwrap_err().contains("invalid port"), "{url}");
+        }
+        assert_eq!(origin("http://me:p%2Fw@h/a@b").unwrap(), "http://h");
+        for url in ["http://[::1]", "http://[::1]:9", "http://h:"] {
+            assert_eq!(origin(url).unwrap(), url);
         }
     }
 }

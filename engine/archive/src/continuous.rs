@@ -64,7 +64,7 @@ impl Backup {
             store,
             settings,
             scratch,
-            started: stopwatch::uptime(),
+            started: ringlite_node::boot_clock::uptime(),
         }))
     }
 

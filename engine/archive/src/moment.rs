@@ -90,7 +90,7 @@ impl fmt::Display for Moment {
     }
 }
 
-/// A wall time, and for each shard in which it is ambiguous, the chosen moment: `TIME#SHARD.MOMENT`.
+/// A wall time, and the chosen moment for each shard where it is ambiguous: `TIME#SHARD.MOMENT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct At {
     pub time: Moment,

@@ -99,7 +99,7 @@ struct Restore {
     /// The moment: "10 minutes ago", 2030-01-31T14:05:00Z, or a local time such as
     /// "2030-01-31 15:05" [default: the latest]
     ///
-    /// If a wrong clock has made the time ambiguous, the error lists the candidates to give instead.
+    /// If a wrong clock makes the time ambiguous, the error lists the candidates to give instead.
     #[arg(long, value_name = "TIME", value_parser = parse_time, allow_hyphen_values = true)]
     at: Option<Time>,
     /// Restore into the running cluster at these addresses, through a file in TMPDIR

@@ -112,7 +112,7 @@ async fn try_serve(
     if !is_large && commits_nothing(&parsed) {
         request.parts.extensions.insert(CommitsNothing);
     }
-    if !is_large && may_lose_pragma(http, database, &parsed).await {
+    if !is_large && may_lose_pragma(http, database, &parsed).await? {
         return Err(Problem::pragma_needs_level());
     }
     let key = request.parts.headers.get(IDEMPOTENCY_KEY);
@@ -194,16 +194,19 @@ async fn stateless(
 
 /// Whether a request has only a `PRAGMA foreign_keys = OFF`, and would go to a leader that may be
 /// too old to leave a mark for it or to reject it.
-async fn may_lose_pragma(http: &Http, database: &str, parsed: &Parsed) -> bool {
+async fn may_lose_pragma(http: &Http, database: &str, parsed: &Parsed) -> Result<bool, Error> {
     let [Request::Execute(only) | Request::Sequence(only), rest @ ..] = &parsed.requests[..] else {
-        return false;
+        return Ok(false);
     };
-    let is_relayed = |shard: &Arc<ShardClient>| !shard.leadership().is_serving();
-    matches!(rest, [] | [Request::Close])
+    let is_lone = matches!(rest, [] | [Request::Close])
         && parsed.baton.is_none()
-        && (only.sql.as_ref()).is_some_and(|sql| only_disables_foreign_keys(&sql.0))
-        && http.router.shard(database).is_some_and(is_relayed)
-        && (format_level(http, database).await).is_some_and(|at| at < FormatLevel::UNATTENDED)
+        && (only.sql.as_ref()).is_some_and(|sql| only_disables_foreign_keys(&sql.0));
+    let is_leader = |shard: &Arc<ShardClient>| shard.leadership().is_serving();
+    if !is_lone || http.router.shard(database).is_some_and(is_leader) {
+        return Ok(false);
+    }
+    let level = format_level(http, database).await;
+    Ok(level.ok_or(Error::NotLeader { leader: None })? < FormatLevel::UNATTENDED)
 }
 
 async fn format_level(http: &Http, database: &str) -> Option<FormatLevel> {

@@ -1,5 +1,7 @@
 //! On a full disk the log yields, the node starts, and deleting data lets writes resume.
 
+use std::ffi::OsString;
+
 use ringlite::{Client, ClientError, Value};
 use ringlite_tests::machine;
 use ringlite_tests::nodes::{Nodes, wait_until};
@@ -88,9 +90,16 @@ impl Site {
         });
     }
 
+    /// The name of the oldest segment in the first node's log.
+    fn first_segment(&self) -> OsString {
+        let files = self.nodes.nodes[0].data.join("shard-0/log").read_dir();
+        let names = files.unwrap().map(|file| file.unwrap().file_name());
+        names.min().unwrap()
+    }
+
     /// The first node allocates its reserve in the background.
     fn wait_for_reserve(&self) {
-        let last = self.nodes.nodes[0].data.join("shard-0/reserve-1");
+        let last = self.nodes.nodes[0].data.join("shard-0/reserve-ballast");
         wait_until("a reserve", || match last.metadata() {
             Ok(file) if file.len() > 0 => Ok(()),
             _ => Err("none".into()),
@@ -154,17 +163,14 @@ fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled
     let mut filler = Vec::new();
     for _ in 0..5 {
         filler.push(site.disks[0].fill(0));
+        let first = site.first_segment();
         site.nodes.kill(0);
         site.nodes.restart(0);
         assert_eq!(integer(&mut site.client(), "SELECT count(*) FROM t"), 1);
         // The filler must not take the ballast's space before the checkpoint has used it.
-        let file = site.nodes.nodes[0]
-            .data
-            .join("shard-0/databases")
-            .join(DATABASE);
-        wait_until("a checkpoint", || match file.metadata().unwrap().len() {
-            bytes if bytes > ROW_BYTES as u64 => Ok(()),
-            bytes => Err(format!("{bytes} bytes")),
+        wait_until("a compaction", || match site.first_segment() {
+            next if next > first => Ok(()),
+            next => Err(format!("{next:?}")),
         });
     }
     // More than the reserved segments hold.
@@ -175,6 +181,21 @@ fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled
     drop(filler);
     site.write(INSERT);
     site.wait_for_warnings(<[_]>::is_empty);
+}
+
+#[test]
+fn restarts_in_quick_succession_do_not_use_up_the_reserve() {
+    let mut site = Site::start(1);
+    site.wait_for_reserve();
+    let _filler = site.disks[0].fill(0);
+    for _ in 0..12 {
+        site.nodes.kill(0);
+        site.nodes.restart(0);
+        site.nodes.leader();
+    }
+    for _ in 0..(16 << 20) / ROW_BYTES {
+        site.write(OVERWRITE);
+    }
 }
 
 /// As after an upgrade on a disk that is already full.

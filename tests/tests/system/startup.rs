@@ -249,7 +249,7 @@ fn a_directory_that_cannot_be_written_is_named() {
     let read_only = "mount --bind \"$data\" \"$data\"; mount -o remount,bind,ro \"$data\"";
     let finished = serve_on(read_only, &data);
     assert_says(&finished, &[&path, "Read-only file system"]);
-    let full = "mount -t tmpfs -o size=2m full \"$data\"";
+    let full = "mount -t tmpfs -o size=4k full \"$data\"";
     let finished = serve_on(full, &data);
     assert_says(&finished, &[&path, " space"]);
     let finished = serve_on("mount -t ramfs memory \"$data\"", &data);
@@ -292,30 +292,20 @@ fn a_node_whose_disk_fills_up_says_so_and_the_others_go_on() {
         .execute("CREATE TABLE t (a INTEGER PRIMARY KEY, b)", &[])
         .unwrap();
     scene::make_leader(&mut cluster, 3);
-    let mut acknowledged = 0;
-    while cluster.dead_node().is_none() {
-        assert!(
-            acknowledged < 400,
-            "400 rows of 128 KiB do not fit into 22 MiB"
-        );
-        // Incompressible rows fill the log.
+    // Incompressible rows fill the log, and then the database.
+    let rows = 300;
+    for row in 0..rows {
         let insert = "INSERT OR REPLACE INTO t VALUES (?, randomblob(128 << 10))";
-        // What a leader says whose disk is full must not deny what the others may have committed.
+        // The error of a leader with a full disk must not deny what the others may have committed.
         scene::persist(&cluster.addresses(), DATABASE, |client| {
-            client.execute(insert, &[Value::Integer(acknowledged)])
+            client.execute(insert, &[Value::Integer(row)])
         });
-        acknowledged += 1;
     }
-    let words = death_of(&mut cluster, 3);
-    assert!(
-        words.contains(" space") && words.contains("/shard-0/"),
-        "{words}"
-    );
     let mut client = scene::open(&mut cluster, DATABASE);
-    let count = scene::integer(&mut client, "SELECT count(*) FROM t");
-    assert_eq!(count, acknowledged, "rows");
-    insert(&mut client, 1_000..1_020);
-    assert_eq!(cluster.dead_node(), Some(3));
+    assert_eq!(scene::integer(&mut client, "SELECT count(*) FROM t"), rows);
+    let warnings = client.node_status().unwrap().warnings.join("; ");
+    assert!(warnings.contains("full on node 3"), "{warnings}");
+    assert_eq!(cluster.dead_node(), None);
 }
 
 #[test]

@@ -45,8 +45,8 @@ pub(super) struct Claimant<'a> {
     data: &'a Path,
     destination: Destination<'a>,
     predecessors: Vec<u64>,
-    /// The clusters that this node has bootstrapped by accident, until it is known that none of them
-    /// owns the manifest.
+    /// The clusters that this node has bootstrapped by accident, until it is known that none of
+    /// them owns the manifest.
     set_aside: Vec<u64>,
     witness: Witness,
     freed_at: Option<Instant>,

@@ -1,4 +1,4 @@
-//! Schedules audits, compaction and retention on the writing node, and records them in the manifest.
+//! Schedules the writing node's audits, compaction and retention, and records them in the manifest.
 
 use std::time::{Duration, Instant};
 

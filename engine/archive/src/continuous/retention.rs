@@ -1,7 +1,8 @@
 //! Deletes the files that no restorable moment needs, after verifying those that replace them.
 //!
 //! The manifest has given up these moments before, and never regains any. So even a fenced writer
-//! deletes nothing that is needed. Only in a store that rejects the manifest are files deleted first.
+//! deletes nothing that is needed. Only in a store that rejects the manifest are files deleted
+//! first.
 
 use std::collections::BTreeSet;
 

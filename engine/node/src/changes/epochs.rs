@@ -11,7 +11,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ringlite_replica::{Result, rows::Value};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::ChangeCursor;
 use super::tables::{Queries, malformed};

@@ -277,13 +277,13 @@ impl Identity {
         self.members.retain(|member| member.id == node);
     }
 
-    /// The incarnation that the cluster was formed with; 0 if unknown.
     /// The current time, to compare with `created` and `begun`.
     pub(crate) fn now(&self) -> u64 {
         let then = (self.created.max(self.begun), self.created_uptime.as_ref());
         age::continued(then, (age::wall_clock(), &Uptime::now()))
     }
 
+    /// The incarnation that the cluster was formed with; 0 if unknown.
     pub(crate) fn incarnation_of(&self, node: NodeId) -> u64 {
         let member = self.members.iter().find(|member| member.id == node.0);
         member.map_or(0, |member| member.incarnation)

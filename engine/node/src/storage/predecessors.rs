@@ -26,7 +26,8 @@ pub fn set_aside(data: &Path) -> Vec<u64> {
 
 /// Whether the node has stopped because it has taken the place of a member of another cluster.
 pub fn has_stepped_aside(data: &Path) -> bool {
-    matches!(Identity::load(data), Ok(Some(it)) if it.cluster.is_some() && it.pending_claim().is_some())
+    let identity = Identity::load(data).ok().flatten();
+    identity.is_some_and(|it| it.cluster.is_some() && it.pending_claim().is_some())
 }
 
 /// Adds an id durably.

@@ -28,6 +28,8 @@ struct MappedSegment {
     bytes: Option<Mmap>,
     /// Whether it has payloads that could pass for records, or may have.
     is_hiding: bool,
+    /// The end of its records, if nothing after them is evidence of damage.
+    intact_end: Option<u64>,
 }
 
 impl MappedSegment {
@@ -82,6 +84,8 @@ impl Recovered {
             let scan = ringlite_raft::scan_segment(bytes, number, &directory.owner());
             let scan = scan.map_err(failed)?;
             mapped.is_hiding = is_hiding(bytes, &scan);
+            let (end, damage) = scan.end();
+            mapped.intact_end = damage.is_none().then_some(end);
             scans.push(scan);
             mapped.let_go();
             segments.push(mapped);
@@ -124,6 +128,23 @@ impl Recovered {
         segment::remove_unfinished(&directory)?;
         for number in self.unused.drain(..) {
             segment::remove(&directory, number)?;
+        }
+        Ok(())
+    }
+
+    /// Frees the space after the records of each segment, which no later start appends to.
+    pub(super) fn trim_segments(&self) -> Result<(), StorageError> {
+        if self.log.fault.is_some() {
+            return Ok(());
+        }
+        for segment in &self.segments {
+            let Some(end) = segment.intact_end else {
+                continue;
+            };
+            let path = self.directory.segment(segment.number);
+            let file = File::options().write(true).open(&path);
+            let trimmed = file.and_then(|file| file.set_len(end).and_then(|()| file.sync_all()));
+            trimmed.map_err(|source| StorageError::io("truncate", &path, source))?;
         }
         Ok(())
     }
@@ -431,7 +452,8 @@ fn map(directory: &Path, number: u64) -> Result<MappedSegment, StorageError> {
         file.sync_data()?;
         // SAFETY: the directory is locked, so that no other node writes or cuts the file while it
         // is mapped, and this node writes only to segments that it makes later: it uses old ones
-        // again after the log is cut, which is after the replay that reads them here.
+        // again after the log is cut, which is after the replay that reads them here. The replay
+        // reads only records, so it never touches what `trim_segments` has removed.
         let bytes = unsafe { Mmap::map(&file)? };
         read_ahead(&bytes)?;
         Ok(Some(bytes))
@@ -440,6 +462,7 @@ fn map(directory: &Path, number: u64) -> Result<MappedSegment, StorageError> {
         number,
         bytes: open().map_err(|source| StorageError::io("read", &path, source))?,
         is_hiding: false,
+        intact_end: None,
     })
 }
 

@@ -36,9 +36,15 @@ impl ReservedSpace {
 
     /// Allocates the files that are missing.
     pub(super) fn replenish(&self, segment_bytes: u64) -> io::Result<()> {
-        allocate(&self.directory.join(BALLAST), BALLAST_BYTES)?;
         let mut spares = SPARE_SEGMENTS.iter();
-        spares.try_for_each(|name| allocate(&self.directory.join(name), segment_bytes))
+        spares.try_for_each(|name| allocate(&self.directory.join(name), segment_bytes))?;
+        allocate(&self.directory.join(BALLAST), BALLAST_BYTES)
+    }
+
+    /// Whether there is a spare segment, or free space for one.
+    pub(super) fn can_supply(&self, segment_bytes: u64) -> bool {
+        let mut spares = SPARE_SEGMENTS.iter();
+        spares.any(|name| self.directory.join(name).exists()) || !self.has_less(segment_bytes)
     }
 
     /// Renames a spare segment to `to`. Returns whether there was one.
@@ -49,10 +55,15 @@ impl ReservedSpace {
 
     /// Deletes the ballast if the disk is full.
     pub(super) fn release_ballast_if_full(&self) {
-        let disk = rustix::fs::statvfs(&self.directory);
-        if disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < BALLAST_BYTES) {
+        if self.has_less(BALLAST_BYTES) {
             drop(std::fs::remove_file(self.directory.join(BALLAST)));
         }
+    }
+
+    /// Whether the disk is known to have less free space than this.
+    fn has_less(&self, bytes: u64) -> bool {
+        let disk = rustix::fs::statvfs(&self.directory);
+        disk.is_ok_and(|it| it.f_blocks > 0 && it.f_bavail.saturating_mul(it.f_frsize) < bytes)
     }
 }
 

@@ -206,7 +206,7 @@ pub(crate) async fn start(
     let first_number = recovered.newest_segment() + 1;
     let supply = Rc::new(SegmentSupply::start(
         shard.log(),
-        ReservedSpace::in_shard(&shard.path()),
+        reserved_space(directory, recovered)?,
         first_number,
         directory.segment_bytes(),
     ));
@@ -262,6 +262,21 @@ pub(crate) async fn start(
     }
     executor::spawn_urgent(task.run()).detach();
     Ok((LogWriter { shared }, log))
+}
+
+/// Each start takes a segment, so restarts that are too quick for a compaction use up the reserve.
+/// On a full disk, the unused parts of their segments replace it.
+fn reserved_space(
+    directory: &DataDirectory,
+    recovered: &Recovered,
+) -> Result<ReservedSpace, StorageError> {
+    let reserved = ReservedSpace::in_shard(&directory.shard().path());
+    if !reserved.can_supply(directory.segment_bytes()) {
+        recovered.trim_segments()?;
+        // Without enough space for all files, it still allocates the first ones.
+        drop(reserved.replenish(directory.segment_bytes()));
+    }
+    Ok(reserved)
 }
 
 /// Indexes the recovered log. One that lacks its base restarts in the segment `first_number`.

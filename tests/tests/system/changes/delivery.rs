@@ -23,7 +23,9 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
             "{method} {path}?timeout=50ms HTTP/1.0\r\n{headers}\r\n"
         )
         .unwrap();
-        std::io::read_to_string(stream).unwrap().to_lowercase()
+        // A node that is still starting resets the connection.
+        let response = std::io::read_to_string(stream).unwrap_or_else(|error| error.to_string());
+        response.to_lowercase()
     };
     let preflight = wait_until("the node serves HTTP", || {
         let preflight = response("OPTIONS", "/db/changes", "*/*");

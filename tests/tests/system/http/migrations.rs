@@ -1,6 +1,6 @@
 //! Table rebuilds whose statements each run in another session.
 
-use ringlite_tests::nodes::Nodes;
+use ringlite_tests::nodes::{Nodes, wait_until};
 use serde_json::{Value, json};
 
 use super::{PROGRAM, ask, leader_and_follower, one_node, results, three_nodes, values};
@@ -229,7 +229,10 @@ fn below_format_level_9_a_lone_pragma_fails() {
     nodes.join();
     nodes.wait_for_roles([1, 1, 0]);
     let (_, follower) = leader_and_follower(&nodes);
-    assert!(error_of(&follower, OFF).contains("level 9"));
+    wait_until("the follower knows the level", || {
+        let error = error_of(&follower, OFF);
+        error.contains("level 9").then_some(()).ok_or(error)
+    });
     family(address, "CASCADE");
     for form in [Form::Execute, Form::LeftOpen] {
         assert!(send(address, form, OFF).unwrap_err().contains("level 9"));

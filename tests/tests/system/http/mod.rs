@@ -363,12 +363,19 @@ fn parameters_change_what_is_told_and_how_long_it_may_take() {
 
 #[test]
 fn each_metric_is_explained() {
+    let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let webhook = format!("http://{}", receiver.local_addr().unwrap());
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let backup = directory.path().join("backup");
     let nodes = Nodes::start(
         PROGRAM,
         directory.path(),
-        &["--backup-to", backup.to_str().unwrap()],
+        &[
+            "--backup-to",
+            backup.to_str().unwrap(),
+            "--webhook",
+            &webhook,
+        ],
     );
     let address = nodes.addresses().remove(0);
     results(&address, "/db/execute", &json!(["CREATE TABLE t (a)"]));

@@ -210,7 +210,8 @@ impl SqlSession {
     }
 
     fn only_statement(&mut self, sql: &str) -> Result<Ready, Error> {
-        let ready = self.take_text(sql, 0)?.ok_or_else(empty_statement)?;
+        let ready = self.take_text(sql, 0).map_err(|error| self.told(error))?;
+        let ready = ready.ok_or_else(empty_statement)?;
         let checked = self
             .refuse_tail(&sql[ready.end..])
             .and_then(|()| refuse_control(&ready.statement));
@@ -218,7 +219,7 @@ impl SqlSession {
             Ok(()) => Ok(ready),
             Err(error) => {
                 self.put_back(ready.statement, ready.home);
-                Err(error)
+                Err(self.told(error))
             }
         }
     }

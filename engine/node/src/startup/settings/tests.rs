@@ -153,7 +153,8 @@ fn files_are_accepted_as_people_save_them() {
 
 #[test]
 fn every_duration_in_months_has_a_warning_until_it_is_overridden() {
-    let is_duration = |it: &&Setting| !["spin", "restore-at"].contains(&it.name);
+    // These have a limit below a month, or take a point in time.
+    let is_duration = |it: &&Setting| !["spin", "restore-at", "webhook-timeout"].contains(&it.name);
     for setting in (SETTINGS.iter().filter(|it| it.value_name == "TIME")).filter(is_duration) {
         let (mut short, mut long) = (defaults(), defaults());
         setting.store(&mut short, "5M".as_ref()).unwrap();

@@ -227,7 +227,10 @@ fn zeros_are_written_as_the_log_is_used() {
         let (mut life, _directory) = Life::begin_with(&root, 4 << 20).await;
         let zeroed = || {
             let next = log_of(&root).join(format!("{:016x}.new", 2));
-            std::fs::metadata(next).map_or(0, |meta| meta.len())
+            // Space that is allocated but not written counts as a hole.
+            let first_hole =
+                |file| rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(0)).unwrap_or(0);
+            std::fs::File::open(next).map_or(0, first_hole)
         };
         let mut last = 0;
         for (records, wanted) in [(0, 0), (96, 512 << 10), (384, 2 << 20)] {

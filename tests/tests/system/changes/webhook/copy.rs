@@ -95,7 +95,13 @@ impl Receiver {
 }
 
 fn canonical(row: &Value) -> String {
-    json!(BTreeMap::from_iter(row.as_object().unwrap())).to_string()
+    // A query writes a large whole REAL without an exponent, as rqlite does.
+    let normal = |value: &Value| value.as_f64().map_or(value.clone(), Value::from);
+    let columns = row.as_object().unwrap().iter();
+    json!(BTreeMap::from_iter(
+        columns.map(|(name, value)| (name, normal(value)))
+    ))
+    .to_string()
 }
 
 fn normalised(mut tables: Tables) -> Tables {
@@ -283,7 +289,7 @@ fn status_413_splits_requests_and_a_row_that_never_fits_is_reported_over_a_failo
         &nodes,
         "INSERT INTO t VALUES (100, zeroblob(5000)), (101, 1)",
     );
-    wait_for_stored_position(&nodes, 12);
+    wait_for_stored_position(&nodes, 11);
     kill_leader(&mut nodes);
     let status = wait_for_status(&nodes, "the next leader knows the loss", |it, warnings| {
         it["delivers"] == true && it["lost_changes"] == 1 && warnings.contains("too large")
@@ -318,7 +324,7 @@ fn an_outage_shows_in_the_status_and_the_copy_recovers_from_expired_changes() {
     );
     write(
         &nodes,
-        &format!("{};", insert(1, "zeroblob(70000)")).repeat(5),
+        &format!("{};", insert(1, "randomblob(70000)")).repeat(5),
     );
     write(&nodes, "UPDATE t SET a = 'retained' WHERE id = 2");
     wait_for_status(&nodes, "there are warnings", |_, warnings| {

@@ -165,6 +165,13 @@ fn download(archive: &Archive, name: &str, at: Option<&At>, file: &Path) -> Resu
     }
 }
 
+/// The names of the databases in a data directory's list of omitted ones.
+pub(crate) fn omitted_databases(data: &Path) -> BTreeSet<String> {
+    let list = std::fs::read_to_string(data.join(OMITTED)).unwrap_or_default();
+    let names = list.lines().filter_map(|line| line.split_once(": "));
+    names.map(|(name, _)| name.to_owned()).collect()
+}
+
 /// Shows a warning until the operator has deleted the list of omitted databases.
 pub(crate) fn report_omitted(node: &NodeHandle) {
     let (node, file) = (node.clone(), node.data.join(OMITTED));

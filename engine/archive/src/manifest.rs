@@ -75,6 +75,10 @@ pub(crate) struct Timeline {
     pub(crate) trimmed: Moment,
     /// Whether a file was found missing or corrupt. The timeline is then kept as it is.
     pub(crate) is_damaged: bool,
+    /// Whether the owning cluster lacks the database because `--restore-from` could not restore it.
+    /// The timeline then stays open, so it does not expire, until a database has that name again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_omitted: bool,
 }
 
 /// The newest state of a timeline.
@@ -106,6 +110,7 @@ impl Timeline {
             compacted: tip.moment,
             trimmed: Moment(0),
             is_damaged: false,
+            is_omitted: false,
         }
     }
 
@@ -174,6 +179,16 @@ impl Manifest {
         }
         (self.cluster, self.term, self.index, self.index_term) = (cluster, 0, 0, None);
         self.timelines.iter_mut().for_each(|it| it.id = None);
+    }
+
+    /// Keeps the latest states of databases that the owning cluster has not restored.
+    pub(crate) fn mark_omitted(&mut self, databases: &BTreeSet<String>) {
+        for timeline in &mut self.timelines {
+            if timeline.end.is_none() && databases.contains(&timeline.database) {
+                timeline.mark_damaged();
+                timeline.is_omitted = true;
+            }
+        }
     }
 
     pub(crate) fn load(store: &Store, shard: u32) -> Result<Option<(Self, Version)>> {

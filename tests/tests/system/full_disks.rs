@@ -1,7 +1,5 @@
 //! On a full disk the log yields, the node starts, and deleting data lets writes resume.
 
-use std::ffi::OsString;
-
 use ringlite::{Client, ClientError, Value};
 use ringlite_tests::machine;
 use ringlite_tests::nodes::{Nodes, wait_until};
@@ -90,13 +88,6 @@ impl Site {
         });
     }
 
-    /// The name of the oldest segment in the first node's log.
-    fn first_segment(&self) -> OsString {
-        let files = self.nodes.nodes[0].data.join("shard-0/log").read_dir();
-        let names = files.unwrap().map(|file| file.unwrap().file_name());
-        names.min().unwrap()
-    }
-
     /// The first node allocates its reserve in the background.
     fn wait_for_reserve(&self) {
         let last = self.nodes.nodes[0].data.join("shard-0/reserve-ballast");
@@ -163,14 +154,15 @@ fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled
     let mut filler = Vec::new();
     for _ in 0..5 {
         filler.push(site.disks[0].fill(0));
-        let first = site.first_segment();
         site.nodes.kill(0);
         site.nodes.restart(0);
         assert_eq!(integer(&mut site.client(), "SELECT count(*) FROM t"), 1);
         // The filler must not take the ballast's space before the checkpoint has used it.
-        wait_until("a compaction", || match site.first_segment() {
-            next if next > first => Ok(()),
-            next => Err(format!("{next:?}")),
+        let databases = site.nodes.nodes[0].data.join("shard-0/databases");
+        let bytes = || databases.join(DATABASE).metadata().unwrap().len();
+        wait_until("a checkpoint", || match bytes() {
+            bytes if bytes > ROW_BYTES as u64 => Ok(()),
+            bytes => Err(format!("{bytes} bytes")),
         });
     }
     // More than the reserved segments hold.

@@ -303,8 +303,9 @@ fn a_node_whose_disk_fills_up_says_so_and_the_others_go_on() {
     }
     let mut client = scene::open(&mut cluster, DATABASE);
     assert_eq!(scene::integer(&mut client, "SELECT count(*) FROM t"), rows);
-    let warnings = client.node_status().unwrap().warnings.join("; ");
-    assert!(warnings.contains("full on node 3"), "{warnings}");
+    let mut full = Client::connect_to(&cluster.addresses()[2]).unwrap();
+    let warnings = full.node_status().unwrap().warnings.join("; ");
+    assert!(warnings.contains("node 3 is nearly full"), "{warnings}");
     assert_eq!(cluster.dead_node(), None);
 }
 

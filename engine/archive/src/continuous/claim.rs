@@ -5,6 +5,7 @@
 //! is safe, since any node's committed state is valid, and a claim fences the previous writer.
 //! The other followers watch such a writer, and one takes over if it makes no progress.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,7 @@ use super::stopwatch::{Stopwatch, Witness};
 use crate::error::{Error, Result};
 use crate::manifest::{CORRUPT, Manifest};
 use crate::moment::Moment;
-use crate::{layout, ownership};
+use crate::{bootstrap, layout, ownership};
 
 /// How long followers leave the manifest to a new leader.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -48,6 +49,8 @@ pub(super) struct Claimant<'a> {
     /// The clusters that this node has bootstrapped by accident, until it is known that none of
     /// them owns the manifest.
     set_aside: Vec<u64>,
+    /// The databases that `--restore-from` could not restore on this node.
+    omitted: BTreeSet<String>,
     witness: Witness,
     freed_at: Option<Instant>,
     /// The newest term with a leader, and when this node first saw it.
@@ -71,6 +74,7 @@ impl<'a> Claimant<'a> {
             destination: Destination::new(&shard.context.store, data),
             predecessors: predecessors::load(data),
             set_aside: predecessors::set_aside(data),
+            omitted: bootstrap::omitted_databases(data),
             witness: Witness::default(),
             freed_at: None,
             term: (0, Instant::now()),
@@ -369,6 +373,7 @@ impl<'a> Claimant<'a> {
         }
         info!("taking over the backup of the previous cluster, with new timelines");
         manifest.hand_over(self.cluster());
+        manifest.mark_omitted(&self.omitted);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 //! A round spools the changed pages of all databases as of one log index, uploads a file for each
 //! database, and then commits them together in the manifest. No pin is held during a request.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, or};
@@ -206,7 +206,8 @@ impl<'a> Writer<'a> {
             state => state?,
         };
         let stamp = self.stamp(&manifest, state);
-        let has_ended = |it: &Timeline| it.id.is_none_or(|id| !self.databases.contains_key(&id));
+        let exists = |id| self.databases.contains_key(&id);
+        let has_ended = |it: &Timeline| !it.is_omitted && !it.id.is_some_and(exists);
         let has_news = manifest.oldest().is_none() || open.clone().any(has_ended);
         let uploaded = self.upload(&continued, stamp)?;
         if has_news || !uploaded.is_empty() {
@@ -424,10 +425,12 @@ fn commit(
     uploaded: Vec<Timeline>,
     exists: impl Fn(u64) -> bool,
 ) {
+    let names = BTreeSet::from_iter(uploaded.iter().map(|it| it.database.clone()));
     let mut uploaded: BTreeMap<_, _> = uploaded.into_iter().map(|it| (it.id, it)).collect();
     for timeline in manifest.timelines.iter_mut().filter(|it| it.end.is_none()) {
         match timeline.id.filter(|id| exists(*id)) {
             Some(id) => timeline.tip = uploaded.remove(&Some(id)).map_or(timeline.tip, |it| it.tip),
+            None if timeline.is_omitted && !names.contains(&timeline.database) => {}
             None => timeline.end = Some(stamp.moment),
         }
     }

@@ -41,7 +41,7 @@ fn all_work_counts_against_the_limit() {
         r"^(?:(?=(a*))a)*\1$",
         r"(?>a*)b",
         r"(?<=b{1000})",
-        r"^(a{1000})(?:(?=\1)a){900}",
+        r"^(a{1000})(?:(?=\1)b?){5000}",
         r"(?i)^(a{500})(?:(?=\1)a)*",
     ] {
         let found = is_match(&compile(pattern).unwrap(), &text, 50_000);

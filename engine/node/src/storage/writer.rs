@@ -264,8 +264,8 @@ pub(crate) async fn start(
     Ok((LogWriter { shared }, log))
 }
 
-/// Each start takes a segment, so restarts that are too quick for a compaction use up the reserve.
-/// On a full disk, the unused parts of their segments replace it.
+/// Each start takes a segment, so restarts on a full disk use up the reserve unless the log is
+/// compacted between them. The unused parts of their segments then replace it.
 fn reserved_space(
     directory: &DataDirectory,
     recovered: &Recovered,

@@ -114,13 +114,10 @@ fn with_only_the_reserve_left_no_database_grows_but_free_pages_are_reused() {
     let (mut lone, session) = Lone::leading(|_| ());
     let execute = |lone: &mut Lone, sql: &str| {
         let request = lone.execute(session, sql);
-        // A large transaction takes several entries.
-        for _ in 0..10 {
-            lone.commit_all();
-        }
+        lone.commit_all();
         lone.reply(request).map(drop).map_err(|it| it.to_string())
     };
-    let insert = "INSERT INTO large VALUES (zeroblob(100000))";
+    let insert = &format!("INSERT INTO large VALUES ('{}')", "x".repeat(9000));
     execute(&mut lone, "CREATE TABLE large (a)").unwrap();
     execute(&mut lone, insert).unwrap();
     for _ in 0..2 {

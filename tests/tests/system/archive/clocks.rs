@@ -105,7 +105,8 @@ fn a_restart_with_a_clock_that_is_ahead_expires_nothing_below_level_9() {
     site.wait_for_manifest("the second format", |it| it["format"] == 2);
     let corrected = set_flag(&nodes, "corrected");
     set_flag(&nodes, "last");
-    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+    // The first format has not recorded until when the clock was right.
+    assert_eq!(candidates(&site, first)[0], "a");
     assert_eq!(site.value("main.db", Some(corrected), FLAG), "corrected");
 }
 
@@ -123,7 +124,7 @@ fn times_after_a_failover_to_a_clock_that_is_behind_are_ambiguous() {
     nodes.kill(0);
     let after = set_flag(&nodes, "after");
     set_flag(&nodes, "last");
-    assert_eq!(site.value("main.db", Some(first), FLAG), "a");
+    assert_eq!(candidates(&site, first)[0], "a");
     let flags = candidates(&site, after);
     assert!(
         flags[0] == "before" && flags[flags.len() - 1] == "last",

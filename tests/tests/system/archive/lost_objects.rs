@@ -108,6 +108,39 @@ fn all_other_databases_are_restored() {
 }
 
 #[test]
+fn an_omitted_database_outlasts_the_retention_after_a_takeover() {
+    let site = Site::new();
+    let mut old = site.start("old", 1, &[]);
+    for database in ["archived.db", "dropped.db", "main.db"] {
+        write(&old, database, &fill(1));
+    }
+    old.stop(0);
+    let object = site.full_copy("archived.db");
+    let bytes = std::fs::read(&object).unwrap();
+    make_unreadable(&object);
+    let short = ["--backup-retention", "1s", "--backup-fine-retention", "1s"];
+    let options = [&OFTEN[..], &short, &["--restore-from", &site.url]].concat();
+    let new = site.start("new", 1, &options);
+    write(&new, "main.db", "UPDATE t SET flag = 'b'");
+    new.leader().drop_database("dropped.db").unwrap();
+    let wait_until_gone = |part: &str| {
+        wait_until("the objects have expired", || {
+            write(&new, "main.db", "UPDATE t SET flag = random()");
+            let files = files_in(Path::new(&site.url));
+            let is_gone = !files.iter().any(|file| text(file).contains(part));
+            is_gone.then_some(()).ok_or(format!("{files:?}"))
+        });
+    };
+    wait_until_gone("dropped.db");
+
+    std::fs::remove_file(&object).unwrap();
+    std::fs::write(&object, bytes).unwrap();
+    assert_eq!(site.value("archived.db", None, "SELECT flag FROM t"), "a");
+    write(&new, "archived.db", &fill(2));
+    wait_until_gone(text(&object));
+}
+
+#[test]
 fn a_corrupt_encryption_header_affects_only_its_database() {
     let site = Site::new();
     let key = site.path("key");

@@ -177,7 +177,7 @@ impl<'a> Chain<'a> {
             _ => Some(name.from),
         };
         Damage {
-            intact: intact.map(|state| state..name.to),
+            intact: intact.map(|state| Box::new(state..name.to)),
             ..Damage::new(self.store.describe(&self.key(name)), problem)
         }
     }
@@ -318,7 +318,7 @@ impl<'a> Chain<'a> {
             let object = self.store.describe(&key);
             let tip = self.timeline.tip.moment;
             classify(&source, |problem| Damage {
-                intact: Some(tip..tip.next()),
+                intact: Some(Box::new(tip..tip.next())),
                 ..Damage::new(object, problem)
             })
         })

@@ -43,7 +43,7 @@ pub struct Damage {
     pub last_good: Option<(String, At)>,
     /// From the last state known to be intact, to the first one that needs the object. A state's
     /// moment may not be restorable, so `Chain::with_last_good` turns this into `last_good`.
-    pub(crate) intact: Option<Range<Moment>>,
+    pub(crate) intact: Option<Box<Range<Moment>>>,
 }
 
 impl Damage {

@@ -27,7 +27,7 @@ impl Tables {
     pub(super) fn of_sqlite(connection: &Connection) -> rusqlite::Result<Self> {
         Self::read(|sql| {
             let mut statement = connection.prepare(sql)?;
-            let names = Vec::from_iter(statement.column_names().into_iter().map(str::to_owned));
+            let names = Vec::from_iter(statement.column_names().map(str::to_owned));
             let rows = statement.query_map([], |row| {
                 let values = (0..names.len()).map(|column| row.get(column));
                 Ok(object(&names, values.collect::<Result<_, _>>()?))

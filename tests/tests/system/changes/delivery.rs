@@ -91,7 +91,8 @@ fn a_stream_in_another_shard_than_the_users_follows_their_changes() {
     own.extend(["--shards", "2", "--election-timeout", "5s"].map(String::from));
     let own = Vec::from_iter(own.iter().map(String::as_str));
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &own);
-    (nodes.join(), nodes.join());
+    nodes.join();
+    nodes.join();
     nodes.wait_for_roles([3, 0, 0]);
     let [leader, _, follower] = &nodes.addresses()[..] else {
         unreachable!()

@@ -10,6 +10,7 @@ use ringlite_replica::request::{Admin, Request, SessionOptions};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
 use rusqlite::ffi;
 
+use crate::WatchedDatabase;
 use crate::local_session::LocalSession;
 use crate::router::{Router, on_leader};
 use crate::shard_client::ShardClient;
@@ -37,14 +38,32 @@ impl Router {
         on_leader(shard, true, local, &request)
     }
 
-    /// Creates a database from a SQLite file, or replaces it.
+    /// Creates a database from a SQLite file, or replaces it. A replaced database keeps its capture
+    /// settings, unless the file has its own.
     ///
     /// # Errors
     /// The file is unreadable or corrupt, the database exists and `replace` is false, or no leader
     /// is found in time. After `OutcomeUnknown` the restore may or may not have happened.
     pub fn restore(&self, name: &str, path: &Path, replace: bool) -> Result<()> {
-        let file = SourceFile::open(path, true).map_err(|error| local_error(&error))?;
-        let (shard, file) = (self.wait_for_shard(name)?, RefCell::new(file));
+        let mut file = SourceFile::open(path, true).map_err(|error| local_error(&error))?;
+        let shard = self.wait_for_shard(name)?;
+        // A restore also has to replace a database that cannot be read.
+        let settings = || {
+            WatchedDatabase::new(shard, name)
+                .configuration()
+                .ok()
+                .flatten()
+        };
+        let copy = file.copy_with_capture(|| Ok::<_, Error>(replace.then(settings).flatten()));
+        let copy = copy.map_err(|error| {
+            let what = format!(
+                "cannot copy the file to add the capture settings of {name} ({error}): set TMPDIR \
+                 to a directory with enough space, or turn capture off first"
+            );
+            Error::misuse(ffi::SQLITE_CANTOPEN, what)
+        })?;
+        let (copy, _temporary) = copy.unzip();
+        let file = RefCell::new(copy.unwrap_or(file));
         let local = || restore_locally(shard, name, &mut file.borrow_mut(), replace);
         on_leader(shard, true, local, |leader| {
             leader.send_restore(name, &mut file.borrow_mut(), replace, |_, _| {})?;

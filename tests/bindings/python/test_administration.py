@@ -42,3 +42,7 @@ def test_a_sqlite_file_is_restored(node: ringlite.Node, name: str, tmp_path: Pat
     assert ids(node.connect(name)) == [1]
     node.restore(name, path, replace=True)
     assert ids(node.connect(name)) == [1, 2]
+    node.connect(name).execute("PRAGMA capture_changes = 't'")
+    node.restore(name, path, replace=True)
+    settings = node.connect(name).execute("SELECT data FROM _ringlite_changes WHERE id = 0")
+    assert '["t"]' in settings.fetchone()[0]

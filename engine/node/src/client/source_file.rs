@@ -1,16 +1,22 @@
 //! A SQLite file to restore. It is validated, and checked for changes while it is read.
 
+use std::error::Error;
 use std::fs::{File, Metadata};
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use ringlite_replica::file_header::{self, HEADER_BYTES};
 use rusqlite::{Connection, OpenFlags};
+use tempfile::{NamedTempFile, TempPath};
 
 use super::ClientError;
+use crate::changes::configuration::Configuration;
+use crate::changes::restore;
 use crate::whole_file::refuse_companions;
+
+const COPY_CHUNK_BYTES: usize = 1 << 20;
 
 /// A self-contained SQLite database file, for
 /// [`Client::send_restore`](super::Client::send_restore).
@@ -61,10 +67,28 @@ impl SourceFile {
         self.bytes
     }
 
-    /// A read-only connection to the file.
+    /// A temporary copy with the capture settings of the database that the file will replace.
+    /// Returns `None` if the file has its own settings, or the database has none.
     #[doc(hidden)]
-    pub fn connection(&self) -> &Connection {
-        &self.reader
+    pub fn copy_with_capture<E: Error + 'static>(
+        &mut self,
+        settings: impl FnOnce() -> Result<Option<Configuration>, E>,
+    ) -> Result<Option<(Self, TempPath)>, Box<dyn Error>> {
+        if restore::has_stream(&self.reader)? {
+            return Ok(None);
+        }
+        let Some(settings) = settings()? else {
+            return Ok(None);
+        };
+        let (mut copy, mut offset) = (NamedTempFile::new()?, 0);
+        while let Some(chunk) = self.read_chunk(offset, COPY_CHUNK_BYTES)? {
+            copy.write_all(&chunk)?;
+            offset += chunk.len() as u64;
+        }
+        self.check_is_unchanged()?;
+        let path = copy.into_temp_path();
+        restore::add_stream(&path, &settings)?;
+        Ok(Some((Self::open(&path, false)?, path)))
     }
 
     /// The next at most `bytes_max` bytes from `offset` on; `None` at the end.

@@ -38,6 +38,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{Parser, Subcommand};
 use ringlite_node::client::{Client, ClientError, ClientOptions};
 use ringlite_node::printable::escape_except;
@@ -84,7 +85,8 @@ enum Command {
 
 /// Runs the command that the process was started with.
 pub fn main() -> ExitCode {
-    match run(Arguments::try_parse().unwrap_or_else(|error| exit_with_usage(&error))) {
+    match run(Arguments::try_parse().unwrap_or_else(|error| exit_with_usage(&without_urls(error))))
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             logging::report_failure(&error.to_string());
@@ -99,6 +101,22 @@ fn exit_with_usage(error: &clap::Error) -> ! {
         Ok(()) => error.exit(),
         Err(reason) => clap::Error::raw(error.kind(), format!("an argument {reason}\n")).exit(),
     }
+}
+
+/// A usage error shows only the scheme of a URL, because any other part may have a secret.
+fn without_urls(mut error: clap::Error) -> clap::Error {
+    use ContextKind::{InvalidArg, InvalidSubcommand, InvalidValue, Suggested};
+    for kind in [InvalidArg, InvalidSubcommand, InvalidValue] {
+        if let Some(ContextValue::String(argument)) = error.get(kind)
+            && let Some((scheme, _)) = argument.split_once("://")
+        {
+            let shortened = format!("{scheme}://...");
+            error.insert(kind, ContextValue::String(shortened));
+            // A tip may quote the argument again.
+            error.remove(Suggested);
+        }
+    }
+    error
 }
 
 fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {

@@ -58,6 +58,17 @@ fn an_option_under_both_names_is_rejected() {
 }
 
 #[test]
+fn a_usage_error_shows_only_the_scheme_of_a_url() {
+    for command in ["", "serve data", "cluster status", "serve --id"] {
+        let line = format!("ringlite {command} https://user:HIDDEN@host/HIDDEN");
+        let error = Arguments::try_parse_from(line.split_whitespace()).unwrap_err();
+        let shown = without_urls(error).to_string();
+        assert!(shown.contains("'https://...'"), "{shown}");
+        assert!(!shown.contains("HIDDEN"), "{shown}");
+    }
+}
+
+#[test]
 fn a_lone_address_defaults_to_the_local_node() {
     for command in ["shell", "cluster status", "cluster databases", "user list"] {
         let explicit = parse(&format!("{command} {LOCAL_ADDRESS}")).unwrap();

@@ -598,10 +598,12 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
     };
     let path = directory.join(ADMIN_RESET_FILE);
     let word = serde_json::json!({"user": name, "password": hash_password(&password)?});
+    // Root must not follow a link that the directory's owner has put there. If the name cannot be
+    // removed, the creation fails.
+    let _ = fs::remove_file(&path);
     let file = OpenOptions::new()
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(0o600)
         .open(&path);
     let written = file.and_then(|mut file| {
@@ -669,4 +671,28 @@ fn give_all_rights(users: &Database, name: &str, password: &str) -> ringlite_rep
         parameters.push(Value::Text(right.into()));
     }
     users.execute(&script, parameters).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reset_replaces_a_link_instead_of_following_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        for name in ["identity", "password", "other"] {
+            fs::write(path(name), name).unwrap();
+        }
+        std::os::unix::fs::symlink(path("other"), path(ADMIN_RESET_FILE)).unwrap();
+        let password = NewPassword {
+            password: false,
+            password_from: Some(path("password")),
+            token: false,
+        };
+        reset_admin(directory.path(), "ada", &password).unwrap();
+        assert_eq!(fs::read_to_string(path("other")).unwrap(), "other");
+        let written = fs::read_to_string(path(ADMIN_RESET_FILE)).unwrap();
+        assert!(written.contains("ada"), "{written}");
+    }
 }

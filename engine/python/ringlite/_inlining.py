@@ -25,13 +25,15 @@ def inline_excess(sql: str, parameters: Parameters) -> tuple[str, list[object]] 
     values = values_for([None] * len(placeholders), parameters)
     excess, end = len(values) - _PARAMETERS_MAX, len(sql)
     parts: list[str] = []
-    bound = []
-    for (at, is_term), value in zip(reversed(placeholders), reversed(values), strict=True):
+    # These are not adapted here, because the caller does that when it binds them.
+    bound: list[object] = []
+    entries = list(zip(placeholders, values, parameters, strict=False))
+    for (at, is_term), value, original in reversed(entries):
         if excess and at is not None and not is_term and (literal := _literal(value)):
             parts += sql[at + 1 : end], f"({literal})"
             excess, end = excess - 1, at
         else:
-            bound.append(value)
+            bound.append(original)
     return None if excess else (sql[:end] + "".join(reversed(parts)), bound[::-1])
 
 

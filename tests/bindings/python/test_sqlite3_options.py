@@ -147,6 +147,12 @@ def test_adapters_convert_parameters(db: ringlite.Connection) -> None:
     assert db.execute("SELECT *, ? FROM t", [2.7]).fetchone() == (1, "RED", 3)
 
 
+def test_an_adapter_applies_once_if_parameters_are_inlined(db: ringlite.Connection) -> None:
+    ringlite.register_adapter(str, lambda text: text + "!")
+    select = f"SELECT ?, 0 IN ({', '.join('?' * 32766)}), ?"
+    assert db.execute(select, ["a", *[1] * 32766, "b"]).fetchone() == ("a!", 0, "b!")
+
+
 def test_factories_and_subclasses(connect: Connect) -> None:
     class Counting(ringlite.Cursor):
         def count(self) -> int:

@@ -116,13 +116,15 @@ impl Stateless {
     fn outcomes(&self, results: BatchResults, report: impl Fn(&Error)) -> Vec<Option<Outcome>> {
         let has_failed = ringlite_session::errors(&results).any(|at| *at != Error::ResultLost);
         let done = || Some((BatchAnswer::Executed(Executed::default()), 0));
+        // A transaction whose results are lost as a whole has still run all its steps.
+        let lost = (!has_failed).then_some((BatchAnswer::Failed(Error::ResultLost), 0));
         let mut results = results.into_iter();
         let outcome = |(number, step): (usize, &Prepared)| {
             let result = match self.commit {
                 Some(_) if number == 0 => done(),
                 Some(commit) if number == commit => done().filter(|_| !has_failed),
                 Some(commit) if number > commit => done().filter(|_| has_failed),
-                _ => results.next(),
+                _ => results.next().or_else(|| lost.clone()),
             };
             result.map(|result| step.outcome(result, &report))
         };

@@ -488,10 +488,10 @@ fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode,
         return Ok(node);
     }
     let mut waiting_since = Instant::now();
-    let error = loop {
-        let Err(error) = node.handle.wait_for_all_leaders(SERVES_POLL) else {
+    let waited = loop {
+        if node.handle.wait_for_all_leaders(SERVES_POLL).is_ok() {
             return Ok(node);
-        };
+        }
         // Such a node cannot become the leader yet, but can serve local reads.
         let mut shards = node.handle.shards.all().unwrap_or_default().iter();
         if shards.any(|shard| shard.is_log_exhausted.load(Ordering::Relaxed)) {
@@ -500,11 +500,11 @@ fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode,
         if waiting_since.elapsed() < SERVES_WITHIN && !node.handle.has_stopped() {
             continue;
         }
-        waiting_since = Instant::now();
+        let waited = std::mem::replace(&mut waiting_since, Instant::now()).elapsed();
         // A slow machine is no reason to fail: the next start would be as slow.
         let statuses = node.handle.shard_statuses();
         if !statuses.is_ok_and(|statuses| statuses.iter().all(will_have_leader)) {
-            break error;
+            break waited;
         }
         warn!("still starting: the disk is slow or the machine is overloaded");
     };
@@ -515,6 +515,6 @@ fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode,
     let statuses = node.handle.shard_statuses().unwrap_or_default();
     Err(match statuses.iter().any(|status| status.debt.is_some()) {
         true => NodeError::NotRepaired { data },
-        false => error,
+        false => NodeError::NoLeader { waited },
     })
 }

@@ -197,13 +197,17 @@ impl Users {
 
     /// The principal to name to another node, which would take it for one that has just logged in.
     pub(crate) fn forwarded_principal(&self, account: Account) -> Principal {
-        let principal = self.principal(account);
-        let state = self.read();
-        let password = state.holder(account).and_then(|it| it.password.as_deref());
-        match password == state.password(&principal) {
-            true => principal,
+        match self.has_current_password(account) {
+            true => self.principal(account),
             false => Principal::Stranger,
         }
+    }
+
+    /// Whether the password with which an account has logged in, if any, is still valid.
+    pub(crate) fn has_current_password(&self, account: Account) -> bool {
+        let state = self.read();
+        let holder = state.holder(account);
+        holder.is_none_or(|it| it.password.as_deref() == state.password(&it.principal))
     }
 
     /// The id of the user whose permissions an account has. A later user of that name has another.

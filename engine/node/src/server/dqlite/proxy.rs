@@ -65,7 +65,8 @@ impl ClientConnection {
         }
         match (there, &request) {
             (Some(there), Request::Open { .. }) => {
-                future::or(copy(&self.stream, &there), copy(&there, &self.stream)).await?;
+                let requests = copy(&self.stream, &there, || self.has_current_password());
+                future::or(requests, copy(&there, &self.stream, || true)).await?;
                 return Ok(Some(Ended::Left));
             }
             (Some(there), _) => self.relay_response(&there).await?,
@@ -74,6 +75,12 @@ impl ClientConnection {
             (None, _) => self.write_not_leader().await?,
         }
         Ok(None)
+    }
+
+    /// The leader ties the connection to the password that it knows, which can be a newer one than
+    /// this node has checked. So this node ends the connection once it learns of the change.
+    fn has_current_password(&self) -> bool {
+        (self.gateway.shards.users()).has_current_password(self.caller.account)
     }
 
     async fn write_not_leader(&mut self) -> std::io::Result<()> {
@@ -164,13 +171,17 @@ impl ClientConnection {
     }
 }
 
-/// Passes on what arrives at `from`, until it ends.
-async fn copy(mut from: &Stream, to: &Stream) -> std::io::Result<()> {
+/// Passes on what arrives at `from`, until it ends or that is no longer allowed.
+async fn copy(
+    mut from: &Stream,
+    to: &Stream,
+    is_allowed: impl Fn() -> bool,
+) -> std::io::Result<()> {
     let mut bytes = vec![0; PASSED_BYTES];
     loop {
         match from.read(&mut bytes).await? {
-            0 => return Ok(()),
-            read => to.write_all(&bytes[..read]).await?,
+            read if read > 0 && is_allowed() => to.write_all(&bytes[..read]).await?,
+            _ => return Ok(()),
         }
     }
 }

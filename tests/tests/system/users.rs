@@ -493,6 +493,22 @@ fn a_node_vouches_for_those_whom_it_passes_on() {
         refused.to_string().contains("user \"reader\" lacks"),
         "{refused}"
     );
+
+    let token = guarded.user(&["password", "reader", "--token"]).succeeded();
+    let files = TlsFiles::trusting(guarded.path().join("ca.pem"));
+    let files = files.with_password("reader", token.trim());
+    let mut client = wait_until("both nodes have the password", || {
+        let log_in = || {
+            let mut client = Client::connect_to_with_tls(&first, BRIEFLY, &files)?;
+            client.open(&name)?;
+            client.query("SELECT a FROM t", &[]).map(|_| client)
+        };
+        log_in().map_err(|error| error.to_string())
+    });
+    // The proxying node ends the connection, whatever password the other one has tied it to.
+    guarded.user(&["password", "reader", "--token"]).succeeded();
+    let ended = client.query("SELECT a FROM t", &[]).unwrap_err();
+    assert!(ended.is_connection_lost(), "{ended}");
 }
 
 #[test]

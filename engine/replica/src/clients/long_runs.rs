@@ -21,7 +21,7 @@ use super::session::{LongRun, Session};
 use crate::databases::DatabaseState;
 use crate::error::BusyReason;
 use crate::request::{Reply, RequestId, SessionId, StopReason, Work};
-use crate::{DatabaseId, Effect, Error, Replica};
+use crate::{DatabaseId, DiskSpace, Effect, Error, Replica};
 
 /// How long a reader may keep even a full WAL from being restarted, in ticks.
 const FULL_GRACE_TICKS: u64 = 100;
@@ -223,12 +223,15 @@ impl Replica {
     }
 
     /// Ends readers that have held their snapshot for too long while the WAL of their database has
-    /// to begin anew: any readers, once it is as long as it may get.
+    /// to begin anew: any readers, once it or the log is as long as it may get.
     pub(crate) fn expire_snapshots(&mut self) {
+        let is_exhausted = self.own_space() == DiskSpace::Exhausted;
         let config = &self.config;
         let ticks_left = |state: &DatabaseState| match state {
             // They are in nobody's way.
             _ if !state.is_blocked() => None,
+            // Nothing is written until the checkpoint is done, so the WAL never reaches its limit.
+            _ if is_exhausted => Some(FULL_GRACE_TICKS),
             _ if state.excess_bytes() >= config.wal_bytes_hard => Some(FULL_GRACE_TICKS),
             _ if state.wal_bytes() >= config.wal_bytes_max => Some(config.snapshot_ticks),
             _ => None,

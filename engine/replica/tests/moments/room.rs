@@ -3,9 +3,9 @@
 use ringlite_raft::{FormatLevel, Message, NodeId};
 
 use super::lone::Lone;
-use super::{INSERT, Input};
+use super::{INSERT, Input, WHOLE};
 use ringlite_replica::request::Reply;
-use ringlite_replica::{DiskSpace, Guidance, ShardPlace};
+use ringlite_replica::{DiskSpace, Error, Guidance, ShardPlace};
 
 const FULL: u64 = 0;
 const ROOMY: u64 = 1 << 40;
@@ -132,4 +132,29 @@ fn with_only_the_reserve_left_no_database_grows_but_free_pages_are_reused() {
         tick(&mut lone, [ROOMY, FULL]);
     }
     execute(&mut lone, insert).unwrap();
+}
+
+#[test]
+fn a_reader_that_blocks_the_compaction_of_an_exhausted_log_is_ended() {
+    const SELECT: &str = "SELECT id FROM t";
+    let (mut lone, writer) = Lone::leading(|_| ());
+    let reader = lone.open(2);
+    lone.execute(reader, "BEGIN");
+    let first = lone.query(reader, SELECT, WHOLE);
+    lone.confirm();
+    lone.reply(first).unwrap();
+    let written = lone.execute(writer, INSERT);
+    lone.commit_all();
+    lone.reply(written).unwrap();
+    // The WAL is short, so the reader may block the checkpoint while the log has space.
+    lone.wait(600);
+    let in_time = lone.query(reader, SELECT, WHOLE);
+    lone.confirm();
+    lone.reply(in_time).unwrap();
+
+    lone.turn([Input::DiskSpace(DiskSpace::Exhausted)]);
+    lone.wait(30);
+    let late = lone.query(reader, SELECT, WHOLE);
+    lone.confirm();
+    assert_eq!(lone.reply(late), Err(Error::snapshot_too_old()));
 }

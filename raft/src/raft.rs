@@ -332,7 +332,6 @@ impl Raft {
             configuration_index: self.log.configuration().0,
             transferring_to: self.transferring_to(),
             disk_stalled: self.disk_stalled(),
-            room_bytes: self.room_bytes,
             lease: self.lease.is_valid(),
             dropped: self.dropped,
         }

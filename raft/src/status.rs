@@ -67,9 +67,6 @@ pub struct Status {
     /// [`Config::disk_stall_ticks`](crate::Config::disk_stall_ticks): this node neither leads
     /// (other than alone), nor votes, nor answers heartbeats.
     pub disk_stalled: bool,
-    /// How many bytes this node's disk still takes, as its caller has told; `u64::MAX` until it
-    /// has.
-    pub room_bytes: u64,
     /// Reads are answered without asking anybody, for now.
     pub lease: bool,
     /// How many inputs were dropped because no correct peer can have sent them.

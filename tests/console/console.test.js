@@ -270,6 +270,7 @@ async function capturesNamesThatNeedQuotes() {
   await tab.see(".feed-card .hint", "1 change");
   for (const [index, table] of names.entries()) {
     await tab.visit("data", { database: "new.db", table });
+    if (index === 0) await tab.press("Rows");
     await tab.see(".grid td", String(index));
   }
 }

@@ -132,6 +132,7 @@ pub use disk_wait::{DiskWait, Missing, with_disk_wait};
 pub use error::VfsError;
 pub use extensions::Extension;
 pub use frames::Pruned;
+pub use growth::GrowthLimit;
 pub use header::CommitPoint;
 pub use joint_commit::JointCommit;
 pub use large::{Companion, LargeCommit, Progress, Refusal, Staged, Verdict};

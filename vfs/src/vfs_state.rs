@@ -22,13 +22,14 @@ pub(crate) struct VfsInner {
     pub(crate) damaged: Mutex<Vec<u64>>,
     /// What was read of the databases' files lately.
     pub(crate) pages: Arc<PagePool>,
-    pub(crate) growth_limit: Mutex<Option<GrowthLimit>>,
+    pub(crate) growth_limit: Mutex<Option<ActiveLimit>>,
     pub(crate) raw: RawVfs,
 }
 
 /// See [`Vfs::limit_growth`](crate::Vfs::limit_growth).
-pub(crate) struct GrowthLimit {
+pub(crate) struct ActiveLimit {
     pub(crate) reason: String,
+    pub(crate) transaction_bytes_max: u64,
     /// What is left for transactions that free space.
     pub(crate) allowance_bytes: u64,
 }

@@ -111,7 +111,7 @@ impl WalHandle {
                 if !self.activity.writes(&self.epoch) {
                     return Err(Failure::Refused(Refusal::Stopped));
                 }
-                commits.map_or(Ok(()), |page_count| self.admit_size(page_count))?;
+                commits.map_or(Ok(()), |page_count| self.admit_size(index, page_count))?;
                 let Some(slot) = frames.write_page(index, from)? else {
                     return Ok(());
                 };
@@ -122,16 +122,15 @@ impl WalHandle {
         }
     }
 
-    /// Checks that the open transaction may leave the database with this many pages.
-    fn admit_size(&self, page_count: u32) -> Result<(), Failure> {
+    /// Checks that the open transaction may end with the frame at `index`, and leave the database
+    /// with this many pages.
+    fn admit_size(&self, index: usize, page_count: u32) -> Result<(), Failure> {
         let new_pages = page_count.saturating_sub(self.epoch.live.index.live_header().page_count());
-        if new_pages == 0 {
-            return Ok(());
-        }
-        let bytes = u64::from(new_pages) * u64::from(self.database.page_size.bytes());
+        let growth_bytes = u64::from(new_pages) * u64::from(self.database.page_size.bytes());
         let companion = self.activity.companion.get();
-        let frees_space = companion.is_some_and(|companion| companion.frees_space());
-        let admitted = self.database.vfs.admit_growth(bytes, frees_space);
+        let frees_space = || companion.is_some_and(|companion| companion.frees_space());
+        let bytes = self.bytes_up_to(index);
+        let admitted = (self.database.vfs).admit_commit(bytes, growth_bytes, frees_space);
         admitted.map_err(Failure::Refused)
     }
 

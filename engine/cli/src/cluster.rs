@@ -32,7 +32,7 @@ pub(crate) struct ClusterArgs {
 #[derive(Clone, Debug, clap::Args)]
 struct Asked {
     /// Address of the node to query; it need not be the leader
-    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR")]
+    #[arg(id = ADDRESS_ARGUMENT, value_name = "ADDR", value_parser = super::address_list)]
     address: String,
     /// Print JSON even on a terminal
     #[arg(long)]

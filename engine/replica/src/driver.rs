@@ -399,7 +399,7 @@ mod tests {
         let mut driver = driver();
         driver.push(asked(1));
         driver.push(Input::ManifestSaved);
-        driver.push(Input::DiskSpace(crate::DiskSpace::Reserve));
+        driver.push(Input::DiskSpace(crate::DiskSpace::Reserve(0)));
         assert_eq!((driver.requests.len(), driver.news.len()), (1, 2));
     }
 
@@ -420,7 +420,7 @@ mod tests {
     fn all_ticks_come_before_the_first_request() {
         let mut driver = driver();
         driver.push(asked(1));
-        driver.push(Input::DiskSpace(crate::DiskSpace::Reserve));
+        driver.push(Input::DiskSpace(crate::DiskSpace::Reserve(0)));
         driver.push_ticks_first(25);
         assert_eq!(turn(&mut driver, STAGE_TIME_MAX_US), (1, true));
         assert_eq!(driver.news.len(), 1);

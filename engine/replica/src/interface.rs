@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ringlite_raft::{
     Configuration, Entry, EntryId, FormatLevel, HardState, IoId, LogIndex, Message, NodeId, Role,
 };
-use ringlite_vfs::{Capture, CommitPoint, Page, PageNumber, PageSize, Verdict};
+use ringlite_vfs::{Capture, CommitPoint, GrowthLimit, Page, PageNumber, PageSize, Verdict};
 
 use crate::DatabaseId;
 use crate::Error;
@@ -437,8 +437,8 @@ pub enum DatabaseEffect {
     },
     /// Whether SQL may write at all on this node.
     SetWritable(bool),
-    /// Why no database may grow, or `None` if they may.
-    LimitGrowth(Option<String>),
+    /// Limit writes because disks are nearly full, or lift that limit.
+    LimitGrowth(Option<GrowthLimit>),
     /// Open a database that was created in an earlier life; answered by [`Input::Opened`], unless
     /// its file is gone, because what the log has still to say of it is its end.
     Open {

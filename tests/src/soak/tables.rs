@@ -6,8 +6,8 @@ use ringlite::{Client, ClientError};
 use rusqlite::Connection;
 use serde_json::{Map, Value};
 
-const NAMES: &str =
-    "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT GLOB '_ringlite*'";
+const NAMES: &str = "SELECT name FROM sqlite_schema WHERE type = 'table' \
+    AND name NOT GLOB '_ringlite*' AND name NOT GLOB 'sqlite_*'";
 
 /// Each row as a JSON object, by table and id.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -88,6 +88,16 @@ impl Site {
         });
     }
 
+    /// Waits until checkpoints have made the first node's database file larger than this.
+    fn wait_for_file(&self, bytes_min: usize) {
+        let databases = self.nodes.nodes[0].data.join("shard-0/databases");
+        let bytes = || databases.join(DATABASE).metadata().unwrap().len();
+        wait_until("a checkpoint", || match bytes() {
+            bytes if bytes > bytes_min as u64 => Ok(()),
+            bytes => Err(format!("{bytes} bytes")),
+        });
+    }
+
     /// The first node allocates its reserve in the background.
     fn wait_for_reserve(&self) {
         let last = self.nodes.nodes[0].data.join("shard-0/reserve-ballast");
@@ -158,12 +168,7 @@ fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled
         site.nodes.restart(0);
         assert_eq!(integer(&mut site.client(), "SELECT count(*) FROM t"), 1);
         // The filler must not take the ballast's space before the checkpoint has used it.
-        let databases = site.nodes.nodes[0].data.join("shard-0/databases");
-        let bytes = || databases.join(DATABASE).metadata().unwrap().len();
-        wait_until("a checkpoint", || match bytes() {
-            bytes if bytes > ROW_BYTES as u64 => Ok(()),
-            bytes => Err(format!("{bytes} bytes")),
-        });
+        site.wait_for_file(ROW_BYTES);
     }
     // More than the reserved segments hold.
     for _ in 0..(16 << 20) / ROW_BYTES {
@@ -173,6 +178,23 @@ fn a_node_restarts_and_overwrites_rows_on_a_disk_that_another_program_has_filled
     drop(filler);
     site.write(INSERT);
     site.wait_for_warnings(<[_]>::is_empty);
+}
+
+#[test]
+fn a_transaction_that_exceeds_the_reserve_is_rejected() {
+    let site = Site::start(1);
+    (0..75).for_each(|_| site.write(INSERT));
+    site.wait_for_reserve();
+    // A node checkpoints promptly once its disk is nearly full.
+    let _most = site.disks[0].fill(3 << 20);
+    site.wait_for_file(76 * ROW_BYTES);
+    let _rest = site.disks[0].fill(0);
+    site.wait_for_warnings(|all| all.iter().any(|it| it.contains("no database can grow")));
+    let rejected = site.write_until_full("UPDATE t SET a = randomblob(200000)");
+    assert!(rejected.contains("smaller batches"), "{rejected}");
+    for _ in 0..6 {
+        site.write("UPDATE t SET a = randomblob(200000) WHERE id <= 25");
+    }
 }
 
 #[test]

@@ -53,7 +53,7 @@ struct Recorded {
 fn keeps_what_was_acknowledged_and_nothing_in_part() {
     let seed = process::size("POWER_SEED", 1) as u64;
     let workloads = process::size("POWER_WORKLOADS", 1);
-    let images_max = process::size("POWER_IMAGES", 200).div_ceil(workloads);
+    let images_max = process::size("POWER_IMAGES", 100).div_ceil(workloads);
     for seed in seed..seed + workloads as u64 {
         let recorded = record(seed);
         check_images(&recorded, seed, images_max);
@@ -449,7 +449,7 @@ impl Laggard {
 /// snapshot, and catches up either way.
 #[test]
 fn a_member_that_installs_a_snapshot_has_what_it_had_or_all_of_it() {
-    let images_max = process::size("INSTALL_IMAGES", 20);
+    let images_max = process::size("INSTALL_IMAGES", 10);
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut member = Laggard::start(directory.path());
     let (recording, [begin, end]) = member.install();

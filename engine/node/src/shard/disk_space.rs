@@ -32,7 +32,7 @@ impl Shard {
         let is_full = free_bytes <= reserve_bytes * if was_full { 2 } else { 1 };
         let space = match is_full {
             _ if is_exhausted => DiskSpace::Exhausted,
-            true => DiskSpace::Reserve,
+            true => DiskSpace::Reserve(free_bytes),
             false => DiskSpace::Free(free_bytes - reserve_bytes),
         };
         self.answer(Input::DiskSpace(space));

@@ -31,7 +31,7 @@ impl Sql {
         match effect {
             DatabaseEffect::CloseSession { session } => self.close_session(session),
             DatabaseEffect::SetWritable(writable) => self.set_writable(writable),
-            DatabaseEffect::LimitGrowth(reason) => self.vfs.limit_growth(reason),
+            DatabaseEffect::LimitGrowth(limit) => self.vfs.limit_growth(limit),
             DatabaseEffect::Open {
                 id,
                 name,

@@ -19,6 +19,7 @@ use super::hard_state::{self, HardStateRecord};
 use super::level_tracker::LevelTracker;
 use super::log::StoredRecord;
 use super::manifest::{Manifest, Stamp};
+use super::reserved_space::ReservedSpace;
 use super::segment;
 use super::shard_directory::ShardDirectory;
 
@@ -125,9 +126,12 @@ impl Recovered {
     /// Removes the files that are no part of the log.
     pub(super) fn remove_unused(&mut self) -> Result<(), StorageError> {
         let directory = self.directory.log();
-        segment::remove_unfinished(&directory)?;
-        for number in self.unused.drain(..) {
-            segment::remove(&directory, number)?;
+        let reserved = ReservedSpace::in_shard(&self.directory.path());
+        let mut paths = segment::unfinished_in(&directory)?;
+        paths.extend((self.unused.drain(..)).map(|number| segment::path_in(&directory, number)));
+        for path in paths {
+            let removed = reserved.keep_or_remove(&path);
+            removed.map_err(|source| StorageError::io("remove", &path, source))?;
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Disk space that a shard allocates in advance, because another program can take all free space.
 //!
 //! Two spare segments let the log continue in a cycle: one is written while a checkpoint frees the
-//! other. The ballast is deleted when any other file needs space. The files have no contents, and
-//! may be missing. All functions block.
+//! other. The ballast is deleted when any other file needs space. The contents of the files do not
+//! matter, and they may be missing. All functions block.
 
 use std::fs::File;
 use std::io;
@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
+
+use super::segment::SEGMENT_BYTES;
 
 const SPARE_SEGMENTS: [&str; 2] = ["reserve-0", "reserve-1"];
 const BALLAST: &str = "reserve-ballast";
@@ -51,6 +53,18 @@ impl ReservedSpace {
     pub(super) fn take_segment(&self, to: &Path) -> bool {
         let mut spares = SPARE_SEGMENTS.iter();
         spares.any(|name| std::fs::rename(self.directory.join(name), to).is_ok())
+    }
+
+    /// Makes an unused segment a spare if one is missing, and otherwise deletes it. The node might
+    /// not get its space back: another program can take it, or have used the blocks that the file
+    /// system reserves for root.
+    pub(super) fn keep_or_remove(&self, segment: &Path) -> io::Result<()> {
+        let is_whole = segment.metadata()?.len() == SEGMENT_BYTES;
+        let mut spares = SPARE_SEGMENTS.iter().map(|name| self.directory.join(name));
+        match spares.find(|spare| is_whole && !spare.exists()) {
+            Some(spare) => std::fs::rename(segment, spare),
+            None => std::fs::remove_file(segment),
+        }
     }
 
     /// Deletes the ballast if the disk is full.

@@ -97,16 +97,11 @@ pub(super) fn numbers_in(directory: &Path) -> Result<Vec<u64>, StorageError> {
     Ok(numbers)
 }
 
-/// Removes segments whose zeroing a crash has cut short.
-pub(super) fn remove_unfinished(directory: &Path) -> Result<(), StorageError> {
-    for name in names_in(directory)? {
-        if name.ends_with(UNFINISHED_SUFFIX) {
-            let path = directory.join(&name);
-            std::fs::remove_file(&path)
-                .map_err(|source| StorageError::io("remove", &path, source))?;
-        }
-    }
-    Ok(())
+/// The segments that were still being filled when the node stopped.
+pub(super) fn unfinished_in(directory: &Path) -> Result<Vec<PathBuf>, StorageError> {
+    let names = names_in(directory)?.into_iter();
+    let unfinished = names.filter(|name| name.ends_with(UNFINISHED_SUFFIX));
+    Ok(unfinished.map(|name| directory.join(name)).collect())
 }
 
 fn names_in(directory: &Path) -> Result<Vec<String>, StorageError> {

@@ -5,6 +5,7 @@
 //! the quorum: those that enlarge a database, or all of them once the logs are exhausted.
 
 use ringlite_raft::{FormatLevel, Input as ToRaft, LogIndex, MemberRole, NodeId};
+use ringlite_vfs::GrowthLimit;
 
 use crate::{DatabaseEffect, DiskSpace, Error, Replica};
 
@@ -21,6 +22,8 @@ struct WriteLimit {
     full: Vec<NodeId>,
     /// Otherwise only writes that enlarge a database are rejected.
     rejects_all: bool,
+    /// What the logs of those voters can take at once.
+    transaction_bytes_max: u64,
 }
 
 impl WriteLimit {
@@ -45,7 +48,7 @@ impl Replica {
         self.members.disks.own = space;
         let reported = match space {
             // An older leader would take it for free space.
-            DiskSpace::Reserve if self.format_level() < FormatLevel::UNATTENDED => {
+            DiskSpace::Reserve(_) if self.format_level() < FormatLevel::UNATTENDED => {
                 DiskSpace::Exhausted
             }
             space => space,
@@ -83,7 +86,9 @@ impl Replica {
     pub(crate) fn given_up_for_space(&self) -> LogIndex {
         let start = match self.own_space() {
             DiskSpace::Exhausted => self.raft.last(),
-            _ => self.log_window.start_of_last(self.log_budget_bytes()),
+            space => {
+                (self.log_window).start_of_last(space.retention_bytes(self.config.shard.count))
+            }
         };
         let base = self.raft.status().base;
         if start <= base {
@@ -132,14 +137,26 @@ impl Replica {
         let exhausted = full.iter().filter(|id| is_exhausted(id)).count();
         let can_append = others.len() + full.len() - exhausted >= quorum;
         let rejects_all = is_exhausted(&self.raft.id()) || exhausted > 0 && !can_append;
-        self.set_write_limit(Some(WriteLimit { full, rejects_all }));
+        let capacities = full
+            .iter()
+            .map(|id| self.space_on(*id).transaction_bytes_max());
+        let transaction_bytes_max = capacities.min().unwrap_or(u64::MAX);
+        self.set_write_limit(Some(WriteLimit {
+            full,
+            rejects_all,
+            transaction_bytes_max,
+        }));
     }
 
     fn set_write_limit(&mut self, limit: Option<WriteLimit>) {
         if self.members.disks.limit != limit {
+            let growth = limit.as_ref().map(|limit| GrowthLimit {
+                reason: limit.reason(),
+                transaction_bytes_max: limit.transaction_bytes_max,
+            });
+            self.effects
+                .push_back(DatabaseEffect::LimitGrowth(growth).into());
             self.members.disks.limit = limit;
-            let effect = DatabaseEffect::LimitGrowth(self.write_limit());
-            self.effects.push_back(effect.into());
         }
     }
 

@@ -112,26 +112,24 @@ fn other_shards_follow_no_leader_without_room() {
 #[test]
 fn with_only_the_reserve_left_no_database_grows_but_free_pages_are_reused() {
     let (mut lone, session) = Lone::leading(|_| ());
-    let execute = |lone: &mut Lone, sql: &str| {
+    let execute = |lone: &mut Lone, rooms, sql: &str| {
+        (0..2).for_each(|_| tick(lone, rooms));
         let request = lone.execute(session, sql);
         lone.commit_all();
+        // An error depends on what was read, so it waits for a quorum's confirmation.
+        (0..2).for_each(|_| tick(lone, rooms));
         lone.reply(request).map(drop).map_err(|it| it.to_string())
     };
-    let insert = &format!("INSERT INTO large VALUES ('{}')", "x".repeat(9000));
-    execute(&mut lone, "CREATE TABLE large (a)").unwrap();
-    execute(&mut lone, insert).unwrap();
-    for _ in 0..2 {
-        tick(&mut lone, [DiskSpace::Reserve.encode(); 2]);
-    }
-    let rejected = execute(&mut lone, insert).unwrap_err();
+    let (roomy, reserve) = ([ROOMY; 2], [DiskSpace::Reserve(0).encode(); 2]);
+    let insert = "INSERT INTO large VALUES (zeroblob(10000))";
+    execute(&mut lone, roomy, "CREATE TABLE large (a)").unwrap();
+    execute(&mut lone, roomy, insert).unwrap();
+    let rejected = execute(&mut lone, reserve, insert).unwrap_err();
     assert!(rejected.contains("no database can grow"), "{rejected}");
-    execute(&mut lone, "DELETE FROM large").unwrap();
-    execute(&mut lone, insert).unwrap();
-    assert_eq!(execute(&mut lone, insert), Err(rejected));
-    for _ in 0..2 {
-        tick(&mut lone, [ROOMY, FULL]);
-    }
-    execute(&mut lone, insert).unwrap();
+    execute(&mut lone, reserve, "DELETE FROM large").unwrap();
+    execute(&mut lone, reserve, insert).unwrap();
+    assert_eq!(execute(&mut lone, reserve, insert), Err(rejected));
+    execute(&mut lone, [ROOMY, FULL], insert).unwrap();
 }
 
 #[test]

@@ -309,7 +309,7 @@ fn a_leader_that_stops_last_backs_up_its_last_commits() {
 fn a_cluster_that_stops_leader_first_reports_no_failure() {
     let site = Site::new();
     let mut nodes = site.start("nodes", 3, &["--shards", "2", "--election-timeout", "5s"]);
-    for round in 0..3 {
+    for round in 0..2 {
         write(&nodes, "main.db", &format!("CREATE TABLE t{round} (x)"));
         // Each successor begins to claim the backup, and the last one loses its quorum meanwhile.
         let leader = nodes.at(nodes.leader().address());

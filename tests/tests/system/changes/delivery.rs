@@ -18,14 +18,11 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
             TcpStream::connect(address).map_err(|error| error.to_string())
         });
         let headers = format!("Origin: {ORIGIN}\r\nAccept: {accept}\r\n");
-        write!(
-            stream,
-            "{method} {path}?timeout=50ms HTTP/1.0\r\n{headers}\r\n"
-        )
-        .unwrap();
+        let request = format!("{method} {path}?timeout=50ms HTTP/1.0\r\n{headers}\r\n");
         // A node that is still starting resets the connection.
-        let response = std::io::read_to_string(stream).unwrap_or_else(|error| error.to_string());
-        response.to_lowercase()
+        let sent = stream.write_all(request.as_bytes());
+        let response = sent.and_then(|()| std::io::read_to_string(stream));
+        response.map_or_else(|error| error.to_string(), |text| text.to_lowercase())
     };
     let preflight = wait_until("the node serves HTTP", || {
         let preflight = response("OPTIONS", "/db/changes", "*/*");
@@ -91,8 +88,7 @@ fn a_stream_in_another_shard_than_the_users_follows_their_changes() {
     own.extend(["--shards", "2", "--election-timeout", "5s"].map(String::from));
     let own = Vec::from_iter(own.iter().map(String::as_str));
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &own);
-    nodes.join();
-    nodes.join();
+    (0..2).for_each(|_| _ = nodes.join());
     nodes.wait_for_roles([3, 0, 0]);
     let [leader, _, follower] = &nodes.addresses()[..] else {
         unreachable!()

@@ -9,7 +9,8 @@ pub(super) fn fail_receiver(fault: &mut Injection<'_>) {
         Behaviour::Fails(404),
         Behaviour::LosesResponses,
         Behaviour::Hangs,
-        Behaviour::Limits(2_000),
+        // The largest event still fits.
+        Behaviour::Limits(50_000),
     ]);
     fault.world.receiver.set(behaviour);
     fault.hold(format_args!("{behaviour:?}"));

@@ -118,6 +118,7 @@ fn check_moments(world: &World<'_>, outcome: &Outcome, may_fail: bool) -> Result
                     Err(_) if may_fail => break,
                     states => states.map_err(|error| format!("{error}, within {range}"))?,
                 };
+                let states = Vec::from_iter(states.into_iter().flatten());
                 (states.iter()).try_for_each(|state| check_is_real(outcome, state))?;
                 count += states.len();
                 let earlier = states.iter().map(|it| it.moment).filter(|it| *it <= at);
@@ -182,8 +183,12 @@ fn check_time(
         Err(error) if !is_fine && error.contains("did not exist") => return Ok(()),
         Err(error) => return Err(format!("{wall}: {error}")),
     };
-    (states.iter()).try_for_each(|state| check_is_real(outcome, state))?;
-    let check = |state: &State| {
+    (states.iter().flatten()).try_for_each(|state| check_is_real(outcome, state))?;
+    let check = |state: &Option<State>| {
+        let Some(state) = state else {
+            let may_precede = !is_fine || !is_timed || is_lost;
+            return (may_precede.then_some(())).ok_or(format!("{wall} precedes the database"));
+        };
         let (length, moment, wanted) = (state.ledger.len() as u64, state.moment, sample.length);
         match start_of(length) {
             Some(start) if start > at + TOLERANCE => {
@@ -204,7 +209,12 @@ fn check_time(
 }
 
 /// Restores the state of a time, or each candidate if a wrong clock has made the time ambiguous.
-fn candidates(world: &World<'_>, database: &str, at: Timestamp) -> Result<Vec<State>, String> {
+/// A candidate is `None` if the database did not exist then.
+fn candidates(
+    world: &World<'_>,
+    database: &str,
+    at: Timestamp,
+) -> Result<Vec<Option<State>>, String> {
     // The command rejects a time in its future.
     let directory = tempfile::tempdir_in(world.directory).unwrap();
     let clock = (at > Timestamp::now()).then(|| {
@@ -218,11 +228,13 @@ fn candidates(world: &World<'_>, database: &str, at: Timestamp) -> Result<Vec<St
         Err(error) if error.contains("is ambiguous") && troubles.contains(&Trouble::WrongClock) => {
             let lines = error.lines().skip(1);
             let states = lines.filter_map(|line| line.split_whitespace().next().map(restore));
-            let existed =
-                |it: &Result<_, String>| !it.as_ref().is_err_and(|it| it.contains("did not exist"));
-            states.filter(existed).collect()
+            let existing = |state: Result<State, String>| match state {
+                Err(error) if error.contains("did not exist") => Ok(None),
+                state => state.map(Some),
+            };
+            states.map(existing).collect()
         }
-        state => Ok(vec![state?]),
+        state => Ok(vec![Some(state?)]),
     }
 }
 

@@ -73,13 +73,14 @@ pub fn upgrade(
         nodes,
         oracle,
     };
+    let older_level = upgrade.levels(leader).first().copied().unwrap_or(0);
     let mut pauses = Vec::new();
     for version in [newer, older, newer] {
         pauses.push(upgrade.change(order[0], version));
     }
     pauses.push(upgrade.change(order[1], newer));
     for number in &order[..2] {
-        assert_eq!(upgrade.levels(*number), [0], "{number}");
+        assert_eq!(upgrade.levels(*number), [older_level], "{number}");
     }
     let kept = directory.join("kept");
     upgrade.keep_copy(order[2], &kept);

@@ -454,9 +454,8 @@ fn map(directory: &Path, number: u64) -> Result<MappedSegment, StorageError> {
         // The last write of a killed process may have got into the drive's cache and no further.
         // What is found in the log counts as durable from now on, so that it has to be.
         file.sync_data()?;
-        // SAFETY: the directory is locked, so that no other node writes or cuts the file while it
-        // is mapped, and this node writes only to segments that it makes later: it uses old ones
-        // again after the log is cut, which is after the replay that reads them here. The replay
+        // SAFETY: the directory's lock keeps other nodes from changing the file. This node reuses
+        // a segment only after a compaction, which follows the replay that reads it. The replay
         // reads only records, so it never touches what `trim_segments` has removed.
         let bytes = unsafe { Mmap::map(&file)? };
         read_ahead(&bytes)?;

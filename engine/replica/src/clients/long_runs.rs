@@ -223,7 +223,7 @@ impl Replica {
     }
 
     /// Ends readers that have held their snapshot for too long while the WAL of their database has
-    /// to begin anew: any readers, once it or the log is as long as it may get.
+    /// to restart. It ends all readers once the WAL or the log has reached its limit.
     pub(crate) fn expire_snapshots(&mut self) {
         let is_exhausted = self.own_space() == DiskSpace::Exhausted;
         let config = &self.config;

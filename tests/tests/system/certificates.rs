@@ -130,7 +130,7 @@ fn a_defective_renewal_is_reported_and_does_not_replace_a_working_certificate() 
 }
 
 #[test]
-fn a_key_that_was_unreadable_is_loaded_once_its_mode_allows_it() {
+fn a_key_that_was_unreadable_is_loaded_once_its_mode_and_owner_allow_it() {
     machine::require_other_users();
     machine::require_programs(&["setpriv"]);
     let directory = directory();
@@ -161,7 +161,11 @@ fn a_key_that_was_unreadable_is_loaded_once_its_mode_allows_it() {
     let set_mode = |mode| std::fs::set_permissions(&key, std::fs::Permissions::from_mode(mode));
     set_mode(0o200).unwrap();
     wait_for("the mode 200");
+    let set_owner = |user| std::os::unix::fs::chown(&key, Some(user), None).unwrap();
+    set_owner(12345);
     set_mode(0o600).unwrap();
+    wait_for("12345");
+    set_owner(0);
     wait_for("were reloaded");
 }
 

@@ -131,3 +131,40 @@ fn times_after_a_failover_to_a_clock_that_is_behind_are_ambiguous() {
         "{flags:?}"
     );
 }
+
+#[test]
+fn a_cluster_is_restored_with_a_candidate_for_each_shard() {
+    let site = Site::new();
+    let clock = Clock::new(site.path("clock"));
+    let mut nodes = start_with(&site, &clock, &["--shards", "2"]);
+    // With two shards, each has one of them.
+    let databases = ["main.db", "a.db"];
+    let write_all = |sql: &str| databases.map(|database| write(&nodes, database, sql))[1];
+    write_all(&fill(1));
+    clock.set_offset(YEARS);
+    let mut at = write_all("UPDATE t SET flag = 'ahead'").to_string();
+    nodes.stop(0);
+
+    let directory = site.path("all");
+    for _ in databases {
+        let refused = site.archive("restore", &["--all", text(&directory), "--at", &at]);
+        assert!(refused.stderr.contains("is ambiguous"), "{refused:?}");
+        let mut candidates = refused.stderr.lines().filter(|line| line.starts_with("  "));
+        let latest = candidates.next_back().unwrap().split_whitespace().next();
+        at = format!("{at}#{}", latest.unwrap().rsplit_once('#').unwrap().1);
+    }
+    let restored = site.start(
+        "new",
+        1,
+        &["--restore-from", &site.url, "--restore-at", &at],
+    );
+    for database in databases {
+        let mut client = restored.leader();
+        client.open(database).unwrap();
+        let rows = client.query(FLAG, &[]);
+        assert_eq!(
+            rows.unwrap().rows,
+            [[ringlite::Value::Text("ahead".into())]]
+        );
+    }
+}

@@ -196,7 +196,9 @@ impl Clock {
     /// The moment of each known change of the clock, and the wall times before and after it.
     pub(crate) fn steps(&self, oldest: Moment, newest: Moment) -> Vec<(Moment, Moment, Moment)> {
         let spans = self.spans(oldest, newest);
-        let steps = spans.windows(2).filter(|pair| pair[1].period.is_step);
+        // Across a restart, only a clock that was not set is known to have changed.
+        let was_set = |it: &[Span]| !it[0].end().is_plausible() && it[1].start().is_plausible();
+        let steps = (spans.windows(2)).filter(|pair| pair[1].period.is_step || was_set(pair));
         steps
             .map(|it| (it[1].first, it[0].end(), it[1].start()))
             .collect()
@@ -369,6 +371,13 @@ mod tests {
             }
             assert!(corrected.after(6).contains(&6) && corrected.after(6).len() > 1);
         }
+    }
+
+    #[test]
+    fn a_clock_that_is_set_during_a_restart_has_jumped() {
+        let history = right(5).run(Some(0), TO_1970, 5).run(Some(HOUR), 0, 5);
+        let steps = (history.clock).steps(history.states[0].0, history.states[14].0);
+        assert_eq!(steps.len(), 2);
     }
 
     #[test]

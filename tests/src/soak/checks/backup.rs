@@ -116,6 +116,8 @@ fn check_moments(world: &World<'_>, outcome: &Outcome, may_fail: bool) -> Result
             while at >= first {
                 let states = match candidates(world, outcome.database, at) {
                     Err(_) if may_fail => break,
+                    // A clock that was behind until a restart looks like downtime in the list.
+                    Err(error) if at > first && error.contains("the backup starts at") => break,
                     states => states.map_err(|error| format!("{error}, within {range}"))?,
                 };
                 let states = Vec::from_iter(states.into_iter().flatten());
@@ -174,8 +176,10 @@ fn check_time(
     // Under these troubles the backup may have stored the sample's state with another time.
     let is_timed = !(world.troubles.between(written, at).iter())
         .any(|it| matches!(it, Trouble::WrongClock | Trouble::Takeover(_)));
-    let is_lost = (world.troubles.between(written, end)).contains(&Trouble::LostObjects);
     let (is_fine, wall) = (age < setup.fine_retention, world.journal.wall_clock(at));
+    // The coarse moment before the sample can be in an earlier timeline.
+    let needed_since = if is_fine { written } else { Time::ZERO };
+    let is_lost = (world.troubles.between(needed_since, end)).contains(&Trouble::LostObjects);
     let states = match candidates(world, outcome.database, wall) {
         Ok(states) => states,
         Err(_) if is_lost || !is_timed => return Ok(()),

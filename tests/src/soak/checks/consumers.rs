@@ -1,8 +1,12 @@
 //! The copies that consumers have built equal the database.
 
+use serde_json::Value;
+
 use super::Outcome;
+use crate::soak::journal::Time;
 use crate::soak::ledger::DATABASES;
 use crate::soak::world::World;
+use crate::soak::world::troubles::Trouble;
 
 pub(super) fn check(world: &World<'_>, outcome: &Outcome) {
     let streams = world.streams.iter();
@@ -10,7 +14,22 @@ pub(super) fn check(world: &World<'_>, outcome: &Outcome) {
         world.expect("stream copy", || outcome.tables.compare(&stream.copy()));
     }
     if outcome.database == DATABASES[0] {
-        let compare = || outcome.tables.compare(&world.receiver.copy());
-        world.expect("webhook copy", compare);
+        world.expect("webhook copy", || {
+            let difference = outcome.tables.compare(&world.receiver.copy());
+            let has_all_writes = world.receiver.ledger_length() == outcome.ledger.len() as u64;
+            let warnings = &world.access.overview(0)?["status"]["warnings"];
+            let mut warnings = warnings.as_array().into_iter().flatten();
+            match has_all_writes && warnings.any(|it| is_unavoidable_loss(world, it)) {
+                true => Ok(()),
+                false => difference,
+            }
+        });
     }
+}
+
+/// Whether a warning is that of a leader with a new disk, which cannot know the rows of a table
+/// that was dropped before it had mirrored them.
+pub(super) fn is_unavoidable_loss(world: &World<'_>, warning: &Value) -> bool {
+    let troubles = world.troubles.between(Time::ZERO, Time::MAX);
+    troubles.contains(&Trouble::LostDisk) && warning.to_string().contains("had mirrored its rows")
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::consumers::is_unavoidable_loss;
 use crate::soak::journal::Time;
 use crate::soak::ledger::DATABASES;
 use crate::soak::world::World;
@@ -88,7 +89,12 @@ pub(super) fn check_is_healthy(world: &World<'_>) {
     world.expect("healthy again", || {
         let overview = world.access.overview(0)?;
         let summary = summary(&overview);
-        match summary.starts_with("healthy") && overview["status"]["warnings"].is_null() {
+        let is_healthy = match overview["status"]["warnings"].as_array().map(Vec::as_slice) {
+            None => summary.starts_with("healthy"),
+            Some([only]) => is_unavoidable_loss(world, only) && !summary.contains("unreachable"),
+            Some(_) => false,
+        };
+        match is_healthy {
             true => Ok(()),
             false => Err(summary),
         }

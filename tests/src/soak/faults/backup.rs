@@ -74,7 +74,7 @@ pub(super) fn take_over(fault: &mut Injection<'_>) {
     let (world, machine) = (fault.world, fault.machine);
     let _trouble = world.troubles.begin(Trouble::Takeover(machine.number));
     let identity = || fs::read(machine.data().join("identity")).ok();
-    disks::wipe(machine);
+    disks::wipe(world, machine);
     // Writes of clients to the accidental cluster would be set aside.
     world.network.drop_packets(CLIENT_HOST, machine.host, true);
     network::separate(world, machine.host, true);

@@ -64,12 +64,13 @@ pub(super) fn start(fault: &mut Injection<'_>) {
 
 pub(super) fn replace(fault: &mut Injection<'_>) {
     let _trouble = fault.world.troubles.begin(Trouble::AbsentNode);
-    wipe(fault.machine);
+    wipe(fault.world, fault.machine);
     fault.hold(format_args!("node {}", fault.machine.number));
     fault.start(fault.machine);
 }
 
-pub(super) fn wipe(machine: &Machine) {
+pub(super) fn wipe(world: &World<'_>, machine: &Machine) {
+    let _trouble = world.troubles.begin(Trouble::LostDisk);
     machine.kill();
     fs::remove_dir_all(machine.data()).expect("the node has run");
 }

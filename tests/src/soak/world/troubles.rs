@@ -8,6 +8,8 @@ use crate::soak::journal::{Journal, Time};
 pub(crate) enum Trouble {
     /// A node is down, frozen or partitioned.
     AbsentNode,
+    /// A node has lost its disk.
+    LostDisk,
     /// The disk of this node is full.
     FullDisk(usize),
     /// A clock is wrong, so the backup cannot know the time of a state.

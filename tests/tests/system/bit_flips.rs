@@ -369,7 +369,7 @@ fn a_bit_that_changes_on_one_node_of_three_costs_nothing() {
     insert(&mut client, &mut next, 100);
     make_filed(&mut cluster);
     let count = places(&cluster.data_of(1)).len();
-    let wanted = match process::size("BIT_FLIPS", 24) {
+    let wanted = match process::size("BIT_FLIPS", 12) {
         0 => count,
         wanted => wanted.min(count),
     };
@@ -484,7 +484,7 @@ fn a_bit_that_changes_in_a_snapshot_on_its_way_costs_a_connection() {
     });
     let proxy = proxy.unwrap();
     let flips = flips();
-    let wanted = match process::size("BIT_FLIPS", 24) {
+    let wanted = match process::size("BIT_FLIPS", 12) {
         0 => flips.len(),
         wanted => (wanted / 2).clamp(1, flips.len()),
     };

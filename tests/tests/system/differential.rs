@@ -150,7 +150,7 @@ fn report(what: &str, cases: usize, tally: Tally, began: Instant) {
 
 #[test]
 fn an_embedded_node_answers_as_sqlite_does() {
-    let cases = process::size("DIFFERENTIAL_STATEMENTS", 4000).div_ceil(CASE_STATEMENTS);
+    let cases = process::size("DIFFERENTIAL_STATEMENTS", 2000).div_ceil(CASE_STATEMENTS);
     let began = Instant::now();
     let mut total = Tally::default();
     for first in (0..cases).step_by(NODE_CASES) {

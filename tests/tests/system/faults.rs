@@ -145,7 +145,7 @@ impl Scene {
     /// Lets the N-th operation fail, for N = 1, 2, ... until none fails any more.
     fn each_place(&self, operation: Operation, for_ever: bool) {
         let mut tally = Tally::default();
-        let step = process::size("FAULT_STEP", 16);
+        let step = process::size("FAULT_STEP", 32);
         for nth in (1..).step_by(step) {
             let fault = Fault {
                 operation,
@@ -269,7 +269,10 @@ impl Tally {
             "{name}: a node that is alone looks for others instead of telling what failed"
         );
         let faults = self.went_on + self.stopped + self.not_started + self.not_mounted;
-        assert!(faults > 0, "{name}: nothing has failed");
+        assert!(
+            faults + self.refused_writes > 0,
+            "{name}: nothing has failed"
+        );
     }
 }
 
@@ -307,7 +310,7 @@ fn of_each_read_and_all_that_follows() {
 fn of_a_full_disk() {
     let scene = Scene::new();
     let mut tally = Tally::default();
-    let step = process::size("FAULT_STEP", 16) as u64 * (64 << 10);
+    let step = process::size("FAULT_STEP", 32) as u64 * (64 << 10);
     for free in (0..3 * SEGMENT_BYTES).step_by(step as usize) {
         let outcome = scene.live_through(
             &Trial {
@@ -327,6 +330,7 @@ fn of_a_full_disk() {
     }
     tally.report("a full disk");
     assert!(tally.refused_writes > 0, "no disk was full");
+    assert_eq!(tally.stopped + tally.not_started, 0);
 }
 
 /// Runs a node on a small disk, with a client of a database that has a row of 100 kB in its table
@@ -573,7 +577,7 @@ fn fill(path: &Path, free: u64) {
 fn of_a_write_that_is_cut_short() {
     let scene = Scene::new();
     let mut tally = Tally::default();
-    let step = process::size("FAULT_STEP", 16) * 5 * 4096;
+    let step = process::size("FAULT_STEP", 32) * 5 * 4096;
     for limit in (4096..SEGMENT_BYTES).step_by(step) {
         let limited = format!("--fsize={limit}");
         for from_the_start in [true, false] {

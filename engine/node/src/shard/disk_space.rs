@@ -20,7 +20,7 @@ pub(super) struct DiskReport {
 }
 
 impl Shard {
-    /// Passes the state of the disk to the replica and the log. Called with each tick.
+    /// Passes the state of the disk to the replica and the log, at the start and with each tick.
     pub(super) fn measure_disk(&self) {
         let is_exhausted = self.log.is_exhausted();
         (self.handle().is_log_exhausted).store(is_exhausted, Ordering::Relaxed);

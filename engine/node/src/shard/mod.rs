@@ -245,6 +245,8 @@ impl Shard {
     pub fn start(self: &Rc<Self>) {
         let shard = Rc::clone(self);
         executor::spawn(async move {
+            // A sole voter takes requests before the first tick.
+            shard.measure_disk();
             loop {
                 if shard.turn() {
                     // The log writer and the links have their turn first.

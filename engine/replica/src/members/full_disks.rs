@@ -186,7 +186,14 @@ impl Replica {
     /// Checks that a database may be created.
     pub(crate) fn check_creation(&self) -> Result<(), Error> {
         self.check_not_superseded()?;
-        self.write_limit().map(no_room).map_or(Ok(()), Err)
+        // A new leader has set no limit yet, but could not write the database's files.
+        let own = (!self.own_space().is_free()).then(|| WriteLimit {
+            full: vec![self.raft.id()],
+            rejects_all: false,
+            transaction_bytes_max: 0,
+        });
+        let limit = self.members.disks.limit.as_ref().or(own.as_ref());
+        limit.map_or(Ok(()), |limit| Err(no_room(limit.reason())))
     }
 
     /// Whether the disk of each member has room for a large transaction of so many bytes, by which

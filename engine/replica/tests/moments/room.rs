@@ -68,9 +68,8 @@ fn a_leader_without_room_hands_over_to_a_majority_that_has_it() {
 /// Before that it does not hand over, and its reserve is there for what is written meanwhile.
 #[test]
 fn a_leader_without_room_takes_writes_until_it_has_settled() {
-    let mut lone = Lone::new(|_| ());
+    let (mut lone, session) = Lone::leading(|_| ());
     lone.turn([Input::DiskSpace(DiskSpace::Exhausted)]);
-    let (mut lone, session) = lone.lead();
     tick(&mut lone, [ROOMY, ROOMY]);
     let written = lone.execute(session, INSERT);
     lone.commit_all();

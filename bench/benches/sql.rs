@@ -69,8 +69,8 @@ impl Fixture {
             serial: 1,
         };
         let ran = match how {
-            How::ToItsEnd => self.sql.run(request, work, MayWrite::OnCore),
-            How::Started => match self.sql.start(request, work, MayWrite::OnCore) {
+            How::ToItsEnd => self.sql.run(request, work, MayWrite::OnEventLoop),
+            How::Started => match self.sql.start(request, work, MayWrite::OnEventLoop) {
                 Started::Ran(ran) => ran,
                 Started::Left { .. } => panic!("one row takes no millisecond"),
             },

@@ -45,6 +45,13 @@ pub(crate) struct AboutSystem {
     pub(crate) label: Option<String>,
 }
 
+impl AboutSystem {
+    /// Its name in tables and charts.
+    pub(crate) fn label(&self) -> &str {
+        self.label.as_deref().unwrap_or(&self.system)
+    }
+}
+
 /// A system that is not.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Missing {

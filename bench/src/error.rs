@@ -156,6 +156,9 @@ pub(crate) enum MeasureError {
     /// The namespaces or their links cannot be set up.
     #[error("cannot set up limited links: {0}")]
     Network(String),
+    /// The cause of a situation of `tails` cannot be applied.
+    #[error("cannot disturb the cluster: {0}")]
+    Disturbance(std::io::Error),
     /// The options are valid individually, but a run is not possible with them.
     #[error("{0}")]
     Options(String),

@@ -181,6 +181,9 @@ pub(crate) fn fail_over<C: Client>(
 
 /// Does one operation at a time for one connection, without blocking the others of its thread.
 pub(crate) trait Caller: 'static {
+    /// Reports when the next operation was due, and whether the connection slept until then.
+    fn note_due(&mut self, _due: Instant, _has_slept: bool) {}
+
     /// Does it, and waits until it is done.
     async fn call_async(&mut self, operation: Operation) -> Result<(), Failure>;
 
@@ -211,9 +214,11 @@ async fn drive<C: Caller>(mut caller: C, mut requests: Requests, outcome: Rc<Ref
     let deadline = requests.deadline();
     let work = async {
         while let Some((due, operation)) = requests.next_due() {
-            if due > Instant::now() {
+            let is_early = due > Instant::now();
+            if is_early {
                 Timer::at(due).await;
             }
+            caller.note_due(due, is_early);
             requests.send(due);
             let answer = caller.call_async(operation).await;
             let failed = answer.is_err();

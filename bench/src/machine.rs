@@ -66,13 +66,14 @@ pub(crate) fn warning_if_busy() -> Option<String> {
 }
 
 /// The time of all cores since the machine was started (proc_stat(5)).
-struct Jiffies {
+pub(crate) struct Jiffies {
     idle: u64,
+    steal: u64,
     all: u64,
 }
 
 impl Jiffies {
-    fn now() -> Option<Self> {
+    pub(crate) fn now() -> Option<Self> {
         Self::parse(&std::fs::read_to_string("/proc/stat").ok()?)
     }
 
@@ -87,8 +88,17 @@ impl Jiffies {
             .collect::<Option<_>>()?;
         Some(Self {
             idle: times.get(3)? + times.get(4)?,
+            steal: *times.get(7)?,
             all: times.iter().sum(),
         })
+    }
+
+    /// The share of the demanded CPU time that the hypervisor withheld; `None` if there was no
+    /// demand. As a share of all time, it would rise with the load even on a quiet host.
+    pub(crate) fn steal_percent_since(&self, before: &Self) -> Option<f64> {
+        let demand = (self.all - self.idle).checked_sub(before.all - before.idle);
+        let demand = demand.filter(|demand| *demand > 0)?;
+        Some(100.0 * self.steal.saturating_sub(before.steal) as f64 / demand as f64)
     }
 
     /// `None` if no time has passed.
@@ -112,5 +122,14 @@ mod tests {
         assert_eq!(before.busy_percent_since(&before), None);
         assert!(Jiffies::parse("cpu 1 2\n").is_none());
         assert!(Jiffies::now().is_some());
+    }
+
+    #[test]
+    fn steal_time_is_a_share_of_the_demanded_time() {
+        let parse = |stat| Jiffies::parse(stat).unwrap();
+        let before = parse("cpu  10 0 10 70 10 0 0 7 5 0\n");
+        let after = parse("cpu  35 0 30 195 10 0 0 12 25 0\n");
+        assert_eq!(after.steal_percent_since(&before), Some(10.0));
+        assert_eq!(before.steal_percent_since(&before), None);
     }
 }

@@ -29,10 +29,12 @@ mod process;
 mod report;
 mod requests;
 mod run;
+mod servers;
 mod stages;
 mod stored;
 mod summary;
 mod systems;
+mod tails;
 mod targets;
 mod threads;
 mod usage;
@@ -71,6 +73,7 @@ fn main() -> ExitCode {
         }
         Some(Subcommands::Page(page)) => write_page(page),
         Some(Subcommands::Links(options)) => links::run(options).map_err(|error| error.to_string()),
+        Some(Subcommands::Tails(options)) => tails::run(options).map_err(|error| error.to_string()),
         None => measure(&arguments).map_err(|error| error.to_string()),
     };
     match all_well {

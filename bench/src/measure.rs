@@ -82,6 +82,8 @@ impl Subject {
             "sqlite-normal" => return "SQLite alone, synchronous=NORMAL".to_owned(),
             "ringlite" => ("Ringlite", ""),
             "ringlite-lease" => ("Ringlite", ", lease"),
+            "ringlite-shared" => ("Ringlite", ", one handle"),
+            "ringlite-follower" => ("Ringlite", ", one handle at a follower"),
             "ringlite-tls" => ("Ringlite", ", TLS"),
             "ringlite-http" => ("Ringlite", ""),
             other => (other, ""),

@@ -91,8 +91,10 @@ static FILL_EVENTS: LazyLock<String> = LazyLock::new(|| {
 const FILL_ACCOUNTS: &str = "INSERT INTO account WITH RECURSIVE n (i) AS \
      (SELECT ?1 UNION ALL SELECT i + 1 FROM n WHERE i < ?2) \
      SELECT i, 1000, printf('holder %060d', i) FROM n";
-/// Rows per transaction when these tables are filled.
-const FILL_STEP: u16 = 20_000;
+/// Bounds on the rows per transaction when these tables are filled. Each transaction rewrites most
+/// index pages, so a large table is filled in larger steps.
+const FILL_STEP_MIN: i64 = 20_000;
+const FILL_STEP_MAX: i64 = 250_000;
 
 /// A value of a parameter.
 #[derive(Clone, Debug, PartialEq)]
@@ -173,16 +175,19 @@ impl Operation {
     /// `workloads` expects to be filled.
     pub(crate) fn application_preparation(workloads: &[Workload], rows: i64) -> Vec<Self> {
         let mut operations: Vec<Self> = APPLICATION_SCHEMA.map(Self::Define).into();
+        let step = (rows / 10).clamp(FILL_STEP_MIN, FILL_STEP_MAX);
         for (workload, sql) in [
             (Workload::Indexed, FILL_EVENTS.as_str()),
             (Workload::Update { rows }, FILL_ACCOUNTS),
         ] {
             if workloads.contains(&workload) {
-                operations.extend((1..=rows).step_by(FILL_STEP.into()).map(|first| {
-                    let last = rows.min(first + i64::from(FILL_STEP) - 1);
-                    let parameters = [first, last].map(Parameter::Integer).into();
-                    Self::Execute(Statement { sql, parameters })
-                }));
+                operations.extend((1..=rows).step_by(usize::try_from(step).unwrap_or(1)).map(
+                    |first| {
+                        let last = rows.min(first + step - 1);
+                        let parameters = [first, last].map(Parameter::Integer).into();
+                        Self::Execute(Statement { sql, parameters })
+                    },
+                ));
             }
         }
         operations
@@ -286,7 +291,7 @@ mod tests {
 
     #[test]
     fn each_application_operation_changes_one_row_of_a_filled_table() {
-        let rows = i64::from(FILL_STEP) + 1;
+        let rows = FILL_STEP_MIN + 1;
         let workloads = Workload::application(rows);
         let database = rusqlite::Connection::open_in_memory().unwrap();
         let execute = |operation: Operation| {

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::links::LinkOptions;
 use crate::pace::Pace;
 use crate::systems::Kind;
+use crate::tails::TailOptions;
 use crate::workload::Workload;
 
 /// Measures the latency and the throughput of Ringlite's commits, and beside them what the disk and
@@ -46,6 +47,8 @@ pub(crate) enum Subcommands {
     Page(Page),
     /// Benchmark a schema with indexes over links of limited speed (needs root and iproute2)
     Links(Box<LinkOptions>),
+    /// Benchmark tail latency during reports, backups, failures and other disturbances
+    Tails(Box<TailOptions>),
 }
 
 /// What a page is made of.
@@ -107,7 +110,7 @@ pub(crate) struct Selection {
     ])]
     pub(crate) targets: bool,
     /// These systems: sqlite-full, sqlite-normal, ringlite, ringlite-lease, ringlite-tls,
-    /// ringlite-http, dqlite, rqlite, etcd, hiqlite
+    /// ringlite-http, ringlite-shared, ringlite-follower, dqlite, rqlite, etcd, hiqlite
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_system)]
     pub(crate) systems: Option<Vec<String>>,
     /// These workloads: insert-100, upsert-1k, read, read-leader, read-local, read-follower,

@@ -57,7 +57,11 @@ impl Window {
     }
 
     fn from(begins: Instant, pace: Pace, length: Duration) -> Self {
-        let opens = begins + length / WARM_UP_PART;
+        Self::between(begins, begins + length / WARM_UP_PART, pace, length)
+    }
+
+    /// Warms up from `begins` until `opens`, and then stays open for `length`.
+    pub(crate) fn between(begins: Instant, opens: Instant, pace: Pace, length: Duration) -> Self {
         Self {
             pace,
             begins,
@@ -185,6 +189,18 @@ mod tests {
         assert_eq!(schedule.latency_from(begins, sent), sent);
         let mut other = Schedule::of_connection(window, 1, 2);
         assert_eq!(other.next_due(begins), Some(begins + SECOND / 2));
+    }
+
+    #[test]
+    fn a_closed_pace_does_not_drift_with_the_latency() {
+        let window = window(Pace::Closed(SECOND / 5));
+        let mut schedule = Schedule::of_connection(window, 0, 1);
+        let (mut now, mut counted) = (window.begins, 0);
+        while let Some(due) = schedule.next_due(now) {
+            now = due + SECOND / 10;
+            counted += usize::from(window.counts(due, now));
+        }
+        assert_eq!(counted, 20);
     }
 
     #[test]

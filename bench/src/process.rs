@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal};
@@ -63,27 +63,40 @@ impl Process {
         let _ = self.child.kill();
     }
 
+    /// Sends it a signal, unless it has ended.
+    pub(crate) fn signal(&mut self, signal: Signal) -> io::Result<()> {
+        if self.child.try_wait()?.is_none() {
+            rustix::process::kill_process(Pid::from_child(&self.child), signal)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until it has ended.
+    pub(crate) fn wait(&mut self) -> io::Result<ExitStatus> {
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while Instant::now() < deadline {
+            match self.child.try_wait()? {
+                Some(status) => return Ok(status),
+                None => std::thread::sleep(STOP_POLL_INTERVAL),
+            }
+        }
+        let message = format!("a clean stop took longer than {STOP_TIMEOUT:?}");
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
+    }
+
     /// Stops it cleanly with SIGTERM, and returns the bytes that it wrote to disk in its lifetime.
     pub(crate) fn stop(&mut self) -> io::Result<u64> {
         // The kernel adds a child's IO counters to those of the parent that reaps it. Only root
         // can read those of the exited child itself.
         let reaped_bytes = || Usage::of(std::process::id()).map(|usage| usage.written_bytes);
         let before = reaped_bytes()?;
-        rustix::process::kill_process(Pid::from_child(&self.child), Signal::TERM)?;
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        while Instant::now() < deadline {
-            match self.child.try_wait()? {
-                Some(status) if status.success() => return Ok(reaped_bytes()? - before),
-                Some(status) => {
-                    return Err(io::Error::other(format!(
-                        "a clean stop ended with {status}"
-                    )));
-                }
-                None => std::thread::sleep(STOP_POLL_INTERVAL),
-            }
+        self.signal(Signal::TERM)?;
+        match self.wait()? {
+            status if status.success() => Ok(reaped_bytes()? - before),
+            status => Err(io::Error::other(format!(
+                "a clean stop ended with {status}"
+            ))),
         }
-        let message = format!("a clean stop took longer than {STOP_TIMEOUT:?}");
-        Err(io::Error::new(io::ErrorKind::TimedOut, message))
     }
 
     /// Its standard input and output, once.

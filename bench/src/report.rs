@@ -152,7 +152,8 @@ impl Report {
     }
 }
 
-fn write_json(
+/// Writes one line of JSON, if there is an output.
+pub(crate) fn write_json(
     output: Option<&mut (dyn Write + 'static)>,
     object: &impl Serialize,
 ) -> io::Result<()> {

@@ -43,7 +43,7 @@ struct Taken {
     outcome: Outcome,
     /// The bytes that each node has handed to its disk.
     written: Vec<u64>,
-    /// The CPU time of the leader, if it has a process of its own.
+    /// The CPU time of the leader's process, if that is known.
     leader_cpu: Option<Duration>,
     /// How many were done in each turn.
     turns: Vec<u64>,

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 /// What a process has used since it started, with all its threads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     /// Time on the cores.
     pub(crate) cpu: Duration,

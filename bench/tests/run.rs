@@ -37,7 +37,7 @@ fn systems_are_measured_and_nothing_is_left() {
     let run = bench(
         directory.path(),
         "--systems sqlite-full,ringlite --workloads ten-rows,read --connections 2 --paces 20000 \
-         --repetitions 2 --seconds 0.5 --html run.html",
+         --seconds 0.5 --html run.html",
     );
     let words = String::from_utf8_lossy(&run.stderr);
     assert!(run.status.success(), "{words}");
@@ -51,7 +51,7 @@ fn systems_are_measured_and_nothing_is_left() {
         ("ringlite", "tcp", 3, 3),
     ] {
         let measures = of(&objects, system, transport, nodes);
-        assert_eq!(measures.len(), 4, "{system}/{nodes}/{transport}: {words}");
+        assert_eq!(measures.len(), 2, "{system}/{nodes}/{transport}: {words}");
         for measure in measures {
             // Ten rows change a page at the least, and a page is written at the least.
             let written = measure["disk_bytes_per_commit"].as_array().unwrap();
@@ -81,7 +81,7 @@ fn a_node_in_the_program_is_measured_beside_sqlite() {
     let directory = tempfile::tempdir_in(".").unwrap();
     let run = bench(
         directory.path(),
-        "--embedded --only ringlite/1/embedded/ten-reads --repetitions 1 --seconds 0.4 \
+        "--embedded --only ringlite/1/embedded/ten-reads --repetitions 2 --seconds 0.2 \
          --json run.json --html run.html",
     );
     let words = String::from_utf8_lossy(&run.stderr);
@@ -98,13 +98,33 @@ fn a_node_in_the_program_is_measured_beside_sqlite() {
     let json = std::fs::read(directory.path().join("run.json")).unwrap();
     let objects = objects(&json);
     let own = of(&objects, "ringlite", "embedded", 1);
-    assert_eq!(own.len(), 2, "of one thread and of 16");
+    assert_eq!(own.len(), 4, "one thread and 16, twice");
     for measure in own {
         assert_eq!(measure["errors"], 0, "{measure}: {words}");
         assert!(measure["sqlite_ratio"].is_number(), "{measure}");
     }
     let page = std::fs::read_to_string(directory.path().join("run.html")).unwrap();
     assert!(page.contains("class=\"bars\"") && page.contains("beside SQLite"));
+}
+
+#[test]
+fn a_shared_handle_is_measured_at_the_leader_and_at_a_follower() {
+    let directory = tempfile::tempdir_in(".").unwrap();
+    let run = bench(
+        directory.path(),
+        "--targets --systems ringlite-shared,ringlite-follower --repetitions 1 --seconds 0.2",
+    );
+    let words = String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "{words}");
+    let objects = objects(&run.stdout);
+    for system in ["ringlite-shared", "ringlite-follower"] {
+        let measures = of(&objects, system, "embedded", 3);
+        assert_eq!(measures.len(), 1, "{system}: {words}");
+        for measure in measures {
+            assert_eq!(measure["errors"], 0, "{measure}: {words}");
+            assert!(measure["leader_cpu_us"].is_number(), "{measure}");
+        }
+    }
 }
 
 #[test]

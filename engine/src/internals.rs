@@ -1,42 +1,40 @@
 //! What the bindings, tests, benchmarks and fuzz targets of this repository use besides the public
 //! API. It changes with every version, and nobody else should use it.
 
+pub use ringlite_log::shard_directory;
 pub use ringlite_node::startup::settings;
-pub use ringlite_node::storage::shard_directory;
-pub use ringlite_node::users::hash_password;
 pub use ringlite_session::BorrowedTransaction;
+pub use ringlite_sql::users::hash_password;
 
 pub mod sql {
-    pub use ringlite_node::sql::borrowed_connection::Lent;
-    pub use ringlite_node::sql::direct::{Direct, DirectRows};
-    pub use ringlite_node::sql::reader::Reader;
-    pub use ringlite_node::sql::workers::Back;
-    pub use ringlite_node::sql::{
-        Paused, Resumed, Returned, RunLimits, Sql, Started, TRANSACTION_BYTES_DEFAULT, Wanted,
-        with_cancellation,
+    pub use ringlite_sql::borrowed_connection::BorrowedConnection;
+    pub use ringlite_sql::direct::{Direct, DirectRows};
+    pub use ringlite_sql::reader::Reader;
+    pub use ringlite_sql::workers::WorkerEvent;
+    pub use ringlite_sql::{
+        ExpectedParameters, Paused, Resumed, Returned, RunLimits, Sql, Started,
+        TRANSACTION_BYTES_DEFAULT, with_cancellation,
     };
 }
 
 pub mod snapshot_stream {
-    pub use ringlite_node::peers::frame::delta::{BlockHash, Delta};
-    pub use ringlite_node::peers::frame::{Frame, FrameError};
+    pub use ringlite_log::Position;
     pub use ringlite_node::shard::snapshots::{
-        Arrival, BLOCKS_AHEAD_MAX, Departure, Progress, Slice,
+        Arrival, BLOCKS_AHEAD_MAX, BlockHash, Delta, Departure, Frame, FrameError, Progress, Slice,
     };
-    pub use ringlite_node::storage::Position;
 }
 
 /// Reads a manifest, and the write records in it.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn manifest(bytes: &[u8]) {
-    ringlite_node::storage::fuzz_manifest(bytes);
-    ringlite_node::sql::progress::fuzz(bytes);
+    ringlite_log::fuzz_manifest(bytes);
+    ringlite_sql::progress::fuzz(bytes);
 }
 
 /// Reads a stored batch of changes, a cursor, and the PRAGMAs of a stream.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn changes(bytes: &[u8]) {
-    use ringlite_node::changes::{ChangeBatch, codec, configuration::Command};
+    use ringlite_sql::changes::{ChangeBatch, codec, configuration::Command};
     if let Some(changes) = codec::decode(bytes, |_| codec::decode_table(bytes).map(Into::into)) {
         ChangeBatch::new(None, 0, std::time::UNIX_EPOCH, true, changes).to_json();
     }
@@ -46,28 +44,28 @@ pub fn changes(bytes: &[u8]) {
 }
 
 /// Reads what a caller of HTTP asks: the parameters of its URL, or its statements.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn http_request(bytes: &[u8]) {
     ringlite_http::fuzz_request(bytes);
 }
 
 /// Receives the bytes of a link between nodes.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn link_bytes(bytes: &[u8]) {
-    ringlite_node::peers::inbox::assert_independent_of_reads(bytes);
+    ringlite_node::assert_independent_of_reads(bytes);
 }
 
 /// Reads where nodes are discovered.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn discovery_source(text: &str) {
-    ringlite_node::peers::seeds::assert_read_again(text);
+    ringlite_node::assert_source_round_trips(text);
 }
 
 /// Reads a configuration file and a PEM file.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn configuration(bytes: &[u8]) {
-    assert!(ringlite_node::tls::normalise_pem(bytes).is_ascii());
-    let bytes = &ringlite_node::typed_input::to_utf8(bytes.to_vec())[..];
+    assert!(ringlite_runtime::tls::normalise_pem(bytes).is_ascii());
+    let bytes = &ringlite_runtime::typed_input::to_utf8(bytes.to_vec())[..];
     let root = std::path::Path::new("/");
     if let Err((offset, _)) = settings::NodeSettings::new(root).load_toml(bytes, root) {
         assert!(offset <= bytes.len());
@@ -75,7 +73,7 @@ pub fn configuration(bytes: &[u8]) {
 }
 
 /// Finds the parameters of a statement, and asserts that they are those that SQLite finds.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn parameters(connection: &rusqlite::Connection, sql: &str) {
     ringlite_api::assert_as_sqlite(connection, sql);
     // What else its text tells has to be true as well.

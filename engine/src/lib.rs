@@ -39,6 +39,8 @@
 //! Blocking methods of [`Node`], [`Database`] and the transaction types have `_async` variants,
 //! which work with any async runtime.
 
+#![forbid(unsafe_code)]
+
 #[doc(hidden)]
 pub mod internals;
 
@@ -49,25 +51,26 @@ pub use ringlite_api::{
 };
 #[doc(hidden)]
 pub use ringlite_api::{Parameters, Transaction};
-pub use ringlite_node::changes::{
-    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
-};
-pub use ringlite_node::client::{Client, ClientError, ClientOptions};
+pub use ringlite_client::{Client, ClientError, ClientOptions};
+pub use ringlite_log::StorageError;
 pub use ringlite_node::local_cluster;
-pub use ringlite_node::machine::{cores::cores, probe};
-pub use ringlite_node::sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
-pub use ringlite_node::stages::{Stage, StageTimes};
 pub use ringlite_node::startup::NodeError;
-pub use ringlite_node::storage::StorageError;
-pub use ringlite_node::tls::{TlsError, TlsFiles};
-pub use ringlite_node::wire::backup_head::BackupHead;
-pub use ringlite_node::wire::position::Position;
-pub use ringlite_node::wire::read_level::ReadLevel;
+pub use ringlite_protocol::backup_head::BackupHead;
+pub use ringlite_protocol::position::Position;
+pub use ringlite_protocol::read_level::ReadLevel;
 pub use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 pub use ringlite_replica::{
     CODE_NOT_LEADER, CODE_OUTCOME_UNKNOWN, Error, ErrorKind, Result, ShardPlace, shard_of,
 };
+pub use ringlite_runtime::machine::{cores::cores, probe};
+pub use ringlite_runtime::slow_commits::SlowCommits;
+pub use ringlite_runtime::stages::{Stage, StageTimes};
+pub use ringlite_runtime::tls::{TlsError, TlsFiles};
 pub use ringlite_session::{ChangeStart, InterruptHandle};
+pub use ringlite_sql::changes::{
+    Change, ChangeBatch, ChangeCursor, ChangedRow, ChangedTable, InvalidCursor,
+};
+pub use ringlite_sql::functions::{Aggregate, Function, FunctionError, FunctionResult};
 /// The version of rusqlite that Ringlite uses, for [`rusqlite::types::FromSql`] and related traits.
 pub use rusqlite;
 
@@ -75,7 +78,7 @@ pub use rusqlite;
 #[cfg(feature = "cli")]
 pub mod cli {
     pub use ringlite_cli::main;
-    #[cfg(fuzzing)]
+    #[cfg(feature = "fuzzing")]
     pub use ringlite_cli::{fuzz_events, fuzz_import, fuzz_script};
 }
 
@@ -85,7 +88,7 @@ pub mod cli {
 /// because only the caller knows whether that is safe. After [`ClientError::is_not_leader`] or a
 /// lost connection, call [`Client::reconnect`].
 pub mod client {
-    pub use ringlite_node::client::{
+    pub use ringlite_client::{
         Client, ClientError, ClientOptions, DatabaseDigest, Executed, Leader, PreparedStatement,
         SourceFile, TriedAddress,
     };
@@ -107,7 +110,7 @@ pub mod http {
 ///
 /// Request and response types from 0x80 are Ringlite's extensions.
 pub mod wire {
-    pub use ringlite_node::wire::{
+    pub use ringlite_protocol::{
         BODY_BYTES_MAX, ClusterFormat, DatabaseEntry, DumpFile, FRAME_BYTES_MAX,
         FRAME_HEADER_BYTES, FailureCode, FrameHeader, MemberEntry, PARAMETERS_MAX, PROTOCOL_LEGACY,
         PROTOCOL_VERSION, Password, Principal, Request, Response, Role, ServerEntry, TypeCode,

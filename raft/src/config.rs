@@ -4,56 +4,57 @@ use crate::entry::{Entry, PAYLOAD_BYTES_MAX, TermRun};
 use crate::membership::{Configuration, ConfigurationError, FormatLevel};
 use crate::types::{EntryId, LogIndex, NodeId, Term};
 
-/// The settings of one replica. They do not change during its life.
+/// The settings of one replica. They do not change while it runs.
 ///
-/// Times are in ticks of the caller's clock; the defaults mean a tick of 10 ms.
+/// Times are in ticks of the caller's clock. The defaults assume a tick of 10 ms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This node.
     pub id: NodeId,
-    /// The members of a cluster whose log begins with its first entry: what counts until the log
-    /// tells otherwise. The same on all nodes of a cluster that starts with several; empty on a
-    /// node that waits to be added to one.
+    /// The initial members of the cluster, which apply until the log has a configuration. It must
+    /// be the same on all nodes that bootstrap a cluster together, and empty on a node that waits
+    /// to be added to one.
     pub bootstrap: Configuration,
-    /// The highest format level that this node understands. It takes no log that has reached a
-    /// higher one.
+    /// The highest format level that this node supports. It rejects a log that has reached a higher
+    /// one.
     pub format_level_max: FormatLevel,
-    /// The shortest election timeout, in ticks. Within it a follower that heard from its leader
-    /// refuses to elect another one.
+    /// The shortest election timeout, in ticks. For this long after a message from its leader, a
+    /// follower rejects votes for another node.
     pub election_timeout_ticks_min: u32,
-    /// The longest election timeout, in ticks. A leader that heard from no quorum for so long
+    /// The longest election timeout, in ticks. A leader that has not reached a quorum for this long
     /// steps down.
     pub election_timeout_ticks_max: u32,
     /// Ticks between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
-    /// The most bytes of entries in one `Append` message; one larger entry still travels alone.
+    /// The maximum size of the entries in one `Append` message, in bytes. A larger entry is sent
+    /// alone.
     pub append_bytes_max: usize,
-    /// The most bytes of entries on their way to one peer and not yet acknowledged by it. The last
+    /// The maximum size of the unacknowledged entries in flight to one peer, in bytes. The last
     /// message may exceed it, so that one large entry always fits.
     pub window_bytes_max: usize,
     /// How many bytes of applied entries stay in memory for peers that are a little behind.
     pub log_cache_bytes_max: usize,
-    /// How far, in entries, a member may be behind this leader's log and still be made a voter or
+    /// How many entries a member may lag behind the leader's log and still become a voter or the
     /// leader.
     pub lag_entries_max: u64,
-    /// When the oldest disk operation of a node is so many ticks old, its disk *hangs*: a leader of
-    /// several voters steps down, and the node neither stands for election, nor votes, nor
-    /// answers heartbeats until the operation completes. 0: never.
+    /// A node's disk is *stalled* once its oldest pending operation is this many ticks old. A
+    /// leader of several voters then steps down, and the node does not campaign, vote or respond to
+    /// heartbeats until the operation completes. 0 disables the check.
     pub disk_stall_ticks: u32,
-    /// How many ticks a leader may answer reads without asking, once a majority has answered a
-    /// heartbeat, counted from when that was sent. 0, the default: never. Less than 0.9 times one
-    /// less than `election_timeout_ticks_min`, for which each voter that answered refuses to elect
-    /// another.
+    /// How many ticks a leader may serve reads without a heartbeat round, counted from when it sent
+    /// a heartbeat that a quorum then acknowledged. The default, 0, disables leases. It must be
+    /// less than 0.9 × (`election_timeout_ticks_min` - 1), because each voter that responded
+    /// rejects other candidates only for that timeout.
     ///
-    /// **What leases assume**, and reads without leases do not: in any stretch of time no node's
-    /// ticks come at less than 0.95 or more than 1.05 times the true rate. So ticks are taken from
-    /// a monotonic clock that goes on while the process or the machine is suspended (on Linux
-    /// `CLOCK_BOOTTIME`), and all of them that have passed when a turn begins come before that
-    /// turn's other inputs. The setting is equal on all nodes; to switch it, stop all of them.
+    /// **Leases assume bounded clock drift**, unlike reads without leases: in any interval, each
+    /// node ticks at 0.95 to 1.05 times the true rate. Ticks must therefore come from a monotonic
+    /// clock that keeps running while the process or machine is suspended (`CLOCK_BOOTTIME` on
+    /// Linux), and all ticks that have elapsed at the start of an iteration must precede its other
+    /// inputs. The setting must be the same on all nodes. To change it, stop all of them.
     pub lease_ticks: u32,
-    /// The election timeout of a node that has never heard of a leader; `None`: as any. If each
-    /// voter of a new cluster has another one, no two of them stand at once. Of no effect with
-    /// leases.
+    /// The election timeout of a node that has never seen a leader; `None` for the usual random
+    /// one. If it differs for each voter of a new cluster, no two of them campaign at the same
+    /// time. It has no effect with leases.
     pub first_timeout_ticks: Option<u32>,
     /// The seed of election timeouts and of the numbers of read index requests. Each node and each
     /// start must have a different one.
@@ -61,8 +62,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// The default timeouts and bounds, for a cluster that starts with these voters (an id that is
-    /// there twice counts once).
+    /// The default timeouts and limits, for a cluster that starts with these voters. Duplicate ids
+    /// count once.
     ///
     /// # Panics
     /// If there are more than [`MEMBERS_MAX`](crate::MEMBERS_MAX) of them.
@@ -71,8 +72,9 @@ impl Config {
         voters.dedup();
         Config {
             id,
-            bootstrap: Configuration::of_voters(voters)
-                .unwrap_or_else(|error| panic!("the voters are no configuration: {error}")),
+            bootstrap: Configuration::of_voters(voters).unwrap_or_else(|error| {
+                panic!("the voters are not a valid configuration: {error}")
+            }),
             format_level_max: FormatLevel::NEWEST,
             election_timeout_ticks_min: 25,
             election_timeout_ticks_max: 50,
@@ -88,10 +90,10 @@ impl Config {
         }
     }
 
-    /// Whether a replica can work with these settings.
+    /// Checks that the settings are usable.
     ///
     /// # Errors
-    /// The first rule that is broken, as a sentence.
+    /// Returns the first rule that is violated.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let (min, max) = (
             self.election_timeout_ticks_min,
@@ -104,14 +106,14 @@ impl Config {
                 max,
             });
         }
-        // A voter that was answered just before a tick counts one tick too many.
+        // A voter that responded just before a tick counts one tick too many.
         if u64::from(self.lease_ticks) * 10 >= u64::from(min.saturating_sub(1)) * 9 {
             return Err(ConfigError::Lease {
                 lease: self.lease_ticks,
                 min,
             });
         }
-        // A message of append_bytes_max must fit a frame with room for its entry headers.
+        // A message of append_bytes_max must fit in a frame together with its entry headers.
         if self.append_bytes_max == 0 || self.append_bytes_max > PAYLOAD_BYTES_MAX {
             return Err(ConfigError::AppendBytes {
                 append_bytes_max: self.append_bytes_max,
@@ -125,43 +127,45 @@ impl Config {
     }
 }
 
-/// What must survive a crash besides the log (Raft paper, figure 2).
+/// The state that must survive a crash besides the log (Raft paper, figure 2).
 ///
-/// It is written as one record and is durable before any message that follows from it leaves.
+/// It is written as one record, and is durable before any message that depends on it is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The newest term that this node has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The node that it voted for in that term.
     pub vote: Option<NodeId>,
 }
 
-/// What a restart found: the log as storage recovered it. All of it must be durable.
+/// The log as storage recovered it after a restart. All of it must be durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RestoredLog {
-    /// Behind which entry the log begins. What is at or below it has been cut off, because it is in
-    /// the databases' files. The default is a log that was never cut.
+    /// The entry after which the log starts. Entries up to it have been compacted, because they are
+    /// in the database files. The default is a log that was never compacted.
     pub base: EntryId,
-    /// The terms of all entries: the first run starts just behind the base, terms strictly grow.
+    /// The terms of all entries. The first run starts right after the base, and terms strictly
+    /// increase.
     pub runs: Vec<TermRun>,
     /// The last index; that of the base for an empty log.
     pub last: LogIndex,
-    /// What was known to be committed; a lower bound of what is. Not below the base.
+    /// The last known commit index, a lower bound of the actual one. Not below the base.
     pub commit: LogIndex,
     /// The newest entries: contiguous, ending at `last`, at least all those above `commit`.
     pub tail: Vec<Entry>,
-    /// What this node may have acknowledged beyond what was found, if its log was damaged.
+    /// The last entry that this node may have acknowledged, if it has lost entries to log
+    /// corruption.
     pub debt: Option<EntryId>,
-    /// The members as of the base. None for a log that was never cut, where [`Config::bootstrap`]
-    /// counts; and none on a node that joined and cut its log before the first configuration came,
-    /// so that it is still nobody's member.
+    /// The members as of the base. Empty for a log that was never compacted, where
+    /// [`Config::bootstrap`] applies. Also empty on a joining node that compacted its log before
+    /// the first configuration arrived, and is therefore not a member yet.
     pub configuration: Configuration,
     /// Every entry of kind [`Configuration`](crate::EntryKind::Configuration) in the log, in order
     /// of index; those in the tail may be left out.
     pub configurations: Vec<Entry>,
 }
 
-/// Why a replica cannot start from what it was given.
+/// Why a replica cannot start with the given settings and state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -178,7 +182,7 @@ pub enum ConfigError {
         /// The longest election timeout, in ticks.
         max: u32,
     },
-    /// The log may hold what this node does not understand.
+    /// The log may contain entries that this node does not support.
     #[error(
         "the log is at format level {reached}, but this node supports levels up to {understood}: \
          use a newer version, or raise --format-level-max if it is set"
@@ -186,10 +190,10 @@ pub enum ConfigError {
     FormatLevel {
         /// The level of the log.
         reached: FormatLevel,
-        /// The highest level that this node understands.
+        /// The highest level that this node supports.
         understood: FormatLevel,
     },
-    /// A lease would not be over well before its voters elect another leader.
+    /// A lease would not expire safely before the voters can elect another leader.
     #[error(
         "a lease of {lease} ticks is not below 0.9 times one less than the shortest election \
          timeout ({min})"
@@ -203,9 +207,9 @@ pub enum ConfigError {
     /// An append message would carry nothing, or more than a frame holds.
     #[error("append_bytes_max is {append_bytes_max}, but must be from 1 to {limit}")]
     AppendBytes {
-        /// What was asked for.
+        /// The configured value.
         append_bytes_max: usize,
-        /// The most that is possible.
+        /// The highest valid value.
         limit: usize,
     },
     /// The window is empty, so nothing could ever be sent.
@@ -214,12 +218,12 @@ pub enum ConfigError {
     /// The term runs of the restored log do not describe a log.
     #[error("the restored term runs are invalid: the run at {first} with {term} is out of order")]
     TermRuns {
-        /// Where the first wrong run starts.
+        /// Where the first invalid run starts.
         first: LogIndex,
         /// Its term.
         term: Term,
     },
-    /// The log holds an entry of a term that the hard state has not seen, so a vote was forgotten.
+    /// The log has an entry with a higher term than the hard state, so a vote may have been lost.
     #[error(
         "the log ends with an entry of {log}, but the hard state is only at {hard_state}: \
              it is older than the log, and votes may have been forgotten"
@@ -230,8 +234,8 @@ pub enum ConfigError {
         /// The term of the hard state.
         hard_state: Term,
     },
-    /// The log begins or ends where none can: the base is half a base, or above the last or the
-    /// commit index.
+    /// The base is invalid: only one of its index and term is zero, or it is above the last index
+    /// or the commit index.
     #[error("a log that starts after {base} cannot end at {last} with commit index {commit}")]
     Base {
         /// The base.
@@ -241,7 +245,7 @@ pub enum ConfigError {
         /// The restored commit index.
         commit: LogIndex,
     },
-    /// More is committed than the log holds.
+    /// The commit index is beyond the end of the log.
     #[error("the restored commit index {commit} is above the last index {last}")]
     CommitAboveLast {
         /// The restored commit index.
@@ -257,15 +261,16 @@ pub enum ConfigError {
         /// The restored commit index.
         commit: LogIndex,
     },
-    /// An entry with a configuration cannot be read, or is not where the log says.
+    /// A configuration entry cannot be decoded.
     #[error("the configuration at {index} cannot be restored: {source}")]
     Configuration {
         /// The index of the entry.
         index: LogIndex,
-        /// What is wrong with it.
+        /// The decoding error.
         source: ConfigurationError,
     },
-    /// An entry was given as a configuration of the log and is none.
+    /// An entry that was passed as a configuration has another kind, is out of order, or is not in
+    /// the log.
     #[error("the entry at {index} is not a configuration of this log")]
     NotAConfiguration {
         /// The index of the entry.
@@ -290,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_refuses_its_breach() {
+    fn each_violated_rule_is_reported() {
         let check = |change: fn(&mut Config), text: &str| {
             let mut config = good();
             change(&mut config);

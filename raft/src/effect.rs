@@ -7,18 +7,18 @@ use crate::message::Message;
 use crate::status::Role;
 use crate::types::{EntryId, IoId, LogIndex, NodeId, ReadId, Term};
 
-/// Something that happened outside.
+/// An external event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// One tick of the clock passed. With leases on, the ticks that have passed when a turn begins
-    /// must come before the other inputs of that turn; see
+    /// One tick of the clock has elapsed. With leases, the ticks that have elapsed at the start of
+    /// an iteration must precede its other inputs; see
     /// [`Config::lease_ticks`](crate::Config::lease_ticks).
     Tick,
-    /// A peer sent a message. Messages may be lost, delayed, repeated and reordered.
+    /// A peer sent a message. Messages may be lost, delayed, duplicated and reordered.
     Receive {
-        /// The peer, as its connection names it.
+        /// The peer, as identified by its connection.
         from: NodeId,
-        /// What it said.
+        /// The message.
         message: Message,
     },
     /// Everything with an id up to and including `io` is on stable storage. Out-of-order
@@ -27,8 +27,8 @@ pub enum Input {
         /// The end of the contiguous prefix of completed operations.
         io: IoId,
     },
-    /// A linearizable read wants to know the index it must see (thesis, 6.4). Answered by
-    /// [`Effect::ReadReady`]; a replica that does not lead drops it.
+    /// A linearizable read requests the index that it must see (thesis, 6.4). The response is
+    /// [`Effect::ReadReady`]. A replica that is not the leader drops the request.
     ReadIndex {
         /// The request.
         id: ReadId,
@@ -38,49 +38,49 @@ pub enum Input {
         /// The peer.
         peer: NodeId,
     },
-    /// This node's disk still takes so many bytes. The leader's caller finds it in
-    /// [`PeerStatus`](crate::PeerStatus), and decides what follows; the core does not.
+    /// Reports this node's free disk space. The leader exposes it in
+    /// [`PeerStatus`](crate::PeerStatus) for its caller to act on; Raft itself does not use it.
     Room {
-        /// How many.
+        /// The free space, in bytes.
         bytes: u64,
     },
-    /// This node is about to stop. It votes and acknowledges until then, but stands for no
-    /// election: it would lead until it has stopped, and then nobody would.
+    /// This node is about to stop. It still votes and acknowledges, but does not campaign: if it
+    /// won, the cluster would soon be without a leader again.
     Retire,
-    /// The caller needs the entries up to here no longer, and neither does a restart: the log
-    /// begins behind `up_to` from now on. At most what is applied and durable here. A member that
-    /// lacks some of it will need a snapshot.
+    /// Log compaction: neither the caller nor a restart needs the entries up to `up_to` any more,
+    /// so the log now starts after it. They must be applied and durable on this node. A member that
+    /// lacks some of them will need a snapshot.
     Cut {
         /// The new base.
         up_to: LogIndex,
     },
-    /// Storage answers an [`Effect::ReadEntries`], perhaps with a shorter prefix. An empty answer
-    /// means that nothing could be read now; the request is repeated after a tick.
+    /// The response of storage to an [`Effect::ReadEntries`], possibly with only a prefix of the
+    /// entries. An empty response means that nothing could be read now; the request is retried
+    /// after a tick.
     EntriesRead {
         /// The peer that the entries are for.
         peer: NodeId,
-        /// Contiguous, from the requested index on.
+        /// Contiguous, starting at the requested index.
         entries: Vec<Entry>,
     },
-    /// A follower could not use the entries that were sent to it from this index on. A leader sends
-    /// them again, without probing.
+    /// A follower could not use the entries that were sent to it, starting at this index. A leader
+    /// sends them again, without probing.
     Resend {
         /// The follower.
         peer: NodeId,
         /// The first entry that it has dropped.
         from: LogIndex,
     },
-    /// The end of what [`Effect::SendSnapshot`] asked for.
+    /// The transfer that [`Effect::SendSnapshot`] requested has ended.
     SnapshotSent {
         /// The peer.
         peer: NodeId,
-        /// What became of it.
+        /// The outcome.
         result: SnapshotResult,
     },
-    /// A snapshot has taken the place of everything here, durably: files, manifest, log. Allowed by
-    /// [`Raft::begin_install`](crate::Raft::begin_install) before. The log is empty behind `base`
-    /// from now on, everything up to there is committed and applied, and the hard state stays as
-    /// it is.
+    /// A snapshot has durably replaced this node's files, manifest and log, after
+    /// [`Raft::begin_install`](crate::Raft::begin_install) permitted it. The log is now empty after
+    /// `base`, and everything up to `base` is committed and applied. The hard state is unchanged.
     Installed {
         /// The last entry that the snapshot covers, the same as when the installation began.
         base: EntryId,
@@ -89,60 +89,61 @@ pub enum Input {
     },
 }
 
-/// What became of a snapshot on its way to a peer.
+/// The outcome of sending a snapshot to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotResult {
-    /// The peer has installed it, or holds everything up to there already. The leader goes on with
-    /// the entries behind it.
+    /// The peer has installed it, or already has all entries that it covers. The leader continues
+    /// with the entries after it.
     Installed {
         /// The last index that the snapshot covers.
         base: LogIndex,
     },
-    /// It did not get through. The peer is probed again after a heartbeat, and if it still needs a
-    /// snapshot, that is asked for again.
+    /// The transfer failed. The peer is probed again after a heartbeat, and if it still needs a
+    /// snapshot, another one is requested.
     Failed,
 }
 
-/// How a transfer of leadership ended.
+/// The outcome of a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TransferOutcome {
-    /// This replica leads no longer. Who does comes with [`Effect::RoleChanged`], most likely the
-    /// one who was chosen.
+    /// This replica is no longer the leader. [`Effect::RoleChanged`] reports the new one, which is
+    /// most likely the target.
     SteppedDown,
-    /// After one election timeout this replica still leads, and takes proposals again.
+    /// This replica is still the leader after one election timeout, and accepts proposals again.
     Abandoned,
 }
 
-/// Something the runtime must do.
+/// Work that the runtime must perform.
 ///
-/// The effects of one turn come in the order of execution: messages that wait for nothing first,
-/// then disk operations in the order of their ids, then messages that wait for one, then the rest.
+/// The effects of one iteration are in execution order: messages that can be sent immediately, disk
+/// operations in the order of their ids, messages that wait for a disk operation, and then all
+/// others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Make the hard state durable, in one write.
     SaveHardState {
         /// The operation.
         io: IoId,
-        /// What to save.
+        /// The state to save.
         hard_state: HardState,
     },
     /// Make entries durable.
     Append {
         /// The operation.
         io: IoId,
-        /// Entries at or above this index are void before the append.
+        /// The log is truncated at this index, inclusive, before the append.
         truncate_from: Option<LogIndex>,
-        /// Contiguous, and following on the log as it then is.
+        /// Contiguous, and following the last entry that remains in the log.
         entries: Vec<Entry>,
     },
     /// Send a message to a peer. It may be lost.
     Send {
         /// The receiver.
         to: NodeId,
-        /// What to send.
+        /// The message.
         message: Message,
-        /// The message must not leave before everything up to this operation is durable. After a
-        /// crash it is void. `None`: send at once.
+        /// The message must not be sent until all operations up to this one are durable, so a crash
+        /// discards it. `None` means that it can be sent immediately.
         after: Option<IoId>,
     },
     /// Entries up to this index are committed: they will never change and may be applied.
@@ -150,11 +151,11 @@ pub enum Effect {
     /// They need not be durable in this node's own log yet, see
     /// [`Status::durable`](crate::Status::durable).
     Committed {
-        /// The new commit index. It only grows.
+        /// The new commit index. It never decreases.
         up_to: LogIndex,
     },
-    /// A quorum confirmed this leadership after the read arrived. The read may be answered as soon
-    /// as everything up to `index` is applied.
+    /// A quorum confirmed this node's leadership after the read arrived. The read may be served as
+    /// soon as everything up to `index` is applied.
     ReadReady {
         /// The request.
         id: ReadId,
@@ -169,50 +170,50 @@ pub enum Effect {
         /// At least every index whose commit was acknowledged before the request.
         index: LogIndex,
     },
-    /// A peer needs entries that memory does not hold any more: read them from the log, answer with
+    /// A peer needs entries that are no longer in memory. Read them from the log, and respond with
     /// [`Input::EntriesRead`]. At most one request per peer is outstanding.
     ReadEntries {
-        /// Who needs them.
+        /// The peer that needs them.
         peer: NodeId,
-        /// The first index wanted.
+        /// The first index to read.
         from: LogIndex,
-        /// The last index of use.
+        /// The highest index that is needed.
         up_to: LogIndex,
-        /// About how many payload bytes to read; one entry at the least.
+        /// The approximate number of payload bytes to read. Read at least one entry.
         bytes_max: usize,
     },
     /// The role, the term or the known leader changed.
     ///
-    /// A replica that is no leader any more has forgotten its outstanding read requests: the caller
-    /// fails them itself.
+    /// A replica that is no longer the leader has dropped its outstanding read requests. The caller
+    /// must fail them.
     RoleChanged {
-        /// The role now.
+        /// The new role.
         role: Role,
-        /// The term now.
+        /// The new term.
         term: Term,
         /// The leader of that term, if known.
         leader: Option<NodeId>,
     },
-    /// A peer needs what the log has no more: stream a snapshot to it, answer with
-    /// [`Input::SnapshotSent`]. Until then the core does not ask again for this peer, unless it
-    /// loses and regains leadership; if a stream to that peer is still under way then, go on with
-    /// it.
+    /// A peer needs entries that the log no longer has. Stream a snapshot to it, and respond with
+    /// [`Input::SnapshotSent`]. Until then Raft does not repeat the request for this peer, unless
+    /// it loses and regains leadership. If a stream to the peer is still in flight then, continue
+    /// that one.
     SendSnapshot {
         /// The peer.
         peer: NodeId,
     },
-    /// The members changed, or a truncation took a change back: see
-    /// [`Raft::configuration`](crate::Raft::configuration). They count from now on, although the
-    /// entry need not be committed yet.
+    /// The members changed, or a log truncation reverted a change: see
+    /// [`Raft::configuration`](crate::Raft::configuration). The configuration takes effect
+    /// immediately, although its entry need not be committed yet.
     ConfigurationChanged {
-        /// The index of the entry that the configuration came with, or of the log's base.
+        /// The index of the configuration's entry, or of the log's base.
         index: LogIndex,
     },
-    /// A transfer of leadership that [`Raft::transfer`](crate::Raft::transfer) began has ended.
+    /// A leadership transfer that [`Raft::transfer`](crate::Raft::transfer) started has ended.
     TransferEnded {
-        /// Who was to lead.
+        /// The target of the transfer.
         to: NodeId,
-        /// How it ended.
+        /// The outcome.
         outcome: TransferOutcome,
     },
 }

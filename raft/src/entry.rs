@@ -3,13 +3,14 @@
 use crate::types::{EntryId, LogIndex, Term};
 use bytes::Bytes;
 
-/// The longest payload of one entry, in bytes. A larger transaction travels in several entries.
+/// The maximum payload of one entry, in bytes. A larger transaction is split into several entries.
 ///
-/// It bounds a record on disk and, with [`FRAME_BODY_BYTES_MAX`](crate::FRAME_BODY_BYTES_MAX), a
-/// message between peers, so that neither reader ever allocates more than it was promised.
+/// It limits the size of a record on disk and, with
+/// [`FRAME_BODY_BYTES_MAX`](crate::FRAME_BODY_BYTES_MAX), of a message between peers, so that both
+/// decoders have a bound on their allocations.
 pub const PAYLOAD_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// What an entry is for. Raft itself looks into configurations only.
+/// The kind of an entry. Raft itself interprets only configurations.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EntryKind {
@@ -19,12 +20,13 @@ pub enum EntryKind {
     Data = 2,
     /// A part of a large transaction; more parts follow, and the last one is `Data`.
     DataPart = 3,
-    /// The members of the cluster from here on; see [`Configuration`](crate::Configuration).
+    /// The members of the cluster from this entry onwards; see
+    /// [`Configuration`](crate::Configuration).
     Configuration = 4,
 }
 
 impl EntryKind {
-    /// The kind that a byte on disk or wire stands for; `None` for a byte of no known kind.
+    /// Decodes a kind as stored on disk or sent to peers; `None` for an unknown byte.
     pub const fn from_byte(byte: u8) -> Option<EntryKind> {
         match byte {
             1 => Some(EntryKind::Noop),
@@ -35,7 +37,7 @@ impl EntryKind {
         }
     }
 
-    /// The byte that stands for this kind on disk and wire.
+    /// The byte that encodes this kind on disk and in messages.
     pub const fn to_byte(self) -> u8 {
         self as u8
     }
@@ -43,22 +45,22 @@ impl EntryKind {
 
 /// One entry of the replicated log.
 ///
-/// Two entries with equal index and term are equal in every byte, on every node, for ever (log
-/// matching, Raft paper 5.3). Cloning is cheap: the payload is shared.
+/// Two entries with the same index and term are always identical, on every node (log matching, Raft
+/// paper 5.3). Cloning is cheap: the payload is shared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its place in the log.
+    /// Its position in the log.
     pub index: LogIndex,
-    /// What it is for.
+    /// Its kind.
     pub kind: EntryKind,
     /// At most [`PAYLOAD_BYTES_MAX`] bytes. Opaque to Raft, unless it is a configuration.
     pub payload: Bytes,
 }
 
 impl Entry {
-    /// Which entry this is.
+    /// The term and index that identify this entry.
     pub fn id(&self) -> EntryId {
         EntryId {
             term: self.term,
@@ -67,7 +69,7 @@ impl Entry {
     }
 }
 
-/// The entries from `first` on have this term, up to the next run or the end of the log.
+/// A run of entries with the same term, from `first` up to the next run or the end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TermRun {
     /// The first index of the run.
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_survives_its_byte_and_no_other_byte_is_a_kind() {
+    fn kinds_round_trip_and_other_bytes_are_rejected() {
         let known: Vec<u8> = (0..=255)
             .filter(|&byte| EntryKind::from_byte(byte).is_some_and(|kind| kind.to_byte() == byte))
             .collect();

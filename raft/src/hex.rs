@@ -16,14 +16,14 @@ pub(crate) fn check(name: &str, items: &[Vec<u8>]) {
     assert_eq!(
         golden.len(),
         items.len(),
-        "{name} has another number of items"
+        "{name} has a different number of items"
     );
     for (golden, item) in golden.iter().zip(items) {
         assert_eq!(*golden, line(item), "{name} differs");
     }
 }
 
-/// The digits of all bytes up to the last one that is not zero, then how many zeros follow.
+/// The bytes in hexadecimal without their trailing zeros, followed by the number of those zeros.
 fn line(item: &[u8]) -> String {
     let end = item
         .iter()
@@ -31,7 +31,7 @@ fn line(item: &[u8]) -> String {
         .map_or(0, |last| last + 1);
     let mut line = String::new();
     for byte in &item[..end] {
-        write!(line, "{byte:02x}").expect("a string takes it");
+        write!(line, "{byte:02x}").expect("writing to a string cannot fail");
     }
     format!("{line}*{}", item.len() - end)
 }

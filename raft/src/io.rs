@@ -9,8 +9,8 @@ use crate::entry::Entry;
 use crate::types::{IoId, LogIndex};
 use std::collections::VecDeque;
 
-/// An append that others would join takes no more once its entries have so many bytes. Its end
-/// tells that the disk works, which must not take long.
+/// An append stops merging further entries once it has this many bytes. Each completion shows that
+/// the disk is not stalled, so no single append may take long.
 const APPEND_BYTES_FULL: usize = 4 << 20;
 
 /// An append that is not known to be durable yet.
@@ -18,12 +18,12 @@ const APPEND_BYTES_FULL: usize = 4 << 20;
 struct InFlight {
     io: IoId,
     /// The highest index that its completion proves durable. A truncation lowers it, so that a late
-    /// completion never counts for entries that took the place of the truncated ones (the ABA case
-    /// in etcd's rawnode.go).
+    /// completion never counts for entries that replaced the truncated ones (the ABA case in etcd's
+    /// rawnode.go).
     last: LogIndex,
 }
 
-/// The disk as the core sees it.
+/// The state of Raft's disk operations.
 #[derive(Clone, Debug)]
 pub(crate) struct Io {
     issued: IoId,
@@ -32,16 +32,16 @@ pub(crate) struct Io {
     hard_state: IoId,
     /// In order of id.
     appends: VecDeque<InFlight>,
-    /// Operations of this turn, in order of id; not handed to the runtime yet.
+    /// The operations of this iteration in order of id, not yet returned to the runtime.
     pending: Vec<Effect>,
-    /// Of the entries of the newest append.
+    /// The payload size of the newest append.
     append_bytes: usize,
     /// Everything up to here is on stable storage; never above the end of the log.
     durable: LogIndex,
     /// Ticks so far.
     now: u64,
-    /// When each operation that is not durable yet was asked for; in order of id. The first one
-    /// counts from the end of the one before, if that was later.
+    /// The tick at which each unfinished operation was issued, in order of id. For the first one,
+    /// it is the tick at which its predecessor completed, if that was later.
     outstanding: VecDeque<(IoId, u64)>,
 }
 
@@ -64,7 +64,8 @@ impl Io {
         self.durable
     }
 
-    /// Saves a hard state. Two in a row become one, because the newer one says more.
+    /// Saves a hard state. Consecutive saves are merged, because the newer state supersedes the
+    /// older.
     pub(crate) fn save(&mut self, state: HardState) {
         if let Some(Effect::SaveHardState { hard_state, .. }) = self.pending.last_mut() {
             *hard_state = state;
@@ -78,7 +79,7 @@ impl Io {
         });
     }
 
-    /// Appends entries behind whatever was appended before; joins the append before if it can.
+    /// Appends entries after all earlier ones, merging them into the previous append if possible.
     pub(crate) fn append(&mut self, truncate: Option<LogIndex>, new: Vec<Entry>) {
         let Some(last) = new.last().map(|entry| entry.index) else {
             return;
@@ -106,7 +107,7 @@ impl Io {
         });
     }
 
-    /// Entries at or above `from` are void: no completion of an earlier append speaks of them.
+    /// Entries from `from` onwards are truncated, so earlier appends no longer cover those indexes.
     fn forget_from(&mut self, from: LogIndex) {
         self.durable = self.durable.min(from.prev());
         if mutation!(LateCompletionCounts) {
@@ -117,12 +118,12 @@ impl Io {
         }
     }
 
-    /// The log is empty behind `base`, durably. Completions of earlier appends speak of nothing.
+    /// The log is now durably empty after `base`. Completions of earlier appends cover no entries.
     pub(crate) fn replaced(&mut self, base: LogIndex) {
         let mut pending = self.pending.iter();
         assert!(
             pending.all(|effect| matches!(effect, Effect::SaveHardState { .. })),
-            "an append would follow the snapshot that voids it"
+            "an append would follow the snapshot that discards it"
         );
         self.durable = base;
         for in_flight in &mut self.appends {
@@ -134,18 +135,17 @@ impl Io {
         self.now += 1;
     }
 
-    /// How many ticks ago the oldest operation was asked for that is not durable yet; 0 if there is
-    /// none.
+    /// The age of the oldest unfinished operation, in ticks; 0 if there is none.
     pub(crate) fn oldest_age_ticks(&self) -> u64 {
         let oldest = self.outstanding.front();
-        oldest.map_or(0, |(_, asked)| self.now - asked)
+        oldest.map_or(0, |(_, issued)| self.now - issued)
     }
 
     /// Everything up to `io` is durable. True if the durable part of the log grew.
     pub(crate) fn persisted(&mut self, io: IoId) -> bool {
         assert!(
             io <= self.issued,
-            "{io} is durable, but only {} was asked for",
+            "{io} is durable, but only {} was issued",
             self.issued
         );
         self.persisted = self.persisted.max(io);
@@ -172,13 +172,13 @@ impl Io {
         self.durable > before
     }
 
-    /// What a message must wait for that speaks of the term or the vote only.
+    /// The operation that a message must wait for if it depends only on the term or the vote.
     pub(crate) fn after_hard_state(&self) -> Option<IoId> {
         let waits = self.hard_state > self.persisted && !mutation!(VoteBeforeSync);
         waits.then_some(self.hard_state)
     }
 
-    /// What a message must wait for that says "my log is durable up to `index`".
+    /// The operation that a message must wait for if it reports the log as durable up to `index`.
     pub(crate) fn after_index(&self, index: LogIndex) -> Option<IoId> {
         let append = if index <= self.durable || mutation!(AcknowledgedBeforeSync) {
             None
@@ -196,7 +196,7 @@ impl Io {
         append.max(self.after_hard_state())
     }
 
-    /// The operations of this turn, in order of id.
+    /// The operations of this iteration, in order of id.
     pub(crate) fn take_pending(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.pending)
     }
@@ -230,7 +230,7 @@ impl Io {
             .map_or(self.durable, |newest| newest.last);
         assert!(
             self.durable.max(covered) == last,
-            "the end of the log is on no way to the disk"
+            "the end of the log is neither durable nor in flight"
         );
     }
 }
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_of_one_turn_are_one_operation() {
+    fn appends_of_one_iteration_are_one_operation() {
         let mut io = Io::new(LogIndex(0));
         io.append(None, entries(1..=2));
         io.append(None, entries(3..=3));
@@ -269,9 +269,9 @@ mod tests {
         );
     }
 
-    /// Its parts are one run of entries, which a slow disk takes for a while.
+    /// Its parts are consecutive entries, which take a slow disk a long time to write.
     #[test]
-    fn a_large_transaction_is_no_disk_that_hangs() {
+    fn a_large_transaction_does_not_count_as_a_disk_stall() {
         let mut io = Io::new(LogIndex(0));
         let part = |index| {
             let mut part = entries(index..=index);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_completion_does_not_count_for_what_replaced_its_entries() {
+    fn a_late_completion_does_not_cover_replaced_entries() {
         let mut io = Io::new(LogIndex(0));
         io.append(None, entries(1..=5));
         io.take_pending();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_lowers_what_is_durable() {
+    fn a_truncation_lowers_the_durable_index() {
         let mut io = Io::new(LogIndex(9));
         io.append(Some(LogIndex(4)), entries(4..=4));
         assert_eq!(io.durable(), LogIndex(3));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn two_hard_states_in_a_row_are_one_but_an_append_between_keeps_them_apart() {
+    fn hard_states_are_merged_unless_an_append_is_between_them() {
         let mut io = Io::new(LogIndex(0));
         io.save(HardState {
             term: Term(2),
@@ -348,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "only io0 was asked for")]
-    fn a_completion_of_nothing_is_a_bug_of_the_runtime() {
+    #[should_panic(expected = "only io0 was issued")]
+    fn completing_an_unissued_operation_panics() {
         Io::new(LogIndex(0)).persisted(IoId(1));
     }
 }

@@ -1,19 +1,20 @@
 //! Ringlite's consensus core and log format, without IO, clock, threads or randomness of its own.
 //!
-//! [`Raft`] is a state machine: [`Raft::step`] takes an [`Input`], [`Raft::take_effects`] hands out
-//! once per turn what must be done, and every completion comes back as an input. The same replica
-//! runs on real disks and in a simulator, where equal seeds give equal runs.
+//! [`Raft`] is a state machine. [`Raft::step`] takes an [`Input`], [`Raft::take_effects`] returns
+//! the resulting work once per event-loop iteration, and each completion is passed back as an
+//! input. The same code runs on real disks and in a simulator, where the same seed gives the same
+//! run.
 //!
 //! ```
 //! use ringlite_raft::{Config, Effect, HardState, Input, NodeId, Raft, RestoredLog};
 //!
 //! let config = Config::new(NodeId(1), vec![NodeId(1)], 42);
 //! let mut raft = Raft::new(config, HardState::default(), RestoredLog::default())?;
-//! // A sole voter campaigns at once; its vote counts when it is durable.
+//! // A sole voter campaigns immediately. Its vote counts once it is durable.
 //! while !raft.status().serving {
 //!     for effect in raft.take_effects() {
 //!         if let Effect::SaveHardState { io, .. } | Effect::Append { io, .. } = effect {
-//!             raft.step(Input::Persisted { io }); // here: after the write has completed
+//!             raft.step(Input::Persisted { io }); // once the write has completed
 //!         }
 //!     }
 //! }
@@ -22,21 +23,20 @@
 //!
 //! # Parts
 //! - the protocol: [`Raft`], [`Config`], [`Input`], [`Effect`], [`Status`];
-//! - who belongs to a cluster: [`Configuration`], [`MembershipChange`];
+//! - cluster membership: [`Configuration`], [`MembershipChange`];
 //! - between peers: [`Message`] and its frames ([`encode`], [`frame_body_len`], [`decode`]);
-//! - on disk: records ([`encode_record`], [`decode_record`]) and what a restart concludes from them
-//!   ([`scan_segment`], [`recover`]).
+//! - on disk: records ([`encode_record`], [`decode_record`]) and crash recovery ([`scan_segment`],
+//!   [`recover`]).
 //!
 //! # Invariants
-//! - Three kinds of trouble are kept apart: nonsense from a peer or a disk is dropped or a typed
-//!   error; a bug of our own is an assertion, also in release builds; a failing environment is the
-//!   runtime's matter.
-//! - No vote and no acknowledgement leaves before the disk operation that it speaks of is durable.
+//! - Failures are handled by kind. Invalid input from a peer or a disk is dropped or returned as a
+//!   typed error. A bug is an assertion, also in release builds. IO errors are left to the runtime.
+//! - A vote or acknowledgement is sent only after the disk operation that it reports is durable.
 //! - Deliberately absent: IO, clocks, threads, hash maps, unsafe code, generics over the caller.
 
 #![forbid(unsafe_code)]
 
-/// Whether a bug is switched on: never, except in builds that test the tests.
+/// Whether a deliberate bug is enabled. Always false, except in builds for mutation tests.
 #[cfg(not(feature = "mutations"))]
 macro_rules! mutation {
     ($name:ident) => {
@@ -53,6 +53,7 @@ macro_rules! mutation {
 mod config;
 mod effect;
 mod entry;
+mod error;
 #[cfg(test)]
 mod hex;
 mod io;
@@ -69,13 +70,13 @@ mod random;
 mod reads;
 mod record;
 mod recovery;
-mod refusal;
 mod status;
 mod types;
 
 pub use config::{Config, ConfigError, HardState, RestoredLog};
 pub use effect::{Effect, Input, SnapshotResult, TransferOutcome};
 pub use entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX, TermRun};
+pub use error::{ChangeError, InstallError, NotLeader, ProposeError, TransferError, Unfit};
 pub use membership::{
     CONTEXT_BYTES_MAX, Configuration, ConfigurationError, FormatLevel, MEMBERS_MAX, Member,
     MemberRole, MembershipChange,
@@ -96,6 +97,5 @@ pub use recovery::{
     Cut, Damage, DurableMark, Evidence, Fault, RecordPosition, RecoveredLog, RecoveryError,
     SegmentScan, recover, scan_segment,
 };
-pub use refusal::{ChangeError, InstallError, NotLeader, ProposeError, TransferError, Unfit};
 pub use status::{Membership, PeerStatus, Role, Status};
 pub use types::{EntryId, IoId, LogIndex, NodeId, ReadId, Term};

@@ -12,15 +12,15 @@ use configurations::Configurations;
 use runs::TermRuns;
 use std::collections::VecDeque;
 
-/// What an entry costs in memory and in a message besides its payload, in bytes (about).
+/// The approximate overhead of an entry in memory and in a message, in bytes.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// What an entry counts for in windows, messages and the cache, in bytes.
+/// The size that an entry is charged in windows, messages and the cache, in bytes.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     entry.payload.len() + ENTRY_OVERHEAD_BYTES
 }
 
-/// Whether `tail` is the end of the log, without a gap, from the commit index on or before it.
+/// Checks that `tail` is the contiguous end of the log, and has all entries above the commit index.
 fn check_tail(
     tail: &[Entry],
     base: LogIndex,
@@ -45,7 +45,7 @@ fn check_tail(
 /// The log of one replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
-    /// Terms of every entry from the base on; the base itself is the start of the first run.
+    /// The terms of all entries, starting with the base, which begins the first run.
     runs: TermRuns,
     configurations: Configurations,
     /// The newest entries: contiguous, ending at `last`.
@@ -54,29 +54,31 @@ pub(crate) struct Log {
     cache_bytes: usize,
     cache_bytes_max: usize,
     last: LogIndex,
-    /// Never above `last`; only grows.
+    /// Never above `last`, and never decreases.
     commit: LogIndex,
-    /// What the caller has applied; entries above it stay in the cache. Never below the base.
+    /// The last entry that the caller has applied. Later entries stay in the cache. Never below the
+    /// base.
     applied: LogIndex,
 }
 
-/// What became of entries that a leader offered.
+/// The outcome of offering a leader's entries to the log.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
-    /// All of them are in the log now; `new` must be written, after a truncation at its start if
-    /// `truncate` says so.
-    Taken {
+    /// All of them are in the log now. `new` must be written, after truncating at `truncate` if
+    /// that is set.
+    Accepted {
         truncate: Option<LogIndex>,
         new: Vec<Entry>,
     },
-    /// They do not follow on what is here.
+    /// The log does not have the entry that precedes them.
     Conflict(Conflict),
-    /// They contradict a committed entry. No correct leader offers that.
-    AgainstCommit,
+    /// They contradict a committed entry. A correct leader never sends such entries.
+    ContradictsCommitted,
 }
 
 impl Log {
-    /// The log that storage found. `bootstrap` are the members until it tells of others.
+    /// Restores the log that storage recovered. `bootstrap` applies until the log has a
+    /// configuration.
     pub(crate) fn restore(
         found: RestoredLog,
         bootstrap: Configuration,
@@ -149,7 +151,7 @@ impl Log {
         self.last
     }
 
-    /// The log begins behind this index.
+    /// The log starts after this index.
     pub(crate) fn base(&self) -> LogIndex {
         self.runs.base()
     }
@@ -158,7 +160,7 @@ impl Log {
         self.commit
     }
 
-    /// The last entry; the base, if the log is empty behind it.
+    /// The last entry, or the base if the log is empty.
     pub(crate) fn end(&self) -> EntryId {
         EntryId {
             term: self.runs.last_term(),
@@ -176,18 +178,18 @@ impl Log {
         self.configurations.had_member(id)
     }
 
-    /// Grows whenever the newest configuration becomes another.
+    /// Increases whenever the newest configuration changes.
     pub(crate) fn configuration_version(&self) -> u64 {
         self.configurations.version()
     }
 
-    /// The configuration that counts at an index; `None` below the base and beyond the end.
+    /// The configuration in effect at an index; `None` below the base and beyond the end.
     pub(crate) fn configuration_at(&self, index: LogIndex) -> Option<&Configuration> {
         let known = self.base() <= index && index <= self.last;
         known.then(|| self.configurations.at(index))
     }
 
-    /// The configurations that came with entries above `above`, up to `up_to`.
+    /// The configurations of the entries after `above`, up to `up_to`.
     pub(crate) fn configurations_between(
         &self,
         above: LogIndex,
@@ -196,13 +198,13 @@ impl Log {
         self.configurations.between(above, up_to)
     }
 
-    /// Which entry is at an index: `None` below the base and beyond the end.
+    /// The id of the entry at an index; `None` below the base and beyond the end.
     pub(crate) fn id(&self, index: LogIndex) -> Option<EntryId> {
         let term = self.runs.term(index, self.last)?;
         Some(EntryId { term, index })
     }
 
-    /// Whether the log has this entry, or begins just behind it.
+    /// Whether this entry is in the log, or is its base.
     pub(crate) fn holds(&self, entry: EntryId) -> bool {
         self.id(entry.index) == Some(entry)
     }
@@ -221,8 +223,8 @@ impl Log {
             .map_or(self.last.next(), |entry| entry.index)
     }
 
-    /// Entries from `from` on as far as `bytes_max` goes, but at least one; empty if the cache does
-    /// not hold `from`.
+    /// The entries starting at `from` that fit in `bytes_max`, but at least one. Empty if the cache
+    /// does not hold `from`.
     pub(crate) fn slice(&self, from: LogIndex, bytes_max: usize) -> Vec<Entry> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -238,12 +240,12 @@ impl Log {
         entries
     }
 
-    /// Whether a log that ends there may lead this one (Raft paper, 5.4.1).
+    /// Whether a log that ends at `end` is at least as up to date as this one (Raft paper, 5.4.1).
     pub(crate) fn is_up_to_date(&self, end: EntryId) -> bool {
         end >= self.end() || mutation!(VoteForShorterLog)
     }
 
-    /// Appends an entry. One with a configuration has been checked to hold one.
+    /// Appends an entry. The caller must have validated the payload of a configuration entry.
     pub(crate) fn push(&mut self, entry: Entry) {
         assert!(
             entry.index == self.last.next(),
@@ -262,16 +264,17 @@ impl Log {
         self.cache.push_back(entry);
     }
 
-    /// Takes what a leader offers behind `prev` (Raft paper, figure 2, AppendEntries 2 to 4).
+    /// Appends the entries that a leader sent after `prev` (Raft paper, figure 2, AppendEntries 2
+    /// to 4).
     ///
-    /// Only a *conflicting* entry truncates. A message that was delayed or repeated, and ends
-    /// before this log does, leaves what follows alone: it may long be acknowledged, even
-    /// committed.
+    /// Only a *conflicting* entry truncates the log. A delayed or duplicated message that ends
+    /// before the log does leaves the later entries intact: they may already be acknowledged, or
+    /// even committed.
     pub(crate) fn offer(&mut self, mut prev: EntryId, mut entries: Vec<Entry>) -> Offer {
         let base = self.base();
         if prev.index < base {
-            // A late message. What is below the base is committed, so that a leader has the same
-            // there; the rest is compared from the base on.
+            // A late message. Entries below the base are committed, so the leader has the same
+            // ones. The rest are compared, starting at the base.
             let below = base.0 - prev.index.0;
             let below = usize::try_from(below).map_or(entries.len(), |n| n.min(entries.len()));
             let Some(at_base) = entries
@@ -279,7 +282,7 @@ impl Log {
                 .next_back()
                 .filter(|entry| entry.index == base)
             else {
-                return Offer::Taken {
+                return Offer::Accepted {
                     truncate: None,
                     new: Vec::new(),
                 };
@@ -289,7 +292,7 @@ impl Log {
         let is_unchecked = mutation!(PreviousTermUnchecked) && prev.index <= self.last;
         if !self.holds(prev) && !is_unchecked {
             if prev.index <= self.commit {
-                return Offer::AgainstCommit;
+                return Offer::ContradictsCommitted;
             }
             return Offer::Conflict(self.conflict_at(prev.index));
         }
@@ -298,14 +301,14 @@ impl Log {
             !self.holds(entry.id()) || truncates_all
         };
         let Some(first_new) = entries.iter().position(is_new) else {
-            return Offer::Taken {
+            return Offer::Accepted {
                 truncate: None,
                 new: Vec::new(),
             };
         };
         let from = entries[first_new].index;
         if from <= self.commit {
-            return Offer::AgainstCommit;
+            return Offer::ContradictsCommitted;
         }
         let truncate = (from <= self.last).then_some(from);
         if truncate.is_some() {
@@ -315,7 +318,7 @@ impl Log {
         for entry in &new {
             self.push(entry.clone());
         }
-        Offer::Taken { truncate, new }
+        Offer::Accepted { truncate, new }
     }
 
     fn conflict_at(&self, prev: LogIndex) -> Conflict {
@@ -331,9 +334,9 @@ impl Log {
 
     /// The highest index at which a follower with this conflict may still agree with this log.
     ///
-    /// Walking down from the follower's index to a term that is not above the follower's skips only
-    /// places where the terms differ. If that term is lower than the follower's, the follower's
-    /// whole run differs as well.
+    /// Searching backwards from the follower's index for a term that is not above the follower's
+    /// skips only indexes at which the terms differ. If the term found is lower than the
+    /// follower's, the follower's whole run differs as well.
     pub(crate) fn last_possible_match(&self, conflict: Conflict) -> LogIndex {
         let from = conflict.index.min(self.last);
         let found = self.runs.last_at_most(from, conflict.term);
@@ -354,8 +357,8 @@ impl Log {
             "the cache lost an uncommitted entry at {from}"
         );
         while self.cache.back().is_some_and(|entry| entry.index >= from) {
-            if let Some(void) = self.cache.pop_back() {
-                self.cache_bytes -= entry_bytes(&void);
+            if let Some(truncated) = self.cache.pop_back() {
+                self.cache_bytes -= entry_bytes(&truncated);
             }
         }
         self.runs.truncate(from);
@@ -363,7 +366,7 @@ impl Log {
         self.last = from.prev();
     }
 
-    /// Raises the commit index; true if it grew.
+    /// Raises the commit index. Returns whether it increased.
     pub(crate) fn commit_to(&mut self, index: LogIndex) -> bool {
         assert!(
             index <= self.last,
@@ -384,40 +387,40 @@ impl Log {
         self.applied = self.applied.max(index);
     }
 
-    /// Drops entries that are applied and durable here: those that everybody has, and others while
-    /// the cache is above its bound.
+    /// Evicts entries that are applied and durable on this node: always those that all members
+    /// have, and others while the cache exceeds its limit.
     pub(crate) fn evict(&mut self, durable: LogIndex, matched_by_all: LogIndex) {
-        let may_go = self.applied.min(durable);
+        let evictable = self.applied.min(durable);
         while let Some(oldest) = self.cache.front()
-            && oldest.index <= may_go
+            && oldest.index <= evictable
             && (oldest.index <= matched_by_all || self.cache_bytes > self.cache_bytes_max)
         {
             self.pop_front();
         }
     }
 
-    /// The log begins behind `up_to` from now on.
-    pub(crate) fn cut(&mut self, up_to: LogIndex) {
+    /// Compacts the log, so that it starts after `up_to`.
+    pub(crate) fn compact(&mut self, up_to: LogIndex) {
         assert!(
             up_to <= self.applied,
-            "the log is cut at {up_to}, but only {} is applied",
+            "the log is compacted at {up_to}, but only {} is applied",
             self.applied
         );
         while self.cache.front().is_some_and(|entry| entry.index <= up_to) {
             self.pop_front();
         }
-        self.runs.cut(up_to);
-        self.configurations.cut(self.runs.base());
+        self.runs.compact(up_to);
+        self.configurations.compact(self.runs.base());
     }
 
-    /// A snapshot took the place of everything: the log is empty behind `base`.
+    /// Resets the log after a snapshot was installed: it is now empty after `base`.
     pub(crate) fn replace(&mut self, base: EntryId, configuration: Configuration) {
         assert!(
             base.index > self.commit,
             "{} is committed already",
             base.index
         );
-        self.runs = TermRuns::behind(base);
+        self.runs = TermRuns::with_base(base);
         self.configurations.replace(base.index, configuration);
         self.cache.clear();
         self.cache_bytes = 0;
@@ -456,7 +459,8 @@ impl Log {
     }
 }
 
-/// Whether entries follow on `prev` without a gap, with terms that a leader of `term` may have.
+/// Whether the entries follow `prev` without a gap, with terms that are valid for a leader of
+/// `term`.
 pub(crate) fn is_contiguous(prev: EntryId, term: Term, entries: &[Entry]) -> bool {
     let mut last = prev;
     for entry in entries {

@@ -6,9 +6,9 @@
 use crate::types::NodeId;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The most members of one cluster.
+/// The maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = 64;
-/// The longest context of a member, in bytes.
+/// The maximum length of a member's context, in bytes.
 pub const CONTEXT_BYTES_MAX: usize = 1024;
 
 /// The version of a configuration at format level 0, which the first released version reads.
@@ -23,18 +23,19 @@ const MEMBER_BYTES: usize = 12;
 /// still read the configuration, and report its format level instead of corruption.
 const SETTINGS_ID: NodeId = NodeId(0);
 
-/// What nodes may write into the log and say to each other. Each level adds something to the one
-/// before.
+/// The set of features that nodes may use in the log and in messages. Each level extends the
+/// previous one.
 ///
-/// A cluster is at one level, which its configuration names. It only rises, and only when all
-/// members understand the next one: so who can read the configuration can read all that follows it.
+/// A cluster is at one level, which is stored in its configuration. The level only rises, and only
+/// when all members support the next one. A node that can read a configuration can therefore read
+/// the entries that follow it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FormatLevel(pub u16);
 
 impl FormatLevel {
-    /// The highest level that this version understands. Each has a line in `docs/FORMAT.md`.
+    /// The highest level that this version supports. `docs/FORMAT.md` describes each level.
     pub const NEWEST: FormatLevel = FormatLevel(9);
-    /// The level from which on a configuration may have [settings](Configuration::settings).
+    /// The first level at which a configuration may have [settings](Configuration::settings).
     pub const SETTINGS: FormatLevel = FormatLevel(4);
     /// The level that adds page deltas, compression and incremental snapshots.
     pub const COMPRESSION: FormatLevel = FormatLevel(5);
@@ -42,7 +43,7 @@ impl FormatLevel {
     pub const WRITE_IDS: FormatLevel = FormatLevel(6);
     /// The level that adds linearizable reads on followers, and read replicas.
     pub const FOLLOWER_READS: FormatLevel = FormatLevel(7);
-    /// The level from which on every leader captures the changes of a database that asks for it.
+    /// The first level at which every leader captures the changes of a database that enables it.
     pub const CHANGE_CAPTURE: FormatLevel = FormatLevel(8);
     /// The level that adds the data for unattended operation, which `docs/FORMAT.md` lists.
     pub const UNATTENDED: FormatLevel = FormatLevel(9);
@@ -54,20 +55,20 @@ impl std::fmt::Display for FormatLevel {
     }
 }
 
-/// What a member does.
+/// The role of a member.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberRole {
-    /// It holds the log, votes, may lead, and counts towards majorities.
+    /// Stores the log, votes, may become the leader, and counts towards a quorum.
     Voter = 1,
-    /// It holds the log and nothing else, so that it can become a voter at once.
+    /// Only stores the log, so that it can become a voter immediately.
     Standby = 2,
-    /// It hears heartbeats only, so that it knows who leads.
+    /// Only receives heartbeats, so that it knows the leader.
     Spare = 3,
 }
 
 impl MemberRole {
-    /// Whether a member in this role gets the log.
+    /// Whether a member in this role receives the log.
     pub const fn replicates(self) -> bool {
         matches!(self, MemberRole::Voter | MemberRole::Standby)
     }
@@ -95,17 +96,17 @@ impl std::fmt::Display for MemberRole {
 /// One node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Member {
-    /// Its name, never used again for another node, not even after its removal.
+    /// Its id, which is never reused for another node, even after its removal.
     pub id: NodeId,
-    /// What it does.
+    /// Its role.
     pub role: MemberRole,
-    /// What the caller needs to know of it, such as its address. The core does not look into it. At
-    /// most [`CONTEXT_BYTES_MAX`] bytes.
+    /// The caller's data about it, such as its address. Raft does not interpret it. At most
+    /// [`CONTEXT_BYTES_MAX`] bytes.
     pub context: Bytes,
 }
 
-/// The members of a cluster, in order of their ids, and what they all understand. The default has
-/// none: a node that waits to be added somewhere.
+/// The members of a cluster in order of their ids, and the format level that they all support. The
+/// default has no members, as on a node that waits to be added to a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Configuration {
     members: Vec<Member>,
@@ -117,7 +118,7 @@ impl Configuration {
     /// A configuration of these members, in any order, at format level 0.
     ///
     /// # Errors
-    /// An id is there twice, no member votes, or a bound is exceeded.
+    /// Fails if an id occurs twice, no member is a voter, or a limit is exceeded.
     pub fn new(mut members: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         members.sort_by_key(|member| member.id);
         if let Some(pair) = members.windows(2).find(|pair| pair[0].id == pair[1].id) {
@@ -170,7 +171,7 @@ impl Configuration {
         }
     }
 
-    /// What the log may hold from this configuration on.
+    /// The format level of the log from this configuration onwards.
     pub fn format_level(&self) -> FormatLevel {
         self.format_level
     }
@@ -178,7 +179,8 @@ impl Configuration {
     /// The same members and format level with other settings.
     ///
     /// # Panics
-    /// If the format level allows none, or they are longer than [`CONTEXT_BYTES_MAX`].
+    /// If the format level does not support settings, or they are longer than
+    /// [`CONTEXT_BYTES_MAX`].
     #[must_use]
     pub fn with_settings(self, settings: Bytes) -> Configuration {
         assert!(settings.is_empty() || self.format_level >= FormatLevel::SETTINGS);
@@ -186,7 +188,7 @@ impl Configuration {
         Configuration { settings, ..self }
     }
 
-    /// The caller's cluster-wide settings, which the core does not interpret.
+    /// The caller's cluster-wide settings, which Raft does not interpret.
     pub fn settings(&self) -> &Bytes {
         &self.settings
     }
@@ -196,18 +198,18 @@ impl Configuration {
         &self.members
     }
 
-    /// The member of this name.
+    /// The member with this id.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         let found = self.members.binary_search_by_key(&id, |member| member.id);
         found.ok().and_then(|position| self.members.get(position))
     }
 
-    /// The role of a node; `None` for one that is no member.
+    /// The role of a node; `None` if it is not a member.
     pub fn role(&self, id: NodeId) -> Option<MemberRole> {
         self.member(id).map(|member| member.role)
     }
 
-    /// The ids of those that vote, ascending.
+    /// The ids of the voters, in ascending order.
     pub fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
         let voters = self.members.iter();
         voters
@@ -225,11 +227,11 @@ impl Configuration {
         self.voters().count()
     }
 
-    /// This configuration after a change. At most one voter comes or goes by it, so that each
-    /// majority before has a member in common with each majority after (thesis, 4.1).
+    /// This configuration after a change. A change adds or removes at most one voter, so every old
+    /// quorum overlaps every new quorum (thesis, 4.1).
     ///
     /// # Errors
-    /// The change makes no sense here, or the outcome would be no configuration.
+    /// Fails if the change does not apply to this configuration, or the result would be invalid.
     pub fn changed(&self, change: &MembershipChange) -> Result<Configuration, ConfigurationError> {
         let id = change.member();
         let position = self.members.iter().position(|member| member.id == id);
@@ -300,10 +302,10 @@ impl Configuration {
         out.freeze()
     }
 
-    /// Reads what [`Configuration::encode`] wrote, and nothing else.
+    /// Decodes the output of [`Configuration::encode`], and rejects any other encoding.
     ///
     /// # Errors
-    /// The bytes are no configuration. Nothing is allocated that they do not justify.
+    /// Fails if the bytes are not a valid configuration. Allocations are bounded by their length.
     pub fn decode(mut payload: Bytes) -> Result<Configuration, ConfigurationError> {
         let malformed = |field| Err(ConfigurationError::Malformed { field });
         if payload.len() < HEADER_BYTES {
@@ -365,28 +367,28 @@ impl Configuration {
 pub enum MembershipChange {
     /// A node joins, as a standby or a spare.
     Add {
-        /// Its name, never used before.
+        /// Its id, which must never have been used before.
         id: NodeId,
-        /// What it will do.
+        /// Its role.
         role: MemberRole,
-        /// What is to be known of it.
+        /// Its [context](Member::context).
         context: Bytes,
     },
-    /// A member gets another role.
+    /// A member's role changes.
     SetRole {
         /// The member.
         id: NodeId,
-        /// What it will do.
+        /// Its new role.
         role: MemberRole,
     },
-    /// What is known of a member changes, such as its address.
+    /// A member's context changes, for example its address.
     SetContext {
         /// The member.
         id: NodeId,
-        /// What is to be known of it.
+        /// Its new context.
         context: Bytes,
     },
-    /// A member leaves, for ever.
+    /// A member is removed permanently.
     Remove {
         /// The member.
         id: NodeId,
@@ -394,7 +396,7 @@ pub enum MembershipChange {
 }
 
 impl MembershipChange {
-    /// Whom the change is about.
+    /// The member that the change affects.
     pub const fn member(&self) -> NodeId {
         match self {
             MembershipChange::Add { id, .. }
@@ -405,23 +407,23 @@ impl MembershipChange {
     }
 }
 
-/// Why something is no configuration, or a change leads to none.
+/// Why a configuration or a membership change is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigurationError {
-    /// A node would be there twice.
+    /// A node would be listed twice.
     #[error("{id} is already a member")]
     MemberTwice {
         /// The node.
         id: NodeId,
     },
-    /// The change is about a node that is no member.
+    /// The change refers to a node that is not a member.
     #[error("{id} is not a member")]
     NotAMember {
         /// The node.
         id: NodeId,
     },
-    /// A node that holds nothing yet would vote.
+    /// A node without any entries would become a voter.
     #[error(
         "{id} cannot join as a voter: add it as a standby, and promote it when it has caught up"
     )]
@@ -435,16 +437,16 @@ pub enum ConfigurationError {
         /// The member.
         id: NodeId,
     },
-    /// Nobody would be left to vote.
+    /// No voter would remain.
     #[error("a cluster needs at least one voter")]
     NoVoter,
-    /// More members than the bound.
+    /// There would be more than [`MEMBERS_MAX`] members.
     #[error("{members} members exceed the limit of {MEMBERS_MAX} for a cluster")]
     TooManyMembers {
-        /// How many they would be.
+        /// The number of members.
         members: usize,
     },
-    /// A longer context than the bound.
+    /// A context is longer than [`CONTEXT_BYTES_MAX`].
     #[error("the context of {id} has {context_bytes} bytes, but the limit is {CONTEXT_BYTES_MAX}")]
     ContextTooLong {
         /// The member.
@@ -452,19 +454,19 @@ pub enum ConfigurationError {
         /// The length of its context, in bytes.
         context_bytes: usize,
     },
-    /// The bytes have another version.
+    /// The encoding has an unsupported version.
     #[error(
         "the configuration has version {found}, but this node reads versions {VERSION} and \
          {VERSION_WITH_LEVEL}"
     )]
     Version {
-        /// The version that they have.
+        /// The version that was found.
         found: u16,
     },
-    /// The bytes are not what an encoder writes.
+    /// The encoding is invalid.
     #[error("invalid configuration: the field \"{field}\" is wrong")]
     Malformed {
-        /// The name of the first field that is wrong.
+        /// The name of the first invalid field.
         field: &'static str,
     },
 }

@@ -11,92 +11,95 @@ use bytes::Bytes;
 /// One message between two nodes of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// "Would you vote for me?" Changes nothing at the receiver (thesis, 9.6).
+    /// Asks whether the receiver would grant a vote, without changing its state (thesis, 9.6).
     PreVote {
         /// The term in which the sender would campaign: its own plus one.
         term: Term,
         /// The last entry of its log.
         last: EntryId,
     },
-    /// The answer to a [`Message::PreVote`].
+    /// The response to a [`Message::PreVote`].
     PreVoteReply {
-        /// The term asked for if granted, else the receiver's own, so that a node that fell behind
-        /// learns of it.
+        /// The requested term if granted. Otherwise the receiver's own term, so that a node with a
+        /// stale term learns the current one.
         term: Term,
-        /// Whether the vote would be given.
+        /// Whether the vote would be granted.
         granted: bool,
     },
-    /// "Vote for me" (Raft paper, 5.2). Sent once the sender's own vote is durable.
+    /// Requests a vote (Raft paper, 5.2). Sent once the sender's own vote is durable.
     Vote {
         /// The term of the election.
         term: Term,
         /// The last entry of the candidate's log.
         last: EntryId,
-        /// The leader itself told the sender to stand, so that nobody stands by that leader.
+        /// The election is part of a leadership transfer, so voters grant it even if they have a
+        /// current leader.
         by_transfer: bool,
     },
-    /// The answer to a [`Message::Vote`]. Sent once the vote is durable.
+    /// The response to a [`Message::Vote`]. Sent once the vote is durable.
     VoteReply {
         /// The term of the voter.
         term: Term,
-        /// Whether the vote was given.
+        /// Whether the vote was granted.
         granted: bool,
     },
-    /// Entries from the leader, perhaps none (Raft paper, 5.3). They may be in the leader's memory
-    /// only, because it writes its own copy at the same time (thesis, 10.2.1).
+    /// Zero or more entries from the leader (Raft paper, 5.3). They may not be durable on the
+    /// leader yet, because it writes its own copy concurrently (thesis, 10.2.1).
     Append {
         /// The term of the leader.
         term: Term,
         /// The entry just before the first one.
         prev: EntryId,
-        /// What is committed. It may lie beyond the entries of this message.
+        /// The leader's commit index. It may be beyond the entries of this message.
         commit: LogIndex,
-        /// What all voters and standbys are known to hold durably: a hint for what may leave memory
-        /// and log. Never above what is committed.
+        /// The index up to which all voters and standbys are known to have a durable log. It is a
+        /// hint for cache eviction and log compaction, and never above the commit index.
         matched_by_all: LogIndex,
-        /// Contiguous from just behind `prev` on.
+        /// Contiguous, starting right after `prev`.
         entries: Vec<Entry>,
     },
-    /// The answer to a [`Message::Append`]. An acceptance is sent once the entries are durable.
+    /// The response to a [`Message::Append`]. An acceptance is sent once the entries are durable.
     AppendReply {
         /// The term of the follower.
         term: Term,
-        /// What became of the entries.
+        /// Whether the entries were accepted.
         result: AppendResult,
     },
-    /// "I still lead." Without entries, and without a check of the log.
+    /// Asserts leadership. It has no entries, and the receiver does not check its log.
     Heartbeat {
         /// The term of the leader.
         term: Term,
-        /// What is committed and known to match at this follower.
+        /// The commit index, limited to the entries that are known to match on this follower.
         commit: LogIndex,
-        /// What all voters and standbys are known to hold durably: a hint, as in an append.
+        /// The index up to which all voters and standbys are known to have a durable log: a hint,
+        /// as in an append.
         matched_by_all: LogIndex,
-        /// Grows with each round. An echo proves that the leader led after the round began.
+        /// Increases with each round. An echo proves that the sender was still the leader after the
+        /// round began.
         round: u64,
     },
-    /// The answer to a [`Message::Heartbeat`].
+    /// The response to a [`Message::Heartbeat`].
     HeartbeatReply {
         /// The term of the follower.
         term: Term,
-        /// The round of the heartbeat; 0, for which no read waits, in the answer to a leader of an
-        /// older term, so that it proves nothing.
+        /// The round of the heartbeat. A leader of an older term gets 0, which confirms nothing,
+        /// because no read waits for that round.
         round: u64,
-        /// How many bytes the follower's disk still takes, as its caller has told.
+        /// The follower's free disk space in bytes, as its caller last reported it.
         room_bytes: u64,
     },
-    /// "Stand for election at once": from a leader that hands over (thesis, 3.10).
+    /// Makes the target of a leadership transfer campaign immediately (thesis, 3.10).
     TimeoutNow {
         /// The term of the leader.
         term: Term,
     },
-    /// "You do not belong to the cluster any more": to a node that was removed, when its removal is
-    /// committed and whenever it asks. The receiver believes it only if it knows of no newer
-    /// configuration.
+    /// Notifies a node that it was removed from the cluster. It is sent when the removal is
+    /// committed, and whenever that node contacts a member. The receiver ignores it if it knows a
+    /// newer configuration.
     Removed {
         /// The term of the sender.
         term: Term,
-        /// A committed entry, as of which the receiver is no member.
+        /// A committed entry as of which the receiver is not a member.
         commit: EntryId,
     },
     /// A message between the state machines above Raft, which shares Raft's links. The caller
@@ -127,7 +130,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// The term that the message names.
+    /// The term in the message.
     pub const fn term(&self) -> Term {
         match self {
             Message::PreVote { term, .. }
@@ -147,7 +150,7 @@ impl Message {
     }
 }
 
-/// What became of the entries of an [`Message::Append`].
+/// A follower's result for an [`Message::Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendResult {
     /// The follower's log equals the leader's up to this index, durably.
@@ -155,14 +158,15 @@ pub enum AppendResult {
         /// The last index that the message verified.
         match_index: LogIndex,
     },
-    /// The follower has another entry, or none, where the message's entries would follow on.
+    /// The follower has a different entry at the message's `prev`, or none.
     Rejected {
-        /// The index of the message's `prev`, by which a late reply is told from a current one.
+        /// The index of the message's `prev`, which distinguishes a late reply from a current one.
         prev_index: LogIndex,
         /// Where the logs may still agree.
         conflict: Conflict,
     },
-    /// The same, of a follower whose log was damaged: it may lack entries that it accepted before.
+    /// A rejection by a follower whose log was corrupt, and may lack entries that it accepted
+    /// earlier.
     Damaged {
         /// The index of the message's `prev`.
         prev_index: LogIndex,

@@ -5,12 +5,12 @@ use std::sync::OnceLock;
 
 static ON: OnceLock<String> = OnceLock::new();
 
-/// Switches a bug on for the rest of the process.
+/// Enables a bug for the rest of the process.
 pub fn switch_on(name: &str) {
     ON.get_or_init(|| name.to_owned());
 }
 
-/// Whether this bug is switched on.
+/// Whether this bug is enabled.
 pub fn is_on(name: &str) -> bool {
     ON.get().is_some_and(|on| on == name)
 }

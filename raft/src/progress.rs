@@ -8,20 +8,20 @@ use std::collections::VecDeque;
 /// How a leader sends the log to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mode {
-    /// It looks for the place where the logs agree: one message, then wait.
+    /// The leader searches for the index at which the logs agree, with one message at a time.
     Probe,
-    /// The place is known: messages follow each other without waiting, up to the window.
+    /// The logs agree: messages are pipelined, up to the window.
     Replicate,
-    /// The peer needs entries that the log has no more: it gets a snapshot, and no entries until
+    /// The peer needs entries that the log no longer has. It gets a snapshot, and no entries until
     /// then.
     Snapshot,
 }
 
-/// How often in a row storage may have nothing to give before the peer is sent a snapshot instead;
-/// there is a tick between two attempts.
+/// After this many consecutive empty reads from storage, the peer is sent a snapshot instead.
+/// Attempts are one tick apart.
 const READS_FAILED_MAX: u32 = 20;
 
-/// An append on its way.
+/// An append in flight.
 #[derive(Clone, Copy, Debug, Hash)]
 struct Sent {
     last: LogIndex,
@@ -35,40 +35,40 @@ pub(crate) struct Progress {
     pub(crate) mode: Mode,
     /// The peer's log equals the leader's up to here, durably.
     pub(crate) match_index: LogIndex,
-    /// What to send next.
+    /// The next index to send.
     pub(crate) next: LogIndex,
-    /// In probe mode: a probe is out. In replicate mode unused.
+    /// Whether a probe is in flight. Unused in replicate mode.
     pub(crate) probe_sent: bool,
-    /// The next probe, or the empty message that finds a loss, carries no entries: an earlier one
-    /// was not answered, and the peer may be gone.
+    /// The next probe, or the append that detects a lost message, carries no entries, because an
+    /// earlier one got no response and the peer may be down.
     pub(crate) nudge: bool,
-    /// An acceptance came since the last heartbeat.
+    /// An acceptance has arrived since the last heartbeat.
     pub(crate) acked_since_heartbeat: bool,
-    /// The highest commit index that was sent to the peer and that its log could follow.
-    pub(crate) told_commit: LogIndex,
+    /// The highest commit index that was sent to the peer and that its log was long enough to use.
+    pub(crate) sent_commit: LogIndex,
     /// The highest heartbeat round that the peer echoed in this term.
     pub(crate) round: u64,
-    /// Ticks since the peer last answered.
+    /// Ticks since the peer last responded.
     pub(crate) silent_ticks: u32,
-    /// How many bytes its disk still takes, as it has told last.
+    /// Its free disk space in bytes, as last reported.
     pub(crate) room_bytes: u64,
-    /// Storage is reading entries for this peer, or was asked in vain during this tick.
+    /// Storage is reading entries for this peer, or a read failed during this tick.
     pub(crate) reading: bool,
-    /// The last read brought nothing: ask again after a tick.
+    /// The last read returned nothing, and is retried after a tick.
     pub(crate) read_failed: bool,
-    /// So many reads in a row brought nothing.
+    /// The number of consecutive reads that returned nothing.
     reads_failed: u32,
-    /// In snapshot mode: the snapshot has been asked for and its end not been told. Else it is
-    /// asked for as soon as the peer is heard.
-    pub(crate) snapshot_asked: bool,
-    /// What storage has read; the first is at `next`.
+    /// In snapshot mode: the snapshot has been requested, and its outcome is not known yet. If
+    /// false, it is requested as soon as the peer responds.
+    pub(crate) snapshot_requested: bool,
+    /// The entries that storage has read. The first is at `next`.
     staged: VecDeque<Entry>,
     in_flight: VecDeque<Sent>,
     in_flight_bytes: usize,
 }
 
 impl Progress {
-    /// A peer of which a leader knows nothing yet, and hopes that its log is like its own.
+    /// The progress of a peer whose log is not known yet, and is assumed to match the leader's.
     pub(crate) fn new(role: MemberRole, last: LogIndex) -> Progress {
         Progress {
             role,
@@ -78,21 +78,21 @@ impl Progress {
             probe_sent: false,
             nudge: false,
             acked_since_heartbeat: false,
-            told_commit: LogIndex::ZERO,
+            sent_commit: LogIndex::ZERO,
             round: 0,
             silent_ticks: 0,
             room_bytes: u64::MAX,
             reading: false,
             read_failed: false,
             reads_failed: 0,
-            snapshot_asked: false,
+            snapshot_requested: false,
             staged: VecDeque::new(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
         }
     }
 
-    /// Starts over from `next`, or from just behind the match if that is higher.
+    /// Restarts probing at `next`, or right after the match index if that is higher.
     pub(crate) fn probe_from(&mut self, next: LogIndex) {
         self.mode = Mode::Probe;
         self.next = next.max(self.match_index.next());
@@ -103,8 +103,8 @@ impl Progress {
         self.in_flight_bytes = 0;
     }
 
-    /// The peer has dropped what was sent from `next` on. In probe mode its acceptance of the probe
-    /// has the same effect.
+    /// Resends from `next`, because the peer has dropped those entries. In probe mode, its
+    /// acceptance of the probe has the same effect.
     pub(crate) fn rewind(&mut self, next: LogIndex) {
         if self.mode != Mode::Replicate || next <= self.match_index || next >= self.next {
             return;
@@ -115,34 +115,35 @@ impl Progress {
         self.in_flight_bytes = self.in_flight.iter().map(|sent| sent.bytes).sum();
     }
 
-    /// The peer's log was damaged: it may hold nothing above `index`.
+    /// The peer's log was corrupt, so it may have lost the entries above `index`.
     pub(crate) fn forget_match_above(&mut self, index: LogIndex) {
         self.match_index = self.match_index.min(index);
-        self.told_commit = self.told_commit.min(index);
+        self.sent_commit = self.sent_commit.min(index);
     }
 
-    /// The peer was lost and may come back with less than it had: with another disk, or with a log
-    /// that it had to cut. What it held counts no longer.
+    /// The connection to the peer was lost. It may return with fewer entries, on another disk or
+    /// with a truncated log, so its earlier acknowledgements no longer count.
     pub(crate) fn lost(&mut self) {
         self.match_index = LogIndex::ZERO;
-        self.told_commit = LogIndex::ZERO;
+        self.sent_commit = LogIndex::ZERO;
         if self.mode != Mode::Snapshot {
             self.probe_from(self.next);
             self.nudge = true;
         }
     }
 
-    /// The log cannot give the entry at `missing` or below, which the peer needs: it waits for a
-    /// snapshot, or for word that it has the entry from elsewhere.
+    /// The peer needs the entry at `missing` or an earlier one, which the log cannot supply. Waits
+    /// for a snapshot, or for an acceptance that shows that the peer has the entry from another
+    /// source.
     pub(crate) fn await_snapshot(&mut self, missing: LogIndex) {
         self.probe_from(missing.next());
         self.mode = Mode::Snapshot;
-        self.snapshot_asked = false;
+        self.snapshot_requested = false;
         (self.reading, self.read_failed, self.reads_failed) = (false, false, 0);
     }
 
-    /// Storage had nothing to give. True if it is not to be asked again.
-    pub(crate) fn read_in_vain(&mut self) -> bool {
+    /// Records a read that returned nothing. Returns true if it should not be retried.
+    pub(crate) fn record_failed_read(&mut self) -> bool {
         self.read_failed = true;
         self.reads_failed += 1;
         self.reads_failed >= READS_FAILED_MAX
@@ -171,7 +172,7 @@ impl Progress {
         }
     }
 
-    /// Entries up to `last` are on their way.
+    /// Records that the entries up to `last` are in flight.
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize) {
         assert!(
             last >= self.next,
@@ -183,7 +184,7 @@ impl Progress {
         self.advance_to(last.next());
     }
 
-    pub(crate) fn has_room(&self, window_bytes_max: usize) -> bool {
+    pub(crate) fn has_capacity(&self, window_bytes_max: usize) -> bool {
         self.in_flight_bytes < window_bytes_max
     }
 
@@ -194,7 +195,7 @@ impl Progress {
         self.staged = entries.into();
     }
 
-    /// Read entries from `next` on, as far as `bytes_max` goes, but at least one if there is one.
+    /// Takes the staged entries that fit in `bytes_max`, but at least one if any is staged.
     pub(crate) fn take_staged(&mut self, bytes_max: usize) -> Vec<Entry> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -255,9 +256,9 @@ mod tests {
         );
         progress.sent(LogIndex(6), 100);
         progress.sent(LogIndex(9), 50);
-        assert!(!progress.has_room(150));
+        assert!(!progress.has_capacity(150));
         progress.accepted(LogIndex(6));
-        assert!(progress.has_room(51) && !progress.has_room(50));
+        assert!(progress.has_capacity(51) && !progress.has_capacity(50));
         progress.accepted(LogIndex(5));
         assert_eq!(
             (progress.match_index, progress.next),
@@ -281,18 +282,18 @@ mod tests {
             (progress.mode, progress.next),
             (Mode::Replicate, LogIndex(8))
         );
-        assert!(progress.has_room(101) && !progress.has_room(100));
+        assert!(progress.has_capacity(101) && !progress.has_capacity(100));
         progress.check_invariants(LogIndex(10));
     }
 
     #[test]
-    fn a_probe_never_goes_below_what_is_known_to_match() {
+    fn a_probe_never_goes_below_the_match_index() {
         let mut progress = Progress::new(MemberRole::Voter, LogIndex(10));
         progress.accepted(LogIndex(4));
         progress.sent(LogIndex(9), 50);
         progress.probe_from(LogIndex(2));
         assert_eq!((progress.mode, progress.next), (Mode::Probe, LogIndex(5)));
-        assert!(progress.has_room(1));
+        assert!(progress.has_capacity(1));
         progress.check_invariants(LogIndex(10));
     }
 }

@@ -7,10 +7,10 @@ pub(crate) const fn majority(voters: usize) -> usize {
 
 /// The highest number that a majority has reached, given one number per voter.
 ///
-/// Used for durable match indexes, heartbeat rounds and (reversed) silence. The slice is sorted in
-/// place; a naive twin checks the result in debug builds (openraft #1802 forgot the sort).
+/// Used for durable match indexes and heartbeat rounds. The slice is sorted in place. Debug builds
+/// check the result against a naive implementation (openraft #1802 omitted the sort).
 pub(crate) fn reached_by_majority(numbers: &mut [u64]) -> u64 {
-    assert!(!numbers.is_empty(), "a quorum of nobody was asked for");
+    assert!(!numbers.is_empty(), "a quorum needs at least one voter");
     if !mutation!(QuorumUnsorted) {
         numbers.sort_unstable_by(|left, right| right.cmp(left));
     }
@@ -19,7 +19,7 @@ pub(crate) fn reached_by_majority(numbers: &mut [u64]) -> u64 {
     reached
 }
 
-/// The same, straight from the definition: the highest number that enough voters are at or above.
+/// The same, computed from the definition: the highest number that a majority is at or above.
 fn reached_by_majority_naive(numbers: &[u64]) -> u64 {
     numbers
         .iter()
@@ -54,7 +54,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn equals_the_naive_twin(numbers in prop::collection::vec(0u64..20, 1..9)) {
+        fn equals_the_naive_implementation(numbers in prop::collection::vec(0u64..20, 1..9)) {
             let mut sorted = numbers.clone();
             prop_assert_eq!(reached_by_majority(&mut sorted), reached_by_majority_naive(&numbers));
         }

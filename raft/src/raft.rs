@@ -22,13 +22,13 @@ mod transfer;
 use crate::config::{Config, ConfigError, HardState, RestoredLog};
 use crate::effect::{Effect, Input};
 use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
+use crate::error::{NotLeader, ProposeError};
 use crate::io::Io;
 use crate::log::Log;
 use crate::message::{AppendResult, Message};
 use crate::progress::Progress;
 use crate::random::SplitMix64;
 use crate::reads::{Reader, Reads};
-use crate::refusal::{NotLeader, ProposeError};
 use crate::status::{Role, Status};
 use crate::types::{EntryId, IoId, LogIndex, NodeId, Term};
 use bytes::Bytes;
@@ -39,11 +39,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use transfer::Transfer;
 
 /// One replica of one shard: Raft (Ongaro and Ousterhout 2014) with pre-vote, check-quorum,
-/// pipelined replication, reads without log entries, and a leader that writes its own copy while
-/// the followers write theirs; with members that come and go, leadership that is handed over,
-/// snapshots for those whom the log cannot serve, and leases if they are asked for.
+/// pipelined replication, reads without log entries, membership changes, leadership transfer,
+/// snapshots and optional leases. The leader writes its own log concurrently with the followers.
 ///
-/// Feed it with [`Raft::step`] and [`Raft::propose`]; call [`Raft::take_effects`] once per turn.
+/// Pass inputs to [`Raft::step`] and [`Raft::propose`], and call [`Raft::take_effects`] once per
+/// event-loop iteration.
 #[derive(Clone, Debug)]
 pub struct Raft {
     config: Config,
@@ -52,47 +52,47 @@ pub struct Raft {
     role: Role,
     leader: Option<NodeId>,
     log: Log,
-    /// What was acknowledged beyond the end of a log that was damaged, see [`debt`]. Gone once the
-    /// durable log ends there or above.
+    /// The last entry that may have been acknowledged before log corruption; see [`debt`]. Cleared
+    /// once the durable log ends at or above it.
     debt: Option<EntryId>,
     io: Io,
     timers: Timers,
-    /// Who (pre-)voted for this candidate. Its own vote is in from the start, but counts only once
-    /// the hard state is durable.
+    /// The nodes that granted this candidate's vote or pre-vote. Its own vote is included from the
+    /// start, but counts only once the hard state is durable.
     votes: BTreeSet<NodeId>,
     /// One per other member while leading, else empty.
     peers: BTreeMap<NodeId, Progress>,
     /// Outstanding reads; empty unless leading.
     reads: Reads,
     follower_reads: FollowerReads,
-    /// The newest heartbeat round. It only grows, so no round is ever used twice.
+    /// The newest heartbeat round. It never decreases, so no round is used twice.
     round: u64,
-    /// All voters and standbys are known to hold the log durably up to here. A hint, for what may
-    /// leave memory and log. Never above the commit index or what is durable here.
+    /// The index up to which all voters and standbys are known to have a durable log. It is a hint
+    /// for cache eviction and log compaction, and never above this node's commit or durable index.
     matched_by_all: LogIndex,
-    /// Some configuration of this node's log had it as a member.
+    /// This node was a member in some configuration of its log.
     was_member: bool,
-    /// A member said that this node is none as of this committed entry.
-    told_removed: Option<EntryId>,
+    /// A committed entry as of which this node is not a member, as reported by a peer.
+    reported_removal: Option<EntryId>,
     /// This node is about to stop.
-    retires: bool,
-    /// How many bytes its disk still takes, for the leader to know.
+    is_retiring: bool,
+    /// This node's free disk space in bytes, which it reports to the leader.
     room_bytes: u64,
     transfer: Option<Transfer>,
     lease: Lease,
-    /// The snapshot that is about to take the place of everything.
+    /// The snapshot that is about to replace this node's state.
     installing: Option<EntryId>,
     /// This leader's no-op. Once it is committed the leader serves.
     noop: LogIndex,
-    /// A heartbeat to everybody is due at the end of this turn.
+    /// A heartbeat to all peers is due at the end of this iteration.
     heartbeat_due: bool,
-    /// Messages of this turn, in order.
+    /// The messages of this iteration, in order.
     messages: Vec<(NodeId, Message, Option<IoId>)>,
-    /// Everything else of this turn, in order.
+    /// The effects of this iteration other than messages and disk operations, in order.
     events: Vec<Effect>,
-    /// The role, term and leader that the caller knows.
+    /// The role, term and leader that were last reported to the caller.
     announced: (Role, Term, Option<NodeId>),
-    /// The version of the newest configuration that the caller knows.
+    /// The configuration version that was last reported to the caller.
     announced_configuration: u64,
     dropped: u64,
 }
@@ -100,11 +100,12 @@ pub struct Raft {
 impl Raft {
     /// A replica that continues from what storage recovered.
     ///
-    /// Its first effects contain [`Effect::Committed`] if anything is known to be committed and, if
-    /// it is the sole voter, its campaign; with leases only if it was that before.
+    /// Its first effects include [`Effect::Committed`] if any entry is known to be committed. A
+    /// sole voter also campaigns immediately, unless leases are enabled and the change that made it
+    /// the sole voter is not known to be committed.
     ///
     /// # Errors
-    /// The settings are unusable, or the log and the hard state do not belong together.
+    /// Fails if the settings are invalid, or the log and the hard state are inconsistent.
     pub fn new(
         config: Config,
         hard_state: HardState,
@@ -141,8 +142,8 @@ impl Raft {
             round: 0,
             matched_by_all: LogIndex::ZERO,
             was_member: log.had_member(config.id),
-            told_removed: None,
-            retires: false,
+            reported_removal: None,
+            is_retiring: false,
             room_bytes: u64::MAX,
             transfer: None,
             lease: Lease::default(),
@@ -162,7 +163,7 @@ impl Raft {
                 up_to: raft.log.commit(),
             });
         }
-        raft.forget_settled_debt();
+        raft.clear_settled_debt();
         raft.restart_election_timer();
         if let Some(ticks) = raft.config.first_timeout_ticks
             && raft.hard_state.term == Term(0)
@@ -170,18 +171,17 @@ impl Raft {
         {
             raft.timers.election_timeout = ticks;
         }
-        if raft.is_sole_voter() && raft.may_stand() && !raft.may_have_promised() {
+        if raft.is_sole_voter() && raft.may_campaign() && !raft.may_have_promised() {
             raft.campaign(false);
         }
         Ok(raft)
     }
 
-    /// Takes note of something that happened. What follows from it comes with the next
-    /// [`Raft::take_effects`].
+    /// Processes an input. The next [`Raft::take_effects`] returns its effects.
     ///
     /// # Panics
-    /// On a bug of the runtime, such as the completion of an operation that was never asked for.
-    /// Nonsense from a peer is dropped and counted in [`Status::dropped`].
+    /// On a bug in the runtime, such as the completion of an operation that was never issued.
+    /// Invalid messages from a peer are dropped and counted in [`Status::dropped`].
     pub fn step(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),
@@ -195,7 +195,7 @@ impl Raft {
             Input::PeerLost { peer } => self.peer_lost(peer),
             Input::Room { bytes } => self.room_bytes = bytes,
             Input::Retire => self.retire(),
-            Input::Cut { up_to } => self.cut(up_to),
+            Input::Cut { up_to } => self.compact(up_to),
             Input::EntriesRead { peer, entries } => self.entries_read(peer, entries),
             Input::Resend { peer, from } => {
                 if let Some(progress) = self.peers.get_mut(&peer) {
@@ -210,14 +210,14 @@ impl Raft {
         }
     }
 
-    /// Appends an entry to the log of this leader and returns its index. Proposals of one turn
-    /// travel together.
+    /// Appends an entry to this leader's log and returns its index. The proposals of one iteration
+    /// are sent together.
     ///
-    /// The entry is committed when [`Effect::Committed`] reaches the index while the term is still
-    /// the same; after a change of role its outcome is unknown until the log tells.
+    /// The entry is committed when [`Effect::Committed`] reaches the index within the same term.
+    /// After a change of role, its outcome is unknown until an entry at that index is committed.
     ///
     /// # Errors
-    /// This replica does not lead, or hands leadership over. Nothing was appended.
+    /// Fails if this replica is not the leader, or is transferring leadership. Nothing is appended.
     ///
     /// # Panics
     /// If the payload is longer than [`PAYLOAD_BYTES_MAX`], or the kind is that of a configuration,
@@ -242,7 +242,7 @@ impl Raft {
         Ok(self.append_own(kind, payload))
     }
 
-    /// A leader's own next entry.
+    /// Appends an entry of this leader's term.
     fn append_own(&mut self, kind: EntryKind, payload: Bytes) -> LogIndex {
         let index = self.log.last().next();
         let entry = Entry {
@@ -259,7 +259,7 @@ impl Raft {
         index
     }
 
-    /// Ends the turn: everything to be done because of it, in the order of execution.
+    /// Ends the iteration, and returns its effects in execution order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         if self.role == Role::Leader {
             self.start_round_if_due();
@@ -272,11 +272,11 @@ impl Raft {
             self.events.push(Effect::ConfigurationChanged { index });
         }
         let messages = std::mem::take(&mut self.messages);
-        let (at_once, waiting): (Vec<_>, Vec<_>) = messages
+        let (immediate, waiting): (Vec<_>, Vec<_>) = messages
             .into_iter()
             .partition(|(_, _, after)| after.is_none());
         let send = |(to, message, after)| Effect::Send { to, message, after };
-        let mut effects: Vec<Effect> = at_once.into_iter().map(send).collect();
+        let mut effects: Vec<Effect> = immediate.into_iter().map(send).collect();
         effects.extend(self.io.take_pending());
         effects.extend(waiting.into_iter().map(send));
         effects.append(&mut self.events);
@@ -313,8 +313,8 @@ impl Raft {
         self.io.durable()
     }
 
-    /// What this replica is and knows now. Most of it has to be looked up: what is asked for all
-    /// the time has a method of its own.
+    /// The current status. Most fields have to be computed, so the frequently needed ones also have
+    /// their own methods.
     pub fn status(&self) -> Status {
         Status {
             id: self.config.id,
@@ -337,8 +337,9 @@ impl Raft {
         }
     }
 
-    /// For how many ticks from now on nobody else can lead: as long as its lease lasts, and for
-    /// ever if this node is the only voter. 0 if it does not lead, or has to ask the others.
+    /// For how many more ticks no other node can become the leader: the rest of the lease, or
+    /// `u64::MAX` if this node is the only voter. 0 if it is not the leader, or needs a quorum to
+    /// confirm that.
     pub fn leads_alone_for(&self) -> u64 {
         match self.is_serving() {
             true if self.is_sole_voter() || mutation!(AloneWithOthers) => u64::MAX,
@@ -353,12 +354,13 @@ impl Raft {
         self.log.entry(index)
     }
 
-    /// Which entry is at an index; `None` below the base and beyond the end of the log.
+    /// The id of the entry at an index; `None` below the base and beyond the end of the log.
     pub fn entry_id(&self, index: LogIndex) -> Option<EntryId> {
         self.log.id(index)
     }
 
-    /// Everything up to `up_to` is applied: once durable it may leave memory if the cache is full.
+    /// Reports that the entries up to `up_to` are applied. Once durable, they may be evicted from
+    /// the cache.
     ///
     /// # Panics
     /// If `up_to` is not committed yet.
@@ -371,31 +373,31 @@ impl Raft {
         self.log.evict(self.io.durable(), self.matched_by_all);
     }
 
-    fn cut(&mut self, up_to: LogIndex) {
+    fn compact(&mut self, up_to: LogIndex) {
         assert!(
             up_to <= self.io.durable(),
-            "the log is cut at {up_to}, but only {} is durable",
+            "the log is compacted at {up_to}, but only {} is durable",
             self.io.durable()
         );
-        self.log.cut(up_to);
+        self.log.compact(up_to);
     }
 
-    fn takes_entries(&self) -> bool {
+    fn accepts_entries(&self) -> bool {
         self.installing.is_none() || mutation!(EntriesWhileInstalling)
     }
 
-    /// Whoever speaks need not be a member by this node's log: the log may be behind (thesis, 4.1).
-    /// Votes and acknowledgements count by the configuration of the one who counts.
+    /// The sender need not be a member according to this node's log, which may be behind (thesis,
+    /// 4.1). Votes and acknowledgements are counted by the receiver's configuration.
     fn receive(&mut self, from: NodeId, message: Message) {
         if from == self.config.id || message.term() > Term::MAX {
             self.dropped += 1;
             return;
         }
         match message {
-            // A pre-vote and its grant speak of a term that need not come: they never move ours.
+            // The term of a pre-vote or its grant may never begin, so it does not advance ours.
             Message::PreVote { term, last } => {
-                self.pre_vote_asked(from, term, last);
-                self.answer_stranger(from);
+                self.pre_vote_requested(from, term, last);
+                self.notify_if_removed(from);
             }
             Message::PreVoteReply { term, granted } => self.pre_vote_replied(from, term, granted),
             Message::Vote {
@@ -403,8 +405,8 @@ impl Raft {
                 last,
                 by_transfer,
             } => {
-                self.vote_asked(from, term, last, by_transfer);
-                self.answer_stranger(from);
+                self.vote_requested(from, term, last, by_transfer);
+                self.notify_if_removed(from);
             }
             Message::VoteReply { term, granted } => self.vote_replied(from, term, granted),
             Message::Append {
@@ -414,9 +416,9 @@ impl Raft {
                 matched_by_all,
                 entries,
             } => {
-                if self.follow(from, term) && self.takes_entries() {
+                if self.follow(from, term) && self.accepts_entries() {
                     self.append_offered(from, prev, commit, entries);
-                    self.matched_by_all_heard(matched_by_all);
+                    self.matched_by_all_received(matched_by_all);
                 }
             }
             Message::Heartbeat {
@@ -426,8 +428,8 @@ impl Raft {
                 round,
             } => {
                 if self.follow(from, term) {
-                    self.heartbeat_heard(from, commit, round);
-                    self.matched_by_all_heard(matched_by_all);
+                    self.heartbeat_received(from, commit, round);
+                    self.matched_by_all_received(matched_by_all);
                 }
             }
             Message::AppendReply { term, result } => {
@@ -443,10 +445,10 @@ impl Raft {
                 if self.is_reply_to_this_leader(from, term) {
                     self.heartbeat_replied(from, round, room_bytes);
                 }
-                self.answer_stranger(from);
+                self.notify_if_removed(from);
             }
-            Message::TimeoutNow { term } => self.told_to_stand(from, term),
-            Message::Removed { commit, .. } => self.removal_heard(commit),
+            Message::TimeoutNow { term } => self.timeout_now_received(from, term),
+            Message::Removed { commit, .. } => self.removal_received(commit),
             Message::Application { .. } => self.dropped += 1,
             Message::ReadIndex { term, request } => self.read_index_requested(from, term, request),
             Message::ReadIndexReply {
@@ -459,10 +461,10 @@ impl Raft {
 
     fn persisted(&mut self, io: IoId) {
         let grew = self.io.persisted(io);
-        self.forget_settled_debt();
+        self.clear_settled_debt();
         match self.role {
             Role::Candidate => self.count_votes(),
-            Role::Leader if grew => self.commit_what_a_majority_holds(),
+            Role::Leader if grew => self.advance_commit(),
             _ => {}
         }
         self.evict();
@@ -473,19 +475,19 @@ impl Raft {
             && (self.log.commit() >= self.noop || mutation!(ServesBeforeItsNoop))
     }
 
-    /// Sends something that waits for nothing.
+    /// Sends a message immediately.
     fn send(&mut self, to: NodeId, message: Message) {
         self.messages.push((to, message, None));
     }
 
-    /// Sends something that speaks of the term or the vote: it waits for the hard state.
+    /// Sends a message that depends on the term or the vote, once the hard state is durable.
     fn send_after_hard_state(&mut self, to: NodeId, message: Message) {
         let after = self.io.after_hard_state();
         self.messages.push((to, message, after));
     }
 
-    /// Acknowledges entries once they are durable. Of several acknowledgements of one turn to one
-    /// leader only the highest is sent, because it says everything the others do.
+    /// Acknowledges entries once they are durable. Of consecutive acknowledgements to one leader in
+    /// one iteration, only the highest is sent, because it implies the others.
     fn send_acceptance(&mut self, to: NodeId, match_index: LogIndex) {
         let after = self.io.after_index(match_index);
         let term = self.hard_state.term;
@@ -511,7 +513,7 @@ impl Raft {
         self.messages.push((to, message, after));
     }
 
-    /// Raises the commit index and tells the caller, once per turn.
+    /// Raises the commit index and reports it to the caller, once per iteration.
     fn commit_to(&mut self, index: LogIndex) {
         if !self.log.commit_to(index) {
             return;
@@ -523,7 +525,7 @@ impl Raft {
         }
     }
 
-    /// Tells the caller about the role, the term and the leader, if they changed.
+    /// Reports the role, the term and the leader to the caller, if they changed.
     fn announce(&mut self) {
         let now = (self.role, self.hard_state.term, self.leader);
         if now != self.announced {

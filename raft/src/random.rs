@@ -1,8 +1,8 @@
-//! A small seeded generator for timeouts. The core has no randomness of its own.
+//! A small seeded generator for timeouts. Raft has no other source of randomness.
 
 /// SplitMix64 (Steele, Lea, Flood 2014): one add, two multiplications; equal seed, equal sequence.
 ///
-/// It spreads election timeouts. Nothing that must be unguessable is made with it.
+/// It spreads election timeouts, and is not used for anything that must be unpredictable.
 #[derive(Clone, Debug)]
 pub(crate) struct SplitMix64 {
     state: u64,
@@ -21,8 +21,8 @@ impl SplitMix64 {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number from `min` to `max`, both possible. The bias of the remainder does not matter for
-    /// timeouts, because the ranges are tiny compared with 2^64.
+    /// A number from `min` to `max`, inclusive. The modulo bias does not matter for timeouts,
+    /// because the ranges are tiny compared with 2^64.
     pub(crate) fn between(&mut self, min: u32, max: u32) -> u32 {
         assert!(min <= max, "the range {min}..={max} is empty");
         let span = u64::from(max - min) + 1;

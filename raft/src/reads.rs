@@ -7,7 +7,7 @@
 use crate::types::{LogIndex, NodeId, ReadId};
 use std::collections::VecDeque;
 
-/// Who waits for a read index.
+/// The requester of a read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
     Own(ReadId),
@@ -24,7 +24,8 @@ struct Batch {
 /// The outstanding reads of a leader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
-    /// Arrived in this turn, or before the leader's no-op was committed.
+    /// Reads that have no round yet: they arrived in this iteration, during another round, or
+    /// before the leader's no-op was committed.
     arrived: Vec<Reader>,
     /// Waiting for their round, in order of rounds.
     batches: VecDeque<Batch>,
@@ -51,12 +52,12 @@ impl Reads {
         self.is_round_slow = true;
     }
 
-    /// Those that arrived, for who can answer them at once.
+    /// Takes the reads that have no round yet, so that the caller can serve them immediately.
     pub(crate) fn take_arrivals(&mut self) -> Vec<Reader> {
         std::mem::take(&mut self.arrived)
     }
 
-    /// The reads that arrived wait for `round`; `index` is the commit index now.
+    /// Assigns `round` to the reads that have none. `index` is the current commit index.
     pub(crate) fn start_round(&mut self, round: u64, index: LogIndex) {
         let ids = std::mem::take(&mut self.arrived);
         if !ids.is_empty() {
@@ -67,7 +68,7 @@ impl Reads {
         }
     }
 
-    /// A quorum has echoed `round`: takes the reads that it answers.
+    /// Takes the reads that are confirmed now that a quorum has echoed `round`.
     pub(crate) fn confirm(&mut self, round: u64) -> Vec<(Reader, LogIndex)> {
         let mut ready = Vec::new();
         while self
@@ -96,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_answers_the_reads_that_came_before_it_and_no_others() {
+    fn a_round_confirms_only_the_reads_that_arrived_before_it() {
         let own = |id| Reader::Own(ReadId(id));
         let mut reads = Reads::default();
         reads.push(own(1));

@@ -1,9 +1,9 @@
 //! The on-disk format of an entry: header, payload, and zero padding to the next 4 KiB block.
 //!
-//! The header says everything that recovery needs to judge the record and its neighbours; see
-//! [`recover`](crate::recover). `docs/FORMAT.md` has the byte table. The places of the magic, the
-//! version and the header checksum are the same in all versions, so that an unknown version can be
-//! told from a damaged header.
+//! The header has everything that recovery needs to classify the record and its neighbours; see
+//! [`recover`](crate::recover). `docs/FORMAT.md` has the byte table. The magic, the version and the
+//! header checksum have the same offsets in all versions, so that an unknown version can be
+//! distinguished from a corrupt header.
 //!
 //! A record of version 3 may store its payload as an LZ4 block. The record's length and the payload
 //! checksum refer to the stored bytes, so recovery classifies it without decompressing it.
@@ -15,7 +15,7 @@ use std::ops::Range;
 
 /// Records start at multiples of this, in bytes: the unit of direct IO.
 pub const RECORD_ALIGN: usize = 4096;
-/// The length of a record header, in bytes. The payload follows at once.
+/// The length of a record header, in bytes. The payload follows directly.
 pub const RECORD_HEADER_BYTES: usize = HEADER_CRC_AT + size_of::<u32>();
 
 const MAGIC: [u8; 8] = *b"RLRECORD";
@@ -73,33 +73,33 @@ pub enum RecordVersion {
     V3 = 3,
 }
 
-/// Whose log a record belongs to. A record of anybody else is never read as ours.
+/// Identifies the log that a record belongs to. A record of another log is never accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordIdentity {
     /// The cluster.
     pub cluster: u128,
     /// The shard within the cluster.
     pub shard: u32,
-    /// The life of the data directory: a directory that is made anew gets a new number.
+    /// Identifies the data directory. A directory that is recreated gets a new number.
     pub incarnation: u64,
 }
 
-/// Where a record is written, and what its writer knew then.
+/// The position of a record, and the state of the log when it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordPlace {
-    /// Whose log.
+    /// The log that it belongs to.
     pub identity: RecordIdentity,
     /// The number of the segment that holds the record.
     pub segment: u64,
     /// The log epoch: each restart and each truncation starts the next one, in a fresh segment.
     /// The first is 1.
     pub epoch: u64,
-    /// The first index of the epoch: records of older epochs at or above it are void. It is in
-    /// every header, so that it is known even if the first record of the epoch is damaged.
+    /// The first index of the epoch. It invalidates the records of older epochs at or above it.
+    /// Every header has it, so that it is known even if the first record of the epoch is corrupt.
     pub epoch_first: LogIndex,
-    /// The term of the entry before `epoch_first`, on which the epoch follows. It tells the log
-    /// that the epoch went on from what is left of it if another epoch is gone in between. 0 if the
-    /// epoch begins with the first entry of all, or with the record that stands for a base.
+    /// The term of the entry before `epoch_first`. If an epoch in between is missing, this
+    /// distinguishes the log that this epoch continued from the stale records that remain. It is 0
+    /// if the epoch starts with the very first entry, or with the record that represents a base.
     pub epoch_previous_term: Term,
     /// The header checksum of the record before this one in the segment; 0 for the first.
     pub previous_header_crc: u32,
@@ -112,7 +112,7 @@ pub struct RecordPlace {
 /// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordHeader {
-    /// Where it was written, and what its writer knew.
+    /// Its position, and the state of the log when it was written.
     pub place: RecordPlace,
     /// The index of the entry.
     pub index: LogIndex,
@@ -163,7 +163,7 @@ impl RecordHeader {
     }
 }
 
-/// Why bytes are no record.
+/// Why a record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
@@ -172,27 +172,27 @@ pub enum RecordError {
     TooShort {
         /// How many bytes the record needs.
         needed: usize,
-        /// How many there are.
+        /// How many bytes are available.
         found: usize,
     },
     /// No record starts here.
     #[error("the record mark is missing")]
     NoMagic,
-    /// The header is damaged.
+    /// The header is corrupt.
     #[error("header checksum mismatch: stored {found:#010x}, computed {expected:#010x}")]
     HeaderChecksum {
-        /// What the bytes give.
+        /// The computed checksum.
         expected: u32,
-        /// What the header says.
+        /// The checksum stored in the header.
         found: u32,
     },
-    /// The header is whole, but of another format.
+    /// The header is intact, but has an unsupported format version.
     #[error("the record has format version {found}, but this version reads 2 and 3")]
     UnknownVersion {
         /// The version of the record.
         found: u16,
     },
-    /// The header is whole, but a field has a value that this version never writes.
+    /// The header is intact, but a field has a value that this version never writes.
     #[error("the field \"{field}\" has the invalid value {found}")]
     Field {
         /// The name of the field.
@@ -200,12 +200,12 @@ pub enum RecordError {
         /// Its value.
         found: u64,
     },
-    /// The payload is damaged.
+    /// The payload is corrupt.
     #[error("payload checksum mismatch: stored {found:#010x}, computed {expected:#010x}")]
     PayloadChecksum {
-        /// What the bytes give.
+        /// The computed checksum.
         expected: u32,
-        /// What the header says.
+        /// The checksum stored in the header.
         found: u32,
     },
     /// The padding is not zero.
@@ -228,8 +228,9 @@ pub const fn record_bytes(payload_bytes: usize) -> usize {
     (RECORD_HEADER_BYTES + payload_bytes).next_multiple_of(RECORD_ALIGN)
 }
 
-/// Whether a block inside a whole record begins as a record does: clients write what payloads hold.
-/// In a later life of the file, when what is before it is overwritten, it could pass for one.
+/// Whether a block inside a record starts with the record magic. That can happen, because clients
+/// control payloads. When the file is reused and the preceding blocks are overwritten, recovery
+/// could mistake such a block for a record.
 pub fn hides_record(record: &[u8]) -> bool {
     let mut inside = record.chunks(RECORD_ALIGN).skip(1);
     inside.any(|block| block.starts_with(&MAGIC))
@@ -373,10 +374,10 @@ fn put(out: &mut [u8], at: usize, bytes: &[u8]) {
     out[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Reads the header at the start of `bytes`. What follows it may still be damaged.
+/// Decodes the header at the start of `bytes`. The payload may still be corrupt.
 ///
 /// # Errors
-/// The bytes do not start with a whole header of a known format version.
+/// Fails unless the bytes start with an intact header of a known format version.
 pub fn decode_header(bytes: &[u8]) -> Result<RecordHeader, RecordError> {
     let Some(header) = bytes.first_chunk::<RECORD_HEADER_BYTES>() else {
         return Err(RecordError::TooShort {
@@ -477,7 +478,7 @@ fn place_of(header: &[u8; RECORD_HEADER_BYTES]) -> RecordPlace {
 /// payload is.
 ///
 /// # Errors
-/// The bytes do not start with a whole, undamaged record of a known format version.
+/// Fails unless the bytes start with a complete, intact record of a known format version.
 pub fn decode_record(bytes: &[u8]) -> Result<(RecordHeader, Range<usize>), RecordError> {
     let header = decode_header(bytes)?;
     let payload = RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + header.payload_bytes as usize;

@@ -1,27 +1,27 @@
 //! Log recovery: decides which records are valid and where the log ends.
 //!
-//! The question is always the same. At some place a segment does not go on: was that record never
-//! completely written (*torn*: a crash came first, nobody was told that it is durable, it is cut),
-//! or was it durable once and is damaged now (*corrupt*: it may have been acknowledged, and cutting
-//! it would break a promise in silence)? What other records, written later, say about it decides;
-//! see [`verdict`]. Nothing is guessed from the looks of the damage. A corrupt log is recovered up
-//! to the damage, and what it was is in its [`Fault`].
+//! Where the records of a segment stop, recovery must distinguish two cases. A *torn* record was
+//! never completely written before a crash. It was never reported as durable, and is truncated. A
+//! *corrupt* record was durable once. It may have been acknowledged, so truncating it silently
+//! could lose data. The decision rests on what later records prove, never on how the bad bytes
+//! look; see [`verdict`]. A corrupt log is recovered up to the corruption, and its [`Fault`]
+//! describes the rest.
 //!
-//! What the writer must keep to, so that the conclusions hold:
+//! These conclusions hold only if the writer follows these rules:
 //! 1. One log write is in flight at a time. It may hold several records, but lies in one segment.
-//! 2. No offset is written twice in one life of a segment. What earlier lives of the file have left
-//!    names lower segments, or is zero.
-//! 3. A restart or a truncation waits for the write in flight, and goes on in a fresh segment with
-//!    the next epoch. All records of a segment have the same epoch.
-//! 4. `durable_upto` counts only what has completed when the record is encoded.
+//! 2. No offset is written twice in one use of a segment file. Data from earlier uses of the file
+//!    has lower segment numbers, or is zero.
+//! 3. A restart or a truncation waits for the write in flight, and continues in a fresh segment
+//!    with the next epoch. All records of a segment have the same epoch.
+//! 4. `durable_upto` covers only writes that have completed when the record is encoded.
 //!
-//! 5. The log is cut only behind what is applied and durable. The segment that holds the record at
-//!    the new base, and all after it, are kept and read again; whatever is older is no part of the
-//!    log. So nothing void outlives what made it void, and a base whose record is missing is
-//!    damage.
-//! 6. Every header names the term of the entry before its epoch. An entry is known by its index and
-//!    term, and with it everything before it (Raft paper, 5.3). So an epoch that is gone with all
-//!    its records is missed by the one behind it, unless nothing that was live is gone with it.
+//! 5. Only entries that are applied and durable are compacted. The segment with the record at the
+//!    new base and all later segments are kept and read again; older ones are not part of the log.
+//!    So an invalidated record never outlives the epoch that invalidated it, and a missing base
+//!    record is corruption.
+//! 6. Every header has the term of the entry before its epoch. An index and a term identify an
+//!    entry and all entries before it (Raft paper, 5.3). So if all records of an epoch are missing,
+//!    the next epoch reveals that, unless none of them was live.
 //!
 //! With more writes in flight a third verdict would be needed, because a record could be durable
 //! after a torn one without either having been acknowledged.
@@ -38,20 +38,20 @@ use crate::record::{RecordHeader, RecordPlace};
 use crate::types::{EntryId, LogIndex, Term};
 use verdict::{End, Verdict};
 
-/// What the hard state says about the log: everything up to `index` was durable.
+/// The hard state's record that the log was durable up to `index`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableMark {
-    /// The log epoch that the mark speaks of, as in the headers of its records: an epoch of which
-    /// a record was durable. 0 if unknown: then the mark is taken to speak of the newest epoch
-    /// found, and cannot tell that a whole epoch is missing.
+    /// The log epoch that the mark refers to, as in the record headers. At least one record of that
+    /// epoch was durable. If it is 0 (unknown), the mark applies to the newest epoch found, and
+    /// cannot reveal that a whole epoch is missing.
     pub epoch: u64,
-    /// The highest durable index; 0 says nothing.
+    /// The highest durable index; 0 proves nothing.
     pub index: LogIndex,
 }
 
 impl DurableMark {
-    /// The highest index that it says something about in a log whose newest epoch is `epoch`.
-    fn speaks_of(&self, epoch: u64) -> LogIndex {
+    /// The highest index that the mark proves durable in a log whose newest epoch is `epoch`.
+    fn proven_index(&self, epoch: u64) -> LogIndex {
         if self.epoch == 0 || self.epoch >= epoch {
             self.index
         } else {
@@ -101,7 +101,7 @@ impl RecordPosition {
     }
 }
 
-/// What was cut off, for the operator's eyes. Nothing of it was ever acknowledged.
+/// A torn write that recovery truncated, for reporting to the operator. It was never acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
     /// The segment with the unfinished write.
@@ -110,9 +110,9 @@ pub struct Cut {
     pub offset: u64,
     /// The index that it had or would have had.
     pub index: LogIndex,
-    /// How many whole headers of the same unfinished write were cut with it.
+    /// How many intact headers of the same unfinished write were truncated with it.
     pub headers_after: usize,
-    /// Why the first torn record is no record.
+    /// Why the first torn record is invalid.
     pub reason: Damage,
 }
 
@@ -133,65 +133,66 @@ impl std::fmt::Display for Cut {
     }
 }
 
-/// The log as a restart found it.
+/// The result of log recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveredLog {
-    /// Behind which entry the log begins.
+    /// The entry after which the log starts.
     pub base: EntryId,
-    /// Every live record, in order of index, from just behind the base to `last`.
+    /// Every live record in order of index, from right after the base to `last`.
     pub records: Vec<RecordPosition>,
-    /// The terms of them.
+    /// The terms of those records.
     pub runs: Vec<TermRun>,
     /// The last index; that of the base for an empty log.
     pub last: LogIndex,
-    /// The highest commit index that any header names, but not above `last` nor below the base.
+    /// The highest commit index in any header, but not above `last` or below the base.
     pub commit: LogIndex,
-    /// The highest commit index that any header names, void ones and those behind damage too. The
-    /// next recovery may take what it finds up to there for committed.
+    /// The highest commit index in any header, including invalidated headers and those after
+    /// corruption. The next recovery may treat any entry up to this index as committed.
     pub named_commit: LogIndex,
-    /// The highest epoch of any whole header, live or not. The next write uses a higher one.
+    /// The highest epoch of any intact header, live or not. The next write uses a higher one.
     pub epoch: u64,
     /// The highest number of a segment that was written to. The next write uses a higher one.
     pub highest_segment: u64,
-    /// What was cut, if anything.
+    /// The torn write that was truncated, if any.
     pub cut: Option<Cut>,
-    /// Where the log is damaged; it ends before that here, at its base if the fault is below the
-    /// base.
+    /// Where the log is corrupt. The recovered log ends before that point, or at its base if the
+    /// fault is below the base.
     pub fault: Option<Fault>,
 }
 
 impl RecoveredLog {
-    /// Whether a change of the members is lost behind a fault: who they are now is not known here.
+    /// Whether a membership change was lost after a fault, so that this node does not know the
+    /// current members.
     pub fn lacks_members(&self) -> bool {
         self.fault
             .is_some_and(|fault| fault.configuration > self.last)
     }
 
-    /// Whether the record at the base, or one before it, is damaged, so that the next recovery
-    /// would not find the base either.
+    /// Whether the record at the base or an earlier one is corrupt, so that the next recovery would
+    /// not find the base either.
     pub fn lacks_base(&self) -> bool {
         self.fault
             .is_some_and(|fault| fault.index <= self.base.index)
     }
 }
 
-/// Puts the scans of all segments together, from the one with the record at `base` on; of a log
-/// that was never cut, of all. `durable_mark` is a [`DurableMark`] or, if the epoch is unknown, a
-/// [`LogIndex`].
+/// Assembles the log from the scans of its segments, starting with the one that has the record at
+/// `base`, or with the first if the log was never compacted. `durable_mark` is a [`DurableMark`]
+/// or, if the epoch is unknown, a [`LogIndex`].
 ///
-/// A record that was durable and is damaged or missing is no error here, but the end of the log and
-/// its [`fault`](RecoveredLog::fault). Nothing may be written to such a log before the caller has
-/// decided what to do about it.
+/// A corrupt or missing record that was durable is not an error. It ends the log, and is reported
+/// as its [`fault`](RecoveredLog::fault). Nothing may be written to such a log until the caller has
+/// decided how to handle the fault.
 ///
 /// # Errors
-/// The segments do not belong together.
+/// Fails if the segments do not form one log.
 pub fn recover(
     scans: Vec<SegmentScan>,
     durable_mark: impl Into<DurableMark>,
     base: EntryId,
 ) -> Result<RecoveredLog, RecoveryError> {
     let mark = durable_mark.into();
-    let mut log = Assembly::behind(base);
+    let mut log = Assembly::with_base(base);
     let epochs = scans
         .iter()
         .filter_map(SegmentScan::any_header)
@@ -204,7 +205,7 @@ pub fn recover(
     log.found.highest_segment = written.map(|scan| scan.segment).max().unwrap_or(0);
     match log.assemble(&scans, (mark, base)) {
         Ok(()) => {}
-        Err(Stop::Refused(error)) => return Err(error),
+        Err(Stop::Rejected(error)) => return Err(error),
         Err(Stop::Corrupt(end, evidence)) => {
             let (last, configuration) = end_of(&scans);
             log.found.fault = Some(Fault {
@@ -214,9 +215,9 @@ pub fn recover(
                 evidence,
                 end: last.max(base),
                 configuration,
-                proven: mark.speaks_of(log.found.epoch),
-                newest_is_gone: mark.epoch > log.found.epoch,
-                voided_from_is_unknown: mark.epoch.max(log.found.epoch) > end.epoch,
+                proven: mark.proven_index(log.found.epoch),
+                newest_is_missing: mark.epoch > log.found.epoch,
+                invalidated_from_is_unknown: mark.epoch.max(log.found.epoch) > end.epoch,
             });
         }
     }
@@ -224,23 +225,22 @@ pub fn recover(
     Ok(log.finish())
 }
 
-/// The end of the log as its headers tell it, and its newest configuration, whatever became of the
-/// records. Headers that a later epoch has voided do not count.
+/// The end of the log and the index of its newest configuration according to the headers, even if
+/// their records are corrupt. Headers that a later epoch has invalidated do not count.
 fn end_of(scans: &[SegmentScan]) -> (EntryId, LogIndex) {
     let mut end = EntryId::default();
     let mut configuration = LogIndex::ZERO;
-    // Where the epochs begin that are later than the one being looked at, and where that one
-    // begins.
-    let (mut void_from, mut epoch, mut epoch_first) = (LogIndex::MAX, u64::MAX, LogIndex::MAX);
+    // The lowest first index of all later epochs, and the current epoch with its first index.
+    let (mut invalid_from, mut epoch, mut epoch_first) = (LogIndex::MAX, u64::MAX, LogIndex::MAX);
     for scan in scans.iter().rev() {
         if let Some(header) = scan.any_header()
             && header.place.epoch < epoch
         {
-            void_from = void_from.min(epoch_first);
+            invalid_from = invalid_from.min(epoch_first);
             (epoch, epoch_first) = (header.place.epoch, header.place.epoch_first);
         }
         for header in scan.headers().chain(&scan.strays) {
-            if header.index < void_from {
+            if header.index < invalid_from {
                 end = end.max(EntryId {
                     term: header.term,
                     index: header.index,
@@ -254,21 +254,21 @@ fn end_of(scans: &[SegmentScan]) -> (EntryId, LogIndex) {
     (end, configuration)
 }
 
-/// Why the log is not put together any further.
+/// Why the assembly of the log stops.
 enum Stop {
-    /// What lies here was durable, and is damaged or missing.
+    /// The record at this position was durable, and is corrupt or missing.
     Corrupt(End, Evidence),
-    /// It cannot be a log.
-    Refused(RecoveryError),
+    /// The segments do not form a valid log.
+    Rejected(RecoveryError),
 }
 
 impl From<RecoveryError> for Stop {
     fn from(error: RecoveryError) -> Stop {
-        Stop::Refused(error)
+        Stop::Rejected(error)
     }
 }
 
-/// The log while it is put together, segment by segment.
+/// The log while it is being assembled, segment by segment.
 #[derive(Default)]
 struct Assembly {
     found: RecoveredLog,
@@ -276,17 +276,17 @@ struct Assembly {
     epoch: u64,
     epoch_first: LogIndex,
     epoch_previous_term: Term,
-    /// The highest commit index of any header so far; and the same of those of which it is known
-    /// that their log went on as this one does.
+    /// The highest commit index in any header so far. `commit` is the same, but only of headers
+    /// that are known to belong to the history of this log.
     named_commit: LogIndex,
     commit: LogIndex,
-    /// The first record has come.
+    /// Whether the first record has been seen.
     begun: bool,
 }
 
 impl Assembly {
-    /// Nothing is found yet. The record at the base is the first that the log lacks.
-    fn behind(base: EntryId) -> Assembly {
+    /// An empty assembly. The first record that it expects is the one at the base.
+    fn with_base(base: EntryId) -> Assembly {
         let mut log = Assembly::default();
         log.found.base = base;
         log.found.last = base.index.prev();
@@ -304,7 +304,7 @@ impl Assembly {
                 offset: 0,
                 index: self.found.last.next(),
                 epoch: 0,
-                damaged: false,
+                has_defect: false,
             };
             let evidence = if base.index > LogIndex::ZERO {
                 Evidence::Base { index: base.index }
@@ -321,7 +321,7 @@ impl Assembly {
             if let Some(next) = later.first()
                 && next.segment <= scan.segment
             {
-                return Err(Stop::Refused(RecoveryError::SegmentOrder {
+                return Err(Stop::Rejected(RecoveryError::SegmentOrder {
                     before: scan.segment,
                     after: next.segment,
                 }));
@@ -332,12 +332,12 @@ impl Assembly {
                 offset: scan.end_offset,
                 index: self.found.last.next(),
                 epoch: self.epoch,
-                damaged: scan.damage.is_some(),
+                has_defect: scan.damage.is_some(),
             };
-            match verdict::judge(&end, scan, later, (mark, base), self.found.epoch) {
+            match verdict::classify(&end, scan, later, (mark, base), self.found.epoch) {
                 Verdict::Superseded | Verdict::Continued | Verdict::End => {}
                 Verdict::Corrupt(evidence) => return Err(Stop::Corrupt(end, evidence)),
-                Verdict::Torn => self.cut(scan, &end),
+                Verdict::Torn => self.truncate(scan, &end),
             }
             rest = later;
         }
@@ -350,28 +350,29 @@ impl Assembly {
         };
         let commits = scan.headers().map(|header| header.place.commit);
         self.named_commit = commits.fold(self.named_commit, LogIndex::max);
-        // What a later epoch voids need not follow on anything: a log that was cut at a fault
-        // leaves records and epochs behind that have no beginning any more.
+        // Records that a later epoch invalidates need not be contiguous: truncating a log at a
+        // fault leaves records and epochs on disk whose predecessors are gone.
         let later = later.iter().filter_map(SegmentScan::any_header);
         let newer = later.filter(|header| header.place.epoch > place.epoch);
-        let void_from = newer.map(|header| header.place.epoch_first).min();
-        let is_void = |index| void_from.is_some_and(|from| index >= from);
-        if is_void(place.epoch_first) {
+        let invalid_from = newer.map(|header| header.place.epoch_first).min();
+        let is_invalidated = |index| invalid_from.is_some_and(|from| index >= from);
+        if is_invalidated(place.epoch_first) {
             return Ok(());
         }
-        // Also a header that is cut below voids older epochs: when it was written, the write before
-        // had been given up, and what the new epoch replaces contradicted a newer leader.
+        // Even the header of a torn write invalidates older epochs. When it was written, the
+        // previous write had been abandoned, and the entries that the new epoch replaces conflicted
+        // with a newer leader.
         self.enter_epoch(scan.segment, &place)?;
         self.commit = self.named_commit;
         if !self.begun
             && let Some((_, first)) = scan.records.first()
         {
             self.begun = true;
-            // The base's segment may begin with records from before it.
+            // The segment of the base may start with earlier records.
             self.found.last = self.found.last.min(first.index.prev());
         }
         for (offset, header) in &scan.records {
-            if !is_void(header.index) {
+            if !is_invalidated(header.index) {
                 self.push(scan.segment, *offset, header)?;
             }
         }
@@ -382,7 +383,7 @@ impl Assembly {
         let (epoch, first) = (place.epoch, place.epoch_first);
         let next = self.found.last.next();
         let inconsistent = |rule| {
-            Stop::Refused(RecoveryError::Inconsistent {
+            Stop::Rejected(RecoveryError::Inconsistent {
                 segment,
                 offset: 0,
                 rule,
@@ -406,7 +407,7 @@ impl Assembly {
                 offset: 0,
                 index: next,
                 epoch: self.epoch,
-                damaged: false,
+                has_defect: false,
             };
             let evidence = Evidence::LaterEpoch {
                 segment,
@@ -415,7 +416,7 @@ impl Assembly {
             };
             return Err(Stop::Corrupt(end, evidence));
         }
-        self.follow_on(segment, place)?;
+        self.check_predecessor(segment, place)?;
         if self.epoch > 0 || self.found.base.index == LogIndex::ZERO {
             if first < self.found.base.index {
                 return Err(inconsistent("no epoch invalidates compacted entries"));
@@ -428,15 +429,15 @@ impl Assembly {
         Ok(())
     }
 
-    /// Whether the log so far is the one that the new epoch went on from: else the epoch is gone
-    /// that held the entry before it. What is before the base is not looked at.
-    fn follow_on(&self, segment: u64, place: &RecordPlace) -> Result<(), Stop> {
+    /// Checks that the log so far is the one that the new epoch continued. Otherwise the epoch that
+    /// held the preceding entry is missing. Entries before the base are not checked.
+    fn check_predecessor(&self, segment: u64, place: &RecordPlace) -> Result<(), Stop> {
         let index = place.epoch_first.prev();
         let base = self.found.base;
-        let Some(behind) = index.0.checked_sub(base.index.0) else {
+        let Some(after_base) = index.0.checked_sub(base.index.0) else {
             return Ok(());
         };
-        let at = (behind as usize).checked_sub(1);
+        let at = (after_base as usize).checked_sub(1);
         let left = at.and_then(|at| self.found.records.get(at));
         let found = left.map_or(base.term, |record| record.term);
         if found == place.epoch_previous_term {
@@ -449,7 +450,7 @@ impl Assembly {
                     offset: left.offset,
                     index,
                     epoch: self.epoch,
-                    damaged: false,
+                    has_defect: false,
                 };
                 let evidence = Evidence::EntryBefore {
                     segment,
@@ -460,7 +461,7 @@ impl Assembly {
                 };
                 Err(Stop::Corrupt(end, evidence))
             }
-            _ => Err(Stop::Refused(RecoveryError::Inconsistent {
+            _ => Err(Stop::Rejected(RecoveryError::Inconsistent {
                 segment,
                 offset: 0,
                 rule: "committed entries are never replaced",
@@ -471,7 +472,7 @@ impl Assembly {
     fn push(&mut self, segment: u64, offset: u64, header: &RecordHeader) -> Result<(), Stop> {
         let next = self.found.last.next();
         let inconsistent = |rule| {
-            Stop::Refused(RecoveryError::Inconsistent {
+            Stop::Rejected(RecoveryError::Inconsistent {
                 segment,
                 offset,
                 rule,
@@ -483,7 +484,7 @@ impl Assembly {
                 offset,
                 index: next,
                 epoch: self.epoch,
-                damaged: false,
+                has_defect: false,
             };
             let evidence = Evidence::LaterSegment {
                 segment,
@@ -497,7 +498,8 @@ impl Assembly {
         let base = self.found.base;
         self.found.last = header.index;
         if header.index <= base.index {
-            // The terms before it do not exceed it, as the terms of a segment never fall.
+            // Earlier records cannot have a higher term, because terms never decrease within a
+            // segment.
             return if header.index < base.index || header.term == base.term {
                 Ok(())
             } else {
@@ -519,7 +521,7 @@ impl Assembly {
         Ok(())
     }
 
-    fn cut(&mut self, scan: &SegmentScan, end: &End) {
+    fn truncate(&mut self, scan: &SegmentScan, end: &End) {
         if let (None, Some(reason)) = (self.found.cut, scan.damage) {
             let headers_after = scan.after.len();
             let End {
@@ -542,15 +544,16 @@ impl Assembly {
         let mut found = self.found;
         if found
             .fault
-            .is_some_and(|fault| fault.voided_from_is_unknown)
+            .is_some_and(|fault| fault.invalidated_from_is_unknown)
         {
-            // What is left may be void. Only what was committed is sure to be not.
+            // The remaining records may have been invalidated. Only committed ones are certain to
+            // be valid.
             let kept = self.commit.max(found.base.index).min(found.last);
             found.records.retain(|record| record.index <= kept);
             found.last = kept;
         }
         if found.lacks_base() {
-            // What the base stands for is in the files of the databases, and in the manifest.
+            // The state up to the base is in the database files and the manifest.
             found.records.clear();
             found.last = found.base.index;
         }

@@ -23,30 +23,30 @@ number! {
     Term, "t"
 }
 number! {
-    /// The place of an entry in the replicated log. The first entry has index 1.
+    /// The position of an entry in the replicated log. The first entry has index 1.
     ///
     /// Index 0 means "before the first entry": every log matches there, with term 0.
     LogIndex, "i"
 }
 number! {
-    /// The name of a node within its cluster. It is chosen once and never reused.
+    /// The id of a node within its cluster. It is chosen once and never reused.
     NodeId, "n"
 }
 number! {
     /// One disk operation, hard state or log append, in one sequence per [`Raft`](crate::Raft).
     ///
-    /// Ids only grow. So the late completion of an append that was truncated in the meantime can
-    /// never count for a newer one: it has a smaller id, and the newer one is still outstanding.
+    /// Ids only increase. So the late completion of an append that has since been truncated can
+    /// never count for a newer append: it has a smaller id, and the newer one is still outstanding.
     IoId, "io"
 }
 number! {
-    /// One request for a linearizable read, named by the caller. A retry needs a fresh id.
+    /// The id of a linearizable read request, chosen by the caller. A retry needs a fresh id.
     ReadId, "r"
 }
 
 impl Term {
-    /// No node ever gets here. A greater term, from a peer or a disk, is refused, so that counting
-    /// up never overflows.
+    /// No node ever reaches this term. A greater one from a peer or a disk is rejected, so that
+    /// incrementing never overflows.
     pub const MAX: Term = Term(u64::MAX / 2);
 
     /// The following term.
@@ -59,8 +59,8 @@ impl LogIndex {
     /// Before the first entry.
     pub const ZERO: LogIndex = LogIndex(0);
 
-    /// No log ever gets here. A greater index, from a peer or a disk, is refused, so that counting
-    /// up never overflows.
+    /// No log ever reaches this index. A greater one from a peer or a disk is rejected, so that
+    /// incrementing never overflows.
     pub const MAX: LogIndex = LogIndex(u64::MAX / 2);
 
     /// The following index.
@@ -68,21 +68,21 @@ impl LogIndex {
         LogIndex(self.0 + 1)
     }
 
-    /// The index before this one; of index 0, index 0.
+    /// The previous index, saturating at 0.
     pub const fn prev(self) -> LogIndex {
         LogIndex(self.0.saturating_sub(1))
     }
 }
 
-/// Which entry is meant: no two entries have both the same term and the same index.
+/// Identifies an entry: no two different entries have the same term and index.
 ///
 /// Ordered as the ends of logs are compared in an election: by term, and then by index. The
-/// default, index 0 of term 0, stands for the place before the first entry.
+/// default, index 0 of term 0, represents the position before the first entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: Term,
-    /// Its place in the log.
+    /// Its position in the log.
     pub index: LogIndex,
 }
 

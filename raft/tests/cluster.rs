@@ -1,18 +1,18 @@
 //! Clusters of one, three and five nodes under faults, from seeds.
 //!
-//! `RAFT_SEEDS` sets how many seeds run (300 by default), `RAFT_SEED` runs a single one:
-//! `RAFT_SEED=17 cargo test -p ringlite-raft --test cluster`. `RINGLITE_MUTATION` switches a known
-//! bug on, in a build with the feature `mutations`.
+//! `RAFT_SEEDS` sets how many seeds run (300 by default), and `RAFT_SEED` runs a single one:
+//! `RAFT_SEED=17 cargo test -p ringlite-raft --test
+//! cluster`. In a build with the feature `mutations`, `RINGLITE_MUTATION` enables a known bug.
 
 mod sim;
 
-use sim::faults::Struck;
+use sim::faults::FaultCounts;
 use sim::{Cluster, TICK};
 
 const SEEDS: u64 = 300;
 const FAULTY_TICKS: u64 = 300;
 
-/// Runs one seed: faults, then healing. Returns the cluster for what the tests want to count.
+/// Runs one seed: faults, then healing. Returns the cluster, for its statistics.
 fn run(seed: u64) -> Cluster {
     let size = [3, 5, 3, 1, 3][seed as usize % 5];
     let mut cluster = Cluster::new(seed, size);
@@ -43,7 +43,7 @@ fn all_invariants_hold_under_faults_and_the_cluster_heals() {
         return;
     }
     let seeds = setting("RAFT_SEEDS").unwrap_or(SEEDS);
-    let mut sum = Struck::default();
+    let mut sum = FaultCounts::default();
     let (mut elections, mut committed, mut reads, mut storage_reads) = (0, 0, 0, 0);
     for seed in 0..seeds {
         let outcome = std::panic::catch_unwind(|| run(seed));
@@ -51,23 +51,23 @@ fn all_invariants_hold_under_faults_and_the_cluster_heals() {
             eprintln!("reproduce: RAFT_SEED={seed} cargo test -p ringlite-raft --test cluster");
             std::panic::resume_unwind(panic)
         });
-        let mut struck = cluster.faults_struck();
-        for (sum, more) in sum.counts().into_iter().zip(struck.counts()) {
+        let mut injected = cluster.faults_injected();
+        for (sum, more) in sum.counts().into_iter().zip(injected.counts()) {
             *sum += *more;
         }
         elections += cluster.invariants.elections.count();
         committed += cluster.invariants.committed.entries.len();
-        reads += cluster.reads_answered;
+        reads += cluster.reads_served;
         storage_reads += cluster.storage_reads;
     }
     println!("{seeds} seeds: {sum:?}");
     println!(
         "{elections} elections, {committed} committed, {reads} reads, {storage_reads} from storage"
     );
-    let all_struck = sum.counts().into_iter().all(|count| *count > 0);
+    let all_injected = sum.counts().into_iter().all(|count| *count > 0);
     assert!(
-        seeds < 100 || (all_struck && storage_reads > 0 && reads > 0),
-        "a kind of fault never struck"
+        seeds < 100 || (all_injected && storage_reads > 0 && reads > 0),
+        "a kind of fault never occurred"
     );
     assert!(
         seeds < 100 || committed as u64 > seeds * 20,

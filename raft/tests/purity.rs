@@ -1,11 +1,10 @@
-//! Consensus and the replica stay pure: what they must not use is not in their sources, not even by
-//! accident.
+//! Checks that the sources of `raft` and `replica` use no IO, clock, threads or hash order.
 
 use std::path::Path;
 
-/// The sources of the crates that only decide, seen from this one.
+/// The source directories of the pure crates, relative to this one.
 const PURE: [&str; 2] = ["src", "../engine/replica/src"];
-/// Each with what to use instead.
+/// Each banned string, with its alternative.
 const BANNED: [(&str, &str); 9] = [
     ("std::time", "ticks"),
     (
@@ -25,7 +24,7 @@ const BANNED: [(&str, &str); 9] = [
 const EXEMPT: &str = "hex.rs";
 
 #[test]
-fn what_only_decides_uses_no_io_no_clock_no_threads_and_no_hash_order() {
+fn the_pure_crates_use_no_io_clock_threads_or_hash_order() {
     for folder in PURE {
         let mut seen = 0;
         check_folder(

@@ -64,6 +64,7 @@ async function setUp() {
   await once(receiver.listen(0, "127.0.0.1"), "listening");
   const { port } = /** @type {import("node:net").AddressInfo} */ (receiver.address());
   const options = ["--webhook", `http://127.0.0.1:${port}/`, "--webhook-database", HOOKED];
+  options.push("--statement-timeout", "10min");
   cluster = await Cluster.start({ tls: true, options });
   [host, directory] = [await cluster.follower(), dirname(cluster.authority)];
   const password = ["--password-from", join(directory, "password")];
@@ -206,6 +207,22 @@ async function cancelsLongTransactions() {
   await execute("UPDATE items SET name = 'first' WHERE id = 1");
 }
 
+async function listsAndCancelsStatements() {
+  const sql = `${ENDLESS} SELECT count(*) AS ${QUOTED} FROM n WHERE i <> 'secret'`;
+  const options = { ca: readFileSync(cluster.authority), auth: `admin:${PASSWORD}` };
+  // The read runs on the leader, and the console on a follower.
+  const parameters = new URLSearchParams({ database, level: "weak", q: sql });
+  const responded = once(https.get(`${host}/db/query?${parameters}`, options), "response");
+  await tab.press("Statements");
+  await tab.see(".running .statement", /AS "<img src=x onerror.* WHERE i <> \?$/);
+  await tab.see(".totals .statement", "UPDATE items SET name = ? WHERE id = ?");
+  await tab.audit();
+  await tab.press(`Cancel the statement in ${database}`);
+  await tab.press("Stop");
+  const [response] = await responded;
+  assert.match(JSON.stringify(await json(response)), /an operator has stopped the statement/);
+}
+
 async function showsChanges() {
   await tab.press("Changes");
   await tab.press("Turn on capture");
@@ -340,6 +357,8 @@ async function limitsReaders() {
   await Promise.all([tab.page.waitForNavigation(), tab.press("Log out")]);
   await tab.logIn("reader", PASSWORD);
   await tab.see(".account span", "reader");
+  await tab.visit("statements");
+  await tab.see(".empty h2", "Permission denied");
   await tab.visit("sql", { database });
   await tab.see(".entries", "No statements yet");
   await tab.run("SELECT name FROM items WHERE id = 7");
@@ -390,6 +409,7 @@ describe("the console", () => {
   it("writes only after a confirmation", confirmsWrites);
   it("cancels a statement", cancelsStatements);
   it("cancels a long-running transaction", cancelsLongTransactions);
+  it("lists statements without their values, and cancels one", listsAndCancelsStatements);
   it("shows changes as they commit, and resumes without gaps", showsChanges);
   it("captures and shows tables whose names need quotes", capturesNamesThatNeedQuotes);
   it("shortens large values, and reads more of one on request", showsLargeValues);

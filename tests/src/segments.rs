@@ -127,3 +127,13 @@ pub fn overwrite(path: &Path, at: u64, bytes: &[u8]) {
         .expect("the file can be written");
     file.sync_all().expect("the file can be flushed");
 }
+
+/// The index up to which a node has recorded that its log is durable.
+///
+/// # Panics
+/// If its hard state cannot be read.
+pub fn durable_mark(data: &Path) -> u64 {
+    let hard_state = std::fs::read(data.join("shard-0/hard-state")).expect("a hard state");
+    let mark = |copy: &[u8]| u64::from_le_bytes(copy[48..56].try_into().expect("8 bytes"));
+    hard_state.chunks(BLOCK_BYTES).map(mark).max().unwrap_or(0)
+}

@@ -246,7 +246,7 @@ const MISTAKES: &[Mistake] = &[
                 "a node that has lost a part of its log stands for election",
             ),
             ("DebtorVotes", "a node votes by what is left of its log"),
-            // Hardly any seed finds it, but `raft/tests/scenarios/damage.rs` does.
+            // Hardly any seed finds it, but `raft/tests/scenarios/corruption.rs` does.
             (
                 "LossNotTold",
                 "a leader is not told that what was acknowledged to it is lost",

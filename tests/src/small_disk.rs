@@ -67,6 +67,16 @@ impl SmallDisk {
         }
     }
 
+    /// Changes its size.
+    ///
+    /// # Panics
+    /// If its files need more.
+    pub fn resize(&self, bytes: usize) {
+        let mut command = Command::new("mount");
+        command.args(["-o", &format!("remount,size={bytes}")]);
+        assert!(command.arg(&self.0).status().unwrap().success());
+    }
+
     /// The mount point.
     pub fn path(&self) -> &Path {
         &self.0

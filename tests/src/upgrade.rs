@@ -1,6 +1,8 @@
 //! Upgrades of three real nodes under load, with the way back, and with what keeps an older version
 //! out once the format level is raised.
 
+mod forwarding;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -9,6 +11,7 @@ use ringlite::Client;
 use ringlite_raft::FormatLevel;
 use serde_json::Value;
 
+use self::forwarding::Forwarding;
 use crate::guarding::guard;
 use crate::nodes::{Nodes, wait_until};
 use crate::oracle::{self, Oracle};
@@ -41,6 +44,7 @@ struct Upgrade<'a> {
     older: &'a Version,
     newer: &'a Version,
     end: End,
+    forwarding: Forwarding,
     nodes: Nodes,
     oracle: Oracle,
 }
@@ -51,8 +55,8 @@ struct Upgrade<'a> {
 /// once.
 ///
 /// # Panics
-/// If a row is lost, the way back is closed before the last upgrade, or an older node is let in
-/// after it.
+/// If a row is lost, forwarding between the versions fails, the way back is closed before the last
+/// upgrade, or an older node is let in after it.
 pub fn upgrade(
     directory: &Path,
     [older, newer]: [&Version; 2],
@@ -70,6 +74,7 @@ pub fn upgrade(
         older,
         newer,
         end,
+        forwarding: Forwarding::start(&nodes, &directory.join("embedded"), &newer.arguments),
         nodes,
         oracle,
     };
@@ -78,6 +83,7 @@ pub fn upgrade(
     for version in [newer, older, newer] {
         pauses.push(upgrade.change(order[0], version));
     }
+    upgrade.forward_to_each(&order[..2]);
     pauses.push(upgrade.change(order[1], newer));
     for number in &order[..2] {
         assert_eq!(upgrade.levels(*number), [older_level], "{number}");
@@ -86,6 +92,7 @@ pub fn upgrade(
     upgrade.keep_copy(order[2], &kept);
     pauses.push(upgrade.change(order[2], newer));
     upgrade.wait_until_raised();
+    upgrade.forwarding.finish(&upgrade.nodes);
     upgrade.check_refused_directory(order[0]);
     upgrade.check_refused_newcomer(&directory.join("newcomer"));
     upgrade.check_refused_member(order[2], &kept);
@@ -120,7 +127,26 @@ impl Upgrade<'_> {
             load.wait();
             (from, Instant::now())
         });
+        self.forwarding
+            .set_upgraded(number, std::ptr::eq(version, self.newer));
+        self.forwarding.wait(&self.nodes);
         oracle.longest_pause(from, to)
+    }
+
+    /// Lets each of these nodes lead while the others forward to it, and then the former leader.
+    fn forward_to_each(&self, numbers: &[usize]) {
+        let former = self.nodes.at(self.nodes.leader().address());
+        for number in numbers.iter().copied().chain([former]) {
+            wait_until("a leadership transfer", || {
+                let id = status(&self.nodes, number)?["id"].as_u64().expect("an id");
+                let mut leader = self.nodes.leader();
+                match self.nodes.at(leader.address()) == number {
+                    true => Ok(()),
+                    false => Err(format!("{:?}", leader.transfer_leadership(id))),
+                }
+            });
+            self.forwarding.wait(&self.nodes);
+        }
     }
 
     /// Copies the directory of a node that has still the older version.
@@ -159,7 +185,9 @@ impl Upgrade<'_> {
         let before = self.logs_in(&data);
         let finished = self.serve_older(&data, &self.nodes.nodes[number].address, &[]);
         let refusal = finished.refusal();
-        assert!(refusal.contains("version"), "{refusal}");
+        // 0.1.0 takes a newer hard state for a corrupt one.
+        let reasons = ["version", "hard-state are damaged"];
+        assert!(reasons.iter().any(|it| refusal.contains(it)), "{refusal}");
         assert_eq!(self.logs_in(&data), before);
         start(&mut self.nodes, number, self.newer);
     }

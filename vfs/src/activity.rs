@@ -7,45 +7,47 @@ use std::sync::Arc;
 use crate::epoch::Epoch;
 use crate::large::{Companion, Progress, Refusal};
 
-/// After so many pages a companion hears of them: about a millisecond's work.
-const LOOK_PAGES: u32 = 256;
+/// The number of pages between two progress reports to a companion: about a millisecond of work.
+const PROGRESS_PAGES: u32 = 256;
 
-/// What a connection does in one database.
+/// A connection's activity in one database.
 #[derive(Default)]
 pub(crate) struct Activity {
     pub(crate) companion: OnceCell<Arc<dyn Companion>>,
-    /// Since the transaction has begun, or the companion was told.
+    /// Counted since the start of the transaction or the last progress report.
     pages_read: Cell<u32>,
     pages_written: Cell<u32>,
-    /// How many frames the WAL had when the companion was told.
+    /// The number of frames in the WAL at the last progress report.
     frames: Cell<usize>,
-    /// Why the last write transaction was refused a frame.
+    /// Why a frame of the last write transaction was rejected.
     pub(crate) refusal: RefCell<Option<Refusal>>,
     /// The last frame of the open transaction, if all of them were sent ahead.
     pub(crate) sent_up_to: Cell<Option<u32>>,
 }
 
 impl Activity {
-    /// A transaction begins: a short one is never interrupted by a companion.
+    /// Resets the counters when a transaction begins, so that a companion never interrupts a short
+    /// one.
     pub(crate) fn begin(&self) {
         self.pages_read.set(0);
         self.pages_written.set(0);
     }
 
-    /// A page is about to be read. That is never refused: a roll-back reads too.
+    /// Counts a page that is about to be read. Reads are never rejected, because a rollback reads
+    /// too.
     pub(crate) fn reads(&self, epoch: &Epoch) {
         self.pages_read.update(|pages| pages + 1);
-        self.goes_on(epoch);
+        self.report_progress(epoch);
     }
 
-    /// A page is about to be written; false if it must not be.
+    /// Counts a page that is about to be written. Returns false if the write must be rejected.
     pub(crate) fn writes(&self, epoch: &Epoch) -> bool {
         self.pages_written.update(|pages| pages + 1);
-        self.goes_on(epoch)
+        self.report_progress(epoch)
     }
 
-    fn goes_on(&self, epoch: &Epoch) -> bool {
-        if self.pages_read.get() + self.pages_written.get() < LOOK_PAGES {
+    fn report_progress(&self, epoch: &Epoch) -> bool {
+        if self.pages_read.get() + self.pages_written.get() < PROGRESS_PAGES {
             return true;
         }
         let frames = epoch.frames.length();

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use crate::database::Database;
-use crate::epoch::Epoch;
 use crate::error::VfsError;
 use crate::header::CommitPoint;
 use crate::large::Staged;
@@ -12,18 +11,18 @@ use crate::lock;
 use crate::page::{Page, PageNumber};
 use crate::sync::atomic::Ordering;
 
-/// How long an apply waits for a connection that holds WRITE. On a follower none does, except for
-/// the moment in which one reads a header that is being changed.
-const WRITE_PATIENCE: Duration = Duration::from_millis(50);
+/// How long an apply waits for a connection that holds WRITE. On a follower, a connection holds it
+/// only briefly, to reread a header that is being changed.
+const WRITE_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl Database {
-    /// Appends one committed set of pages, as SQLite would see the commit of another connection:
-    /// readers that have begun keep their snapshot, later ones see it. On return it is visible.
+    /// Appends one committed set of pages. SQLite sees it like the commit of another connection:
+    /// open read transactions keep their snapshot, and later ones see it. It is visible on return.
     ///
-    /// `pages` are sorted by page number and at most `page_count`; they are shared, not copied. An
-    /// empty set is for a commit that changes only the size, or nothing. What was not captured yet
-    /// counts as captured, and everything up to this commit as committed for good. Fails with
-    /// [`VfsError::WriteLockHeld`] if a transaction of SQL is writing, and with
+    /// `pages` must be sorted by page number, with none above `page_count`. They are shared, not
+    /// copied. An empty set represents a commit that changes only the size, or nothing. Uncaptured
+    /// commits then count as captured, and all commits up to this one as final. Fails with
+    /// [`VfsError::WriteLockHeld`] if an SQL transaction is writing, and with
     /// [`VfsError::InvalidPages`] without any effect.
     pub fn apply(
         &self,
@@ -33,8 +32,8 @@ impl Database {
         self.apply_staged(None, pages, page_count)
     }
 
-    /// As [`Database::apply`], of a commit of which `staged` has come ahead. Where both have a
-    /// page, `pages` counts.
+    /// Like [`Database::apply`], for a commit whose `staged` pages were received ahead of it. If
+    /// both have a page, the image in `pages` takes precedence.
     pub fn apply_staged(
         &self,
         staged: Option<Staged>,
@@ -43,10 +42,10 @@ impl Database {
     ) -> Result<CommitPoint, VfsError> {
         self.check_pages(pages, page_count)?;
         let inner = &*self.inner;
-        let _act = lock(&inner.acts);
+        let _maintenance = lock(&inner.maintenance);
         inner.require_present()?;
         let epoch = inner.epoch();
-        let write = epoch.live.locks.take_write_for_vfs(WRITE_PATIENCE);
+        let write = epoch.live.locks.take_write_for_vfs(WRITE_LOCK_TIMEOUT);
         let write = write.ok_or_else(|| VfsError::WriteLockHeld {
             name: inner.name.clone(),
         })?;
@@ -57,11 +56,10 @@ impl Database {
         } else if live.page_count() == page_count {
             return Ok(lock(&inner.history).commit_point());
         } else {
-            // Even a commit of the size alone has a frame, because its position has to be new.
-            Cow::Owned(vec![(
-                PageNumber(1),
-                self.live_page_one(&epoch, live.max_frame())?,
-            )])
+            // A commit that changes only the size still needs a frame, so that it has a new
+            // position.
+            let page = inner.page_one(&epoch, live.max_frame())?;
+            Cow::Owned(vec![(PageNumber(1), page)])
         };
         let max_frame = u32::try_from(staged_frames + pages.len())
             .ok()
@@ -74,7 +72,7 @@ impl Database {
         let all = ahead.iter().chain(&*pages);
         let appended = epoch
             .frames
-            .replace_behind(live.max_frame() as usize, spill, all);
+            .replace_after(live.max_frame() as usize, spill, all);
         appended.map_err(|fault| inner.ended(fault))?;
         let header = live.next_commit(max_frame, page_count);
         epoch.live.index.publish(&header);
@@ -91,17 +89,17 @@ impl Database {
         Ok(commit_point)
     }
 
-    /// Lets read-only connections see everything up to the commit `to`, which is committed for
-    /// good: no roll-back may go behind it from now on. Those that have begun keep their snapshot,
-    /// later ones see it. No effect if they see it already.
+    /// Declares the commit `to` final, and makes it and all earlier ones visible to read-only
+    /// connections. It must not be rolled back afterwards. Open read transactions keep their
+    /// snapshot. Does nothing if the commit is already visible.
     ///
     /// Fails with [`VfsError::UnknownCommitPoint`] if `to` was rolled back.
     pub fn show_committed(&self, to: &CommitPoint) -> Result<(), VfsError> {
         let inner = &*self.inner;
-        let _act = lock(&inner.acts);
+        let _maintenance = lock(&inner.maintenance);
         let header = {
             let history = lock(&inner.history);
-            if history.is_before_restart(to.position) {
+            if history.is_before_restart(to) {
                 return inner.require_present();
             }
             inner.require(&history, to)?.header
@@ -137,15 +135,5 @@ impl Database {
             page,
             reason,
         }
-    }
-
-    /// The newest image of page 1. The caller holds WRITE.
-    fn live_page_one(&self, epoch: &Epoch, max_frame: u32) -> Result<Page, VfsError> {
-        if let Some(page) = self.inner.page_one_in(epoch, max_frame)? {
-            return Ok(page);
-        }
-        let mut bytes = vec![0; self.page_size().as_usize()];
-        self.inner.read_file_page(PageNumber(1), &mut bytes)?;
-        Ok(Page::from(&bytes[..]))
     }
 }

@@ -1,7 +1,7 @@
 //! Single page images as of a commit, as bases for deltas.
 //!
-//! The caller verifies the rebuilt entry, so this takes no locks against checkpoints and checks
-//! no page checksums. A base that is not at hand is simply missing.
+//! The caller verifies the rebuilt entry, so this takes no locks against checkpoints and checks no
+//! page checksums. A base that is not readily available is simply missing.
 
 use crate::database::Database;
 use crate::frames::{Image, NewestFrame};
@@ -26,9 +26,9 @@ impl Database {
             let images = epoch.frames.images(&[NewestFrame { number, frame }]);
             match images.ok().and_then(|mut images| images.pop()) {
                 Some((_, Image::InMemory(page))) => return Some(page),
-                _ if frame <= epoch.live.index.backfilled() => {}
-                Some((_, spilled)) if reach == Reach::Disk => {
-                    return spilled.load(inner.page_size).ok();
+                Some((_, Image::Checkpointed)) => {}
+                Some((_, Image::Spilled(slot))) if reach == Reach::Disk => {
+                    return slot.page(inner.page_size).ok();
                 }
                 _ => return None,
             }

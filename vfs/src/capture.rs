@@ -8,26 +8,27 @@ use crate::lock;
 use crate::page::{Page, PageNumber};
 use crate::sync::atomic::Ordering;
 
-/// What committed since the last capture.
+/// The changes that were committed since the last capture.
 #[derive(Clone, Debug)]
 pub struct Capture {
-    /// The last image of each changed page, sorted by page number. Pages above `page_count`, which
-    /// a transaction may have written before it made the database smaller, are left out.
+    /// The last image of each changed page, sorted by page number. It omits pages above
+    /// `page_count`, which a transaction may have written before it shrank the database.
     pub pages: Vec<(PageNumber, Page)>,
     /// The size of the database after the last of these commits, in pages.
     pub page_count: u32,
     /// The last of these commits.
     pub commit_point: CommitPoint,
-    /// Whether the first of them was [sent ahead](crate::Verdict::Sent). Its pages are left out.
+    /// Whether the first of these commits was [sent ahead](crate::Verdict::Sent). Its pages are
+    /// omitted.
     pub follows_sent: bool,
     /// The notes of these commits, oldest first.
     pub notes: Vec<CommitNote>,
 }
 
 impl DatabaseInner {
-    /// SQLite gives WRITE back: notes what has committed. The caller still holds the slot, so the
-    /// live header is whole and the next writer has not begun. `sent_up_to` is where its commit
-    /// ends if that was sent ahead.
+    /// Records a commit, if there was one, when SQLite releases WRITE. The caller still holds the
+    /// slot, so the live header is consistent and the next writer has not begun. `sent_up_to` is
+    /// the commit's last frame if it was sent ahead.
     pub(crate) fn note_write_released(
         &self,
         epoch: &Epoch,
@@ -36,11 +37,11 @@ impl DatabaseInner {
     ) {
         let header = epoch.live.index.live_header();
         // Frames above the last committed one were spilled by a transaction that rolled back. They
-        // would stay until the next commit of that size.
-        epoch.frames.cut(header.max_frame());
+        // would otherwise stay in memory until a commit of that size overwrites them.
+        epoch.frames.truncate(header.max_frame());
         let mut history = lock(&self.history);
         if epoch.is_dead() {
-            // A roll-back has cut this commit off already.
+            // A rollback has already discarded this commit.
             return;
         }
         if history.committed != header {
@@ -55,16 +56,16 @@ impl DatabaseInner {
 }
 
 impl Database {
-    /// Takes what committed since the last capture, apply or roll-back, as one set of pages; None
-    /// if nothing has. To be called after each statement: it costs one atomic load when nothing has
-    /// changed. A commit is complete for this when SQLite has released its write lock, which it
-    /// does before the statement that commits returns, and its [`CommitNote`] has its content.
+    /// Takes all changes that were committed since the last capture, apply or rollback, as one set
+    /// of pages; `None` if there are none. Call it after each statement: without changes it costs
+    /// one atomic load. A commit can be captured once its [`CommitNote`] has content and SQLite has
+    /// released the write lock, which happens before the committing statement returns.
     pub fn take_capture(&self) -> Option<Capture> {
         let inner = &*self.inner;
         if !inner.changed.load(Ordering::Acquire) {
             return None;
         }
-        // Held to the end, so that no roll-back takes the frames away meanwhile.
+        // Held until the end, so that no rollback removes the frames meanwhile.
         let mut history = lock(&inner.history);
         if history
             .notes
@@ -88,10 +89,10 @@ impl Database {
                 newest.retain(|entry| entry.number.0 <= commit_point.page_count());
                 epoch.frames.images(&newest)
             });
-        // The epoch lives, and frames at or below a committed one are never dropped. To go on
-        // without them would lose a commit in silence.
+        // The epoch is alive, and frames at or below a committed one are never dropped. Continuing
+        // without them would silently lose a commit.
         let pages = images.ok().and_then(|images| inner.load(images).ok());
-        let pages = pages.expect("what was not sent ahead is in the memory of the living epoch");
+        let pages = pages.expect("frames that were not sent ahead are in memory");
         history.captured = history.committed;
         Some(Capture {
             pages,

@@ -7,7 +7,7 @@ use crate::epoch::Epoch;
 use crate::frames::FrameFault;
 use crate::page_set::PageSet;
 
-/// Frames that are read under one lock, for which writers wait.
+/// The number of frames that are read per lock acquisition, during which writers wait.
 const FRAMES_PER_LOCK: u32 = 4096;
 
 /// The pages that have changed since they were last taken.
@@ -27,10 +27,11 @@ impl ChangedPages {
         Ok(Some(std::mem::take(&mut self.pages)).filter(|_| was_tracking))
     }
 
-    /// Records the pages of a WAL of so many frames, which is about to be restarted.
+    /// Records the pages of the first `frames` frames, which a restart is about to remove.
     pub(crate) fn before_restart(&mut self, epoch: &Epoch, frames: u32) {
         let is_complete = self.advance(epoch, frames).is_ok();
-        self.frame = self.frame.filter(|_| is_complete).map(|_| 0);
+        let frame = self.frame.filter(|_| is_complete);
+        self.frame = frame.map(|frame| frame - frames);
     }
 
     fn advance(&mut self, epoch: &Epoch, to: u32) -> Result<(), FrameFault> {

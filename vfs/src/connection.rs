@@ -18,27 +18,32 @@ use crate::wal_position::WalPosition;
 impl Database {
     /// Opens a new SQLite connection on this database.
     ///
-    /// It is in WAL mode (which is verified), with `synchronous=OFF` because the log is the
-    /// durability, without automatic checkpoints or one on close, with foreign keys enforced,
-    /// temporary tables in temporary files, the extensions of the [`crate::VfsOptions`] loaded and
-    /// loading of others off, and no busy handler, so that a
-    /// held lock is reported at once. SQLite does not serialise its use (`SQLITE_OPEN_NOMUTEX`):
-    /// it may move between threads but not be shared, as Rust sees to. Other open databases of the
-    /// same [`crate::Vfs`] can be attached by name.
+    /// The connection has these settings:
     ///
-    /// Authorisation and limits are the caller's. In particular a URI in `ATTACH` can name another
-    /// VFS, which nothing here can refuse.
+    /// - WAL mode, which is verified, and `synchronous=OFF`, because the log provides durability;
+    /// - no automatic checkpoints, and none on close;
+    /// - foreign keys enforced, and temporary tables in temporary files;
+    /// - the extensions of the [`crate::VfsOptions`] loaded, and loading of others disabled;
+    /// - no busy handler, so that a held lock is reported immediately.
+    ///
+    /// SQLite does not serialise its use (`SQLITE_OPEN_NOMUTEX`). It may move between threads but
+    /// not be shared, which its Rust type enforces. Other open databases of the same [`crate::Vfs`]
+    /// can be attached by name.
+    ///
+    /// The caller is responsible for authorisation and limits. In particular, a URI in `ATTACH` can
+    /// name another VFS, which this crate cannot prevent.
     pub fn connect(&self) -> Result<Connection, VfsError> {
         self.connect_as(OpenFlags::SQLITE_OPEN_READ_WRITE)
     }
 
-    /// Opens a new SQLite connection that only reads, and sees nothing but what is committed for
-    /// good: commits up to the last one that [`Database::show_committed`] or [`Database::apply`]
-    /// has shown. What it was told it may tell without waiting for anything. For the rest it is as
-    /// a connection by [`Database::connect`]; a roll-back ends it as well.
+    /// Opens a new read-only SQLite connection that sees only final commits: those up to the last
+    /// [`Database::show_committed`] or [`Database::apply`]. Its results can be returned to clients
+    /// without waiting for replication. Otherwise it is like a connection from
+    /// [`Database::connect`], and a rollback also invalidates it.
     pub fn connect_committed(&self) -> Result<Connection, VfsError> {
         let connection = self.connect_as(OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        // It uses pages where the VFS has them, of which this is no bound.
+        // This lets SQLite use the VFS's cached pages in place. The value does not limit that
+        // cache.
         connection
             .pragma_update(None, "mmap_size", i32::MAX)
             .map_err(|source| self.connect_error("set up a connection", source))?;
@@ -73,7 +78,7 @@ impl Database {
             .map_err(|source| self.connect_error("set up a connection", source))?;
         extensions::load(&connection, &self.inner.vfs.options.extensions)?;
         match mode.as_str() {
-            // The name may be another database's by now.
+            // The name may belong to another database by now.
             "wal" if !self.owns(&connection) => Err(VfsError::Removed {
                 name: self.name().to_owned(),
             }),
@@ -85,7 +90,7 @@ impl Database {
         }
     }
 
-    /// Sets everything that [`Database::connect`] promises; returns the journal mode.
+    /// Applies the settings that [`Database::connect`] documents, and returns the journal mode.
     fn set_up(&self, connection: &Connection) -> rusqlite::Result<String> {
         connection.busy_timeout(std::time::Duration::ZERO)?;
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
@@ -102,7 +107,7 @@ impl Database {
         Ok(mode)
     }
 
-    /// Whether the connection is one on this database.
+    /// Whether the connection is open on this database.
     fn owns(&self, connection: &Connection) -> bool {
         let is_this = |handle: &MainHandle| Arc::ptr_eq(&handle.database, &self.inner);
         with_handle(connection, "main", is_this).unwrap_or(false)
@@ -117,26 +122,26 @@ impl Database {
     }
 }
 
-/// The snapshot that a connection was granted last on one of its schemas (`main`, or the name of an
-/// attached database); None if it has not read yet, or if there is no such schema of a
-/// [`Database`].
+/// The snapshot that a connection was last granted on one of its schemas (`main`, or the name of an
+/// attached database). `None` if it has not read yet, or if the schema is not a [`Database`].
 ///
-/// It is exactly what a running read transaction sees, because it is the last commit that was live
-/// when the read lock was granted. A commit of the connection itself does not change it. While
-/// another thread commits it may for a moment be ahead of [`Database::commit_point`], because
-/// SQLite publishes a commit before it gives back the write lock.
+/// It is exactly the state that a running read transaction sees, because it is the last commit that
+/// was live when the read lock was granted. The connection's own commits do not change it. While
+/// another thread commits, it may briefly be ahead of [`Database::commit_point`], because SQLite
+/// publishes a commit before it releases the write lock.
 pub fn read_position(connection: &Connection, schema: &str) -> Option<WalPosition> {
     with_handle(connection, schema, MainHandle::snapshot).flatten()
 }
 
-/// The snapshot of the read transaction that a connection has open on one of its schemas; None if
-/// it has none. While it has, no backfill goes beyond it and the WAL is not restarted.
+/// The snapshot of a connection's open read transaction on one of its schemas; `None` if it has
+/// none. While the transaction is open, no checkpoint passes that snapshot and the WAL is not
+/// restarted.
 pub fn held_snapshot(connection: &Connection, schema: &str) -> Option<WalPosition> {
     with_handle(connection, schema, MainHandle::held_snapshot).flatten()
 }
 
-/// Whether a roll-back or the removal of the database has ended what a connection can read of one
-/// of its schemas. It can only be closed then.
+/// Whether a rollback or the removal of the database has invalidated one of a connection's schemas.
+/// The connection can then only be closed.
 pub fn is_ended(connection: &Connection, schema: &str) -> bool {
     with_handle(connection, schema, |handle| handle.epoch.is_dead()).unwrap_or(false)
 }
@@ -148,26 +153,26 @@ pub fn transaction_is_too_large(connection: &Connection, schema: &str) -> bool {
     with_handle(connection, schema, is_it).unwrap_or(false)
 }
 
-/// Why the last write transaction of a connection on one of its schemas got `SQLITE_FULL` from the
-/// WAL, if it did and this is the first time that somebody asks.
+/// Takes the reason for which the WAL returned `SQLITE_FULL` to a connection's last write
+/// transaction on one of its schemas, if it did. Later calls return `None`.
 pub fn take_refusal(connection: &Connection, schema: &str) -> Option<Refusal> {
     with_handle(connection, schema, |handle| handle.activity.refusal.take()).flatten()
 }
 
-/// Gives one of the schemas of a connection a companion, unless it has one.
+/// Sets the companion for one of a connection's schemas, unless it already has one.
 pub fn accompany(connection: &Connection, schema: &str, companion: Arc<dyn Companion>) {
     with_handle(connection, schema, |handle| {
         drop(handle.activity.companion.set(companion));
     });
 }
 
-/// Whether a connection holds the write lock on one of its schemas; false if there is no such
-/// schema of a [`Database`].
+/// Whether a connection holds the write lock on one of its schemas; false if the schema is not a
+/// [`Database`].
 pub fn holds_write_lock(connection: &Connection, schema: &str) -> bool {
     with_handle(connection, schema, MainHandle::holds_write_lock).unwrap_or(false)
 }
 
-/// The database that a connection has as one of its schemas; None if there is no such schema of a
+/// The database that backs one of a connection's schemas; `None` if the schema is not a
 /// [`Database`].
 pub fn schema_database(connection: &Connection, schema: &str) -> Option<Database> {
     with_handle(connection, schema, |handle| Database {
@@ -175,11 +180,11 @@ pub fn schema_database(connection: &Connection, schema: &str) -> Option<Database
     })
 }
 
-/// Asks the handle of a schema, if it is one of ours.
+/// Calls `inspect` with the file handle of a schema, if the handle belongs to this VFS.
 fn with_handle<T>(
     connection: &Connection,
     schema: &str,
-    ask: impl FnOnce(&MainHandle) -> T,
+    inspect: impl FnOnce(&MainHandle) -> T,
 ) -> Option<T> {
     let schema: Cow<'_, CStr> = match schema {
         "main" => c"main".into(),
@@ -199,12 +204,12 @@ fn with_handle<T>(
     if code != ffi::SQLITE_OK || file.is_null() {
         return None;
     }
-    // SAFETY: SQLite gave a file object, whose first field are its methods (null if closed).
+    // SAFETY: SQLite returned a file object, whose first field is its methods (null if closed).
     let methods = unsafe { (*file).pMethods };
     if !std::ptr::eq(methods, &raw const MAIN_METHODS) {
         return None;
     }
-    // SAFETY: these are the methods of main files, so the file is an open one of ours, and the
+    // SAFETY: these are the methods of main files, so this is one of our open files. The
     // connection, which keeps it open, is borrowed.
-    Some(ask(unsafe { handle_of::<MainHandle>(file) }))
+    Some(inspect(unsafe { handle_of::<MainHandle>(file) }))
 }

@@ -19,9 +19,9 @@ const DATABASE_HEADER_BYTES: usize = 100;
 /// The type of a B-tree page that is a leaf of a table (section 1.6).
 const LEAF_TABLE_PAGE: u8 = 13;
 
-/// Checks that `name` may name a database: 1 to 128 bytes of `A-Z a-z 0-9 . _ -`, not beginning
-/// with a dot, and not ending as SQLite's own companion files or our checksums do. Such a name is a
-/// plain file name in every file system, and no URI to SQLite.
+/// Checks that `name` is a valid database name: 1 to 128 bytes of `A-Z a-z 0-9 . _ -`, not starting
+/// with a dot, and without the suffix of SQLite's auxiliary files or of our checksum files. Such a
+/// name is a plain file name on every file system, and SQLite does not parse it as a URI.
 pub fn validate_database_name(name: &str) -> Result<(), VfsError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     let reason = if name.is_empty() {
@@ -50,9 +50,9 @@ pub fn validate_database_name(name: &str) -> Result<(), VfsError> {
 
 /// The first and only page of a new, empty database in WAL mode.
 ///
-/// It is what SQLite itself would write, but for bytes 96 to 99: the version of the library stays
-/// 0, so that every replica, of whatever version, creates the same bytes. The text encoding and the
-/// schema format are set by the first `CREATE`.
+/// It is the page that SQLite itself would write, except for bytes 96 to 99: the library version
+/// stays 0, so that replicas of all versions create the same bytes. The first `CREATE` sets the
+/// text encoding and the schema format.
 pub fn first_page(page_size: PageSize) -> Vec<u8> {
     let size_bytes = page_size.to_file_bytes();
     let mut page = vec![0; page_size.as_usize()];
@@ -62,14 +62,14 @@ pub fn first_page(page_size: PageSize) -> Vec<u8> {
     put(0, MAGIC);
     put(16, &size_bytes);
     put(VERSIONS.start, &[2, 2]);
-    // No reserved bytes per page; then three payload fractions that have to be these.
+    // No reserved bytes per page, then the three payload fractions, which have fixed values.
     put(20, &[0, 64, 32, 32]);
     // The change counter, the size in pages, and the change counter that this size is valid for.
     put(24, &1u32.to_be_bytes());
     put(28, &1u32.to_be_bytes());
     put(92, &1u32.to_be_bytes());
     put(DATABASE_HEADER_BYTES, &[LEAF_TABLE_PAGE]);
-    // Where the cells begin: at the end of the page, 65536 being written as 0.
+    // The start of the cell content area: the end of the page, with 65536 encoded as 0.
     put(
         DATABASE_HEADER_BYTES + 5,
         &(page_size.bytes() as u16).to_be_bytes(),
@@ -77,13 +77,13 @@ pub fn first_page(page_size: PageSize) -> Vec<u8> {
     page
 }
 
-/// Writes a new database file that consists of `page_one`, durably: under a temporary name, synced,
-/// renamed, and the directory synced. On return a power loss does not undo it. Its checksums come
-/// first, so that no file is ever without them.
+/// Durably creates a database file that consists of `page_one`. It is written under a temporary
+/// name and renamed, and the file and directory are synced, so it survives a power loss once this
+/// returns. Its checksums are written first, so that the file never exists without them.
 ///
-/// An identical file that exists is left alone (and synced, because who wrote it may not have come
-/// to that); a different one is [`VfsError::FileDiffers`]. `page_one` has to be a first page in WAL
-/// mode, such as [`first_page`] makes. To be called for one name by one thread at a time.
+/// An identical existing file is kept, and synced in case its writer did not get that far. A
+/// different one gives [`VfsError::FileDiffers`]. `page_one` must be a first page in WAL mode, such
+/// as from [`first_page`]. Only one thread at a time may call this for a given name.
 pub fn create_database_file(directory: &Path, name: &str, page_one: &[u8]) -> Result<(), VfsError> {
     create_marked_database_file(directory, name, page_one, |_| Ok(()))?;
     for suffix in page_sums::DATABASE_FILE_SUFFIXES {
@@ -92,9 +92,9 @@ pub fn create_database_file(directory: &Path, name: &str, page_one: &[u8]) -> Re
     sync_file(directory)
 }
 
-/// As [`create_database_file`], but the new file is given to `mark` before it has its name, to
-/// leave something on it that is there whenever the file is. Nothing is synced: the database is
-/// durable after [`Database::sync_file`](crate::Database::sync_file) and a sync of the directory.
+/// Like [`create_database_file`], but passes the new file to `mark` before it is renamed, so that a
+/// marker on it exists whenever the file does. Nothing is synced: the database is durable after
+/// [`Database::sync_file`](crate::Database::sync_file) and a sync of the directory.
 pub fn create_marked_database_file(
     directory: &Path,
     name: &str,
@@ -106,7 +106,7 @@ pub fn create_marked_database_file(
     let page_size = match page_size_of(page_one) {
         Ok(page_size) if page_size.as_usize() == page_one.len() => page_size,
         Ok(_) => {
-            let reason = "the first page has not the length that it says";
+            let reason = "the length of the first page differs from its page size";
             return Err(VfsError::NotADatabase { path, reason });
         }
         Err(reason) => return Err(VfsError::NotADatabase { path, reason }),
@@ -127,14 +127,14 @@ pub fn create_marked_database_file(
     }
 }
 
-/// Makes `bytes` the content of a file, whatever it was. `finish` gets the file before it has its
-/// name.
+/// Creates or replaces a file with `bytes`. `finish` is called on the file before it is renamed.
 pub(crate) fn write_whole(
     path: &Path,
     bytes: &[u8],
     finish: impl FnOnce(&File) -> io::Result<()>,
 ) -> Result<(), VfsError> {
-    // One name for all attempts, so that what a crash left is overwritten and not gathered.
+    // All attempts use the same name, so that leftovers of crashes are overwritten and do not
+    // accumulate.
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.new"));
     let failed = |operation| {
@@ -154,8 +154,8 @@ pub(crate) fn sync_file(path: &Path) -> Result<(), VfsError> {
         .map_err(|source| VfsError::io("sync", path, source))
 }
 
-/// Checks the header at the start of a database file and returns its page size, or says what makes
-/// it unfit to be the base of an in-memory WAL.
+/// Checks the header at the start of a database file. Returns its page size, or the reason why it
+/// cannot be the base of an in-memory WAL.
 pub(crate) fn page_size_of(start: &[u8]) -> Result<PageSize, &'static str> {
     if start.len() < DATABASE_HEADER_BYTES {
         return Err("it is shorter than a database header");
@@ -174,12 +174,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_could_leave_the_directory_or_collide_are_refused() {
+    fn names_that_could_leave_the_directory_or_collide_are_rejected() {
         for name in ["a", "bank.db", "A-1_b.c", "wal", "x-walx", &"n".repeat(128)] {
             assert!(validate_database_name(name).is_ok(), "{name}");
         }
         let long = "n".repeat(129);
-        let refused = [
+        let rejected = [
             "",
             ".",
             "..",
@@ -198,13 +198,13 @@ mod tests {
             "x.sum",
             &long,
         ];
-        for name in refused {
+        for name in rejected {
             assert!(validate_database_name(name).is_err(), "{name:?}");
         }
     }
 
     #[test]
-    fn headers_that_are_no_base_for_a_wal_are_refused() {
+    fn invalid_and_non_wal_headers_are_rejected() {
         let good = first_page(PageSize::DEFAULT);
         assert_eq!(page_size_of(&good), Ok(PageSize::DEFAULT));
         assert!(page_size_of(&good[..99]).is_err());

@@ -20,15 +20,15 @@ use crate::vfs_state::VfsInner;
 use crate::wal_position::WalPosition;
 use crate::{lock, read_lock};
 
-/// A database file with an in-memory WAL above it. A clonable handle, usable from any thread.
+/// A database file with an in-memory WAL on top. This is a clonable handle, usable from any thread.
 ///
-/// The name stays taken until the last handle and the last connection are gone.
+/// The name stays in use until the last handle is dropped and the last connection is closed.
 #[derive(Clone)]
 pub struct Database {
     pub(crate) inner: Arc<DatabaseInner>,
 }
 
-/// What the handles of a database and its connections share.
+/// The state that a database's handles and connections share.
 pub(crate) struct DatabaseInner {
     /// Keeps the VFS registered.
     pub(crate) vfs: Arc<VfsInner>,
@@ -39,36 +39,36 @@ pub(crate) struct DatabaseInner {
     pub(crate) writable: AtomicBool,
     /// Whether something has committed since the last capture; a hint that is read without a lock.
     pub(crate) changed: AtomicBool,
-    /// Whether the name was given away. Every handle is dead then. Set under `acts` and `history`.
+    /// Whether the database was removed, which invalidates all handles. Set while holding
+    /// `maintenance` and `history`.
     pub(crate) removed: AtomicBool,
-    /// Until when new read transactions wait. Read under no other lock.
+    /// The time until which new read transactions wait. Read without holding any other lock.
     pub(crate) parked_until: Mutex<Option<Instant>>,
-    /// Whether there is something to read in `parked_until`; a hint that is read without a lock.
+    /// Whether `parked_until` is set; a hint that is read without a lock.
     pub(crate) parked: AtomicBool,
-    /// Whether a connection is committing here and in other databases: no read transaction begins.
+    /// Whether a connection is committing to this and other databases. No read transaction begins
+    /// meanwhile.
     pub(crate) jointly_committed: AtomicBool,
-    /// What its user calls it: see [`Database::label`].
+    /// See [`Database::label`].
     pub(crate) label: AtomicU64,
     /// See [`Database::mark`].
     pub(crate) marked: AtomicBool,
-    /// Held through an apply, a roll-back, a restart, and the begin and the end of a backfill. Lock
-    /// tables are per epoch, so their slots alone would not keep two of them apart. It is taken
-    /// before WRITE, that before `history`, that before `current`, that before any lock inside an
-    /// epoch.
-    pub(crate) acts: Mutex<()>,
+    /// Held during an apply, a rollback, a restart, and the start and end of a checkpoint. Lock
+    /// tables are per epoch, so their slots alone would not serialise these operations. The lock
+    /// order is this lock, WRITE, `history`, `current`, and then any lock inside an epoch.
+    pub(crate) maintenance: Mutex<()>,
     pub(crate) history: Mutex<History>,
     pub(crate) current: RwLock<Arc<Epoch>>,
     /// For the continuous backup. Taken after `history`.
     pub(crate) changed_pages: Mutex<ChangedPages>,
-    /// How often SQLite asked for recovery, which it never should.
+    /// How often SQLite has requested recovery, which should never happen.
     pub(crate) recovery_requests: AtomicU64,
-    /// The first damaged page that was read from the file since it was last known to be right.
-    damage: Mutex<Option<PageNumber>>,
+    /// The first corrupt page that was read from the file since it was last known to be intact.
+    corrupt_page: Mutex<Option<PageNumber>>,
 }
 
 impl DatabaseInner {
-    /// Opens the file and puts an empty WAL above it. The file is looked at unless its page size is
-    /// given.
+    /// Opens the file with an empty WAL. Its header is checked unless the page size is given.
     pub(crate) fn open(
         vfs: Arc<VfsInner>,
         directory: &Path,
@@ -77,8 +77,8 @@ impl DatabaseInner {
     ) -> Result<DatabaseInner, VfsError> {
         let file = MainFile::open(directory, name, known_page_size, Arc::clone(&vfs.pages))?;
         let page_size = file.page_size();
-        // A power loss in the middle of a backfill may leave a part of the last page, which the
-        // replay of the log completes, as it does any other page of that backfill.
+        // A power loss during a checkpoint may leave a partial last page. Log replay restores it,
+        // like any other page of that checkpoint.
         let page_count = u32::try_from(file.bytes().div_ceil(u64::from(page_size.bytes())))
             .map_err(|_| VfsError::NotADatabase {
                 path: directory.join(name),
@@ -99,21 +99,21 @@ impl DatabaseInner {
             jointly_committed: AtomicBool::new(false),
             label: AtomicU64::new(0),
             marked: AtomicBool::new(false),
-            acts: Mutex::new(()),
+            maintenance: Mutex::new(()),
             history: Mutex::new(History::new(header)),
             current: RwLock::new(Arc::new(Epoch::first(page_size, &header))),
             changed_pages: Mutex::new(ChangedPages::default()),
             recovery_requests: AtomicU64::new(0),
-            damage: Mutex::new(None),
+            corrupt_page: Mutex::new(None),
         })
     }
 
-    /// The epoch that lives now.
+    /// The current epoch.
     pub(crate) fn epoch(&self) -> Arc<Epoch> {
         read_lock(&self.current).clone()
     }
 
-    /// Reads one page of the file, as [`MainFile::read_page`] does, and takes note of damage.
+    /// Reads one page of the file like [`MainFile::read_page`], and records any corruption.
     pub(crate) fn read_file_page(
         &self,
         number: PageNumber,
@@ -121,37 +121,37 @@ impl DatabaseInner {
     ) -> Result<usize, VfsError> {
         self.file
             .read_page(number, into)
-            .inspect_err(|error| self.note_damage(number, error))
+            .inspect_err(|error| self.record_corruption(number, error))
     }
 
-    /// The same for one that others may have read lately.
+    /// The same, through the shared page cache.
     pub(crate) fn pooled_page(&self, number: PageNumber) -> Result<(PooledPage, usize), VfsError> {
         self.file
             .pooled_page(number)
-            .inspect_err(|error| self.note_damage(number, error))
+            .inspect_err(|error| self.record_corruption(number, error))
     }
 
-    /// Takes note of a page that could not be read because it is damaged, and says so loudly if it
-    /// is the first one.
-    pub(crate) fn note_damage(&self, number: PageNumber, error: &VfsError) {
-        if !main_file::is_damage(error) {
+    /// Records a page if the error shows that it is corrupt. The first such page is logged and
+    /// reported.
+    pub(crate) fn record_corruption(&self, number: PageNumber, error: &VfsError) {
+        if !main_file::is_corruption(error) {
             return;
         }
-        let mut damage = lock(&self.damage);
-        if damage.is_none() {
-            *damage = Some(number);
-            drop(damage);
+        let mut corrupt_page = lock(&self.corrupt_page);
+        if corrupt_page.is_none() {
+            *corrupt_page = Some(number);
+            drop(corrupt_page);
             tracing::error!("the database {} has failed: {error}", self.name);
-            lock(&self.vfs.damaged).push(self.label.load(Ordering::Relaxed));
+            lock(&self.vfs.corrupt).push(self.label.load(Ordering::Relaxed));
         }
     }
 
-    /// Damage is told anew from now on.
-    pub(crate) fn forget_damage(&self) {
-        *lock(&self.damage) = None;
+    /// Clears the recorded corruption, so that the next corrupt page is reported again.
+    pub(crate) fn clear_corruption(&self) {
+        *lock(&self.corrupt_page) = None;
     }
 
-    /// Fails if the name was given away. To be asked under `acts` or `history`.
+    /// Fails if the database was removed. The caller holds `maintenance` or `history`.
     pub(crate) fn require_present(&self) -> Result<(), VfsError> {
         match self.removed.load(Ordering::Acquire) {
             true => Err(VfsError::Removed {
@@ -161,7 +161,7 @@ impl DatabaseInner {
         }
     }
 
-    /// What `point` is called today; fails unless it is part of the history.
+    /// Resolves `point` to its current position. Fails unless it is part of the history.
     pub(crate) fn require(
         &self,
         history: &History,
@@ -176,23 +176,23 @@ impl DatabaseInner {
             })
     }
 
-    /// The last frame of each of `ends`, except for those before the last restart of the WAL. Fails
-    /// if one was rolled back.
+    /// Each of `ends` as it is resolved, and as it was given, except for those that a restart of
+    /// the WAL has removed. Fails if one was rolled back.
     pub(crate) fn require_ends<'a>(
         &self,
         history: &History,
         ends: &'a [CommitPoint],
-    ) -> Result<Vec<(u32, &'a CommitPoint)>, VfsError> {
+    ) -> Result<Vec<(CommitPoint, &'a CommitPoint)>, VfsError> {
         self.require_present()?;
         ends.iter()
-            .filter(|end| !history.is_before_restart(end.position))
-            .map(|end| Ok((self.require(history, end)?.position.frame, end)))
+            .filter(|end| !history.is_before_restart(end))
+            .map(|end| Ok((self.require(history, end)?, end)))
             .collect()
     }
 
     /// Fails if the file may already hold pages that are newer than the commit `point`, or pruning
     /// has passed it.
-    pub(crate) fn require_above_backfill(
+    pub(crate) fn require_readable(
         &self,
         epoch: &Epoch,
         point: &CommitPoint,
@@ -208,35 +208,44 @@ impl DatabaseInner {
         }
     }
 
-    /// What the system has said of the file of a large transaction.
+    /// Wraps an error from reading the spill file of a large transaction.
     pub(crate) fn unreadable_spill(&self, error: std::io::Error) -> VfsError {
         let directory = &self.vfs.options.temporary_directory;
         VfsError::io("read a large transaction in", directory, error)
     }
 
-    /// Images of frames, of which some may have to come from the disk.
+    /// Loads the images of frames, some of which may have to be read from disk.
     pub(crate) fn load(
         &self,
         images: Vec<(PageNumber, Image)>,
     ) -> Result<Vec<(PageNumber, Page)>, VfsError> {
-        let load = |(number, image): (_, Image)| Ok((number, image.load(self.page_size)?));
-        let pages = images.into_iter().map(load).collect::<Result<_, _>>();
-        pages.map_err(|error| self.unreadable_spill(error))
+        let load = |(number, image)| Ok((number, self.load_one(number, image)?));
+        images.into_iter().map(load).collect()
     }
 
-    /// Page 1 as of frame `max_frame` (or of the horizon, if that is later), if it is in the WAL.
-    pub(crate) fn page_one_in(
-        &self,
-        epoch: &Epoch,
-        max_frame: u32,
-    ) -> Result<Option<Page>, VfsError> {
+    fn load_one(&self, number: PageNumber, image: Image) -> Result<Page, VfsError> {
+        match image {
+            Image::InMemory(page) => Ok(page),
+            Image::Spilled(slot) => {
+                (slot.page(self.page_size)).map_err(|error| self.unreadable_spill(error))
+            }
+            Image::Checkpointed => {
+                let mut read = Ok(0);
+                let page = Page::build(self.page_size, |into| {
+                    read = self.read_file_page(number, into);
+                });
+                read.map(|_| page)
+            }
+        }
+    }
+
+    /// Page 1 as of frame `max_frame`, or of the horizon if that is later.
+    pub(crate) fn page_one(&self, epoch: &Epoch, max_frame: u32) -> Result<Page, VfsError> {
         let image = epoch.frames.newest_image(PageNumber(1), max_frame);
-        let image = image.map_err(|fault| self.ended(fault))?;
-        let page = image.map(|image| image.load(self.page_size)).transpose();
-        page.map_err(|error| self.unreadable_spill(error))
+        self.load_one(PageNumber(1), image.map_err(|fault| self.ended(fault))?)
     }
 
-    /// The fault of a frame store that was asked for frames of its own history.
+    /// The error for a frame store that could not return frames of its own history.
     pub(crate) fn ended(&self, _fault: FrameFault) -> VfsError {
         match self.require_present() {
             Err(removed) => removed,
@@ -248,7 +257,7 @@ impl DatabaseInner {
 }
 
 impl Database {
-    /// The name that it was opened by.
+    /// The name under which it was opened.
     pub fn name(&self) -> &str {
         &self.inner.name
     }
@@ -258,9 +267,9 @@ impl Database {
         self.inner.page_size
     }
 
-    /// Says whether SQL may take the write lock, as on a leader. It may not at first. When it may
-    /// not, SQLite's writers get `SQLITE_BUSY` (never `SQLITE_READONLY`, which a reader that meets
-    /// a header in the middle of a change would get too). A transaction that has the lock keeps it.
+    /// Sets whether SQL may take the write lock, as on a leader. The default is false, and SQLite's
+    /// writers then get `SQLITE_BUSY`. (`SQLITE_READONLY` would also be returned to a reader that
+    /// finds a header in the middle of a change.) A transaction that already has the lock keeps it.
     pub fn set_writable(&self, writable: bool) {
         self.inner.writable.store(writable, Ordering::Release);
     }
@@ -271,18 +280,19 @@ impl Database {
         Some(Database { inner })
     }
 
-    /// A number of the user's own, by which it knows the database that it finds behind a connection
-    /// ([`crate::schema_database`]); 0 at first.
+    /// A number of the caller's choice, by which it identifies the database of a connection
+    /// ([`crate::schema_database`]). Initially 0.
     pub fn label(&self) -> u64 {
         self.inner.label.load(Ordering::Relaxed)
     }
 
-    /// Sets the number that [`Database::label`] gives, for all handles.
+    /// Sets the number that [`Database::label`] returns, for all handles.
     pub fn set_label(&self, label: u64) {
         self.inner.label.store(label, Ordering::Relaxed);
     }
 
-    /// Sets a flag of the user's own, for all handles and for as long as the database is open.
+    /// Sets a flag for the caller's own use, for all handles and for as long as the database is
+    /// open.
     pub fn mark(&self) {
         self.inner.marked.store(true, Ordering::Release);
     }
@@ -292,17 +302,17 @@ impl Database {
         self.inner.marked.load(Ordering::Acquire)
     }
 
-    /// The last commit, of SQL or applied, whether captured or not.
+    /// The last commit, made by SQL or applied, whether captured or not.
     pub fn commit_point(&self) -> CommitPoint {
         lock(&self.inner.history).commit_point()
     }
 
-    /// Where the last commit ends that was captured, applied or rolled back to.
+    /// The position of the last commit that was captured, applied or rolled back to.
     pub fn captured_position(&self) -> WalPosition {
         lock(&self.inner.history).captured_position()
     }
 
-    /// Whether somebody reads a past state, at or below which backfills stay meanwhile.
+    /// Whether a past state is pinned. Checkpoints do not pass it meanwhile.
     pub fn is_pinned(&self) -> bool {
         lock(&self.inner.history).oldest_pin().is_some()
     }
@@ -327,27 +337,27 @@ impl Database {
         is_open.then(|| frames * u64::from(self.page_size().bytes()))
     }
 
-    /// How often SQLite asked to run recovery. It was refused; more than 0 is a defect of this
-    /// crate, to be reported.
+    /// How often SQLite has requested WAL recovery, which is always rejected. Any value above 0
+    /// indicates a bug in this crate: please report it.
     pub fn recovery_requests(&self) -> u64 {
         self.inner.recovery_requests.load(Ordering::Relaxed)
     }
 
-    /// The first damaged page that was read from the file since it was opened, or last repaired
-    /// ([`Database::forget_damage`]); None as long as every page was what had been written. What
-    /// reads a damaged page fails with [`VfsError::DamagedPage`], in SQL with `SQLITE_IOERR_DATA`;
-    /// everything else goes on.
+    /// The first corrupt page that was read from the file since it was opened or last repaired
+    /// ([`Database::forget_damage`]); `None` if all pages read were intact. Reading a corrupt page
+    /// fails with [`VfsError::DamagedPage`], or with `SQLITE_IOERR_DATA` in SQL. Other operations
+    /// continue.
     pub fn damage(&self) -> Option<PageNumber> {
-        *lock(&self.inner.damage)
+        *lock(&self.inner.corrupt_page)
     }
 
-    /// Takes note that the file could not be read from `offset` on by somebody who reads it past
-    /// SQLite. Only an error of the disk counts as damage.
+    /// Records that a caller that reads the file directly, bypassing SQLite, failed at `offset`.
+    /// Only a disk error (`EIO`) counts as corruption.
     pub fn note_unreadable(&self, offset: u64, error: std::io::Error) {
         let before = offset / u64::from(self.page_size().bytes());
         let number = PageNumber(u32::try_from(before).unwrap_or(u32::MAX - 1) + 1);
         let error = VfsError::io("read", Path::new(self.name()), error);
-        self.inner.note_damage(number, &error);
+        self.inner.record_corruption(number, &error);
     }
 }
 

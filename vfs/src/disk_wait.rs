@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use rustix::io::{Errno, ReadWriteFlags};
 
-/// Is told that a read is about to wait for the disk.
+/// A callback for reads that are about to wait for the disk.
 pub trait DiskWait: Send + Sync {
-    /// What is to be read is not in the page cache. The read goes on when this returns, which may
-    /// be on another thread. True: if that thread has asked to be told, it is told again should the
-    /// page cache still lack it. False: the read waits. No lock is held that another connection
-    /// could want, but for the slots of the connection that reads.
+    /// Called when the data to be read is not in the page cache. The read continues when this
+    /// returns, possibly on another thread. If it returns true, that thread's callback, if any, is
+    /// called if the data is still not cached. If it returns false, the read blocks. Apart from the
+    /// reading connection's own lock slots, no lock is held that another connection could need.
     fn before_wait(&self, missing: Missing) -> bool;
 }
 
@@ -34,38 +34,38 @@ pub struct Missing {
 }
 
 thread_local! {
-    static TOLD: RefCell<Option<Arc<dyn DiskWait>>> = const { RefCell::new(None) };
+    static CALLBACK: RefCell<Option<Arc<dyn DiskWait>>> = const { RefCell::new(None) };
 }
 
-/// Runs `body`, in which every read of a database file on this thread tells `told` before it waits
-/// for the disk. It is not to be nested.
-pub fn with_disk_wait<T>(told: Arc<dyn DiskWait>, body: impl FnOnce() -> T) -> T {
+/// Runs `body`, in which every read of a database file on this thread calls `callback` before it
+/// waits for the disk. Calls must not be nested.
+pub fn with_disk_wait<T>(callback: Arc<dyn DiskWait>, body: impl FnOnce() -> T) -> T {
     struct Reset;
     impl Drop for Reset {
         fn drop(&mut self) {
-            TOLD.set(None);
+            CALLBACK.set(None);
         }
     }
-    TOLD.set(Some(told));
+    CALLBACK.set(Some(callback));
     let _reset = Reset;
     body()
 }
 
-/// Who is to be told on this thread. Not inlined: a caller goes on on another thread after a wait,
-/// and must not have the address of this thread's variable at hand.
+/// This thread's callback. It is not inlined, because a caller may resume on another thread after a
+/// wait, and must not reuse the address of this thread's variable.
 #[inline(never)]
-fn told() -> Option<Arc<dyn DiskWait>> {
-    TOLD.with_borrow(Clone::clone)
+fn callback() -> Option<Arc<dyn DiskWait>> {
+    CALLBACK.with_borrow(Clone::clone)
 }
 
-/// Whether this thread does not mind waiting for the disk.
+/// Whether this thread may block on the disk.
 pub(crate) fn may_wait() -> bool {
-    told().is_none()
+    callback().is_none()
 }
 
 /// Reads as much as the file has at `offset`, and fills the rest with zeros. Returns the number of
-/// bytes that came from the file. Who is told of a wait is told of the whole blocks of
-/// `block_bytes` that the read lies in.
+/// bytes that came from the file. The range passed to the callback is rounded to whole blocks of
+/// `block_bytes`.
 pub(crate) fn read(
     file: &File,
     offset: u64,
@@ -73,7 +73,7 @@ pub(crate) fn read(
     block_bytes: u64,
 ) -> io::Result<usize> {
     let mut done = 0;
-    while let Some(told) = told() {
+    while let Some(callback) = callback() {
         match read_cached(file, offset, into, &mut done)? {
             Cached::Whole => {
                 into[done..].fill(0);
@@ -88,18 +88,18 @@ pub(crate) fn read(
                     offset: begin,
                     bytes: (end - begin) as usize,
                 };
-                if !told.before_wait(missing) {
+                if !callback.before_wait(missing) {
                     break;
                 }
             }
         }
     }
-    read_waiting(file, offset, into, done)
+    read_rest_blocking(file, offset, into, done)
 }
 
-/// The same for a caller that waits where it is, as one must that holds a lock.
-pub(crate) fn read_here(file: &File, offset: u64, into: &mut [u8]) -> io::Result<usize> {
-    read_waiting(file, offset, into, 0)
+/// The same, but always blocks on the current thread, as a caller that holds a lock must.
+pub(crate) fn read_blocking(file: &File, offset: u64, into: &mut [u8]) -> io::Result<usize> {
+    read_rest_blocking(file, offset, into, 0)
 }
 
 /// Fills `into` from the page cache, without waiting. `None` if the file system cannot do that.
@@ -111,13 +111,13 @@ pub(crate) fn read_if_cached(file: &File, offset: u64, into: &mut [u8]) -> Optio
     }
 }
 
-/// What the page cache has given.
+/// The result of a read from the page cache.
 enum Cached {
     /// Everything up to the end of the buffer or of the file.
     Whole,
-    /// What follows has to come from the disk.
+    /// The rest must be read from the disk.
     Missing,
-    /// This file system cannot tell.
+    /// The file system does not support non-blocking reads.
     Unknown,
 }
 
@@ -137,7 +137,12 @@ fn read_cached(file: &File, offset: u64, into: &mut [u8], done: &mut usize) -> i
     Ok(Cached::Whole)
 }
 
-fn read_waiting(file: &File, offset: u64, into: &mut [u8], mut done: usize) -> io::Result<usize> {
+fn read_rest_blocking(
+    file: &File,
+    offset: u64,
+    into: &mut [u8],
+    mut done: usize,
+) -> io::Result<usize> {
     while done < into.len() {
         match file.read_at(&mut into[done..], offset + done as u64) {
             Ok(0) => break,

@@ -6,22 +6,23 @@ use crate::page::PageSize;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::view::{View, ViewKind};
 
-/// Frames, indexes and locks between two roll-backs. Every connection holds the epoch it was opened
-/// in, so the memory that SQLite has mapped outlives a roll-back and goes with the last connection.
+/// The frames, indexes and locks between two rollbacks. Each connection holds the epoch in which it
+/// was opened, so the memory that SQLite has mapped outlives a rollback, and is freed with the last
+/// connection.
 pub(crate) struct Epoch {
-    /// The generation in the positions of its commits. A restart of the WAL changes it, while it
-    /// holds every read slot.
+    /// The generation in the positions of its commits. A WAL restart changes it while holding every
+    /// read slot.
     generation: AtomicU64,
-    /// What connections that write see.
+    /// The view of read-write connections.
     pub(crate) live: View,
-    /// What read-only connections see. It changes under the database's `acts` only.
+    /// The view of read-only connections. It changes only under the database's `maintenance` lock.
     pub(crate) committed: View,
     /// The frames.
     pub(crate) frames: FrameStore,
 }
 
 impl Epoch {
-    /// The first epoch: an empty WAL above a file of `page_count` pages.
+    /// The first epoch, with an empty WAL.
     pub(crate) fn first(page_size: PageSize, header: &IndexHeader) -> Epoch {
         Epoch {
             generation: AtomicU64::new(1),
@@ -31,13 +32,13 @@ impl Epoch {
         }
     }
 
-    /// The epoch after this one, which ends with the commit of `header` and begins `generation`.
-    /// This one is dead from now on. What is backfilled stays so, and a running backfill keeps its
-    /// slots. Both views end with that commit.
+    /// Ends this epoch and returns the next one, in which both views end with the commit of
+    /// `header` and `generation` begins. Checkpointed frames remain checkpointed, and a running
+    /// checkpoint keeps its slots.
     ///
-    /// The regions and the lock table are new ones. An old connection whose transaction has spilled
-    /// cleans hash slots when it says ROLLBACK at last, directly in the memory that it has mapped;
-    /// no refused call would stop it from doing so in the middle of the new life.
+    /// The regions and the lock table are new. When an old connection whose transaction has spilled
+    /// finally runs ROLLBACK, it clears hash slots directly in the memory that it has mapped.
+    /// Rejecting its calls could not stop it from doing so in the middle of the new epoch.
     pub(crate) fn succeed(
         &self,
         page_size: PageSize,
@@ -45,7 +46,7 @@ impl Epoch {
         generation: u64,
     ) -> Epoch {
         let mut frames = self.frames.poison_and_take();
-        frames.cut(header.max_frame() as usize);
+        frames.truncate(header.max_frame() as usize);
         Epoch {
             generation: AtomicU64::new(generation),
             live: View {
@@ -60,21 +61,33 @@ impl Epoch {
         }
     }
 
-    /// The generation of its next commit. It is that of a snapshot for whoever holds a read slot.
+    /// The generation of its next commit. For a caller that holds a read slot, it is also that of
+    /// the snapshot.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Empties the WAL, whose frames are all in the file. The caller holds every slot of both
-    /// views. Returns what is to be dropped when the slots are free again.
-    pub(crate) fn restart(&self, header: &IndexHeader, generation: u64) -> Frames {
+    /// Removes the checkpointed frames from the WAL, and renumbers the others from 1. The caller
+    /// holds every slot of both views.
+    pub(crate) fn restart(&self, generation: u64) {
+        let removed = self.live.index.backfilled();
+        let last = self.live.index.live_max_frame();
+        let numbers = self.frames.numbers(removed + 1, last);
+        let numbers = numbers.expect("committed frames are in the store of the current epoch");
         self.generation.store(generation, Ordering::Release);
-        self.live.index.restart(header);
-        self.committed.index.restart(header);
-        self.frames.take()
+        self.frames.restart();
+        for View { index, .. } in [&self.live, &self.committed] {
+            let header = index.live_header();
+            let frames = header.max_frame() - removed;
+            // An abandoned checkpoint may have written some of the remaining frames.
+            let attempted = index.backfill_attempted().saturating_sub(removed);
+            index.append(1, numbers[..frames as usize].iter().copied());
+            index.restart(&header.ending_at(frames));
+            index.set_backfill_attempted(attempted);
+        }
     }
 
-    /// A view.
+    /// The view of this kind.
     pub(crate) fn view(&self, kind: ViewKind) -> &View {
         match kind {
             ViewKind::Live => &self.live,
@@ -82,26 +95,26 @@ impl Epoch {
         }
     }
 
-    /// Lets the committed view go on to the commit of `header`, unless it has got there. The caller
-    /// holds `acts`, and the epoch lives.
+    /// Advances the committed view to the commit of `header`, unless it is already there. The
+    /// caller holds `maintenance`, and the epoch is alive.
     pub(crate) fn show_committed(&self, header: &IndexHeader) {
         let shown = self.committed.index.live_max_frame();
         if header.max_frame() <= shown {
             return;
         }
         let numbers = self.frames.numbers(shown + 1, header.max_frame());
-        // To go on without them would show readers old pages for new ones.
-        let numbers = numbers.expect("committed frames are in the store of the living epoch");
+        // Continuing without them would show readers stale pages.
+        let numbers = numbers.expect("committed frames are in the store of the current epoch");
         self.committed.advance(header, &numbers);
     }
 
-    /// The newest frame up to `wanted` that no read transaction has a snapshot below: see
+    /// The newest frame up to `wanted` that is not above any read transaction's snapshot: see
     /// [`View::safe_frame`].
     pub(crate) fn safe_frame(&self, wanted: u32) -> u32 {
         self.committed.safe_frame(self.live.safe_frame(wanted))
     }
 
-    /// Whether a roll-back, or the removal of the database, has ended this epoch.
+    /// Whether a rollback, or the removal of the database, has ended this epoch.
     pub(crate) fn is_dead(&self) -> bool {
         self.frames.is_poisoned()
     }

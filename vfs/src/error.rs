@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use crate::page::PageNumber;
 use crate::wal_position::WalPosition;
 
-/// What can go wrong at the Rust face of this crate. Towards SQLite the callbacks speak in result
-/// codes instead.
+/// The errors of this crate's Rust API. The callbacks return result codes to SQLite instead.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum VfsError {
-    /// A database name that may not be a file name in the data directory.
+    /// A database name that is not allowed as a file name in the data directory.
     #[error("the database name {name:?} is not allowed: {reason}")]
     InvalidName {
         /// The name as it was given.
@@ -19,25 +18,25 @@ pub enum VfsError {
         /// The rule that it breaks.
         reason: &'static str,
     },
-    /// A page size outside of what SQLite allows.
+    /// A page size that SQLite does not support.
     #[error("{bytes} is not a valid page size: use a power of two from 512 to 65536")]
     InvalidPageSize {
         /// The size as it was given, in bytes.
         bytes: u32,
     },
-    /// The file system refused an operation.
+    /// A file system operation failed.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The operation, as a verb.
         operation: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A page of a database file is not what was last written there: the disk, or somebody, has
-    /// changed it since. It is never given out. The database is told by
-    /// [`Database::damage`](crate::Database::damage) until it is repaired.
+    /// A page of a database file is corrupt: the disk or another process has changed it since it
+    /// was written. It is never returned. [`Database::damage`](crate::Database::damage) reports it
+    /// until it is repaired.
     #[error(
         "page {page} of {}, at offset {offset}, is corrupt: checksum mismatch. A node in a cluster \
          repairs it from another node; on a single node, restore the database from a backup",
@@ -56,46 +55,46 @@ pub enum VfsError {
     NotADatabase {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason.
         reason: &'static str,
     },
-    /// Another file stands where a database was to be created.
+    /// A different file exists where a database was to be created.
     #[error("{} exists and differs from the first page to be written", path.display())]
     FileDiffers {
         /// The file.
         path: PathBuf,
     },
-    /// A name that is open already, or whose last connection has not been closed yet.
+    /// The database is already open, or its last connection has not been closed yet.
     #[error("the database {name} is already open")]
     AlreadyOpen {
         /// The database.
         name: String,
     },
-    /// SQLite did not take the VFS.
+    /// SQLite rejected the VFS.
     #[error("SQLite failed to register the VFS (result code {code})")]
     Register {
         /// SQLite's result code.
         code: i32,
     },
-    /// An extension of SQLite cannot be loaded.
+    /// An SQLite extension cannot be loaded.
     #[error("the extension {} cannot be loaded: {reason}", path.display())]
     Extension {
         /// The library.
         path: PathBuf,
-        /// What the loader or SQLite said.
+        /// The message from the dynamic loader or SQLite.
         reason: String,
     },
-    /// SQLite refused to open or to set up a connection.
+    /// SQLite failed to open or configure a connection.
     #[error("cannot {operation} on the database {name}: {source}")]
     Connect {
-        /// What was tried, as a verb.
+        /// The operation, as a verb.
         operation: &'static str,
         /// The database.
         name: String,
-        /// What SQLite said.
+        /// SQLite's error.
         source: rusqlite::Error,
     },
-    /// A connection came up in another journal mode than WAL.
+    /// A connection was opened in a journal mode other than WAL.
     #[error("a connection on the database {name} is in journal mode {mode}, not wal")]
     NotWal {
         /// The database.
@@ -103,20 +102,20 @@ pub enum VfsError {
         /// The mode that SQLite reported.
         mode: String,
     },
-    /// A write transaction of SQL is open, so pages cannot be applied.
+    /// An SQL write transaction is open, so pages cannot be applied.
     #[error("a SQL transaction holds the write lock of the database {name}")]
     WriteLockHeld {
         /// The database.
         name: String,
     },
-    /// A set of pages that no commit can consist of.
+    /// A set of pages that does not form a valid commit.
     #[error("pages for the database {name} cannot be applied: page {page} {reason}")]
     InvalidPages {
         /// The database.
         name: String,
-        /// The page at fault (0 if the whole set is).
+        /// The invalid page, or 0 if the whole set is invalid.
         page: u32,
-        /// What is wrong with it.
+        /// The reason.
         reason: &'static str,
     },
     /// A commit point that is not, or is no longer, part of the history of the WAL.
@@ -124,7 +123,7 @@ pub enum VfsError {
     UnknownCommitPoint {
         /// The database.
         name: String,
-        /// The position asked for.
+        /// The requested position.
         position: WalPosition,
     },
     /// A commit whose pages have been replaced by newer ones, by a checkpoint or by pruning.
@@ -135,18 +134,18 @@ pub enum VfsError {
     SnapshotTooOld {
         /// The database.
         name: String,
-        /// The position asked for.
+        /// The requested position.
         position: WalPosition,
         /// The newest frame of this generation that may be in the file, or the pruning horizon.
         backfilled: u32,
     },
-    /// A database that was removed while a handle of it was still there.
+    /// The database was removed while this handle still existed.
     #[error("the database {name} was removed")]
     Removed {
         /// The database.
         name: String,
     },
-    /// The WAL was rolled back under an operation that was reading it.
+    /// The WAL was rolled back while an operation was reading it.
     #[error("the WAL of the database {name} was rolled back while it was read")]
     RolledBack {
         /// The database.
@@ -155,13 +154,12 @@ pub enum VfsError {
 }
 
 impl VfsError {
-    /// Whether the disk has no room. What was to be written may be tried again, and what was to be
-    /// synced may not.
+    /// Whether the disk is full. A failed write may be retried, but a failed sync must not be.
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_disk_full(source))
     }
 
-    /// Wraps what the system said with what was tried and on what.
+    /// Wraps an IO error with its operation and path.
     pub(crate) fn io(operation: &'static str, path: &Path, source: io::Error) -> VfsError {
         VfsError::Io {
             operation,
@@ -171,7 +169,7 @@ impl VfsError {
     }
 }
 
-/// Whether the system says that the disk has no room, or none for this user.
+/// Whether the error means that the disk is full or the user's quota is exceeded.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

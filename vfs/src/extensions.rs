@@ -11,18 +11,18 @@ use rusqlite::{Connection, OpenFlags, ffi};
 
 use crate::error::VfsError;
 
-/// A library with an extension of SQLite.
+/// A shared library with an SQLite extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extension {
     /// The absolute path of the library.
     pub path: PathBuf,
-    /// The function that sets it up; by default as SQLite finds it
-    /// (`sqlite3_load_extension`, loadext.html).
+    /// Its initialisation function. By default SQLite derives the name (`sqlite3_load_extension`,
+    /// loadext.html).
     pub entry_point: Option<String>,
 }
 
 impl Extension {
-    /// Loads it into a connection of plain SQLite.
+    /// Loads it into a plain SQLite connection.
     ///
     /// # Errors
     /// The library cannot be loaded, or its entry point fails.
@@ -31,10 +31,10 @@ impl Extension {
     }
 }
 
-/// Room for what SQLite and the loader say.
+/// The buffer size for error messages of SQLite and the dynamic loader.
 const MESSAGE_BYTES: usize = 512;
 
-/// The VFS that SQLite has for this system.
+/// SQLite's default VFS for this system.
 fn system_vfs() -> *mut ffi::sqlite3_vfs {
     // SAFETY: SQLite initialises itself; the VFS lives as long as the process.
     unsafe { ffi::sqlite3_vfs_find(std::ptr::null()) }
@@ -43,7 +43,7 @@ fn system_vfs() -> *mut ffi::sqlite3_vfs {
 /// Opens a library. Null if that fails.
 pub(crate) fn open_library(path: &CStr) -> *mut std::ffi::c_void {
     let system = system_vfs();
-    // SAFETY: the VFS is the system's, whose methods are all there, and the path is a C string.
+    // SAFETY: this is the system's VFS, whose methods are all valid, and the path is a C string.
     unsafe {
         match (*system).xDlOpen {
             Some(open) => open(system, path.as_ptr()),
@@ -52,11 +52,11 @@ pub(crate) fn open_library(path: &CStr) -> *mut std::ffi::c_void {
     }
 }
 
-/// Writes what was wrong with the last library into `out`.
+/// Writes the dynamic loader's last error message into `out`.
 ///
 /// # Safety
 ///
-/// `out` has room for `out_bytes` bytes.
+/// `out` is valid for writes of `out_bytes` bytes.
 pub(crate) unsafe fn library_error(out_bytes: c_int, out: *mut c_char) {
     let system = system_vfs();
     // SAFETY: as above, and by contract.
@@ -108,14 +108,14 @@ pub(crate) fn is_listed(extensions: &[Extension], path: &CStr) -> bool {
         .any(|extension| extension.path.as_os_str().as_bytes() == path)
 }
 
-/// Loads the extensions once, so that what is wrong with them shows before there is a session. They
-/// stay in the process from then on: a library may have left threads, or addresses of its own.
+/// Loads the extensions once, so that errors are reported before any session starts. They are never
+/// unloaded, because a library may have left threads running or pointers to itself.
 pub(crate) fn check(extensions: &[Extension], vfs_name: &CStr) -> Result<(), VfsError> {
     for extension in extensions {
         let path = path_text(&extension.path)?;
         if open_library(&path).is_null() {
             let mut text: [c_char; MESSAGE_BYTES] = [0; MESSAGE_BYTES];
-            // SAFETY: there is that much room, and the last byte stays the end of the text.
+            // SAFETY: the buffer is that large, and its last byte remains the terminating NUL.
             let reason = unsafe {
                 library_error(MESSAGE_BYTES as c_int - 1, text.as_mut_ptr());
                 CStr::from_ptr(text.as_ptr())
@@ -159,8 +159,8 @@ fn load_one(connection: &Connection, extension: &Extension) -> Result<(), VfsErr
         .as_ref()
         .map_or(std::ptr::null(), |name| name.as_ptr());
     let mut message: *mut c_char = std::ptr::null_mut();
-    // SAFETY: the connection is open and used by this thread alone; the texts live through the
-    // call. The library is the operator's choice, which vouches for what it does.
+    // SAFETY: the connection is open and used only by this thread, and the strings outlive the
+    // call. The operator chose the library, and is responsible for its behaviour.
     let code = unsafe {
         ffi::sqlite3_enable_load_extension(connection.handle(), 1);
         let code = ffi::sqlite3_load_extension(
@@ -177,7 +177,7 @@ fn load_one(connection: &Connection, extension: &Extension) -> Result<(), VfsErr
     }
     let mut reason = format!("SQLite's result code is {code}");
     if !message.is_null() {
-        // SAFETY: SQLite has made the text for the caller, which frees it.
+        // SAFETY: SQLite allocated the message for the caller, which must free it.
         unsafe {
             reason = CStr::from_ptr(message).to_string_lossy().into_owned();
             ffi::sqlite3_free(message.cast());

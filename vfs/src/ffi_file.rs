@@ -12,20 +12,20 @@ use crate::page_pool::PooledPage;
 use crate::sync::atomic::{Ordering, fence};
 use crate::wal_handle::WalHandle;
 
-/// What SQLite calls the smallest unit that a power loss can spoil. No file of ours has one, but
-/// the usual value keeps SQLite's arithmetic on trodden paths.
+/// The sector size: for SQLite, the smallest unit that a power loss can corrupt. It does not apply
+/// to our files, but the usual value keeps SQLite on well-tested paths.
 const SECTOR_BYTES: c_int = 4096;
 
-/// What we put into the memory that SQLite gives for a file.
+/// The contents of the memory that SQLite allocates for a file.
 #[repr(C)]
 pub(crate) struct FileSlot {
     pub(crate) base: ffi::sqlite3_file,
-    /// A leaked box, whose type belongs to the methods in `base`.
+    /// A leaked box, whose type matches the methods in `base`.
     pub(crate) handle: *mut c_void,
 }
 
-/// Runs the body of a callback. A panic must not unwind into C: it is a defect of ours, which the
-/// panic hook has reported, and SQLite gets `fallback`.
+/// Runs the body of a callback. A panic must not unwind into C. It is a bug in this crate, which
+/// the panic hook has already reported, and SQLite gets `fallback`.
 pub(crate) fn guarded(fallback: c_int, body: impl FnOnce() -> c_int) -> c_int {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or(fallback)
 }
@@ -34,15 +34,15 @@ pub(crate) fn guarded(fallback: c_int, body: impl FnOnce() -> c_int) -> c_int {
 ///
 /// # Safety
 ///
-/// `file` is a file that `xOpen` has opened with the methods for handles of type `T` and that has
-/// not been closed. The reference is not used after the callback that SQLite is in.
+/// `xOpen` has opened `file` with the methods for handles of type `T`, and it has not been closed.
+/// The reference is not used after the current callback returns.
 pub(crate) unsafe fn handle_of<'call, T>(file: *mut ffi::sqlite3_file) -> &'call T {
     // SAFETY: by contract `file` is one of our slots, and its handle is a leaked box of `T` that
-    // only the close gives back. Handles are changed through cells only.
+    // only `close` frees. Handles are mutated only through cells.
     unsafe { &*(*file.cast::<FileSlot>()).handle.cast::<T>() }
 }
 
-/// Fills a slot that SQLite has given to `xOpen`.
+/// Fills a slot that SQLite has passed to `xOpen`.
 ///
 /// # Safety
 ///
@@ -154,8 +154,8 @@ unsafe extern "C" fn main_read(
     })
 }
 
-/// SQLite writes a main file only in a checkpoint, which is refused earlier. This is the second
-/// fence.
+/// SQLite writes a main file only in a checkpoint, which is rejected earlier. This is a second
+/// safeguard.
 unsafe extern "C" fn main_write(
     _file: *mut ffi::sqlite3_file,
     _from: *const c_void,
@@ -172,12 +172,13 @@ unsafe extern "C" fn main_truncate(
     ffi::SQLITE_READONLY
 }
 
-/// Durability is the log's. There is nothing here that a sync could save.
+/// Does nothing, because the log provides durability.
 pub(crate) unsafe extern "C" fn sync(_file: *mut ffi::sqlite3_file, _flags: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
-/// At least one page, which was checked at open and is kept: at 0 SQLite would delete the WAL.
+/// The size is at least one page, which is checked at open and maintained. If it were 0, SQLite
+/// would delete the WAL.
 unsafe extern "C" fn main_file_size(
     file: *mut ffi::sqlite3_file,
     size: *mut ffi::sqlite3_int64,
@@ -185,14 +186,14 @@ unsafe extern "C" fn main_file_size(
     guarded(ffi::SQLITE_IOERR_FSTAT, || {
         // SAFETY: SQLite passes an open main file.
         let handle = unsafe { handle_of::<MainHandle>(file) };
-        // SAFETY: SQLite passes a place for the size.
+        // SAFETY: SQLite passes a valid pointer for the size.
         unsafe { *size = handle.database.file.bytes().cast_signed() };
         ffi::SQLITE_OK
     })
 }
 
-/// The locks of rollback mode. Nobody gets more than SHARED, so nobody leaves WAL mode and nobody
-/// takes a close for the last one.
+/// The file locks of rollback-journal mode. No connection gets more than SHARED, so none can leave
+/// WAL mode, or conclude on close that it is the last one.
 unsafe extern "C" fn main_lock(_file: *mut ffi::sqlite3_file, level: c_int) -> c_int {
     match level > ffi::SQLITE_LOCK_SHARED {
         true => ffi::SQLITE_BUSY,
@@ -200,17 +201,17 @@ unsafe extern "C" fn main_lock(_file: *mut ffi::sqlite3_file, level: c_int) -> c
     }
 }
 
-/// Locks of files that no other connection sees, and unlocks of all files.
+/// Always succeeds. It serves as the lock of private files, and as the unlock of all files.
 pub(crate) unsafe extern "C" fn unlock(_file: *mut ffi::sqlite3_file, _level: c_int) -> c_int {
     ffi::SQLITE_OK
 }
 
-/// Nobody has a reserved lock.
+/// No connection ever has a reserved lock.
 pub(crate) unsafe extern "C" fn check_reserved_lock(
     _file: *mut ffi::sqlite3_file,
     found: *mut c_int,
 ) -> c_int {
-    // SAFETY: SQLite passes a place for the answer.
+    // SAFETY: SQLite passes a valid pointer for the result.
     unsafe { *found = 0 };
     ffi::SQLITE_OK
 }
@@ -220,19 +221,19 @@ unsafe extern "C" fn main_file_control(
     operation: c_int,
     argument: *mut c_void,
 ) -> c_int {
-    let answer = match operation {
-        // The database file is where it was.
+    let result = match operation {
+        // The database file has not moved.
         ffi::SQLITE_FCNTL_HAS_MOVED => 0,
         // Keep the WAL when a connection closes.
         ffi::SQLITE_FCNTL_PERSIST_WAL => 1,
         _ => return ffi::SQLITE_NOTFOUND,
     };
-    // SAFETY: both operations take a pointer to an int (documents of `sqlite3_file_control`).
-    unsafe { *argument.cast::<c_int>() = answer };
+    // SAFETY: both operations take a pointer to an int, as `sqlite3_file_control` documents.
+    unsafe { *argument.cast::<c_int>() = result };
     ffi::SQLITE_OK
 }
 
-/// No operation is known.
+/// Supports no operation.
 pub(crate) unsafe extern "C" fn no_file_control(
     _file: *mut ffi::sqlite3_file,
     _operation: c_int,
@@ -246,7 +247,7 @@ pub(crate) unsafe extern "C" fn sector_size(_file: *mut ffi::sqlite3_file) -> c_
     SECTOR_BYTES
 }
 
-/// Without this flag one changed page would make every page of its sector a changed one.
+/// Without this flag, changing one page would mark every page of its sector as changed.
 pub(crate) unsafe extern "C" fn device_characteristics(_file: *mut ffi::sqlite3_file) -> c_int {
     ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
 }
@@ -261,7 +262,7 @@ unsafe extern "C" fn shm_map(
     guarded(ffi::SQLITE_IOERR_SHMMAP, || {
         // SAFETY: SQLite passes an open main file.
         let mapped = unsafe { handle_of::<MainHandle>(file) }.map(region, bytes, extend != 0);
-        // SAFETY: SQLite passes a place for the address.
+        // SAFETY: SQLite passes a valid pointer for the address.
         unsafe { *address = mapped.unwrap_or(std::ptr::null_mut()) };
         mapped.err().unwrap_or(ffi::SQLITE_OK)
     })
@@ -291,7 +292,8 @@ unsafe extern "C" fn shm_unmap(file: *mut ffi::sqlite3_file, _delete: c_int) -> 
     })
 }
 
-/// A page that SQLite uses where it is, as if the file were mapped. Null if it has to read it.
+/// Returns a page that SQLite uses in place, as if the file were memory-mapped. Null makes SQLite
+/// read it instead.
 unsafe extern "C" fn main_fetch(
     file: *mut ffi::sqlite3_file,
     offset: ffi::sqlite3_int64,
@@ -303,13 +305,15 @@ unsafe extern "C" fn main_fetch(
         let handle = unsafe { handle_of::<MainHandle>(file) };
         let found = handle.fetch(offset.cast_unsigned(), usize::try_from(count).unwrap_or(0));
         let lent = found.map_or(std::ptr::null(), PooledPage::lend);
-        // SAFETY: SQLite passes a place for the address, and writes into no page that it fetched.
+        // SAFETY: SQLite passes a valid pointer for the address, and never writes to a fetched
+        // page.
         unsafe { *page = lent.cast_mut().cast() };
         ffi::SQLITE_OK
     })
 }
 
-/// Gives a page back. Null says that what was fetched before may be old, and nothing of it is kept.
+/// Releases a fetched page. Null announces that earlier fetches may be stale, which needs no action
+/// because the handle keeps none.
 unsafe extern "C" fn main_unfetch(
     file: *mut ffi::sqlite3_file,
     _offset: ffi::sqlite3_int64,
@@ -319,7 +323,7 @@ unsafe extern "C" fn main_unfetch(
         // SAFETY: SQLite passes an open main file.
         let handle = unsafe { handle_of::<MainHandle>(file) };
         if !page.is_null() {
-            // SAFETY: SQLite gives back once what it has fetched from this file.
+            // SAFETY: SQLite releases each page that it fetched from this file exactly once.
             drop(unsafe { PooledPage::take_back(page.cast(), handle.database.page_size) });
         }
         ffi::SQLITE_OK
@@ -352,7 +356,8 @@ unsafe extern "C" fn wal_write(
     })
 }
 
-/// `PRAGMA journal_size_limit` asks for it after a restart. Where the WAL ends is ours to say.
+/// `PRAGMA journal_size_limit` requests this after a restart. It is ignored, because the VFS
+/// controls the length of the WAL.
 unsafe extern "C" fn wal_truncate(
     _file: *mut ffi::sqlite3_file,
     _size: ffi::sqlite3_int64,
@@ -360,12 +365,13 @@ unsafe extern "C" fn wal_truncate(
     ffi::SQLITE_OK
 }
 
-/// Only recovery asks, which never gets here, and `journal_size_limit`, which then does nothing.
+/// Only recovery, which never gets this far, and `journal_size_limit` request the size. For 0, the
+/// latter does nothing.
 unsafe extern "C" fn wal_file_size(
     _file: *mut ffi::sqlite3_file,
     size: *mut ffi::sqlite3_int64,
 ) -> c_int {
-    // SAFETY: SQLite passes a place for the size.
+    // SAFETY: SQLite passes a valid pointer for the size.
     unsafe { *size = 0 };
     ffi::SQLITE_OK
 }

@@ -15,9 +15,9 @@ use crate::ffi_file::{
 use crate::temporary::TemporaryContent;
 use crate::vfs_state::VfsInner;
 
-/// The handle of a temporary file, the only one that it has.
+/// The only handle of a temporary file.
 pub(crate) struct TemporaryHandle {
-    /// Keeps the VFS registered, and knows where to spill.
+    /// Keeps the VFS registered, and provides the directory to spill to.
     pub(crate) vfs: Arc<VfsInner>,
     pub(crate) content: RefCell<TemporaryContent>,
 }
@@ -45,7 +45,7 @@ pub(crate) static TEMPORARY_METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_m
     xUnfetch: None,
 };
 
-/// A full disk has a result code of its own, which tells clients what to do.
+/// A full disk has its own result code, so that clients can react to it.
 fn code_of(error: &io::Error, otherwise: c_int) -> c_int {
     match is_disk_full(error) {
         true => ffi::SQLITE_FULL,
@@ -116,7 +116,7 @@ unsafe extern "C" fn temporary_file_size(
         let handle = unsafe { handle_of::<TemporaryHandle>(file) };
         match handle.content.borrow().length() {
             Ok(length) => {
-                // SAFETY: SQLite passes a place for the size.
+                // SAFETY: SQLite passes a valid pointer for the size.
                 unsafe { *size = length.cast_signed() };
                 ffi::SQLITE_OK
             }

@@ -17,7 +17,7 @@ use crate::vfs_state::VfsInner;
 use crate::view::ViewKind;
 use crate::wal_handle::WalHandle;
 
-/// The longest path that SQLite may hand to us, in bytes.
+/// The maximum length of a path from SQLite, in bytes.
 const PATH_BYTES_MAX: c_int = 1024;
 /// The Unix epoch as a Julian day number, which SQLite counts time in.
 const UNIX_EPOCH_JULIAN_DAYS: f64 = 2_440_587.5;
@@ -72,7 +72,8 @@ unsafe fn inner_of(vfs: *mut ffi::sqlite3_vfs) -> Arc<VfsInner> {
     }
 }
 
-/// A name that SQLite passes, if it is one that a database or a companion of it can have.
+/// Converts a file name from SQLite. `None` if it is null or not UTF-8, and so cannot belong to a
+/// database.
 ///
 /// # Safety
 ///
@@ -98,8 +99,7 @@ unsafe extern "C" fn open(
         // SAFETY: SQLite passes our VFS, and a name or null.
         let (inner, text) = unsafe { (inner_of(vfs), name_of(name)) };
         if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
-            // Only databases that are open on the Rust side exist; the rest of the file system does
-            // not.
+            // SQLite can open only databases that are open in this VFS, and no other file.
             let Some(database) = text.and_then(|name| inner.find(name)) else {
                 return ffi::SQLITE_CANTOPEN;
             };
@@ -107,13 +107,14 @@ unsafe extern "C" fn open(
                 0 => ViewKind::Live,
                 _ => ViewKind::Committed,
             };
-            // SAFETY: the methods are those of the handle.
+            // SAFETY: the methods match the type of the handle.
             unsafe { fill_slot(file, &MAIN_METHODS, MainHandle::new(database, kind)) };
         } else if flags & ffi::SQLITE_OPEN_WAL != 0 {
-            // SAFETY: SQLite's documents promise the open main file for the name of a WAL file.
-            // It was opened by `open` above, because SQLite opens both with one VFS.
+            // SAFETY: SQLite documents that this returns the open main file for the name of a WAL
+            // file. That file was opened by `open` above, because SQLite opens both with the same
+            // VFS.
             let main = unsafe { handle_of::<MainHandle>(ffi::sqlite3_database_file_object(name)) };
-            // SAFETY: the methods are those of the handle.
+            // SAFETY: the methods match the type of the handle.
             unsafe { fill_slot(file, &WAL_METHODS, WalHandle::new(main)) };
         } else if flags & TEMPORARY_KINDS != 0 {
             let content = RefCell::new(TemporaryContent::new());
@@ -121,14 +122,14 @@ unsafe extern "C" fn open(
                 vfs: inner,
                 content,
             };
-            // SAFETY: the methods are those of the handle.
+            // SAFETY: the methods match the type of the handle.
             unsafe { fill_slot(file, &TEMPORARY_METHODS, handle) };
         } else {
-            // Rollback journals and super-journals: this is WAL mode.
+            // Rollback journals and super-journals are not used in WAL mode.
             return ffi::SQLITE_CANTOPEN;
         }
         if !flags_out.is_null() {
-            // SAFETY: it is null or a place for the flags.
+            // SAFETY: the pointer is not null, so it is valid for the flags.
             unsafe { *flags_out = flags };
         }
         ffi::SQLITE_OK
@@ -142,13 +143,14 @@ unsafe extern "C" fn delete(
 ) -> c_int {
     // SAFETY: SQLite passes a name.
     match unsafe { name_of(name) } {
-        // The WAL stays, whatever SQLite thinks of it.
+        // The WAL is never deleted, even if SQLite requests it.
         Some(name) if name.ends_with("-wal") => ffi::SQLITE_OK,
         _ => ffi::SQLITE_IOERR_DELETE_NOENT,
     }
 }
 
-/// An open database exists, and so does its WAL (which is how SQLite knows that it is in use).
+/// Reports that an open database and its WAL exist. The latter shows SQLite that the database is in
+/// use.
 unsafe extern "C" fn access(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
@@ -160,15 +162,15 @@ unsafe extern "C" fn access(
         let (inner, name) = unsafe { (inner_of(vfs), name_of(name)) };
         let database = name.map(|name| name.strip_suffix("-wal").unwrap_or(name));
         let exists = database.is_some_and(|name| inner.find(name).is_some());
-        // SAFETY: SQLite passes a place for the answer.
+        // SAFETY: SQLite passes a valid pointer for the result.
         unsafe { *found = c_int::from(exists) };
         ffi::SQLITE_OK
     })
 }
 
-/// The full name of a database is its bare name: it tells clients nothing about the machine. A path
-/// into the directory of the databases is shortened to it, and any other stays as it is, to be
-/// refused when it is opened.
+/// The full path of a database is its bare name, which reveals nothing about the machine to
+/// clients. A path inside the database directory is shortened to that name. Any other path is left
+/// unchanged, and rejected when it is opened.
 unsafe extern "C" fn full_pathname(
     vfs: *mut ffi::sqlite3_vfs,
     name: *const c_char,
@@ -186,7 +188,7 @@ unsafe extern "C" fn full_pathname(
         if bare.len() >= usize::try_from(out_bytes).unwrap_or(0) {
             return ffi::SQLITE_CANTOPEN;
         }
-        // SAFETY: SQLite passes room for `out_bytes` bytes, which the name and its end fit in.
+        // SAFETY: SQLite passes a buffer of `out_bytes` bytes, which fits the name and its NUL.
         unsafe {
             std::ptr::copy_nonoverlapping(bare.as_ptr().cast(), out, bare.len());
             *out.add(bare.len()) = 0;
@@ -195,8 +197,8 @@ unsafe extern "C" fn full_pathname(
     })
 }
 
-/// Opens the libraries of the operator's list. SQLite calls this without asking whether it is
-/// there.
+/// Opens only the libraries that the operator has listed. SQLite calls this method without checking
+/// whether it is null.
 unsafe extern "C" fn dl_open(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) -> *mut c_void {
     if name.is_null() {
         return std::ptr::null_mut();
@@ -210,7 +212,7 @@ unsafe extern "C" fn dl_open(vfs: *mut ffi::sqlite3_vfs, name: *const c_char) ->
 }
 
 unsafe extern "C" fn dl_error(_vfs: *mut ffi::sqlite3_vfs, out_bytes: c_int, out: *mut c_char) {
-    // SAFETY: SQLite passes room for `out_bytes` bytes.
+    // SAFETY: SQLite passes a buffer of `out_bytes` bytes.
     unsafe { extensions::library_error(out_bytes, out) };
 }
 
@@ -219,12 +221,12 @@ unsafe extern "C" fn dl_sym(
     library: *mut c_void,
     symbol: *const c_char,
 ) -> extensions::Symbol {
-    // SAFETY: SQLite passes a library that `dl_open` has given.
+    // SAFETY: SQLite passes a library that `dl_open` returned.
     unsafe { extensions::find_symbol(library, symbol) }
 }
 
 unsafe extern "C" fn dl_close(_vfs: *mut ffi::sqlite3_vfs, library: *mut c_void) {
-    // SAFETY: SQLite closes once what `dl_open` has given.
+    // SAFETY: SQLite closes each library that `dl_open` returned exactly once.
     unsafe { extensions::close_library(library) };
 }
 
@@ -235,7 +237,7 @@ unsafe extern "C" fn randomness(
     out: *mut c_char,
 ) -> c_int {
     guarded(0, || {
-        // SAFETY: SQLite passes room for `count` bytes.
+        // SAFETY: SQLite passes a buffer of `count` bytes.
         let mut bytes = unsafe { crate::ffi_file::buffer(out.cast(), count) };
         let mut done = 0;
         while !bytes.is_empty() {
@@ -263,7 +265,7 @@ unsafe extern "C" fn current_time(_vfs: *mut ffi::sqlite3_vfs, out: *mut f64) ->
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    // SAFETY: SQLite passes a place for the time.
+    // SAFETY: SQLite passes a valid pointer for the time.
     unsafe { *out = UNIX_EPOCH_JULIAN_DAYS + since_epoch.as_secs_f64() / SECONDS_PER_DAY };
     ffi::SQLITE_OK
 }

@@ -1,15 +1,16 @@
-//! The frame store: the bytes of the WAL, as SQLite's WAL file has them.
+//! The frame store: the contents of the WAL, in the layout of SQLite's WAL file.
 //!
-//! A frame is its 24-byte header and one page image. Images in memory are immutable and shared:
-//! writing a frame again puts a new image in its place, so whoever captured the old one keeps it.
-//! The frames of a large transaction are in a [`Spill`], which is read and written under no lock.
+//! A frame is a 24-byte header and one page image. Images in memory are immutable and shared:
+//! rewriting a frame replaces its image, so a capture keeps the old one. The frames of a large
+//! transaction are in a [`Spill`], which is read and written without a lock. A checkpointed
+//! frame has no image: it is read from the database file.
 //!
-//! Of their headers only the page numbers are kept. The rest is for recovery, which never takes
-//! place. SQLite reads whole frames for one thing only, to renew their checksums before a commit
-//! (`walRewriteChecksums`), and gets zeros for these images: it would else read all of them again.
+//! Of the headers of spilled and checkpointed frames, only page numbers are kept. The other fields
+//! serve recovery, which never runs. SQLite reads whole frames only to recompute their checksums
+//! before a commit (`walRewriteChecksums`). It then gets zeros for spilled images, to avoid reading
+//! them all back from disk.
 
 use std::collections::HashMap;
-use std::io;
 
 use crate::page::{Page, PageNumber, PageSize};
 use crate::spill::{Slot, Spill, SpilledFrame};
@@ -23,17 +24,18 @@ const WAL_HEADER_BYTES: usize = 32;
 /// The bytes before each page image.
 const FRAME_HEADER_BYTES: usize = 24;
 
-/// Frames per extent in memory. A store grows by whole ones, so that appending never moves frames.
+/// Frames per in-memory extent. A store grows by whole extents, so that appending never moves
+/// frames.
 const CHUNK_FRAMES: usize = 1024;
 
 type FrameHeader = [u8; FRAME_HEADER_BYTES];
 
-/// Why the store did not serve a request of SQLite.
+/// Why the store could not serve a request from SQLite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameFault {
-    /// A roll-back has ended this epoch.
+    /// A rollback has ended this epoch.
     Poisoned,
-    /// Bytes were read that nobody wrote.
+    /// The bytes were never written.
     Missing,
     /// The image was superseded and has been [pruned](crate::prune).
     Dropped,
@@ -41,7 +43,7 @@ pub(crate) enum FrameFault {
     Shape,
 }
 
-/// What SQLite writes at once. Frames are counted from 0.
+/// The unit of one write by SQLite. Frames are counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
     WalHeader,
@@ -49,20 +51,18 @@ pub(crate) enum Part {
     Page(usize),
 }
 
-/// The image of a frame, as it is found under the lock.
+/// The image of a frame or its location, as looked up under the lock.
 pub(crate) enum Image {
     InMemory(Page),
     Spilled(Slot),
+    /// The page is in the database file.
+    Checkpointed,
 }
 
-impl Image {
-    /// The image itself, which may have to come from the disk.
-    pub(crate) fn load(self, size: PageSize) -> io::Result<Page> {
-        match self {
-            Image::InMemory(page) => Ok(page),
-            Image::Spilled(slot) => slot.page(size),
-        }
-    }
+/// Where SQLite has to read an image that is not in memory.
+pub(crate) enum Elsewhere {
+    Spill(Slot),
+    File(PageNumber),
 }
 
 struct Frame {
@@ -82,11 +82,37 @@ fn header_of(number: PageNumber) -> FrameHeader {
     header
 }
 
-/// Frames that follow each other.
+/// Consecutive frames.
 enum Extent {
     InMemory(Vec<Frame>),
-    /// All those of one transaction.
+    /// All frames of one transaction.
     Spilled(Spill),
+    /// Frames whose pages are in the database file. They precede all others.
+    Checkpointed(Vec<PageNumber>),
+}
+
+impl Extent {
+    /// Appends the page numbers of up to `count` frames, starting with the one at `first`.
+    fn numbers(&self, first: usize, count: usize, into: &mut Vec<PageNumber>) {
+        match self {
+            Self::InMemory(frames) => {
+                let wanted = frames[first..].iter().take(count);
+                into.extend(wanted.map(|frame| number_in(&frame.header)));
+            }
+            Self::Spilled(spill) => {
+                let wanted = spill.frames[first..].iter().take(count);
+                into.extend(wanted.map(|frame| frame.number));
+            }
+            Self::Checkpointed(numbers) => into.extend(numbers[first..].iter().take(count)),
+        }
+    }
+}
+
+/// The images that a checkpoint has made redundant. Dropping this frees them, which takes a
+/// millisecond for a full WAL.
+#[must_use]
+pub(crate) struct Released {
+    _extents: Vec<(usize, Extent)>,
 }
 
 /// How far a WAL has been pruned since its last restart.
@@ -94,16 +120,18 @@ enum Extent {
 pub struct Pruned {
     /// The last frame of the oldest commit that can still be read.
     pub horizon: u32,
-    /// The number of frames whose image was dropped.
+    /// The number of frames whose image was dropped, and which are not checkpointed yet.
     pub dropped: u32,
 }
 
-/// What a store holds; moves from epoch to epoch in a roll-back.
+/// The contents of a store. A rollback moves them to the next epoch.
 pub(crate) struct Frames {
     wal_header: [u8; WAL_HEADER_BYTES],
-    /// Each with the index of its first frame. None is empty.
+    /// Each with the index of its first frame. No extent is empty.
     extents: Vec<(usize, Extent)>,
     length: usize,
+    /// The number of frames in [`Extent::Checkpointed`].
+    checkpointed: usize,
     pruned: Pruned,
     /// The index of each page's newest frame in memory at or below the horizon.
     newest_at_horizon: HashMap<PageNumber, usize>,
@@ -116,13 +144,14 @@ impl Frames {
             wal_header: [0; WAL_HEADER_BYTES],
             extents: Vec::new(),
             length: 0,
+            checkpointed: 0,
             pruned: Pruned::default(),
             newest_at_horizon: HashMap::new(),
         }
     }
 
     /// Keeps the first `length` frames.
-    pub(crate) fn cut(&mut self, length: usize) {
+    pub(crate) fn truncate(&mut self, length: usize) {
         if length >= self.length {
             return;
         }
@@ -135,12 +164,13 @@ impl Frames {
         match self.extents.last_mut() {
             Some((first, Extent::InMemory(frames))) => frames.truncate(length - *first),
             Some((first, Extent::Spilled(spill))) => spill.frames.truncate(length - *first),
-            None => {}
+            // The horizon is never below these.
+            Some((_, Extent::Checkpointed(_))) | None => {}
         }
         self.length = length;
     }
 
-    /// Which extent has a frame, and where in it the frame is.
+    /// The extent that has a frame, and the frame's index in it.
     fn place(&self, index: usize) -> Result<(usize, usize), FrameFault> {
         if index >= self.length {
             return Err(FrameFault::Missing);
@@ -163,6 +193,7 @@ impl Frames {
         Ok(match self.get(index)? {
             (Extent::InMemory(frames), at) => frames[at].header,
             (Extent::Spilled(spill), at) => header_of(spill.frames[at].number),
+            (Extent::Checkpointed(numbers), at) => header_of(numbers[at]),
         })
     }
 
@@ -170,6 +201,7 @@ impl Frames {
         let image = match self.get(index)? {
             (Extent::InMemory(frames), at) => frames[at].page.clone().map(Image::InMemory),
             (Extent::Spilled(spill), at) => spill.slot(at).map(Image::Spilled),
+            (Extent::Checkpointed(_), _) => Some(Image::Checkpointed),
         };
         image.ok_or_else(|| self.absence(index))
     }
@@ -182,9 +214,9 @@ impl Frames {
         }
     }
 
-    /// Moves the horizon up to `horizon`, and returns the images that are superseded there. Frames
-    /// in a file take no memory and are skipped.
-    fn prune(&mut self, horizon: u32) -> Vec<Page> {
+    /// Moves the horizon up to `horizon`, and returns the images that are superseded there, except
+    /// those of the first `kept` frames. Spilled frames take no memory and are skipped.
+    fn prune(&mut self, horizon: u32, kept: usize) -> Vec<Page> {
         let mut superseded = Vec::new();
         let mut next = self.pruned.horizon as usize;
         while next < horizon as usize {
@@ -196,9 +228,10 @@ impl Frames {
                     next = index + spill.frames.len() - at;
                     continue;
                 }
-                Err(fault) => unreachable!("committed frames are in the store ({fault:?})"),
+                _ => unreachable!("frame {index} is committed, and not checkpointed"),
             };
             if let Some(older) = self.newest_at_horizon.insert(number, index)
+                && older >= kept
                 && let Ok((Extent::InMemory(frames), at)) = self.get_mut(older)
             {
                 superseded.extend(frames[at].page.take());
@@ -207,6 +240,45 @@ impl Frames {
         self.pruned.horizon = self.pruned.horizon.max(horizon);
         self.pruned.dropped += superseded.len() as u32;
         superseded
+    }
+
+    /// Takes out the images of the first `count` frames, which end with a commit.
+    fn release(&mut self, count: usize) -> Released {
+        if let Ok((extent, at @ 1..)) = self.place(count) {
+            let Extent::InMemory(frames) = &mut self.extents[extent].1 else {
+                unreachable!("a checkpoint ends within a transaction, at frame {count}");
+            };
+            let rest = Extent::InMemory(frames.split_off(at));
+            self.extents.insert(extent + 1, (count, rest));
+        }
+        let before = |end| self.extents.partition_point(|(first, _)| *first < end);
+        let range = before(self.checkpointed)..before(count);
+        let mut numbers = Vec::with_capacity(count - self.checkpointed);
+        for (_, extent) in &self.extents[range.clone()] {
+            extent.numbers(0, usize::MAX, &mut numbers);
+            if let Extent::InMemory(frames) = extent {
+                let pruned = frames.iter().filter(|frame| frame.page.is_none());
+                self.pruned.dropped -= pruned.count() as u32;
+            }
+        }
+        let checkpointed = (self.checkpointed, Extent::Checkpointed(numbers));
+        let _extents = self.extents.splice(range, [checkpointed]).collect();
+        self.checkpointed = count;
+        self.pruned.horizon = self.pruned.horizon.max(count as u32);
+        self.newest_at_horizon.retain(|_, index| *index >= count);
+        Released { _extents }
+    }
+
+    /// Removes the checkpointed frames, and renumbers the others.
+    fn restart(&mut self) {
+        let count = std::mem::take(&mut self.checkpointed);
+        self.extents.retain(|(first, _)| *first >= count);
+        let firsts = self.extents.iter_mut().map(|(first, _)| first);
+        for index in firsts.chain(self.newest_at_horizon.values_mut()) {
+            *index -= count;
+        }
+        self.length -= count;
+        self.pruned.horizon -= count as u32;
     }
 
     fn push(&mut self, frame: Frame) {
@@ -241,27 +313,33 @@ impl FrameStore {
         }
     }
 
-    /// Whether a roll-back has ended this epoch.
+    /// Whether a rollback has ended this epoch.
     pub(crate) fn is_poisoned(&self) -> bool {
         self.poisoned.load(Ordering::Acquire)
     }
 
-    /// Ends this epoch and takes its frames away. No read or write that has not got the lock yet
-    /// sees anything of them.
+    /// Ends this epoch and takes its frames. Reads and writes that do not hold the lock yet will
+    /// not see them.
     pub(crate) fn poison_and_take(&self) -> Frames {
         let mut frames = write_lock(&self.frames);
         self.poisoned.store(true, Ordering::Release);
         std::mem::replace(&mut frames, Frames::empty())
     }
 
-    /// Takes the frames away for a new generation. Nobody reads or writes.
-    pub(crate) fn take(&self) -> Frames {
-        std::mem::replace(&mut write_lock(&self.frames), Frames::empty())
+    /// Takes out the images of the frames up to `last`, which a checkpoint has just written.
+    pub(crate) fn release(&self, last: u32) -> Result<Released, FrameFault> {
+        Ok(self.write_frames()?.release(last as usize))
     }
 
-    /// The frames to look at. The poison is looked for under the lock: a roll-back that takes them
-    /// away has then either not begun, or is seen.
-    fn living(&self) -> Result<RwLockReadGuard<'_, Frames>, FrameFault> {
+    /// Removes the checkpointed frames, and renumbers the others. There must be no concurrent
+    /// reader or writer.
+    pub(crate) fn restart(&self) {
+        write_lock(&self.frames).restart();
+    }
+
+    /// Locks the frames for reading. The poison flag is checked under the lock, so a rollback that
+    /// takes the frames has either not begun, or is detected.
+    fn read_frames(&self) -> Result<RwLockReadGuard<'_, Frames>, FrameFault> {
         let frames = read_lock(&self.frames);
         match self.is_poisoned() {
             true => Err(FrameFault::Poisoned),
@@ -269,8 +347,8 @@ impl FrameStore {
         }
     }
 
-    /// The same to change them.
-    fn living_mut(&self) -> Result<RwLockWriteGuard<'_, Frames>, FrameFault> {
+    /// The same for writing.
+    fn write_frames(&self) -> Result<RwLockWriteGuard<'_, Frames>, FrameFault> {
         let frames = write_lock(&self.frames);
         match self.is_poisoned() {
             true => Err(FrameFault::Poisoned),
@@ -278,10 +356,14 @@ impl FrameStore {
         }
     }
 
-    /// SQLite reads `into.len()` bytes at `offset` of the WAL file: a part of the WAL header, or a
-    /// part of one frame. If that is an image in a file, the caller has to read it there.
-    pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> Result<Option<Slot>, FrameFault> {
-        let frames = self.living()?;
+    /// Serves a read of `into.len()` bytes at `offset` of the WAL file: part of the WAL header, or
+    /// part of one frame. The caller must read an image that is not in memory.
+    pub(crate) fn read(
+        &self,
+        offset: u64,
+        into: &mut [u8],
+    ) -> Result<Option<Elsewhere>, FrameFault> {
+        let frames = self.read_frames()?;
         let (index, at) = match self.locate(offset)? {
             Location::WalHeader(at) => {
                 let bytes = frames.wal_header.get(at..at + into.len());
@@ -307,12 +389,13 @@ impl FrameStore {
             }
             _ if (at, tail.len()) != (0, self.page_bytes) => return Err(FrameFault::Shape),
             _ if in_header > 0 => tail.fill(0),
-            (Extent::Spilled(spill), within) => return Ok(spill.slot(within)),
+            (Extent::Spilled(spill), at) => return Ok(spill.slot(at).map(Elsewhere::Spill)),
+            (Extent::Checkpointed(numbers), at) => return Ok(Some(Elsewhere::File(numbers[at]))),
         }
         Ok(None)
     }
 
-    /// What SQLite writes with so many bytes at `offset` of the WAL file.
+    /// Identifies the part of the WAL file that a write of this many bytes at `offset` covers.
     pub(crate) fn part(&self, offset: u64, bytes: usize) -> Result<Part, FrameFault> {
         match (self.locate(offset)?, bytes) {
             (Location::WalHeader(0), WAL_HEADER_BYTES) => Ok(Part::WalHeader),
@@ -324,14 +407,14 @@ impl FrameStore {
         }
     }
 
-    /// SQLite writes the header of the WAL.
+    /// Stores the header of the WAL.
     pub(crate) fn write_wal_header(&self, bytes: &[u8]) -> Result<(), FrameFault> {
-        self.living_mut()?.wal_header = bytes.try_into().map_err(|_| FrameFault::Shape)?;
+        self.write_frames()?.wal_header = bytes.try_into().map_err(|_| FrameFault::Shape)?;
         Ok(())
     }
 
-    /// SQLite writes the header of a frame, in a transaction that has begun behind `committed`
-    /// frames. Returns the size of the database if it is the last one of a commit.
+    /// Stores the header of a frame, in a transaction that began after `committed` frames. Returns
+    /// the size of the database if it is the last frame of a commit.
     pub(crate) fn write_header(
         &self,
         committed: usize,
@@ -340,13 +423,14 @@ impl FrameStore {
     ) -> Result<Option<u32>, FrameFault> {
         let header: FrameHeader = bytes.try_into().map_err(|_| FrameFault::Shape)?;
         let number = number_in(&header);
-        let frames = &mut *self.living_mut()?;
+        let frames = &mut *self.write_frames()?;
         if index > frames.length {
             return Err(FrameFault::Shape);
         } else if index < frames.length {
             match frames.get_mut(index)? {
                 (Extent::InMemory(frames), at) => frames[at].header = header,
                 (Extent::Spilled(spill), at) => spill.frames[at].number = number,
+                (Extent::Checkpointed(_), _) => return Err(FrameFault::Shape),
             }
         } else if let Some((first, Extent::Spilled(spill))) = frames.extents.last_mut()
             && *first == committed
@@ -360,8 +444,8 @@ impl FrameStore {
         Ok(Some(u32::from_be_bytes([a, b, c, d])).filter(|pages| *pages > 0))
     }
 
-    /// SQLite writes the image of a frame. If that is in a file, the caller has to write it there,
-    /// and to tell [`FrameStore::note_written`].
+    /// Stores the image of a frame. For a spilled frame it returns the slot: the caller must write
+    /// the image there, and call [`FrameStore::note_written`].
     pub(crate) fn write_page(
         &self,
         index: usize,
@@ -369,29 +453,29 @@ impl FrameStore {
     ) -> Result<Option<Slot>, FrameFault> {
         // The allocation and the copy are made before the lock is taken.
         let page = Page::from(bytes);
-        match self.living_mut()?.get_mut(index)? {
+        match self.write_frames()?.get_mut(index)? {
             (Extent::InMemory(frames), at) => frames[at].page = Some(page),
             (Extent::Spilled(spill), at) => return Ok(spill.slot(at)),
+            (Extent::Checkpointed(_), _) => return Err(FrameFault::Shape),
         }
         Ok(None)
     }
 
-    /// The file has an image with this checksum for a frame.
+    /// Records the checksum of an image that was written to the spill file.
     pub(crate) fn note_written(&self, index: usize, sum: u32) -> Result<(), FrameFault> {
-        if let (Extent::Spilled(spill), at) = self.living_mut()?.get_mut(index)? {
+        if let (Extent::Spilled(spill), at) = self.write_frames()?.get_mut(index)? {
             spill.frames[at].sum = sum;
         }
         Ok(())
     }
 
-    /// The frames behind the first `committed`, if they are in memory and the one at `index` would
-    /// be the next of them.
+    /// The frames after the first `committed`, if they are in memory and `index` is the next frame.
     pub(crate) fn in_memory_before(
         &self,
         committed: usize,
         index: usize,
     ) -> Result<Option<Vec<(PageNumber, Page)>>, FrameFault> {
-        let frames = self.living()?;
+        let frames = self.read_frames()?;
         if index != frames.length {
             return Ok(None);
         }
@@ -405,9 +489,9 @@ impl FrameStore {
         Ok(Some(pages))
     }
 
-    /// The frames of the transaction in a file that has the one at `index`, up to that one.
+    /// The spilled transaction that has the frame at `index`, up to that frame.
     pub(crate) fn spill_up_to(&self, index: usize) -> Result<Spill, FrameFault> {
-        let frames = self.living()?;
+        let frames = self.read_frames()?;
         let (Extent::Spilled(spill), at) = frames.get(index)? else {
             return Err(FrameFault::Missing);
         };
@@ -416,24 +500,24 @@ impl FrameStore {
         Ok(spill)
     }
 
-    /// Drops every frame above `max_frame`, which are those of transactions that rolled back.
-    pub(crate) fn cut(&self, max_frame: u32) {
-        // Almost always there is nothing to cut, and a read lock does not disturb readers.
+    /// Drops all frames above `max_frame`. They belong to transactions that rolled back.
+    pub(crate) fn truncate(&self, max_frame: u32) {
+        // There is almost never anything to truncate, and a read lock does not block readers.
         if read_lock(&self.frames).length > max_frame as usize {
-            write_lock(&self.frames).cut(max_frame as usize);
+            write_lock(&self.frames).truncate(max_frame as usize);
         }
     }
 
-    /// Puts frames in the place of all behind the first `kept`: those of `spill`, then `pages`. The
+    /// Replaces all frames after the first `kept` with those of `spill`, followed by `pages`. The
     /// caller holds WRITE.
-    pub(crate) fn replace_behind<'a>(
+    pub(crate) fn replace_after<'a>(
         &self,
         kept: usize,
         spill: Option<Spill>,
         pages: impl IntoIterator<Item = &'a (PageNumber, Page)>,
     ) -> Result<(), FrameFault> {
-        let mut frames = self.living_mut()?;
-        frames.cut(kept);
+        let mut frames = self.write_frames()?;
+        frames.truncate(kept);
         if let Some(spill) = spill.filter(|spill| !spill.frames.is_empty()) {
             frames.length += spill.frames.len();
             frames.extents.push((kept, Extent::Spilled(spill)));
@@ -447,29 +531,20 @@ impl FrameStore {
         Ok(())
     }
 
-    /// The pages whose images the frames `first..=last` are.
+    /// The page numbers of the frames `first..=last`.
     pub(crate) fn numbers(&self, first: u32, last: u32) -> Result<Vec<PageNumber>, FrameFault> {
-        let frames = self.living()?;
+        let frames = self.read_frames()?;
         let (mut next, end) = (first as usize - 1, last as usize);
         let mut numbers = Vec::with_capacity(end.saturating_sub(next));
         while next < end {
-            match frames.get(next)? {
-                (Extent::InMemory(frames), at) => {
-                    let wanted = frames[at..].iter().take(end - next);
-                    numbers.extend(wanted.map(|frame| number_in(&frame.header)));
-                }
-                (Extent::Spilled(spill), at) => {
-                    let wanted = spill.frames[at..].iter().take(end - next);
-                    numbers.extend(wanted.map(|frame| frame.number));
-                }
-            }
+            let (extent, at) = frames.get(next)?;
+            extent.numbers(at, end - next, &mut numbers);
             next = first as usize - 1 + numbers.len();
         }
         Ok(numbers)
     }
 
-    /// For each page that has a frame in `first..=last` the number of its newest one there, sorted
-    /// by page number.
+    /// The newest frame in `first..=last` of each page that has one, sorted by page number.
     pub(crate) fn newest(&self, first: u32, last: u32) -> Result<Vec<NewestFrame>, FrameFault> {
         let frames = self.numbers(first, last)?.into_iter().zip(first..);
         let frames = frames.map(|(number, frame)| NewestFrame { number, frame });
@@ -479,12 +554,12 @@ impl FrameStore {
         Ok(newest)
     }
 
-    /// The images of some frames, in the order asked for.
+    /// The images of these frames, in the same order.
     pub(crate) fn images(
         &self,
         of: &[NewestFrame],
     ) -> Result<Vec<(PageNumber, Image)>, FrameFault> {
-        let frames = self.living()?;
+        let frames = self.read_frames()?;
         let mut images = Vec::with_capacity(of.len());
         for entry in of {
             images.push((entry.number, frames.image(entry.frame as usize - 1)?));
@@ -493,23 +568,20 @@ impl FrameStore {
     }
 
     /// The newest image of a page as of the frame `last`, or of the horizon if that is later.
-    pub(crate) fn newest_image(
-        &self,
-        number: PageNumber,
-        last: u32,
-    ) -> Result<Option<Image>, FrameFault> {
-        let frames = self.living()?;
-        for index in (0..last.max(frames.pruned.horizon) as usize).rev() {
+    pub(crate) fn newest_image(&self, number: PageNumber, last: u32) -> Result<Image, FrameFault> {
+        let frames = self.read_frames()?;
+        for index in (frames.checkpointed..last.max(frames.pruned.horizon) as usize).rev() {
             if number_in(&frames.header(index)?) == number {
-                return frames.image(index).map(Some);
+                return frames.image(index);
             }
         }
-        Ok(None)
+        Ok(Image::Checkpointed)
     }
 
-    /// Drops the images that are superseded as of the committed frame `horizon`.
-    pub(crate) fn prune(&self, horizon: u32) {
-        let superseded = write_lock(&self.frames).prune(horizon);
+    /// Drops the images after the frame `kept` that are superseded as of the committed frame
+    /// `horizon`.
+    pub(crate) fn prune(&self, horizon: u32, kept: u32) {
+        let superseded = write_lock(&self.frames).prune(horizon, kept as usize);
         // Readers do not wait while the memory is released.
         drop(superseded);
     }
@@ -519,7 +591,7 @@ impl FrameStore {
         read_lock(&self.frames).pruned
     }
 
-    /// How many frames there are, with those of an open transaction.
+    /// The number of frames, including those of an open transaction.
     pub(crate) fn length(&self) -> usize {
         read_lock(&self.frames).length
     }
@@ -529,7 +601,7 @@ impl FrameStore {
         let frames = read_lock(&self.frames);
         let in_memory = frames.extents.iter().map(|(_, extent)| match extent {
             Extent::InMemory(frames) => frames.len(),
-            Extent::Spilled(_) => 0,
+            Extent::Spilled(_) | Extent::Checkpointed(_) => 0,
         });
         ((in_memory.sum::<usize>() - frames.pruned.dropped as usize) * self.page_bytes) as u64
     }
@@ -590,7 +662,10 @@ mod tests {
 
     fn page(store: &FrameStore, frame: u32) -> Page {
         let mut images = store.images(&store.newest(frame, frame).unwrap()).unwrap();
-        images.remove(0).1.load(PageSize::MIN).unwrap()
+        match images.remove(0).1 {
+            Image::InMemory(page) => page,
+            _ => panic!("the image is not in memory"),
+        }
     }
 
     fn write_frame(store: &FrameStore, frame: u64, number: u8) {
@@ -601,7 +676,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read_in_each_shape_that_sqlite_uses() {
+    fn written_bytes_are_read_in_each_shape_that_sqlite_uses() {
         let store = store();
         write(&store, 0, &[9; 32]).unwrap();
         write_frame(&store, 1, 5);
@@ -619,7 +694,7 @@ mod tests {
     }
 
     #[test]
-    fn other_shapes_are_refused() {
+    fn other_shapes_are_rejected() {
         let store = store();
         assert_eq!(write(&store, 4, &[0; 8]), Err(FrameFault::Shape));
         assert_eq!(
@@ -647,28 +722,28 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_was_taken_survives_a_second_write_and_a_cut() {
+    fn a_captured_page_survives_a_second_write_and_a_truncation() {
         let store = store();
         write_frame(&store, 1, 1);
         let taken = page(&store, 1);
         write_frame(&store, 1, 2);
-        store.cut(0);
+        store.truncate(0);
         assert_eq!(taken[..], [1; 512]);
         assert_eq!(store.resident_bytes(), 0);
     }
 
     #[test]
-    fn cuts_at_the_borders_of_chunks_leave_the_right_frames() {
-        for cut in [0, 1, 1023, 1024, 1025, 2047, 2048, 2049] {
+    fn truncation_at_chunk_boundaries_keeps_the_right_frames() {
+        for length in [0, 1, 1023, 1024, 1025, 2047, 2048, 2049] {
             let store = store();
             for frame in 1..=2050 {
                 write_frame(&store, frame, frame as u8);
             }
-            store.cut(cut);
-            assert!(store.newest(1, cut).is_ok());
-            assert_eq!(store.newest(1, cut + 1), Err(FrameFault::Missing));
-            write_frame(&store, u64::from(cut) + 1, 77);
-            assert_eq!(page(&store, cut + 1)[..], [77; 512]);
+            store.truncate(length);
+            assert!(store.newest(1, length).is_ok());
+            assert_eq!(store.newest(1, length + 1), Err(FrameFault::Missing));
+            write_frame(&store, u64::from(length) + 1, 77);
+            assert_eq!(page(&store, length + 1)[..], [77; 512]);
         }
     }
 
@@ -678,14 +753,15 @@ mod tests {
         for (frame, number) in (1..).zip([5, 6, 5, 5]) {
             write_frame(&store, frame, number);
         }
-        store.prune(3);
+        store.prune(3, 0);
         assert_eq!(store.resident_bytes(), 3 * 512);
         let image = read(&store, frame_offset(1) + 24, &mut [0; 512]);
         assert_eq!(image, Err(FrameFault::Dropped));
         let images = store.images(&store.newest(1, 2).unwrap());
         assert_eq!(images.err(), Some(FrameFault::Dropped));
         assert_eq!(page(&store, 3)[..], [5; 512]);
-        assert!(store.newest_image(PageNumber(5), 1).unwrap().is_some());
+        let newest = store.newest_image(PageNumber(5), 1);
+        assert!(matches!(newest, Ok(Image::InMemory(_))));
     }
 
     #[test]

@@ -18,7 +18,7 @@ const ALLOWANCE_BYTES: u64 = 256 << 10;
 pub struct GrowthLimit {
     /// The error message for a commit that would enlarge its database.
     pub reason: String,
-    /// The most that a transaction may write to one database.
+    /// The maximum number of bytes that a transaction may write to one database.
     pub transaction_bytes_max: u64,
 }
 

@@ -3,12 +3,13 @@
 use crate::page::PageSize;
 use crate::wal_position::WalPosition;
 
-/// Enough to roll a database back to one commit: its position, and the wal-index header that this
-/// commit published. Meaningful only for the [`crate::Database`] that made it.
+/// The data needed to roll a database back to one commit: its position, and the wal-index header
+/// that it published. It is valid only for the [`crate::Database`] that produced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitPoint {
-    /// Where in the life of the WAL the commit ends.
+    /// The position at which the commit ends.
     pub position: WalPosition,
+    pub(crate) total_frames: u64,
     pub(crate) header: IndexHeader,
 }
 
@@ -16,6 +17,12 @@ impl CommitPoint {
     /// The size of the database after this commit, in pages.
     pub fn page_count(&self) -> u32 {
         self.header.page_count()
+    }
+
+    /// The number of frames of all commits up to this one since the database was opened. Unlike
+    /// the position, it is not affected by restarts of the WAL.
+    pub fn total_frames(&self) -> u64 {
+        self.total_frames
     }
 }
 
@@ -41,8 +48,8 @@ const _: () = assert!(HEADER_WORDS * 4 == 48);
 const _: () = assert!(CHECKSUM_WORD + 2 == HEADER_WORDS);
 
 impl IndexHeader {
-    /// The header of an empty WAL above a file of `page_count` pages. SQLite takes it as it is; a
-    /// zeroed one would make its first reader ask for recovery.
+    /// The header of an empty WAL on a file of `page_count` pages. SQLite accepts it as valid,
+    /// whereas a zeroed one would make the first reader request recovery.
     pub(crate) fn empty(page_size: PageSize, page_count: u32) -> IndexHeader {
         let bytes = page_size.bytes();
         // 65536 does not fit in the 16 bits of szPage; SQLite stores 1 for it.
@@ -54,8 +61,8 @@ impl IndexHeader {
         IndexHeader(words).sealed()
     }
 
-    /// The header that the commit after this one publishes. Checksums and salts of frames may
-    /// stay, because nothing ever recovers from this WAL.
+    /// The header of the next commit. The frame checksums and salts can stay unchanged, because
+    /// this WAL is never recovered.
     pub(crate) fn next_commit(self, max_frame: u32, page_count: u32) -> IndexHeader {
         let mut words = self.0;
         words[CHANGE_WORD] = words[CHANGE_WORD].wrapping_add(1);
@@ -64,11 +71,11 @@ impl IndexHeader {
         IndexHeader(words).sealed()
     }
 
-    /// The header of the empty WAL that takes the place of one with this header. The change counter
-    /// stays, because nobody has committed.
-    pub(crate) fn restarted(self) -> IndexHeader {
+    /// The header of the same commit after a restart has renumbered its frames. The change counter
+    /// is unchanged, because nothing was committed.
+    pub(crate) fn ending_at(self, max_frame: u32) -> IndexHeader {
         let mut words = self.0;
-        words[MAX_FRAME_WORD] = 0;
+        words[MAX_FRAME_WORD] = max_frame;
         IndexHeader(words).sealed()
     }
 

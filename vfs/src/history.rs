@@ -1,4 +1,4 @@
-//! The history of a WAL: which commits are part of it, across roll-backs and restarts.
+//! The history of a WAL: which commits are part of it, across rollbacks and restarts.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +6,29 @@ use crate::commit_note::CommitNote;
 use crate::header::{CommitPoint, IndexHeader};
 use crate::wal_position::WalPosition;
 
-/// What has committed, what of it was captured, and which commits are being read.
+/// The start of a generation. It ends where the next one starts.
+#[derive(Clone, Copy)]
+struct Generation {
+    number: u64,
+    /// As in [`CommitPoint::total_frames`].
+    total_frames: u64,
+}
+
+/// Tracks which commits exist, which are captured, and which are pinned.
 pub(crate) struct History {
     /// The header of the last commit, and the last one that was captured, applied or rolled back
     /// to.
     pub(crate) committed: IndexHeader,
     pub(crate) captured: IndexHeader,
-    /// Where a commit ends that was sent ahead and is not captured. All before it were captured.
+    /// The last frame of a commit that was sent ahead and is not captured yet. All earlier commits
+    /// are captured.
     pub(crate) sent_up_to: Option<u32>,
     /// The notes of the commits that are not captured, each with its last frame.
     pub(crate) notes: Vec<(u32, CommitNote)>,
-    /// The header of the empty WAL that this history began with.
-    start: IndexHeader,
-    /// For each generation since the last restart that still has commits the frame it began at,
-    /// ascending; never empty, and the first is 0. It grows by 16 bytes with each roll-back that
-    /// does not go behind an earlier one, until the next restart.
-    generations: Vec<WalPosition>,
-    /// What the commit at the last restart was called before: it is frame 0 since then.
-    before_restart: Vec<WalPosition>,
+    /// The number of frames that restarts have removed from the start of the WAL.
+    removed_frames: u64,
+    /// The generations that still have commits in the WAL, in ascending order. It is never empty.
+    generations: Vec<Generation>,
     /// The frames of pinned commits, by the number of the pin.
     pins: BTreeMap<u64, u32>,
     pins_made: u64,
@@ -37,20 +42,19 @@ impl History {
             captured: header,
             sent_up_to: None,
             notes: Vec::new(),
-            start: header,
-            generations: vec![WalPosition {
-                generation: 1,
-                frame: 0,
+            removed_frames: 0,
+            generations: vec![Generation {
+                number: 1,
+                total_frames: 0,
             }],
-            before_restart: Vec::new(),
             pins: BTreeMap::new(),
             pins_made: 0,
         }
     }
 
-    /// The generation that lives now.
+    /// The current generation.
     pub(crate) fn generation(&self) -> u64 {
-        self.generations.last().map_or(0, |last| last.generation)
+        self.generations.last().map_or(0, |last| last.number)
     }
 
     /// The last commit.
@@ -61,11 +65,17 @@ impl History {
         };
         CommitPoint {
             position,
+            total_frames: self.total_frames(self.committed.max_frame()),
             header: self.committed,
         }
     }
 
-    /// Where the last commit ends that was captured.
+    /// Converts a frame of the current WAL to a count since the database was opened.
+    pub(crate) fn total_frames(&self, frame: u32) -> u64 {
+        self.removed_frames + u64::from(frame)
+    }
+
+    /// The position of the last captured commit.
     pub(crate) fn captured_position(&self) -> WalPosition {
         WalPosition {
             generation: self.generation(),
@@ -73,45 +83,44 @@ impl History {
         }
     }
 
-    /// Whether the frames up to `position` are those that a reader saw there when it was the end.
-    fn contains(&self, position: WalPosition) -> bool {
-        let begins = self
-            .generations
-            .iter()
-            .position(|at| at.generation == position.generation);
-        begins.is_some_and(|index| {
-            let end = self.generations.get(index + 1).map(|next| next.frame);
-            let end = end.unwrap_or_else(|| self.committed.max_frame());
-            (self.generations[index].frame..=end).contains(&position.frame)
-        })
+    /// Whether no rollback has discarded this commit.
+    fn contains(&self, point: &CommitPoint) -> bool {
+        let mut generations = self.generations.iter();
+        let own = generations.find(|it| it.number == point.position.generation);
+        let last = self.total_frames(self.committed.max_frame());
+        let end = generations.next().map_or(last, |next| next.total_frames);
+        own.is_some_and(|own| (own.total_frames..=end).contains(&point.total_frames))
     }
 
-    /// What `point` is called today; None if it is not part of the history, or lies before the last
-    /// restart. The commit at the restart itself goes by its old names too.
+    /// Resolves `point` to its current frame number. `None` if it was rolled back, or a restart has
+    /// removed it.
     pub(crate) fn resolve(&self, point: &CommitPoint) -> Option<CommitPoint> {
-        if self.contains(point.position) {
-            return Some(*point);
+        let frame = point.total_frames.checked_sub(self.removed_frames);
+        let frame = u32::try_from(frame.filter(|_| self.contains(point))?).ok()?;
+        let mut point = *point;
+        if point.position.frame != frame {
+            point.position.frame = frame;
+            point.header = point.header.ending_at(frame);
+            // Its old generation had other frame numbers.
+            let mut newest_first = self.generations.iter().rev();
+            let newest = newest_first.find(|it| it.total_frames <= point.total_frames)?;
+            point.position.generation = newest.number;
         }
-        self.before_restart
-            .contains(&point.position)
-            .then_some(CommitPoint {
-                position: self.generations[0],
-                header: self.start,
-            })
+        Some(point)
     }
 
-    /// Whether a position is of a generation that the last restart ended.
-    pub(crate) fn is_before_restart(&self, position: WalPosition) -> bool {
-        position.generation < self.generations[0].generation
+    /// Whether a restart has removed the commit after this one, so that the file is newer.
+    pub(crate) fn is_before_restart(&self, point: &CommitPoint) -> bool {
+        point.total_frames < self.removed_frames
     }
 
     /// Makes `to`, which is resolved, the last commit and begins a new generation there.
     pub(crate) fn roll_back(&mut self, to: &CommitPoint, generation: u64) {
         self.generations
-            .retain(|at| at.generation <= to.position.generation);
-        self.generations.push(WalPosition {
-            generation,
-            frame: to.position.frame,
+            .retain(|it| it.number <= to.position.generation);
+        self.generations.push(Generation {
+            number: generation,
+            total_frames: to.total_frames,
         });
         self.committed = to.header;
         self.captured = to.header;
@@ -120,21 +129,20 @@ impl History {
         self.pins.retain(|_, frame| *frame <= to.position.frame);
     }
 
-    /// Begins a new generation, of an empty WAL with `header`. What came before is in the file.
-    pub(crate) fn restart(&mut self, header: IndexHeader, generation: u64) {
-        let frame = self.committed.max_frame();
-        let names = self.generations.iter().map(|at| WalPosition {
-            generation: at.generation,
-            frame,
+    /// Removes the first `frames` frames, which are in the file, and begins a new generation after
+    /// the last commit. That commit is captured, and none is pinned.
+    pub(crate) fn restart(&mut self, frames: u32, generation: u64) {
+        let max_frame = self.committed.max_frame();
+        self.generations.push(Generation {
+            number: generation,
+            total_frames: self.total_frames(max_frame),
         });
-        self.before_restart = names.filter(|name| self.contains(*name)).collect();
-        self.generations = vec![WalPosition {
-            generation,
-            frame: 0,
-        }];
-        self.start = header;
-        self.committed = header;
-        self.captured = header;
+        self.removed_frames += u64::from(frames);
+        let begun_earlier = |it: &Generation| it.total_frames < self.removed_frames;
+        let ended = self.generations.partition_point(begun_earlier);
+        self.generations.drain(..ended.saturating_sub(1));
+        self.committed = self.committed.ending_at(max_frame - frames);
+        self.captured = self.committed;
     }
 
     /// Pins a frame; returns the number of the pin.
@@ -144,7 +152,7 @@ impl History {
         self.pins_made
     }
 
-    /// Gives a pin back.
+    /// Releases a pin.
     pub(crate) fn unpin(&mut self, pin: u64) {
         self.pins.remove(&pin);
     }
@@ -164,6 +172,7 @@ mod tests {
         let header = IndexHeader::empty(PageSize::DEFAULT, 1).next_commit(frame, 1);
         CommitPoint {
             position: WalPosition { generation, frame },
+            total_frames: frame.into(),
             header,
         }
     }
@@ -173,60 +182,74 @@ mod tests {
     }
 
     #[test]
-    fn a_history_knows_what_was_rolled_back() {
+    fn rolled_back_commits_leave_the_history() {
         let mut history = history();
         history.committed = point(1, 20).header;
-        assert!(history.contains(point(1, 20).position));
-        assert!(!history.contains(point(1, 21).position));
-        assert!(!history.contains(point(2, 5).position));
+        assert!(history.contains(&point(1, 20)));
+        assert!(!history.contains(&point(1, 21)) && !history.contains(&point(2, 5)));
 
         history.roll_back(&point(1, 10), 2);
-        assert!(
-            history.contains(point(1, 10).position) && !history.contains(point(1, 11).position)
-        );
+        assert!(history.contains(&point(1, 10)) && !history.contains(&point(1, 11)));
         history.committed = point(2, 15).header;
-        assert!(history.contains(point(2, 15).position) && !history.contains(point(2, 9).position));
+        assert!(history.contains(&point(2, 15)) && !history.contains(&point(2, 9)));
 
         history.roll_back(&point(1, 4), 3);
-        assert!(!history.contains(point(2, 10).position));
+        assert!(!history.contains(&point(2, 10)));
         assert_eq!(history.commit_point().position, point(3, 4).position);
-        assert!(history.contains(point(1, 4).position) && !history.contains(point(1, 5).position));
+        assert!(history.contains(&point(1, 4)) && !history.contains(&point(1, 5)));
     }
 
     #[test]
-    fn of_what_lies_before_a_restart_only_its_last_commit_is_known() {
+    fn only_the_last_commit_survives_a_restart_that_empties_the_wal() {
         let mut history = history();
         history.committed = point(1, 20).header;
         history.roll_back(&point(1, 10), 2);
-        let empty = IndexHeader::empty(PageSize::DEFAULT, 7);
-        history.restart(empty, 3);
-        assert_eq!(history.commit_point().position, point(3, 0).position);
-        // Both names of frame 10 are the start of the new generation.
-        for name in [point(1, 10), point(2, 10), point(3, 0)] {
-            let today = history.resolve(&name).unwrap();
-            assert_eq!(today.position, point(3, 0).position);
+        history.restart(10, 3);
+        let start = history.commit_point();
+        assert_eq!(start.position, point(3, 0).position);
+        for known in [point(1, 10), point(2, 10), start] {
+            assert_eq!(history.resolve(&known), Some(start));
         }
-        assert_eq!(history.resolve(&point(2, 10)).unwrap().header, empty);
-        for gone in [point(1, 9), point(1, 20), point(2, 11), point(3, 1)] {
+        for gone in [point(1, 9), point(1, 20), point(2, 11)] {
             assert!(history.resolve(&gone).is_none(), "{gone:?}");
         }
-        assert!(history.is_before_restart(point(2, 10).position));
-        assert!(!history.is_before_restart(point(3, 0).position));
+        assert!(history.is_before_restart(&point(1, 9)));
 
-        // They still are after a roll-back to there, and no longer after the next restart.
+        // It is still known after a rollback to it, but not after the next restart.
         history.committed = point(3, 4).header;
-        let start = history.resolve(&point(1, 10)).unwrap();
         history.roll_back(&start, 4);
-        assert_eq!(history.commit_point().position, point(4, 0).position);
         assert!(history.resolve(&point(2, 10)).is_some());
         history.committed = point(4, 6).header;
-        history.restart(empty, 5);
+        history.restart(6, 5);
         assert!(history.resolve(&point(2, 10)).is_none());
-        assert!(history.resolve(&point(4, 6)).is_some());
+        assert_eq!(history.generations.len(), 2);
     }
 
     #[test]
-    fn the_oldest_pin_counts_and_pins_of_a_lost_future_go() {
+    fn commits_that_are_carried_over_get_new_frame_numbers() {
+        let mut history = history();
+        history.committed = point(1, 20).header;
+        history.restart(5, 2);
+        history.restart(3, 3);
+        let frame_of = |history: &History, frame| {
+            let resolved = history.resolve(&point(1, frame))?;
+            assert_eq!(resolved.header.max_frame(), resolved.position.frame);
+            assert_eq!(history.resolve(&resolved), Some(resolved));
+            Some(resolved.position.frame)
+        };
+        let frames = [7, 8, 15, 20, 21].map(|frame| frame_of(&history, frame));
+        assert_eq!(frames, [None, Some(0), Some(7), Some(12), None]);
+
+        let last = history.commit_point();
+        history.roll_back(&history.resolve(&point(1, 15)).unwrap(), 4);
+        history.committed = point(4, 30).header;
+        let frames = [15, 16].map(|frame| frame_of(&history, frame));
+        assert_eq!(frames, [Some(7), None]);
+        assert!(history.resolve(&last).is_none());
+    }
+
+    #[test]
+    fn the_oldest_pin_counts_and_a_rollback_drops_later_pins() {
         let mut history = history();
         history.committed = point(1, 20).header;
         assert_eq!(history.oldest_pin(), None);

@@ -14,28 +14,29 @@ use crate::header::CommitPoint;
 use crate::lock;
 use crate::sync::atomic::Ordering;
 
-/// How long an undo waits for a reader that holds WRITE to look at a header again. Nobody else can
-/// have it, and the reader's thread may have to wait for a core.
-const WRITE_PATIENCE: Duration = Duration::from_secs(10);
+/// How long an undo waits for a reader that holds WRITE to reread a header. Only such a reader can
+/// hold it, but its thread may have to wait for a CPU.
+const WRITE_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A commit of one connection in several databases, from before its first database to after its
-/// last. While it lives, read transactions of other connections do not begin on them, but for those
-/// that see only what is committed for good: SQLite tries again by itself, with growing pauses, for
-/// about 10 s.
-#[must_use = "dropped, it counts as done"]
+/// A commit of one connection in several databases, from before the first database commits until
+/// after the last. While it exists, other connections cannot begin read transactions on them,
+/// except those that see only final commits. SQLite retries automatically, with increasing delays,
+/// for about 10 s.
+#[must_use = "dropping it completes the joint commit"]
 pub struct JointCommit {
-    /// Each database as it was before.
+    /// Each database with its last commit before this one.
     before: Vec<(Arc<DatabaseInner>, CommitPoint)>,
 }
 
 impl JointCommit {
-    /// Begins a joint commit. To be called from SQLite's commit hook, when the connection holds the
-    /// write lock of every one of the databases that it changes. One at a time per database.
+    /// Begins a joint commit. Call it from SQLite's commit hook, when the connection holds the
+    /// write lock of every database that it changes. A database can be in only one at a time.
     pub fn begin<'a>(databases: impl IntoIterator<Item = &'a Database>) -> Self {
         let databases = databases.into_iter();
         let before = databases.map(|database| {
             let inner = Arc::clone(&database.inner);
-            // Before anything of the commit is published: who has read its header finds this too.
+            // Set before the commit is published, so that a reader that has seen its header also
+            // sees the flag.
             inner.jointly_committed.store(true, Ordering::SeqCst);
             let commit_point = lock(&inner.history).commit_point();
             (inner, commit_point)
@@ -45,14 +46,14 @@ impl JointCommit {
         }
     }
 
-    /// SQLite has failed: takes back what it has committed in some of the databases. Nobody else
-    /// may have written in them since.
+    /// After SQLite has failed, reverts the commit in the databases where it succeeded. No other
+    /// connection may have written to them since.
     ///
     /// # Panics
-    /// If another writer is in the way, since half of a transaction would stay.
+    /// If another writer holds a write lock, since half of a transaction would remain.
     pub fn undo(self) {
         for (database, before) in &self.before {
-            database.take_back(before);
+            database.undo_commit(before);
         }
     }
 }
@@ -73,9 +74,10 @@ impl fmt::Debug for JointCommit {
 }
 
 impl DatabaseInner {
-    /// Makes `before` the last commit again, in place: no snapshot is of a later one.
-    fn take_back(&self, before: &CommitPoint) {
-        let _act = lock(&self.acts);
+    /// Makes `before` the last commit again, within the same epoch. No snapshot has seen a later
+    /// one.
+    fn undo_commit(&self, before: &CommitPoint) {
+        let _maintenance = lock(&self.maintenance);
         if lock(&self.history).commit_point() == *before {
             return;
         }
@@ -84,21 +86,21 @@ impl DatabaseInner {
             // The database was removed, and the commit with it.
             return;
         }
-        let Some(write) = epoch.live.locks.take_write_for_vfs(WRITE_PATIENCE) else {
+        let Some(write) = epoch.live.locks.take_write_for_vfs(WRITE_LOCK_TIMEOUT) else {
             panic!(
-                "half of a transaction over several databases stays in {:?}: another one writes",
+                "cannot undo a partial joint commit in {:?}: another writer holds the lock",
                 self.name
             );
         };
         let mut history = lock(&self.history);
         if history.generation() != before.position.generation {
-            // A roll-back has taken it away.
+            // A rollback has already discarded it.
             return;
         }
         let frames = before.header.max_frame();
         epoch.live.index.publish(&before.header);
         epoch.live.index.forget_above(frames);
-        epoch.frames.cut(frames);
+        epoch.frames.truncate(frames);
         history.committed = before.header;
         history.notes.retain(|(frame, _)| *frame <= frames);
         let is_changed = history.captured != history.committed;

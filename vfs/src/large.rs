@@ -16,19 +16,20 @@ use crate::page::{Page, PageNumber, PageSize};
 use crate::spill::Spill;
 use crate::unnamed_file::Owner;
 
-/// Accompanies what a connection does with pages: see [`accompany`](crate::accompany).
+/// Callbacks for a connection's page reads and writes: see [`accompany`](crate::accompany).
 ///
-/// It is called in the middle of SQLite's reads and writes, and may return on another thread. No
-/// lock is held that another connection could want, but for the slots of this one.
+/// They are called during SQLite's reads and writes, and may return on another thread. Apart from
+/// this connection's own lock slots, no lock is held that another connection could need.
 pub trait Companion: Send + Sync {
-    /// Some hundred pages more were read or written. False: the transaction is to write no more.
-    /// SQLite calls no hook of its own while it drops a table, or copies the result of a VACUUM.
+    /// Reports that a few hundred more pages were read or written. Returning false rejects the
+    /// transaction's next write. This is needed because SQLite calls none of its own hooks while it
+    /// drops a table or copies the result of a VACUUM.
     fn goes_on(&self, progress: Progress) -> bool;
 
-    /// A frame is about to be written into a file, which may have to wait for the disk.
+    /// A frame is about to be written to a spill file, which may block on the disk.
     fn before_spill(&self);
 
-    /// A transaction is about to commit that has more frames than memory is to hold.
+    /// A transaction whose frames exceed the memory limit is about to commit.
     fn before_commit(&self, large: LargeCommit) -> Verdict;
 
     /// The connection has just committed. Returns a note to capture with that commit. Unlike the
@@ -44,46 +45,48 @@ pub trait Companion: Send + Sync {
     }
 }
 
-/// What a connection has done in one database since its companion heard of it last.
+/// A connection's work in one database since the last report to its companion.
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
-    /// How many pages it has read that were not in its cache.
+    /// How many pages it has read that were not in its own cache.
     pub pages_read: u32,
     /// How many it has written into the WAL.
     pub pages_written: u32,
-    /// Whether any of these is one that the transaction had not written before.
+    /// Whether the transaction wrote any of these pages for the first time.
     pub has_grown: bool,
     /// How many pages the database and its WAL have.
     pub pages_in_all: u64,
 }
 
-/// What becomes of a large transaction.
+/// How a large transaction proceeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Its pages were sent ahead, behind the captures of all earlier commits. It commits, and the
-    /// next capture leaves them out.
+    /// Its pages were sent ahead, after the captures of all earlier commits. It commits, and the
+    /// next capture omits them.
     Sent,
-    /// They cannot be. It commits if [`VfsOptions::whole_bytes_max`](crate::VfsOptions) allows that
-    /// it is read into memory, and is captured as any other. Else it fails with this.
+    /// Its pages cannot be sent ahead. If it fits in
+    /// [`VfsOptions::whole_bytes_max`](crate::VfsOptions), it is read into memory, commits, and is
+    /// captured like any other. Otherwise it fails with this reason.
     Whole(Refusal),
-    /// It fails.
+    /// It fails with this reason.
     Refused(Refusal),
 }
 
-/// Why a write of SQLite got `SQLITE_FULL`.
+/// Why a write by SQLite got `SQLITE_FULL`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The transaction is larger than [`VfsOptions::transaction_bytes_max`](crate::VfsOptions).
     TooLarge,
-    /// Only the reserve of the disk is left.
+    /// The disk is full, except for its reserve.
     NoRoom,
-    /// The companion wants it to stop.
+    /// The companion stopped the transaction.
     Stopped,
-    /// The companion has this reason.
+    /// The transaction was rejected with this message.
     Because(String),
 }
 
-/// The frames of a transaction that is about to commit. Of two images of a page the later counts.
+/// The frames of a transaction that is about to commit. If a page has two images, the later one
+/// applies.
 pub struct LargeCommit {
     pub(crate) spill: Spill,
     pub(crate) page_count: u32,
@@ -91,7 +94,7 @@ pub struct LargeCommit {
 }
 
 impl LargeCommit {
-    /// The database that it is of.
+    /// Its database.
     pub fn database(&self) -> &Database {
         &self.database
     }
@@ -106,8 +109,8 @@ impl LargeCommit {
         self.page_count
     }
 
-    /// Reads frames, counted from 0, without those of pages behind the end of the database. It may
-    /// wait for the disk.
+    /// Reads frames, counted from 0, and omits pages beyond the end of the database. It may block
+    /// on the disk.
     pub fn read(&self, frames: Range<usize>) -> Result<Vec<(PageNumber, Page)>, VfsError> {
         let read = self.spill.pages(frames);
         let mut pages = read.map_err(|error| self.database.inner.unreadable_spill(error))?;
@@ -115,8 +118,9 @@ impl LargeCommit {
         Ok(pages)
     }
 
-    /// What another replica has when all of them have arrived. Should this one roll the commit
-    /// back, and hear later that it counts, it applies these. Nothing is copied.
+    /// The pages as another replica has them once all have arrived. If this replica rolls the
+    /// commit back and later learns that it was committed after all, it applies these. Nothing is
+    /// copied.
     pub fn staged(&self) -> Staged {
         Staged {
             spill: Some(self.spill.clone()),
@@ -125,11 +129,11 @@ impl LargeCommit {
     }
 }
 
-/// Pages that have come ahead of their commit, and that nobody sees. Of two images of a page the
-/// later counts.
+/// Pages that have arrived ahead of their commit, and are not visible yet. If a page has two
+/// images, the later one applies.
 pub struct Staged {
     pub(crate) spill: Option<Spill>,
-    /// Those that have come after what is in the file.
+    /// The pages that arrived after those in the spill file.
     pub(crate) in_memory: Vec<(PageNumber, Page)>,
     name: String,
     page_size: PageSize,
@@ -138,7 +142,8 @@ pub struct Staged {
 }
 
 impl Database {
-    /// Room for the pages of one transaction, until [`Database::apply_staged`].
+    /// Creates a buffer for the pages of one transaction, to be passed to
+    /// [`Database::apply_staged`].
     pub fn stage(&self) -> Staged {
         let options = &self.inner.vfs.options;
         Staged {
@@ -153,13 +158,14 @@ impl Database {
 }
 
 impl Staged {
-    /// Whether so many pages more would be kept in memory, so that [`Staged::add`] does not block.
+    /// Whether this many more pages would be kept in memory, so that [`Staged::add`] does not
+    /// block.
     pub fn has_memory_for(&self, pages: usize) -> bool {
         let bytes = (self.in_memory.len() + pages) * self.page_size.as_usize();
         self.spill.is_none() && bytes <= self.memory_bytes_max
     }
 
-    /// Takes more pages. After an error it is of no use.
+    /// Adds pages. After an error, this value must be discarded.
     pub fn add(&mut self, pages: Vec<(PageNumber, Page)>) -> Result<(), VfsError> {
         let page_bytes = self.page_size.as_usize();
         let is_wrong =
@@ -180,7 +186,7 @@ impl Staged {
         let spill = match &mut self.spill {
             Some(spill) => spill,
             none => {
-                let made = Spill::make(&self.directory, self.page_size, Owner::Node);
+                let made = Spill::create(&self.directory, self.page_size, Owner::Node);
                 none.insert(made.map_err(failed)?)
             }
         };
@@ -189,7 +195,7 @@ impl Staged {
             .map_err(failed)
     }
 
-    /// The pages of its frames, in their order.
+    /// The page numbers of its frames, in order.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = PageNumber> {
         let spilled = self.spill.iter().flat_map(|spill| &spill.frames);
         let in_memory = self.in_memory.iter().map(|(number, _)| *number);

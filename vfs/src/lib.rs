@@ -1,14 +1,18 @@
-//! Ringlite's SQLite VFS: the WAL lives in memory and is ours.
+//! Ringlite's SQLite VFS, which keeps the write-ahead log (WAL) in memory and under its own
+//! control.
 //!
-//! SQLite runs unmodified over [`Vfs`]. It reads and appends to an in-memory WAL; what a
-//! transaction changed is taken out as page images ([`Database::take_capture`]), put in on another
-//! replica ([`Database::apply`]), and cut off again when it turns out never to have been committed
-//! ([`Database::roll_back`]). What is committed for good moves into the database file
-//! ([`Database::begin_backfill`]), and when all of it has, the WAL is emptied
-//! ([`Database::restart`]). Connections that only read ([`Database::connect_committed`]) see what
-//! is known to be committed ([`Database::show_committed`]), and nothing of what the others run
-//! ahead. A transaction that is too large for memory goes into a file, and leaves by a
-//! [`Companion`] before it commits.
+//! Unmodified SQLite runs on a [`Vfs`], and reads from and appends to an in-memory WAL. The caller
+//! replicates and maintains that WAL:
+//!
+//! - [`Database::take_capture`] extracts a transaction's changes as page images, and
+//!   [`Database::apply`] appends them on another replica.
+//! - [`Database::roll_back`] discards transactions whose replication has failed.
+//! - [`Database::begin_backfill`] starts a checkpoint, which copies final commits into the database
+//!   file and frees their memory. [`Database::restart_carrying_over`] then removes their frames.
+//! - Read-only connections ([`Database::connect_committed`]) see only final commits
+//!   ([`Database::show_committed`]), never speculative ones.
+//! - A transaction that is too large for memory spills to a file, and a [`Companion`] sends its
+//!   pages before it commits.
 //!
 //! ```
 //! use ringlite_vfs::{PageSize, Vfs, VfsOptions, create_database_file, first_page};
@@ -25,31 +29,33 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # What holds
+//! # Invariants
 //!
-//! - SQLite never writes, truncates or syncs a main file, never checkpoints, restarts or recovers a
-//!   WAL: each of these requests is refused (`SQLITE_READONLY`, `SQLITE_BUSY`, `SQLITE_IOERR`). A
-//!   [`Backfill`] alone writes the file, and a repair ([`FileCheck::repair`]).
-//! - Durability is not here: the WAL is memory and `xSync` does nothing. The replicated log is what
-//!   makes a commit survive, until [`Backfill::sync`] has returned for a later one.
-//! - No page of a file is given out that is not what was last written there: see
+//! - SQLite never writes, truncates or syncs a database file, and never checkpoints, restarts or
+//!   recovers a WAL. Such requests are rejected (`SQLITE_READONLY`, `SQLITE_BUSY`, `SQLITE_IOERR`).
+//!   Only a checkpoint ([`Backfill`]) or a repair ([`FileCheck::repair`]) writes the file.
+//! - The VFS provides no durability: the WAL is in memory, and `xSync` does nothing. A commit
+//!   depends on the replicated log until [`Backfill::sync`] has returned for it or a later one.
+//! - A page that differs from the one last written to the file is never returned: see
 //!   [`VfsError::DamagedPage`].
-//! - After a backfill the file is the database as of the end of one entry, page for page.
+//! - After a checkpoint, every page of the file is as of the end of one log entry.
 //! - A captured page image is never changed afterwards.
-//! - A read-only connection never sees a commit that was not said to be committed for good.
-//! - No panic leaves a callback that SQLite calls.
+//! - A read-only connection never sees a commit that the caller has not declared final.
+//! - No panic unwinds from a callback into SQLite.
 //!
-//! # Words
+//! # Terms
 //!
-//! A *frame* is one page image in the WAL, numbered from 1. An *epoch* is one life of the file
-//! handles, which a roll-back ends. A *generation* is one life of the WAL, which a roll-back or a
-//! restart ends; they are numbered, so that the [`WalPosition`] of every commit is greater than
-//! those of all commits before it.
+//! - A *frame* is one page image in the WAL, numbered from 1.
+//! - A commit is *final* once Raft has committed it, so that it can never be rolled back.
+//! - A *backfill*, as in SQLite's `nBackfill`, is a checkpoint.
+//! - An *epoch* is the time between two rollbacks. A file handle is valid for one epoch.
+//! - A *generation* is the time between two rollbacks or restarts of the WAL. Generations are
+//!   numbered, so that each commit has a greater [`WalPosition`] than all earlier ones.
 //!
 //! The formats are those of the SQLite documents "WAL-mode File Format" (`walformat.html`) and
 //! "Database File Format" (`fileformat2.html`).
 
-/// Whether a bug is switched on: never, except in builds that test the tests.
+/// Whether a deliberate bug is enabled. Always false, except in builds for mutation tests.
 #[cfg(not(feature = "mutations"))]
 macro_rules! mutation {
     ($name:ident) => {
@@ -65,11 +71,11 @@ macro_rules! mutation {
 
 mod activity;
 mod apply;
-mod aside;
-mod backfill;
+mod background;
 mod base_page;
 mod capture;
 mod changed_pages;
+mod checkpoint;
 mod commit_note;
 mod connection;
 mod creation;
@@ -105,7 +111,7 @@ mod registration;
 mod removal;
 mod repair;
 mod restart;
-mod roll_back;
+mod rollback;
 mod spill;
 mod sync;
 mod temporary;
@@ -116,9 +122,9 @@ mod wal_handle;
 mod wal_index;
 mod wal_position;
 
-pub use aside::spawn_aside;
-pub use backfill::Backfill;
+pub use background::spawn_aside;
 pub use capture::Capture;
+pub use checkpoint::Backfill;
 pub use commit_note::CommitNote;
 pub use connection::{
     accompany, held_snapshot, holds_write_lock, is_ended, read_position, schema_database,
@@ -143,6 +149,7 @@ pub use page_set::PageSet;
 pub use page_sums::{DATABASE_FILE_SUFFIXES, PageSumsBuilder};
 pub use past_state::PastState;
 pub use pin::Pin;
+pub use prune::Retention;
 pub use registration::Vfs;
 pub use repair::FileCheck;
 pub use restart::Parking;
@@ -157,8 +164,8 @@ use sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 // sub-word header fields for a little-endian machine.
 const _: () = assert!(cfg!(target_endian = "little"));
 
-/// Locks a mutex whether or not a panic happened under it: no state here is left half changed by a
-/// panic, and a callback that SQLite calls must not panic again because of it.
+/// Locks a mutex, even if it is poisoned. No panic leaves the state in this crate half updated, and
+/// an SQLite callback must not panic again because of an earlier one.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

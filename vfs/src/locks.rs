@@ -13,36 +13,36 @@ pub(crate) const WRITE: usize = 0;
 pub(crate) const CHECKPOINT: usize = 1;
 /// The slot that recovery holds.
 pub(crate) const RECOVER: usize = 2;
-/// The first of the five slots that readers hold: that of those who read the file alone.
+/// The first of the five read slots, READ(0). Its readers read only from the file.
 pub(crate) const READ_FIRST: usize = 3;
 /// The slots that readers hold.
 pub(crate) const READ_SLOTS: std::ops::Range<usize> = READ_FIRST..SLOTS;
 
-/// Nobody holds the slot. A positive value counts shared holders.
+/// The slot is free. A positive value counts shared holders.
 const FREE: i32 = 0;
-/// One connection of SQLite holds the slot exclusively.
+/// One SQLite connection holds the slot exclusively.
 const HELD_BY_SQL: i32 = -1;
-/// The VFS itself holds the slot, for a moment.
+/// The VFS itself holds the slot briefly.
 const HELD_BY_VFS: i32 = -2;
-/// A backfill holds the slot, which may take long.
-const HELD_BY_BACKFILL: i32 = -4;
-/// A connection that begins to read holds WRITE, for the moment in which it reads the header again.
+/// A checkpoint holds the slot, possibly for a long time.
+const HELD_BY_CHECKPOINT: i32 = -4;
+/// A connection that begins a read holds WRITE briefly, to reread the header.
 const HELD_FOR_HEADER: i32 = -3;
 
-/// Busy rounds before a waiter gives its core away.
+/// The number of spins before a waiter yields its CPU.
 const SPINS_MAX: u32 = 64;
 
-/// What a connection wants WRITE for.
+/// Why a connection requests WRITE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WritePurpose {
     /// A write transaction. It has a read slot already (`sqlite3WalBeginWriteTransaction`).
     Transaction,
-    /// A second look at a header that was being changed at the first. No read slot is held yet
+    /// To reread a header that was being changed during the first read. It holds no read slot yet
     /// (`walIndexReadHdr`).
     Header,
 }
 
-/// Who holds which slot of one epoch.
+/// The lock slots of one view in one epoch.
 pub(crate) struct LockTable {
     slots: [AtomicI32; SLOTS],
 }
@@ -55,19 +55,20 @@ impl LockTable {
         }
     }
 
-    /// The table of the epoch after this one: free but for what a backfill holds, which goes on.
+    /// The table for the next epoch. All slots are free, except those of a checkpoint, which
+    /// continues.
     pub(crate) fn succeed(&self) -> LockTable {
         let next = LockTable::new();
         for (old, new) in self.slots.iter().zip(&next.slots) {
-            if old.load(Ordering::Acquire) == HELD_BY_BACKFILL {
-                new.store(HELD_BY_BACKFILL, Ordering::Release);
+            if old.load(Ordering::Acquire) == HELD_BY_CHECKPOINT {
+                new.store(HELD_BY_CHECKPOINT, Ordering::Release);
             }
         }
         next
     }
 
-    /// Takes a share of a slot; false if somebody holds it exclusively. While the VFS holds it for
-    /// a moment, this waits.
+    /// Takes a shared lock on a slot. Returns false if it is held exclusively, but waits while the
+    /// VFS holds it briefly.
     pub(crate) fn take_shared(&self, slot: usize) -> bool {
         let slot = &self.slots[slot];
         let mut spins = 0;
@@ -83,18 +84,18 @@ impl LockTable {
         }
     }
 
-    /// Whether anybody has a share of a slot.
+    /// Whether a slot has any shared holder.
     pub(crate) fn is_shared(&self, slot: usize) -> bool {
         self.slots[slot].load(Ordering::Acquire) > FREE
     }
 
-    /// Whether a transaction of SQL holds WRITE.
+    /// Whether an SQL transaction holds WRITE.
     pub(crate) fn is_written(&self) -> bool {
         self.slots[WRITE].load(Ordering::Acquire) == HELD_BY_SQL
     }
 
-    /// Takes slots for the VFS until the guard is dropped, all or none of them; None if anybody
-    /// holds one.
+    /// Takes all of these slots for the VFS until the guard is dropped. Takes none and returns
+    /// `None` if any is held.
     pub(crate) fn take_for_vfs(
         &self,
         slots: impl IntoIterator<Item = usize>,
@@ -110,30 +111,30 @@ impl LockTable {
         Some(guard)
     }
 
-    /// Takes a slot for a backfill; false if anybody holds it. It is given back as by SQL.
-    pub(crate) fn take_for_backfill(&self, slot: usize) -> bool {
-        self.take(slot, HELD_BY_BACKFILL).is_ok()
+    /// Takes a slot for a checkpoint; false if it is held. It is released like any exclusive lock.
+    pub(crate) fn take_for_checkpoint(&self, slot: usize) -> bool {
+        self.take(slot, HELD_BY_CHECKPOINT).is_ok()
     }
 
-    /// Gives a share back.
+    /// Releases a shared lock.
     pub(crate) fn release_shared(&self, slot: usize) {
         self.slots[slot].fetch_sub(1, Ordering::Release);
     }
 
-    /// Takes a slot for one connection alone; false if anybody holds it.
+    /// Takes a slot exclusively for one connection; false if it is held.
     pub(crate) fn take_exclusive(&self, slot: usize) -> bool {
         self.take(slot, HELD_BY_SQL).is_ok()
     }
 
-    /// Gives a slot back that was taken exclusively.
+    /// Releases an exclusive lock.
     pub(crate) fn release_exclusive(&self, slot: usize) {
         self.slots[slot].store(FREE, Ordering::Release);
     }
 
-    /// Takes WRITE for one connection; false if a transaction of another one has it, or if
-    /// `may_write` says no. While it is held only for a moment, by the VFS itself or by a reader
-    /// that looks at the header again, this waits, and it takes the slot in the same step that
-    /// finds it free: else a lone writer would be told now and then that the database is locked.
+    /// Takes WRITE for one connection. Returns false if another transaction holds it, or if
+    /// `may_write` returns false. It waits while the slot is held only briefly, by the VFS or by a
+    /// reader that rereads the header, and takes it in the same atomic step that finds it free.
+    /// Otherwise a sole writer would occasionally get "database is locked".
     pub(crate) fn take_write_for_sql(
         &self,
         may_write: impl Fn() -> bool,
@@ -150,7 +151,7 @@ impl LockTable {
                     Ok(()) => return true,
                     Err(found) => found,
                 },
-                // Whoever only wants to look at the header comes here too. It asks again, and by
+                // A reader that only wants to reread the header also gets here. It retries, and by
                 // then the change is complete.
                 false => self.slots[WRITE].load(Ordering::Acquire),
             };
@@ -161,9 +162,9 @@ impl LockTable {
         }
     }
 
-    /// Takes WRITE for the VFS until the guard is dropped. Waits for a connection that holds it
-    /// until `patience` is over, then gives up.
-    pub(crate) fn take_write_for_vfs(&self, patience: Duration) -> Option<SlotsGuard<'_>> {
+    /// Takes WRITE for the VFS until the guard is dropped. Waits up to `timeout` for a connection
+    /// that holds it.
+    pub(crate) fn take_write_for_vfs(&self, timeout: Duration) -> Option<SlotsGuard<'_>> {
         let mut spins = 0;
         let mut deadline = None;
         loop {
@@ -172,7 +173,7 @@ impl LockTable {
             }
             // The clock is read only if there is something to wait for.
             let now = Instant::now();
-            if now > *deadline.get_or_insert(now + patience) {
+            if now > *deadline.get_or_insert(now + timeout) {
                 return None;
             }
             back_off(&mut spins);
@@ -186,10 +187,10 @@ impl LockTable {
     }
 }
 
-/// Slots in the hands of the VFS.
+/// Slots that the VFS holds.
 pub(crate) struct SlotsGuard<'table> {
     table: &'table LockTable,
-    /// One bit each.
+    /// One bit per slot.
     taken: u8,
 }
 
@@ -206,7 +207,7 @@ fn back_off(spins: &mut u32) {
     if *spins < SPINS_MAX {
         spin_loop();
     } else {
-        // The holder may need this very core.
+        // The holder may be waiting for this CPU.
         yield_now();
     }
 }
@@ -229,7 +230,7 @@ mod tests {
         assert!(table.take_shared(READ_FIRST));
     }
 
-    /// Whether a transaction waits for WRITE while it is held, and gets it when it is given back.
+    /// Checks that a transaction waits for WRITE while it is held, and gets it when it is released.
     fn waits_until(table: &LockTable, release: impl FnOnce()) {
         std::thread::scope(|scope| {
             let waiter =
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_waits_for_whoever_holds_write_for_a_moment() {
+    fn a_transaction_waits_while_write_is_held_briefly() {
         let table = LockTable::new();
         let guard = table.take_write_for_vfs(Duration::ZERO).unwrap();
         waits_until(&table, || drop(guard));
@@ -252,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_transaction() {
+    fn write_is_not_granted_while_a_transaction_holds_it() {
         let table = LockTable::new();
         assert!(table.take_write_for_sql(|| true, WritePurpose::Transaction));
         assert!(!table.take_write_for_sql(|| true, WritePurpose::Transaction));

@@ -15,15 +15,15 @@ use crate::page_pool::{PagePool, PooledPage};
 use crate::page_sums::PageSums;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
-use crate::unnamed_file::shrink;
+use crate::unnamed_file::{shrink, sync_range};
 
 /// The length of the header of a database file.
 const HEADER_BYTES: usize = 100;
 
-/// Gives each file that is opened a number of its own.
+/// Gives each opened file a unique number.
 static FILES_OPENED: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
-/// Where a page that is not in memory is looked for.
+/// How far to search for a page that is not in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// In the kernel's page cache, if SQLite has read it recently. This never starts a disk read.
@@ -34,31 +34,31 @@ pub enum Reach {
     Disk,
 }
 
-/// The open file of one database, with the checksums of its pages. Reads and writes go through the
-/// page cache, so that a reader sees what a backfill has written before it is durable.
+/// The open file of one database, with its page checksums. Reads and writes go through the page
+/// cache, so that a reader sees a checkpoint's pages before they are durable.
 ///
-/// No page leaves here that is not what was written. After a power loss in the middle of a backfill
-/// some pages of it may not be; the log has them all, so that the replay puts them into the WAL,
-/// nobody reads them from here, and the next backfill writes them anew, with their checksums.
+/// A page that fails its checksum is never returned. After a power loss during a checkpoint, some
+/// of its pages may fail theirs. The log has them all, so replay puts them into the WAL, they are
+/// not read from the file, and the next checkpoint rewrites them with their checksums.
 pub(crate) struct MainFile {
     file: File,
     path: PathBuf,
     page_size: PageSize,
     sums: PageSums,
-    /// What was read of it lately, and its number there.
+    /// The shared page cache. `number` identifies this file in it.
     pool: Arc<PagePool>,
     number: u64,
     /// Its size.
     bytes: AtomicU64,
-    /// Held while a page and its checksum, which lie apart, are replaced.
+    /// Held while a page and its checksum, which are in different files, are replaced.
     replacing: Mutex<()>,
-    /// Whether a sync has failed. Held by the one that is under way.
+    /// Whether a sync has failed. Locked for the duration of each sync.
     sync_failed: Mutex<bool>,
 }
 
 impl MainFile {
-    /// Opens an existing file for reading and writing. Its page size is read from it unless it is
-    /// known, in which case the content is not looked at.
+    /// Opens an existing file for reading and writing. If the page size is known, the contents are
+    /// not checked. Otherwise it is read from the header.
     pub(crate) fn open(
         directory: &Path,
         name: &str,
@@ -74,7 +74,7 @@ impl MainFile {
             Some(page_size) => page_size,
             None => {
                 let mut header = [0; HEADER_BYTES];
-                let found = disk_wait::read_here(&file, 0, &mut header)
+                let found = disk_wait::read_blocking(&file, 0, &mut header)
                     .map_err(|source| VfsError::io("read", &path, source))?;
                 let page_size = page_size_of(&header[..found]);
                 page_size.map_err(|reason| VfsError::NotADatabase {
@@ -110,14 +110,14 @@ impl MainFile {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// As [`MainFile::read_page`], from memory if somebody has read it lately.
+    /// Like [`MainFile::read_page`], but from the shared page cache if it was read recently.
     pub(crate) fn pooled_page(&self, number: PageNumber) -> Result<(PooledPage, usize), VfsError> {
         let read = |into: &mut [u8]| self.read_page(number, into);
         self.pool.page((self.number, number), self.page_size, read)
     }
 
     /// Reads one page; zeros if the file ends before it. Returns the number of bytes that came from
-    /// the file. Fails with [`VfsError::DamagedPage`] if it is not what was written.
+    /// the file. Fails with [`VfsError::DamagedPage`] if its checksum does not match.
     pub(crate) fn read_page(&self, number: PageNumber, into: &mut [u8]) -> Result<usize, VfsError> {
         let offset = self.offset_of(number);
         let failed = |source| VfsError::io("read", &self.path, source);
@@ -125,10 +125,10 @@ impl MainFile {
         if self.sums.matches(number, into, false)? {
             return Ok(count);
         }
-        // A backfill may just have replaced the page, but not yet its checksum, or both between the
-        // two reads: SQLite reads the header whether or not page 1 is being written.
+        // A checkpoint may have replaced the page but not yet its checksum, or both between the two
+        // reads: SQLite reads the header even while page 1 is being written.
         let _replacing = lock(&self.replacing);
-        let count = disk_wait::read_here(&self.file, offset, into).map_err(failed)?;
+        let count = disk_wait::read_blocking(&self.file, offset, into).map_err(failed)?;
         match self.sums.matches(number, into, true)? {
             true => Ok(count),
             false => Err(VfsError::DamagedPage {
@@ -154,9 +154,10 @@ impl MainFile {
                 Reach::Disk => None,
                 _ => disk_wait::read_if_cached(&self.file, offset, into),
             };
-            // Where the file system cannot tell, a recently read page is taken to be cached.
+            // If the file system has no non-blocking reads, a recently read page is assumed to be
+            // cached.
             is_read = cached.unwrap_or_else(|| {
-                reach != Reach::Cached && disk_wait::read_here(&self.file, offset, into).is_ok()
+                reach != Reach::Cached && disk_wait::read_blocking(&self.file, offset, into).is_ok()
             });
         });
         is_read.then_some(page)
@@ -164,7 +165,7 @@ impl MainFile {
 
     /// Reads bytes only to have them cached. A later read of these pages reports any error.
     pub(crate) fn prefetch(&self, offset: u64, bytes: usize) {
-        drop(disk_wait::read_here(
+        drop(disk_wait::read_blocking(
             &self.file,
             offset,
             &mut vec![0; bytes],
@@ -178,8 +179,9 @@ impl MainFile {
         let written = written
             .map_err(|source| VfsError::io("write", &self.path, source))
             .and_then(|()| self.sums.write(number, page));
-        // What is wrong with the file is told to whoever reads it there.
-        self.pool.renew((self.number, number), self.page_size, page);
+        // If the write failed, a later read from the file reports the bad page.
+        self.pool
+            .update((self.number, number), self.page_size, page);
         written
     }
 
@@ -197,25 +199,42 @@ impl MainFile {
         Ok(())
     }
 
-    /// Gives the blocks of a file back that was removed, but for the last ones, which go with it.
-    /// It blocks, for some seconds for each GiB.
+    /// Gradually frees the blocks of a removed file. The last ones are freed when it is closed.
+    /// This blocks for a few seconds per GiB.
     pub(crate) fn free(&self) -> io::Result<()> {
         shrink(&self.file)
     }
 
-    /// Makes what was written, and the size, durable. Once that has failed it always fails: the
-    /// system tells of what it could not write once, to whoever comes first, and forgets it.
+    /// Makes the written pages and the size durable. After one failure it always fails, because the
+    /// kernel reports a failed write-back only once, to the first caller.
     pub(crate) fn sync(&self) -> Result<(), VfsError> {
+        self.unless_sync_failed(|| {
+            let synced = self.file.sync_data();
+            synced.map_err(|source| VfsError::io("sync", &self.path, source))?;
+            self.sums.sync()
+        })
+    }
+
+    /// Writes the dirty pages to the disk, but not durably. This consumes the report of a failed
+    /// write-back, so it fails like [`MainFile::sync`].
+    pub(crate) fn write_back(&self) -> Result<(), VfsError> {
+        let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+        self.unless_sync_failed(|| {
+            sync_range(&self.file, 0, 0, flags)
+                .map_err(|source| VfsError::io("sync", &self.path, source))
+        })
+    }
+
+    fn unless_sync_failed(
+        &self,
+        sync: impl FnOnce() -> Result<(), VfsError>,
+    ) -> Result<(), VfsError> {
         let mut failed = lock(&self.sync_failed);
         if *failed {
             let source = io::Error::other("an earlier sync failed");
             return Err(VfsError::io("sync", &self.path, source));
         }
-        let synced = self
-            .file
-            .sync_data()
-            .map_err(|source| VfsError::io("sync", &self.path, source))
-            .and_then(|()| self.sums.sync());
+        let synced = sync();
         *failed = synced.is_err();
         synced
     }
@@ -225,9 +244,9 @@ impl MainFile {
     }
 }
 
-/// Whether what reads a page failed because of what the disk has made of it: it is something else
-/// now, or cannot be read at all.
-pub(crate) fn is_damage(error: &VfsError) -> bool {
+/// Whether a page read failed because of corruption: the page has changed, or the disk cannot read
+/// it at all.
+pub(crate) fn is_corruption(error: &VfsError) -> bool {
     match error {
         VfsError::DamagedPage { .. } => true,
         VfsError::Io {
@@ -255,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_a_file_loses_while_it_is_read_is_not_damaged() {
+    fn a_page_that_is_truncated_during_a_read_is_not_corrupt() {
         let directory = tempfile::tempdir().unwrap();
         let file = file_of(directory.path(), 2);
         let is_over = std::sync::atomic::AtomicBool::new(false);
@@ -276,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_removed_gives_its_blocks_back() {
+    fn a_removed_file_frees_its_blocks() {
         let directory = tempfile::tempdir().unwrap();
         let file = file_of(directory.path(), 1);
         file.file.set_len(3 * FREED_BYTES + 1).unwrap();
@@ -289,7 +308,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut file = file_of(directory.path(), 1);
         file.sync().unwrap();
-        // What cannot be synced stands for a disk that fails once.
+        // A socket cannot be synced, so it simulates a disk that fails once.
         let (socket, _other) = UnixStream::pair().unwrap();
         let whole = std::mem::replace(&mut file.file, File::from(OwnedFd::from(socket)));
         assert!(file.sync().is_err());

@@ -19,7 +19,7 @@ use crate::view::{View, ViewKind};
 use crate::wal_index::REGION_BYTES;
 use crate::wal_position::WalPosition;
 
-/// Regions that an index may have: as many as 2^32 frames need.
+/// The maximum number of regions of an index: enough for 2^32 frames.
 const REGIONS_MAX: usize = 1 << 20;
 
 /// A handle belongs to one connection, which one thread uses at a time. It stays in the epoch that
@@ -28,7 +28,8 @@ pub(crate) struct MainHandle {
     pub(crate) database: Arc<DatabaseInner>,
     pub(crate) epoch: Arc<Epoch>,
     kind: ViewKind,
-    /// The slots that this handle has a share of, and those that it holds alone; one bit each.
+    /// The slots that this handle holds shared, and those that it holds exclusively; one bit per
+    /// slot.
     shared: Cell<u8>,
     exclusive: Cell<u8>,
     snapshot: Cell<Option<WalPosition>>,
@@ -37,7 +38,7 @@ pub(crate) struct MainHandle {
 }
 
 impl MainHandle {
-    /// A handle in the epoch that lives now.
+    /// A handle in the current epoch.
     pub(crate) fn new(database: Arc<DatabaseInner>, kind: ViewKind) -> MainHandle {
         let epoch = database.epoch();
         MainHandle {
@@ -55,7 +56,7 @@ impl MainHandle {
         self.epoch.view(self.kind)
     }
 
-    /// The snapshot that was granted last, if any was.
+    /// The last snapshot that was granted, if any.
     pub(crate) fn snapshot(&self) -> Option<WalPosition> {
         self.snapshot.get()
     }
@@ -77,7 +78,7 @@ impl MainHandle {
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
         self.activity.reads(&self.epoch);
         let found = self.read_file(offset, into);
-        // After the read: whatever ends an epoch may from then on change the file too.
+        // Checked after the read, because the file may change as soon as the epoch has ended.
         if self.epoch.is_dead() {
             return ffi::SQLITE_IOERR_READ;
         }
@@ -89,8 +90,8 @@ impl MainHandle {
         }
     }
 
-    /// `xFetch`: a page of the file where it is, for connections that only read. None if it has to
-    /// be read, which also tells what is wrong with it.
+    /// `xFetch`: a cached page of the file, which read-only connections use in place. `None` makes
+    /// SQLite read the page instead, which also reports any error.
     pub(crate) fn fetch(&self, offset: u64, bytes: usize) -> Option<PooledPage> {
         let page_bytes = self.database.page_size.as_usize();
         let is_page = bytes == page_bytes && offset.is_multiple_of(page_bytes as u64);
@@ -99,11 +100,11 @@ impl MainHandle {
         }
         let number = u32::try_from(offset / page_bytes as u64 + 1).ok()?;
         let (page, count) = self.database.pooled_page(PageNumber(number)).ok()?;
-        // As with a read.
+        // The epoch is checked afterwards, as in `read`.
         (count == page_bytes && !self.epoch.is_dead()).then_some(page)
     }
 
-    /// Reads from the file and checks it, by whole pages. Returns how many bytes the file had.
+    /// Reads from the file, verifying whole pages. Returns how many bytes the file had.
     fn read_file(&self, offset: u64, into: &mut [u8]) -> Result<usize, VfsError> {
         let database = &*self.database;
         let page_bytes = database.page_size.as_usize();
@@ -117,19 +118,19 @@ impl MainHandle {
         // SQLite reads a part of a page only when it opens the file: the header.
         let mut page = vec![0; page_bytes];
         let found = match database.file.read_page(PageNumber(number), &mut page) {
-            // That asks the file even if the WAL has a newer page 1, as after a power loss that has
-            // torn it in the file.
+            // It reads the file even if the WAL has a newer page 1, as it has after a power loss
+            // has torn that page in the file.
             Err(error @ VfsError::DamagedPage { .. }) => {
                 let newest = (number == 1).then(|| self.newest_page_one()).flatten();
                 let Some(newest) = newest else {
-                    database.note_damage(PageNumber(number), &error);
+                    database.record_corruption(PageNumber(number), &error);
                     return Err(error);
                 };
                 page.copy_from_slice(&newest);
                 page_bytes
             }
             Err(error) => {
-                database.note_damage(PageNumber(number), &error);
+                database.record_corruption(PageNumber(number), &error);
                 return Err(error);
             }
             Ok(found) => found,
@@ -141,13 +142,13 @@ impl MainHandle {
         Ok(found.saturating_sub(within).min(count))
     }
 
-    /// Page 1 as of the last commit, if it is in the WAL.
+    /// Page 1 as of the last commit, if it is intact.
     fn newest_page_one(&self) -> Option<Page> {
         let max_frame = self.view().index.live_max_frame();
-        self.database.page_one_in(&self.epoch, max_frame).ok()?
+        self.database.page_one(&self.epoch, max_frame).ok()
     }
 
-    /// `xShmMap`. An existing region is returned whether or not SQLite asks to extend.
+    /// `xShmMap`. An existing region is returned whether or not `extend` is set.
     pub(crate) fn map(
         &self,
         region: c_int,
@@ -161,7 +162,7 @@ impl MainHandle {
         Ok(self.view().index.region_address(region, extend))
     }
 
-    /// `xShmLock`. Giving back always works, also in a dead epoch.
+    /// `xShmLock`. Unlocking always succeeds, even in an epoch that has ended.
     pub(crate) fn lock(&self, offset: c_int, count: c_int, flags: c_int) -> c_int {
         let (Ok(first), Ok(count)) = (usize::try_from(offset), usize::try_from(count)) else {
             return ffi::SQLITE_IOERR_SHMLOCK;
@@ -191,13 +192,13 @@ impl MainHandle {
         let bit = 1 << slot;
         if self.shared.get() & bit == 0 {
             if slot >= READ_FIRST && !self.holds_write_lock() {
-                // A read transaction begins. (A writer comes here too, when its first frame makes
-                // it leave READ(0); nobody may wait for anything while it holds WRITE.)
+                // A read transaction begins. (A writer also takes a read slot, when its first frame
+                // makes it leave READ(0), but it must not wait while it holds WRITE.)
                 self.activity.begin();
                 self.database.wait_while_parked();
                 let is_live = self.kind == ViewKind::Live;
                 if is_live && self.database.jointly_committed.load(Ordering::SeqCst) {
-                    // SQLite reads the header and tries again after a moment.
+                    // SQLite rereads the header and retries after a short delay.
                     return ffi::SQLITE_BUSY;
                 }
             }
@@ -207,10 +208,10 @@ impl MainHandle {
             self.shared.set(self.shared.get() | bit);
         }
         if slot >= READ_FIRST {
-            // SQLite compares the live header with the one it has read before. If they are the
-            // same, it was the live one all the time and so is what is read here; if not, it asks
-            // again. No restart of the WAL comes between the two numbers, because it takes this
-            // slot.
+            // SQLite next compares the live header with the one that it read earlier. If they are
+            // equal, the header was live throughout, so this is its snapshot. If not, SQLite
+            // retries. The WAL cannot restart between reading the two numbers, because a restart
+            // needs this slot.
             self.snapshot.set(Some(WalPosition {
                 generation: self.epoch.generation(),
                 frame: self.view().index.live_max_frame(),
@@ -221,14 +222,14 @@ impl MainHandle {
 
     fn lock_exclusive(&self, first: usize, count: usize) -> c_int {
         if (first..first + count).contains(&RECOVER) {
-            // There is nothing to recover from. It can only mean that a header was spoilt.
+            // There is nothing to recover from. The request can only mean that a header is corrupt.
             self.database
                 .recovery_requests
                 .fetch_add(1, Ordering::Relaxed);
             return ffi::SQLITE_IOERR_SHMLOCK;
         }
-        // SQLite's own checkpoint would count frames as written to the file that it never wrote.
-        // Several slots at once are what it takes to restart the WAL, which is ours to do.
+        // SQLite's own checkpoint would count frames as checkpointed that it never wrote. It locks
+        // several slots together only to restart the WAL, which the VFS must do itself.
         if count > 1 || first == CHECKPOINT {
             return ffi::SQLITE_BUSY;
         }

@@ -4,24 +4,27 @@ use std::path::PathBuf;
 
 use crate::extensions::Extension;
 
-/// Where a [`Vfs`](crate::Vfs) has its files.
+/// The directories and limits of a [`Vfs`](crate::Vfs).
 #[derive(Clone, Debug)]
 pub struct VfsOptions {
     /// The directory of the database files.
     pub directory: PathBuf,
-    /// The directory for temporary files that do not fit in memory. They have no name there.
+    /// The directory for temporary files that do not fit in memory. They are created without a
+    /// name.
     pub temporary_directory: PathBuf,
     /// How large one temporary file may grow in memory before it moves to the directory, in bytes.
     pub temporary_memory_bytes: usize,
     /// How many bytes of page images one write transaction may put into the WAL of one database.
-    /// Beyond it the statement fails with `SQLITE_FULL`, and [`crate::take_refusal`] says why.
+    /// Beyond that, the statement fails with `SQLITE_FULL`, and [`crate::take_refusal`] returns the
+    /// reason.
     pub transaction_bytes_max: u64,
     /// How many of these bytes stay in memory. A transaction that writes more is *large*: all its
     /// frames go into a file in the directory for temporary files.
     pub transaction_memory_bytes: usize,
-    /// How large one may be that is not sent ahead, and so comes back into memory as a whole.
+    /// The maximum size of a large transaction that is not sent ahead, and must therefore be read
+    /// back into memory.
     pub whole_bytes_max: u64,
-    /// How many bytes of pages that were read from database files are kept for all connections.
+    /// The size of the cache of database pages that all connections share, in bytes.
     pub page_pool_bytes: usize,
     /// Libraries that are loaded into every connection, in this order.
     pub extensions: Vec<Extension>,

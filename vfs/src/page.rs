@@ -14,13 +14,13 @@ pub struct PageSize(u32);
 impl PageSize {
     /// The smallest page size: 512 bytes.
     pub const MIN: PageSize = PageSize(512);
-    /// What databases get unless something else is asked for: 4096 bytes.
+    /// The default page size: 4096 bytes.
     pub const DEFAULT: PageSize = PageSize(4096);
-    /// The greatest page size: 65536 bytes.
+    /// The largest page size: 65536 bytes.
     pub const MAX: PageSize = PageSize(65536);
 
-    /// Takes a size in bytes; fails with [`VfsError::InvalidPageSize`] if SQLite knows no such
-    /// size.
+    /// Takes a size in bytes. Fails with [`VfsError::InvalidPageSize`] if SQLite does not support
+    /// it.
     pub const fn new(bytes: u32) -> Result<PageSize, VfsError> {
         if bytes.is_power_of_two() && bytes >= Self::MIN.0 && bytes <= Self::MAX.0 {
             Ok(PageSize(bytes))
@@ -34,7 +34,7 @@ impl PageSize {
         self.0
     }
 
-    /// The size in bytes, as the type of lengths.
+    /// The size in bytes, as a `usize`.
     pub const fn as_usize(self) -> usize {
         self.0 as usize
     }
@@ -72,8 +72,8 @@ impl fmt::Display for PageNumber {
     }
 }
 
-/// How much memory of dropped images is kept for new ones, for each page size, in bytes. Memory
-/// that was given back to the system is slow to get again: each page of it is a fault.
+/// How many bytes of dropped images are kept for reuse, per page size. Memory that was returned to
+/// the system is slow to get back, because each of its pages causes a page fault.
 const RECYCLED_BYTES_MAX: usize = 32 << 20;
 /// The memory of dropped images, by page size.
 static RECYCLED: [Mutex<Vec<Arc<[u8]>>>; PAGE_SIZES] =
@@ -104,8 +104,8 @@ impl Drop for Page {
 }
 
 impl Page {
-    /// Makes an image of `size` bytes that `fill` writes into (it starts as zeros): one allocation,
-    /// for decoders that would else need a buffer of their own.
+    /// Builds an image of `size` bytes, initially zeros, that `fill` writes into. It takes one
+    /// allocation, and saves decoders a buffer of their own.
     pub fn build(size: PageSize, fill: impl FnOnce(&mut [u8])) -> Page {
         let reused = recycled(size.as_usize()).and_then(|mut recycled| recycled.pop());
         let mut page = Page(match reused {
@@ -153,7 +153,7 @@ impl fmt::Debug for Page {
     }
 }
 
-/// Where memory of a length is kept; None for lengths that no page has.
+/// The free list for this length; `None` if it is not a page size.
 fn recycled(bytes: usize) -> Option<MutexGuard<'static, Vec<Arc<[u8]>>>> {
     let size = PageSize::new(u32::try_from(bytes).ok()?).ok()?;
     let pool = &RECYCLED[(size.0 / PageSize::MIN.0).ilog2() as usize];
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_built_page_holds_what_was_filled_in() {
+    fn a_built_page_holds_the_filled_bytes() {
         let page = Page::build(PageSize::MIN, |bytes| bytes[511] = 7);
         assert_eq!(page.len(), 512);
         assert_eq!((page[0], page[511]), (0, 7));
@@ -199,7 +199,7 @@ mod tests {
             shared.iter().all(|byte| *byte == 7),
             "not while it is shared"
         );
-        // Nothing of the old content is in a new image, however it is made.
+        // A new image has none of the old contents, however it is created.
         assert!(Page::build(size, |_| ()).iter().all(|byte| *byte == 0));
         let copied = Page::from(&vec![9; size.as_usize()][..]);
         assert!(copied.iter().all(|byte| *byte == 9));

@@ -13,171 +13,175 @@ use crate::lock;
 use crate::page::{PageNumber, PageSize};
 use crate::sync::Mutex;
 
-/// SQLite may read so many bytes beyond a page whose content is damaged (`unixFetch`).
-const BEYOND: usize = 256;
+/// SQLite may read this many bytes beyond the end of a corrupt page (`unixFetch`).
+const PADDING_BYTES: usize = 256;
 /// How many reads are remembered: 128 MiB of default pages.
 const RECENT_PAGES: usize = 1 << 15;
 /// The multiplier of Fibonacci hashing.
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// A page as a file had it, and [`BEYOND`] zeros. While two have it, nobody changes it.
+/// A page of a file, followed by [`PADDING_BYTES`] zeros. It is never modified while it is shared.
 #[derive(Clone)]
 pub(crate) struct PooledPage(Arc<[u8]>);
 
 impl PooledPage {
     fn new(size: PageSize) -> PooledPage {
-        PooledPage(std::iter::repeat_n(0, size.as_usize() + BEYOND).collect())
+        PooledPage(std::iter::repeat_n(0, size.as_usize() + PADDING_BYTES).collect())
     }
 
-    /// Its content, unless somebody else uses it.
+    /// Its contents for writing, unless it is shared.
     fn unshared(&mut self) -> Option<&mut [u8]> {
         let bytes = Arc::get_mut(&mut self.0)?;
-        let end = bytes.len() - BEYOND;
+        let end = bytes.len() - PADDING_BYTES;
         bytes.get_mut(..end)
     }
 
-    /// Whether another page of this size may take its place.
+    /// Whether its memory can be reused for another page of this size.
     fn is_free(&mut self, size: PageSize) -> bool {
         let content = self.unshared();
         content.is_some_and(|content| content.len() == size.as_usize())
     }
 
-    /// What the file had.
+    /// The contents of the page.
     pub(crate) fn content(&self) -> &[u8] {
-        &self.0[..self.0.len() - BEYOND]
+        &self.0[..self.0.len() - PADDING_BYTES]
     }
 
-    /// Gives it to C, which holds it until [`PooledPage::take_back`].
+    /// Lends it to C, which holds it until [`PooledPage::take_back`].
     pub(crate) fn lend(self) -> *const u8 {
         Arc::into_raw(self.0).cast()
     }
 
-    /// The page that was lent.
+    /// Takes back a page that was lent.
     ///
     /// # Safety
     ///
-    /// [`PooledPage::lend`] gave the pointer, for a page of this size, and it was not taken back
-    /// yet.
+    /// [`PooledPage::lend`] returned the pointer, for a page of this size, and it has not been
+    /// taken back yet.
     pub(crate) unsafe fn take_back(lent: *const u8, size: PageSize) -> PooledPage {
-        let whole = std::ptr::slice_from_raw_parts(lent, size.as_usize() + BEYOND);
-        // SAFETY: by contract this is the pointer that `into_raw` gave, with its length.
+        let whole = std::ptr::slice_from_raw_parts(lent, size.as_usize() + PADDING_BYTES);
+        // SAFETY: by contract this is the pointer that `into_raw` returned, with its length.
         PooledPage(unsafe { Arc::from_raw(whole) })
     }
 }
 
 #[derive(Default)]
-struct Place {
-    /// The file, by its number, and the page that is here.
+struct CacheSlot {
+    /// The cached page, with its file number and page number.
     holds: Option<((u64, PageNumber), PooledPage)>,
-    times_changed: u64,
+    version: u64,
 }
 
-/// The pages.
+/// The cache.
 pub(crate) struct PagePool {
-    /// What they take together, if all databases have pages of one size.
+    /// Its maximum size, if all databases have the same page size.
     bytes_max: usize,
-    places: Box<[Mutex<Place>]>,
+    cache_slots: Box<[Mutex<CacheSlot>]>,
     /// Hashes of the pages that were read last, which the kernel probably still caches.
     recently_read: Box<[AtomicU32]>,
 }
 
 impl PagePool {
     pub(crate) fn new(bytes_max: usize) -> PagePool {
-        let places = match cfg!(feature = "shuttle") {
+        let cache_slots = match cfg!(feature = "shuttle") {
             false => bytes_max / PageSize::DEFAULT.as_usize(),
             true => 4,
         };
         PagePool {
             bytes_max,
-            places: (0..places).map(|_| Mutex::default()).collect(),
+            cache_slots: (0..cache_slots).map(|_| Mutex::default()).collect(),
             recently_read: (0..RECENT_PAGES).map(|_| AtomicU32::new(0)).collect(),
         }
     }
 
-    /// Where a read of a page is recorded, and as what.
+    /// The slot in which a read of a page is recorded, and the value to record.
     fn recent_mark(&self, (file, number): (u64, PageNumber)) -> (&AtomicU32, u32) {
         let hash = (file << 32 | u64::from(number.0)).wrapping_mul(GOLDEN_RATIO);
         let slot = (hash >> (u64::BITS - RECENT_PAGES.ilog2())) as usize;
         (&self.recently_read[slot], (hash >> 16) as u32 | 1)
     }
 
-    /// Whether a page was among the last ones read, even if it has lost its place here.
+    /// Whether a page was read recently, even if it has since been evicted from this cache.
     pub(crate) fn was_read_recently(&self, page: (u64, PageNumber)) -> bool {
         let (slot, mark) = self.recent_mark(page);
         slot.load(Ordering::Relaxed) == mark
     }
 
-    /// A page of a file, if it is here.
+    /// A page of a file, if it is cached.
     pub(crate) fn find(&self, page: (u64, PageNumber), size: PageSize) -> Option<PooledPage> {
-        let place = lock(self.place(page, size)?);
-        let (held, found) = place.holds.as_ref()?;
+        let cache_slot = lock(self.cache_slot(page, size)?);
+        let (held, found) = cache_slot.holds.as_ref()?;
         (*held == page).then(|| found.clone())
     }
 
-    /// The place of a page; none if nothing is kept.
-    fn place(&self, (file, number): (u64, PageNumber), size: PageSize) -> Option<&Mutex<Place>> {
-        let places = (self.bytes_max / size.as_usize()).min(self.places.len());
-        // Files begin at places that are far apart.
+    /// The slot of a page; `None` if the cache has no capacity.
+    fn cache_slot(
+        &self,
+        (file, number): (u64, PageNumber),
+        size: PageSize,
+    ) -> Option<&Mutex<CacheSlot>> {
+        let cache_slots = (self.bytes_max / size.as_usize()).min(self.cache_slots.len());
+        // Different files start at slots that are far apart.
         let begin = file.wrapping_mul(GOLDEN_RATIO) >> 32;
-        let place = (begin as usize).wrapping_add(number.0 as usize);
-        self.places.get(place.checked_rem(places)?)
+        let cache_slot = (begin as usize).wrapping_add(number.0 as usize);
+        self.cache_slots.get(cache_slot.checked_rem(cache_slots)?)
     }
 
-    /// A page of a file, which `read` reads if it is not here. Returns how many bytes of it the
-    /// file has as well: one that it does not have to its end is not kept.
+    /// Returns a page of a file, calling `read` on a miss, and the number of its bytes that the
+    /// file has. An incomplete page is not cached.
     pub(crate) fn page<E>(
         &self,
         page: (u64, PageNumber),
         size: PageSize,
         read: impl FnOnce(&mut [u8]) -> Result<usize, E>,
     ) -> Result<(PooledPage, usize), E> {
-        let place = self.place(page, size);
-        let mut times_changed = 0;
-        let mut room = None;
-        if let Some(place) = place {
-            let mut place = lock(place);
-            if let Some((_, found)) = place.holds.as_ref().filter(|(held, _)| *held == page) {
+        let cache_slot = self.cache_slot(page, size);
+        let mut version = 0;
+        let mut evicted = None;
+        if let Some(cache_slot) = cache_slot {
+            let mut cache_slot = lock(cache_slot);
+            if let Some((_, found)) = cache_slot.holds.as_ref().filter(|(held, _)| *held == page) {
                 return Ok((found.clone(), size.as_usize()));
             }
-            times_changed = place.times_changed;
-            // The one that has to go for it gives its memory.
-            room = place.holds.take().map(|(_, other)| other);
+            version = cache_slot.version;
+            // The memory of the evicted page is reused.
+            evicted = cache_slot.holds.take().map(|(_, other)| other);
         }
-        let reused = room.and_then(|mut room| room.is_free(size).then_some(room));
+        let reused = evicted.and_then(|mut evicted| evicted.is_free(size).then_some(evicted));
         let mut found = reused.unwrap_or_else(|| PooledPage::new(size));
         let count = read(found.unshared().unwrap_or_default())?;
         let (slot, mark) = self.recent_mark(page);
         slot.store(mark, Ordering::Relaxed);
-        if let Some(place) = place.filter(|_| count == size.as_usize()) {
-            let mut place = lock(place);
-            if place.times_changed == times_changed {
-                place.holds = Some((page, found.clone()));
+        if let Some(cache_slot) = cache_slot.filter(|_| count == size.as_usize()) {
+            let mut cache_slot = lock(cache_slot);
+            if cache_slot.version == version {
+                cache_slot.holds = Some((page, found.clone()));
             }
         }
         Ok((found, count))
     }
 
-    /// A page of a file was written anew.
-    pub(crate) fn renew(&self, page: (u64, PageNumber), size: PageSize, content: &[u8]) {
-        if let Some(place) = self.place(page, size) {
-            let mut place = lock(place);
-            place.times_changed += 1;
-            let held = place.holds.as_mut().filter(|(held, _)| *held == page);
+    /// Updates the cache after a page of a file was overwritten.
+    pub(crate) fn update(&self, page: (u64, PageNumber), size: PageSize, content: &[u8]) {
+        if let Some(cache_slot) = self.cache_slot(page, size) {
+            let mut cache_slot = lock(cache_slot);
+            cache_slot.version += 1;
+            let held = cache_slot.holds.as_mut().filter(|(held, _)| *held == page);
             if let Some((_, kept)) = held {
                 match kept.unshared() {
                     Some(kept) => kept.copy_from_slice(content),
-                    None => place.holds = None,
+                    None => cache_slot.holds = None,
                 }
             }
         }
     }
 
-    /// A file has no pages any more from this one on.
+    /// Evicts this page and all later pages of a file.
     pub(crate) fn forget_from(&self, (file, first): (u64, PageNumber)) {
-        for place in &self.places {
-            let mut place = lock(place);
-            place.times_changed += 1;
-            place
+        for cache_slot in &self.cache_slots {
+            let mut cache_slot = lock(cache_slot);
+            cache_slot.version += 1;
+            cache_slot
                 .holds
                 .take_if(|((of, number), _)| *of == file && *number >= first);
         }
@@ -191,7 +195,7 @@ mod tests {
     const PAGE: (u64, PageNumber) = (1, PageNumber(7));
     const SIZE: PageSize = PageSize::MIN;
 
-    /// The first byte of a page that the file has full of `content`.
+    /// The first byte of a page, which on a miss is filled with `content`.
     fn find(pool: &PagePool, page: (u64, PageNumber), content: u8) -> u8 {
         let read = |into: &mut [u8]| -> Result<usize, ()> {
             into.fill(content);
@@ -201,20 +205,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_while_it_was_replaced_is_not_kept() {
+    fn a_page_that_is_replaced_during_its_read_is_not_cached() {
         let pool = PagePool::new(1 << 20);
         let replaced = |into: &mut [u8]| -> Result<usize, ()> {
-            pool.renew(PAGE, SIZE, &[9; 512]);
+            pool.update(PAGE, SIZE, &[9; 512]);
             Ok(into.len())
         };
         pool.page(PAGE, SIZE, replaced).unwrap();
         assert_eq!(find(&pool, PAGE, 2), 2);
         assert_eq!(find(&pool, PAGE, 3), 2);
-        pool.renew(PAGE, SIZE, &[2; 512]);
+        pool.update(PAGE, SIZE, &[2; 512]);
         assert_eq!(find(&pool, PAGE, 3), 2);
-        pool.renew(PAGE, SIZE, &[7; 512]);
+        pool.update(PAGE, SIZE, &[7; 512]);
         assert_eq!(find(&pool, PAGE, 3), 7);
-        pool.renew(PAGE, SIZE, &[2; 512]);
+        pool.update(PAGE, SIZE, &[2; 512]);
         assert_eq!(find(&pool, (2, PAGE.1), 4), 4);
         pool.forget_from((1, PageNumber(8)));
         assert_eq!(find(&pool, PAGE, 5), 2);
@@ -228,7 +232,7 @@ mod tests {
         find(&pool, PAGE, 1);
         let read = |_: &mut [u8]| -> Result<usize, ()> { Err(()) };
         let lent = pool.page(PAGE, SIZE, read).unwrap().0.lend();
-        pool.renew(PAGE, SIZE, &[9; 512]);
+        pool.update(PAGE, SIZE, &[9; 512]);
         assert_eq!(find(&pool, PAGE, 2), 2);
         // SAFETY: it was lent above, and is taken back once.
         let back = unsafe { PooledPage::take_back(lent, SIZE) };
@@ -236,10 +240,10 @@ mod tests {
     }
 
     #[test]
-    fn without_room_nothing_is_kept() {
+    fn a_cache_without_capacity_keeps_nothing() {
         let pool = PagePool::new(0);
         assert_eq!(find(&pool, PAGE, 1), 1);
         assert_eq!(find(&pool, PAGE, 2), 2);
-        pool.renew(PAGE, SIZE, &[9; 512]);
+        pool.update(PAGE, SIZE, &[9; 512]);
     }
 }

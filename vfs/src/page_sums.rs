@@ -1,9 +1,9 @@
-//! The checksums of the pages of a database file, in a file of their own beside it: `NAME.sum`.
+//! The page checksums of a database file, which are stored next to it in `NAME.sum`.
 //!
-//! Page N has the four bytes at 4 (N - 1), little-endian: the CRC-32 of the page, XORed with that
-//! of a page of zeros. So a page that was never written, which both files have as zeros, is right
-//! without having been written. There is no header: whatever it could say is known from elsewhere,
-//! and it would be one more thing to rot.
+//! Page N has four little-endian bytes at offset 4 (N - 1): the CRC-32 of the page, XORed with that
+//! of a page of zeros. A page that was never written, and is zeros in both files, is therefore
+//! valid. There is no header: its information is available elsewhere, and it would be one more
+//! thing that can be corrupted.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -16,18 +16,18 @@ use crate::disk_wait;
 use crate::error::VfsError;
 use crate::page::{PageNumber, PageSize};
 
-/// What the name of the file has behind that of the database.
+/// The suffix that is appended to the database's name.
 pub(crate) const SUFFIX: &str = ".sum";
-/// What the names of a database's files have behind the name of the database: that of its pages,
-/// and that of their checksums. A copy of both, taken while a backfill writes to them, is healed
-/// like what a power loss leaves, by replaying what the backfill has written.
+/// The suffixes of a database's two files: its pages, and their checksums. A copy of both that is
+/// taken during a checkpoint is repaired in the same way as after a power loss, by replaying the
+/// commits that the checkpoint was writing.
 pub const DATABASE_FILE_SUFFIXES: [&str; 2] = ["", SUFFIX];
-/// Checksums that are missing from the page cache are had from the disk together with their
-/// neighbours: those of 64 MiB of pages of 4 KiB, for little more than one of them.
+/// Checksums that are not in the page cache are read in blocks of this size. One block covers 64
+/// MiB of 4 KiB pages, and costs little more than a single checksum.
 const BLOCK_BYTES: u64 = 64 << 10;
-/// One checksum.
+/// The size of one checksum.
 const SUM_BYTES: usize = 4;
-/// How much of a database file is read at once to make its checksums.
+/// The size of each read when the checksums of a database file are computed.
 const READ_BYTES: usize = 1 << 20;
 
 /// The path of the checksums of a database.
@@ -44,9 +44,8 @@ pub(crate) struct PageSums {
 }
 
 impl PageSums {
-    /// Opens the checksums of a database. If they are missing, they are made from the file,
-    /// durably, and a warning says so: that is how a file that somebody has put there is taken
-    /// over.
+    /// Opens the checksums of a database. If they are missing, they are durably rebuilt from the
+    /// file, with a warning. That is how a file that an operator has put there is adopted.
     pub(crate) fn open(
         directory: &Path,
         name: &str,
@@ -80,18 +79,18 @@ impl PageSums {
         Ok(metadata.len() / SUM_BYTES as u64)
     }
 
-    /// Whether `page` is what was written last as the page of this number. With `may_wait_here` it
-    /// waits for the disk on this thread without telling anybody.
+    /// Whether `page` matches the checksum stored for this page number. With `is_blocking`, it
+    /// blocks on this thread without calling the [`disk_wait`] callback.
     pub(crate) fn matches(
         &self,
         number: PageNumber,
         page: &[u8],
-        may_wait_here: bool,
+        is_blocking: bool,
     ) -> Result<bool, VfsError> {
         let mut expected = [0; SUM_BYTES];
         let offset = offset_of(number);
-        match may_wait_here {
-            true => disk_wait::read_here(&self.file, offset, &mut expected),
+        match is_blocking {
+            true => disk_wait::read_blocking(&self.file, offset, &mut expected),
             false => disk_wait::read(&self.file, offset, &mut expected, BLOCK_BYTES),
         }
         .map_err(|source| VfsError::io("read", &self.path, source))?;
@@ -106,14 +105,14 @@ impl PageSums {
             .map_err(|source| VfsError::io("write", &self.path, source))
     }
 
-    /// Makes it as long as for `page_count` pages.
+    /// Resizes the file for `page_count` pages.
     pub(crate) fn resize(&self, page_count: u32) -> Result<(), VfsError> {
         self.file
             .set_len(u64::from(page_count) * SUM_BYTES as u64)
             .map_err(|source| VfsError::io("resize", &self.path, source))
     }
 
-    /// Makes what was written, and the size, durable.
+    /// Makes the written checksums and the size durable.
     pub(crate) fn sync(&self) -> Result<(), VfsError> {
         self.file
             .sync_data()
@@ -144,19 +143,19 @@ fn sums_of_file(path: &Path, page_size: PageSize) -> Result<PageSumsBuilder, Vfs
     }
 }
 
-/// Makes the checksums of a database file that comes from elsewhere, as it goes by. They take a
-/// thousandth of its size in memory (of pages of 4096 bytes).
+/// Computes the checksums of a database file while it is streamed in. With 4096-byte pages, they
+/// take a thousandth of its size in memory.
 pub struct PageSumsBuilder {
     page_size: PageSize,
     zeros: u32,
     sums: Vec<u8>,
     page: Hasher,
-    /// How many bytes of the page have gone by.
+    /// How many bytes of the current page have been hashed.
     page_bytes: usize,
 }
 
 impl PageSumsBuilder {
-    /// For a file that begins with the next bytes to come.
+    /// A builder that expects the first bytes of the file.
     pub fn new(page_size: PageSize) -> PageSumsBuilder {
         PageSumsBuilder {
             page_size,
@@ -167,7 +166,7 @@ impl PageSumsBuilder {
         }
     }
 
-    /// Takes the next bytes of the file.
+    /// Adds the next bytes of the file.
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let rest = self.page_size.as_usize() - self.page_bytes;
@@ -188,10 +187,10 @@ impl PageSumsBuilder {
         self.page_bytes = 0;
     }
 
-    /// Makes them the checksums of the database `name` in `directory`, in place of any that are
-    /// there: to be called before the file gets its name. They are durable on return.
+    /// Stores them as the checksums of the database `name` in `directory`, replacing any existing
+    /// ones. Call it before the database file is renamed into place. They are durable on return.
     ///
-    /// Fails with what the file system says.
+    /// Fails on an IO error.
     pub fn install(self, directory: &Path, name: &str) -> Result<(), VfsError> {
         self.write(directory, name, File::sync_all)?;
         crate::creation::sync_file(directory)
@@ -209,7 +208,7 @@ impl PageSumsBuilder {
         finish: fn(&File) -> io::Result<()>,
     ) -> Result<(), VfsError> {
         if self.page_bytes > 0 {
-            // A part of a page is that page with zeros behind it, as it is read.
+            // A partial page is padded with zeros, as it is when it is read.
             self.update(&vec![0; self.page_size.as_usize() - self.page_bytes]);
         }
         crate::creation::write_whole(&path_of(directory, name), &self.sums, finish)

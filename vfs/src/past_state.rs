@@ -12,13 +12,13 @@ use crate::page::PageNumber;
 use crate::page_set::PageSet;
 use crate::pin::Pin;
 
-/// Pages whose images are looked up at once when a whole database is read, so that writers wait
-/// for the frame lock only briefly.
+/// The number of images that are looked up per batch when a whole database is read, so that writers
+/// wait only briefly for the frame lock.
 const READ_PAGES_BATCH: usize = 256;
 
-/// Where each page of a database was as of one commit: see [`Database::past_state`].
+/// The location of each page of a database as of one commit: see [`Database::past_state`].
 pub struct PastState {
-    /// Keeps backfills below, so that pages without a frame are in the file as they were.
+    /// Holds checkpoints back, so that pages without a frame stay unchanged in the file.
     pin: Pin,
     epoch: Arc<Epoch>,
     /// The pages that are in the WAL, by number.
@@ -35,12 +35,13 @@ impl PastState {
 }
 
 impl Database {
-    /// Hands every page `1..=at.page_count()` as of the commit `at` to `each`, in order. A page
-    /// that was never written is zeros. Commits may go on meanwhile, and backfills up to `at`.
+    /// Passes every page `1..=at.page_count()` as of the commit `at` to `each`, in order. A page
+    /// that was never written is zeros. Commits may continue meanwhile, and so may checkpoints up
+    /// to `at`.
     ///
-    /// Fails with [`VfsError::RolledBack`] if a roll-back comes in between, with
-    /// [`VfsError::UnknownCommitPoint`] if `at` was rolled back or lies before the last restart of
-    /// the WAL, and with [`VfsError::SnapshotTooOld`] if the file holds newer pages already, which
+    /// Fails with [`VfsError::RolledBack`] if a rollback intervenes, with
+    /// [`VfsError::UnknownCommitPoint`] if `at` was rolled back or is before the last restart of
+    /// the WAL, and with [`VfsError::SnapshotTooOld`] if the file already holds newer pages, which
     /// a [`Pin`] prevents.
     pub fn read_pages_at(
         &self,
@@ -51,22 +52,24 @@ impl Database {
         self.read_page_range_at(&past, 1..at.page_count() + 1, each)
     }
 
-    /// Finds where each page was as of the commit `at`, for [`Database::read_page_range_at`]. While
-    /// it lives, backfills stay at or below `at` and the WAL is not restarted.
+    /// Locates each page as of the commit `at`, for [`Database::read_page_range_at`]. While the
+    /// result exists, checkpoints stay at or below `at` and the WAL is not restarted.
     pub fn past_state(&self, at: &CommitPoint) -> Result<PastState, VfsError> {
         let inner = &*self.inner;
-        // Pages without a frame up to `at` are then not written while they are read.
+        // The pin ensures that pages without a frame up to `at` are not overwritten while they are
+        // read.
         let pin = self.pin(at)?;
         let at = pin.at();
         let epoch = inner.epoch();
-        let newest = epoch.frames.newest(1, at.position.frame);
+        let first = epoch.live.index.backfilled() + 1;
+        let newest = epoch.frames.newest(first, at.position.frame);
         let mut newest = newest.map_err(|fault| inner.ended(fault))?;
         newest.retain(|entry| entry.number.0 <= at.page_count());
         Ok(PastState { pin, epoch, newest })
     }
 
-    /// Hands the pages `numbers` of a past state of this database to `each`, in order; numbers
-    /// above its size are left out. For the rest it is as [`Database::read_pages_at`].
+    /// Passes the pages `numbers` of a past state of this database to `each`, in order, omitting
+    /// those beyond its size. Otherwise it is like [`Database::read_pages_at`].
     pub fn read_page_range_at(
         &self,
         past: &PastState,
@@ -94,7 +97,7 @@ impl Database {
         }
     }
 
-    /// Reads a page from the database file, whatever the WAL has. It needs no pin: the result is an
+    /// Reads a page from the database file, ignoring the WAL. It needs no pin: the result is an
     /// intact image from some checkpoint, or zeros beyond the end of the file.
     pub fn read_checkpointed_page(
         &self,

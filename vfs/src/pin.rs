@@ -9,9 +9,9 @@ use crate::lock;
 use crate::page_set::PageSet;
 use crate::wal_position::WalPosition;
 
-/// Keeps a commit readable by [`Database::read_pages_at`] until it is dropped: no backfill goes
-/// beyond it, and the WAL is not restarted. For reads that take long, such as a backup; the WAL
-/// grows as long as they do. A roll-back to an earlier commit ends it.
+/// Keeps a commit readable by [`Database::read_pages_at`] until it is dropped: no checkpoint passes
+/// it, and the WAL is not restarted. It is meant for long reads such as a backup, during which the
+/// WAL keeps growing. A rollback to an earlier commit invalidates it.
 #[must_use]
 pub struct Pin {
     pub(crate) database: Database,
@@ -20,14 +20,14 @@ pub struct Pin {
 }
 
 impl Database {
-    /// Pins a commit. Fails with [`VfsError::UnknownCommitPoint`] if it was rolled back or lies
-    /// before the last restart of the WAL, and with [`VfsError::SnapshotTooOld`] if the file holds
-    /// newer pages already, or is about to.
+    /// Pins a commit. Fails with [`VfsError::UnknownCommitPoint`] if it was rolled back or is
+    /// before the last restart of the WAL, and with [`VfsError::SnapshotTooOld`] if the file
+    /// already holds newer pages, or is about to.
     pub fn pin(&self, at: &CommitPoint) -> Result<Pin, VfsError> {
         let inner = &*self.inner;
         let mut history = lock(&inner.history);
         let at = inner.require(&history, at)?;
-        inner.require_above_backfill(&inner.epoch(), &at)?;
+        inner.require_readable(&inner.epoch(), &at)?;
         Ok(Pin {
             database: self.clone(),
             at,
@@ -35,10 +35,10 @@ impl Database {
         })
     }
 
-    /// The oldest position that a read transaction or a [`Pin`] keeps the WAL from being backfilled
-    /// beyond, or from being restarted; None if there is none. Which connection it is, each of them
-    /// tells by [`held_snapshot`](crate::held_snapshot). It may be older than the snapshots that
-    /// are really held, as SQLite's readers share a few marks.
+    /// The oldest position at which a read transaction or a [`Pin`] blocks checkpoints or a WAL
+    /// restart; `None` if there is none. [`held_snapshot`](crate::held_snapshot) identifies the
+    /// connection. The position may be older than any snapshot that is actually held, because
+    /// SQLite's readers share a few read marks.
     pub fn oldest_snapshot(&self) -> Option<WalPosition> {
         let inner = &*self.inner;
         let history = lock(&inner.history);
@@ -62,7 +62,7 @@ impl Pin {
     /// The pages that were written after the commit of the previous call, up to the pinned one. The
     /// first call starts the tracking, and returns all pages.
     ///
-    /// A database may have only one caller. Its pins must be committed for good, and in order.
+    /// A database may have only one caller. Its pins must be on final commits, and in order.
     pub fn take_changed_pages(&self) -> Result<PageSet, VfsError> {
         let inner = &*self.database.inner;
         let taken = lock(&inner.changed_pages).take(&inner.epoch(), self.at.position.frame);
@@ -70,8 +70,8 @@ impl Pin {
         Ok(taken.unwrap_or_else(|| PageSet::all(self.at.page_count())))
     }
 
-    /// The commit that is pinned, by the position that it has today: the last commit before a
-    /// restart of the WAL is frame 0 after it.
+    /// The pinned commit, at its current position: the last commit before a WAL restart becomes
+    /// frame 0.
     pub fn at(&self) -> &CommitPoint {
         &self.at
     }

@@ -15,8 +15,9 @@
 //! - **Pins.** The horizon is at or below every pin. It moves under the `history` lock, under which
 //!   a new pin below it is rejected.
 //! - **Captures** read frames after the last captured commit, which the horizon does not pass.
-//! - **Rollbacks.** The horizon is committed for good, and a rollback below it is rejected.
-//! - **Checkpoints.** The horizon does not move during one, and none ends below it.
+//! - **Rollbacks.** The horizon is a final commit, and a rollback below it is rejected.
+//! - **Checkpoints.** None begins with an end below the horizon, and once it has begun, no frame up
+//!   to its end is dropped.
 //!
 //! Reading a dropped image nevertheless fails with `FrameFault::Dropped`. It never yields other
 //! bytes.
@@ -26,35 +27,56 @@ use crate::error::VfsError;
 use crate::frames::Pruned;
 use crate::header::CommitPoint;
 use crate::lock;
-use crate::locks::CHECKPOINT;
+
+/// How many of a database's frames no longer take memory. All counts start when it is opened, like
+/// [`CommitPoint::total_frames`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// The frames up to here have been checkpointed, or examined by pruning.
+    pub horizon: u64,
+    /// The number of frames that are checkpointed or pruned.
+    pub released_frames: u64,
+}
 
 impl Database {
     /// Drops the page images that are superseded as of the newest of `ends` that no reader and no
     /// [`Pin`](crate::Pin) blocks. Earlier commits can then no longer be pinned, rolled back to or
-    /// checkpointed. Does nothing while a checkpoint runs.
+    /// checkpointed, but a running checkpoint is not affected.
     ///
-    /// `ends` are ascending commit points that are committed for good. Those before the last
-    /// restart of the WAL are ignored; one that was rolled back is
-    /// [`VfsError::UnknownCommitPoint`].
+    /// `ends` are ascending commit points that are final. Those before the last restart of the WAL
+    /// are ignored. One that was rolled back gives [`VfsError::UnknownCommitPoint`].
     pub fn prune(&self, ends: &[CommitPoint]) -> Result<Pruned, VfsError> {
         let inner = &*self.inner;
-        let _act = lock(&inner.acts);
+        let _maintenance = lock(&inner.maintenance);
         let history = lock(&inner.history);
         let ends = inner.require_ends(&history, ends)?;
         let epoch = inner.epoch();
-        let no_checkpoint = epoch.live.locks.take_for_vfs([CHECKPOINT]);
-        let (Some((newest, last)), Some(_slot)) = (ends.last(), no_checkpoint) else {
+        let Some((last, _)) = ends.last() else {
             return Ok(epoch.frames.pruned());
         };
         epoch.show_committed(&last.header);
         let mut safe = history.captured.max_frame();
         if !mutation!(PrunedUnderReaders) {
-            safe = safe.min(epoch.safe_frame(*newest));
+            safe = safe.min(epoch.safe_frame(last.position.frame));
         }
         safe = history.oldest_pin().unwrap_or(safe).min(safe);
-        if let Some((horizon, _)) = ends.iter().rfind(|(frame, _)| *frame <= safe) {
-            epoch.frames.prune(*horizon);
+        let mut frames = ends.iter().map(|(end, _)| end.position.frame);
+        if let Some(horizon) = frames.rfind(|frame| *frame <= safe) {
+            (epoch.frames).prune(horizon, epoch.live.index.backfill_attempted());
         }
         Ok(epoch.frames.pruned())
+    }
+
+    /// How many frames pruning and checkpoints have released.
+    pub fn retention(&self) -> Retention {
+        let inner = &*self.inner;
+        let _maintenance = lock(&inner.maintenance);
+        let history = lock(&inner.history);
+        let epoch = inner.epoch();
+        let Pruned { horizon, dropped } = epoch.frames.pruned();
+        Retention {
+            horizon: history.total_frames(horizon),
+            released_frames: history.total_frames(epoch.live.index.backfilled() + dropped),
+        }
     }
 }

@@ -23,9 +23,9 @@ use crate::vfs_state::{RawVfs, VfsInner};
 /// Counts the registrations of this process, for their names.
 static REGISTRATIONS: AtomicU64 = AtomicU64::new(0);
 
-/// A VFS that is registered with SQLite under a name of its own. Several may be, as for several
-/// nodes in one process. A clonable handle; the registration ends when the last handle, the last
-/// [`Database`] and the last connection are gone.
+/// A VFS that is registered with SQLite under a unique name. A process may have several, for
+/// example one per node. This is a clonable handle. The VFS is unregistered when the last handle,
+/// [`Database`] and connection are gone.
 #[derive(Clone)]
 pub struct Vfs {
     pub(crate) inner: Arc<VfsInner>,
@@ -47,7 +47,7 @@ impl Vfs {
                 options,
                 registered_name,
                 databases: Mutex::new(HashMap::new()),
-                damaged: Mutex::new(Vec::new()),
+                corrupt: Mutex::new(Vec::new()),
                 pages,
                 growth_limit: Mutex::new(None),
                 raw: RawVfs::new(raw),
@@ -63,26 +63,26 @@ impl Vfs {
         Ok(Vfs { inner })
     }
 
-    /// Opens an existing database file as the base of an empty in-memory WAL. What a power loss has
-    /// left of a backfill is not noticed here: the caller replays the log up to the `target` of the
-    /// file before anybody reads. Fails if it is no database in WAL mode, and with
-    /// [`VfsError::AlreadyOpen`] if the name is in use: each database of a VFS is there once, so
-    /// that all see the same WAL.
+    /// Opens an existing database file with an empty in-memory WAL. It does not detect a checkpoint
+    /// that a power loss interrupted: the caller must replay the log up to the file's `target`
+    /// before any read. Fails if the file is not a database in WAL mode, and with
+    /// [`VfsError::AlreadyOpen`] if the name is in use. Each database is open only once per VFS, so
+    /// that all connections see the same WAL.
     pub fn open(&self, name: &str) -> Result<Database, VfsError> {
         self.open_as(name, None)
     }
 
-    /// Opens a database whose file a backfill may have been writing when everything ended: what the
-    /// file holds is not looked at, and its size may be any. The caller knows the page size, and
-    /// applies every commit that the backfill may have begun to write before anybody reads.
+    /// Opens a database whose file a checkpoint may have been writing at a crash. Neither its
+    /// contents nor its size are checked. The caller supplies the page size, and must apply every
+    /// commit that the checkpoint may have begun to write before any read.
     pub fn reopen(&self, name: &str, page_size: PageSize) -> Result<Database, VfsError> {
         self.open_as(name, Some(page_size))
     }
 
-    /// The databases of which a damaged page was met since the last call, by their labels
-    /// ([`Database::label`]); each once until its damage is forgotten.
+    /// The labels ([`Database::label`]) of the databases in which a corrupt page was found since
+    /// the last call. Each is reported only once until [`Database::forget_damage`] is called.
     pub fn take_damaged(&self) -> Vec<u64> {
-        std::mem::take(&mut lock(&self.inner.damaged))
+        std::mem::take(&mut lock(&self.inner.corrupt))
     }
 
     fn open_as(&self, name: &str, page_size: Option<PageSize>) -> Result<Database, VfsError> {

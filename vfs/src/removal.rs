@@ -13,16 +13,16 @@ use crate::registration::Vfs;
 use crate::sync::atomic::Ordering;
 
 impl Vfs {
-    /// Removes a database, its file and its checksums. On return a new one can have the name. The
+    /// Removes a database with its file and checksums. The name can be reused on return. The
     /// removal is durable once the directory is synced.
     ///
-    /// Connections that are open on it get `SQLITE_IOERR` from whatever they read, write or lock
-    /// from now on, as after a roll-back, and can only be closed; its handles answer
-    /// [`VfsError::Removed`]. The memory of its WAL is free, but for captured pages. A file that is
-    /// not there is no error, so that a removal can be repeated after a crash.
+    /// As after a rollback, its open connections get `SQLITE_IOERR` from every read, write or lock,
+    /// and can only be closed. Its handles return [`VfsError::Removed`]. The memory of its WAL is
+    /// freed, except for captured pages. A missing file is not an error, so a removal can be
+    /// retried after a crash.
     pub fn remove(&self, name: &str) -> Result<(), VfsError> {
         validate_database_name(name)?;
-        // Held to the end, so that nobody opens the name meanwhile.
+        // Held until the end, so that the name cannot be opened meanwhile.
         let mut databases = lock(&self.inner.databases);
         let open = databases.remove(name).and_then(|open| open.upgrade());
         if let Some(open) = open {
@@ -40,25 +40,25 @@ impl Vfs {
 }
 
 impl Database {
-    /// Lets go of a database that was removed, and gives the blocks of its file back if this
-    /// is the last handle. That blocks, for a second or two for each GiB.
+    /// Drops a handle of a removed database. If it is the last one, this frees the blocks of the
+    /// file, and blocks for a second or two per GiB.
     pub fn free(self) {
         if let Some(last) = Arc::into_inner(self.inner)
             && last.removed.load(Ordering::Acquire)
         {
-            // What is left goes with the file.
+            // Any remaining blocks are freed when the file is closed.
             let _ = last.file.free();
         }
     }
 }
 
 impl DatabaseInner {
-    /// Makes every handle a dead one.
+    /// Invalidates all handles.
     fn end(&self) {
-        let _act = lock(&self.acts);
+        let _maintenance = lock(&self.maintenance);
         let mut history = lock(&self.history);
         self.removed.store(true, Ordering::Release);
-        // What was not captured never will be.
+        // Uncaptured commits are discarded.
         history.captured = history.committed;
         self.changed.store(false, Ordering::Release);
         let frames = self.epoch().frames.poison_and_take();

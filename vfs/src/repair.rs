@@ -1,11 +1,11 @@
 //! Repairs corrupt pages of a database file with the images of another replica.
 //!
-//! Which image is the right one? The file has a page as it was at the last backfill, and as long as
-//! no later frame holds an image of the page, every state since then has it like that. So the state
-//! of another replica at any entry has it too, if that entry is not before the check and has been
-//! applied here by the time of the repair, and still no frame holds the page. A page that a frame
-//! does hold is written anew by the next backfill. Nobody writes the page in between: backfills end
-//! at a pin.
+//! Which image is correct? The file has each page as of the last checkpoint, and as long as no
+//! later frame holds that page, it is the same in every later state. Another replica's state at
+//! some entry therefore has the correct image, provided that the entry is not older than the check,
+//! that it has been applied here by the time of the repair, and that still no frame holds the page.
+//! A page that a frame does hold is rewritten by the next checkpoint. The page cannot be written in
+//! between, because checkpoints stop at a pin.
 
 use std::fmt;
 use std::ops::Range;
@@ -17,24 +17,24 @@ use crate::page::PageNumber;
 use crate::pin::Pin;
 use crate::{lock, main_file};
 
-/// What is wrong with a part of a database file, and the right to put it right: see
-/// [`Pin::check_file`]. As long as it lives the WAL is not restarted.
+/// The corrupt pages in a part of a database file, and the means to repair them: see
+/// [`Pin::check_file`]. While it exists, the WAL is not restarted.
 #[must_use]
 pub struct FileCheck {
-    /// Keeps backfills from writing pages that have no frame yet.
+    /// Keeps checkpoints from writing pages that have no frame yet.
     pin: Pin,
-    /// The file had the frames up to here.
+    /// The last frame that was checkpointed at the time of the check.
     backfilled: u32,
     damaged: Vec<PageNumber>,
     next: u32,
 }
 
 impl Pin {
-    /// Reads the pages `numbers` of the file, as far as the database goes as of the pinned commit,
-    /// and finds those that are not what was written, or that the disk cannot read; no more than
-    /// `damaged_max`. Pages of which the WAL has newer images are left out. It blocks.
+    /// Reads the pages `numbers` of the file, up to the size of the database at the pinned commit,
+    /// and finds up to `damaged_max` that are corrupt or unreadable. Pages with a newer image in
+    /// the WAL are skipped. This blocks.
     ///
-    /// Fails with [`VfsError::Removed`], or with what the file system says.
+    /// Fails with [`VfsError::Removed`] or an IO error.
     pub fn check_file(
         self,
         numbers: Range<u32>,
@@ -59,7 +59,7 @@ impl Pin {
                 continue;
             }
             match database.inner.file.read_page(number, &mut page) {
-                Err(error) if main_file::is_damage(&error) => check.damaged.push(number),
+                Err(error) if main_file::is_corruption(&error) => check.damaged.push(number),
                 read => drop(read?),
             }
         }
@@ -71,32 +71,32 @@ impl Pin {
 }
 
 impl Database {
-    /// Everything in the file was looked at and is right: [`Database::damage`] tells of what is
-    /// found from now on.
+    /// Declares that the whole file was checked and is intact. [`Database::damage`] then reports
+    /// only corruption that is found later.
     pub fn forget_damage(&self) {
-        self.inner.forget_damage();
+        self.inner.clear_corruption();
     }
 }
 
 impl FileCheck {
-    /// The pages that are damaged, in order.
+    /// The corrupt pages, in order.
     pub fn damaged(&self) -> &[PageNumber] {
         &self.damaged
     }
 
-    /// The first page that was not looked at; `None`: there is none.
+    /// The first page that was not checked; `None` if the check reached the end.
     pub fn next(&self) -> Option<u32> {
         (self.next != u32::MAX).then_some(self.next)
     }
 
-    /// Puts damaged pages back, durably, and returns how many. Of `pages`, those are left out that
-    /// were not found damaged, and those of which the WAL has an image by now. It blocks.
+    /// Durably rewrites corrupt pages, and returns how many. It skips those of `pages` that were
+    /// not found corrupt, or that have an image in the WAL by now. This blocks.
     ///
-    /// The caller promises that the images are those of the database at one entry, that everything
-    /// in the pinned commit is in that entry or before it, and that it has been applied here.
+    /// The caller guarantees that the images are from the database's state at one entry, that this
+    /// state includes the pinned commit, and that the entry has been applied here.
     ///
-    /// Fails with [`VfsError::InvalidPages`] if an image has another size than a page, with
-    /// [`VfsError::Removed`], or with what the file system says.
+    /// Fails with [`VfsError::InvalidPages`] if an image does not have the page size, with
+    /// [`VfsError::Removed`], or with an IO error.
     pub fn repair(&self, pages: &[(PageNumber, &[u8])]) -> Result<usize, VfsError> {
         let changed = self.changed_since()?;
         let inner = &*self.pin.database.inner;
@@ -118,7 +118,7 @@ impl FileCheck {
         Ok(repaired)
     }
 
-    /// The pages of which there is an image that the file had not at the time of the check.
+    /// The pages that have an image that was not yet checkpointed at the time of the check.
     fn changed_since(&self) -> Result<Vec<NewestFrame>, VfsError> {
         let inner = &*self.pin.database.inner;
         loop {
@@ -128,10 +128,10 @@ impl FileCheck {
             drop(history);
             match epoch.frames.newest(self.backfilled + 1, last) {
                 Ok(found) => return Ok(found),
-                // A roll-back came in between, and has taken the frames along to the next epoch; or
-                // a commit in several databases was undone.
+                // A rollback has moved the frames to the next epoch, or a joint commit was undone.
+                // Retry.
                 Err(FrameFault::Poisoned | FrameFault::Missing) => {}
-                Err(fault) => unreachable!("committed frames are in the living epoch ({fault:?})"),
+                Err(fault) => unreachable!("committed frames are in the current epoch ({fault:?})"),
             }
         }
     }

@@ -1,42 +1,62 @@
-//! Restarts a WAL once all of its frames have been checkpointed.
+//! Restarts a WAL: removes its checkpointed frames, so that frame numbers and the wal-index stay
+//! small. Their images were already freed by the checkpoint.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::database::{Database, DatabaseInner};
-use crate::epoch::Epoch;
 use crate::history::History;
 use crate::lock;
 use crate::locks::{CHECKPOINT, READ_SLOTS, WRITE};
 use crate::sync::atomic::Ordering;
 use crate::sync::sleep;
 
-/// How long a read transaction that has to wait sleeps at a time.
+/// The polling interval of a parked read transaction.
 const PARKED_SLEEP: Duration = Duration::from_micros(50);
 
 impl Database {
-    /// Restarts the WAL: drops its frames, and with them their memory, and begins a new generation.
-    /// Connections go on; each forgets its page cache when it next reads.
-    ///
-    /// False, without any effect, if it cannot be now: the WAL is empty, a frame is not backfilled,
-    /// a commit is not captured, a backfill runs, a commit is pinned, or a connection has any
-    /// transaction open. It never waits. [`park`](Database::park) makes room for it.
-    ///
-    /// Of the commit points from before, only that of the last commit stays known.
+    /// Like [`Database::restart_carrying_over`], but only if all frames are checkpointed, so that
+    /// the WAL is empty afterwards.
     pub fn restart(&self) -> bool {
+        self.restart_if(|pending_frames| pending_frames == 0)
+    }
+
+    /// Restarts the WAL: removes its checkpointed frames, renumbers the others from 1, and begins a
+    /// new generation. It does no IO. Connections stay valid, and each clears its page cache at its
+    /// next read.
+    ///
+    /// Returns false without any effect if no frame is checkpointed, a commit is not captured or is
+    /// pinned, a checkpoint is running, or a connection has an open transaction. It never waits.
+    /// [`park`](Database::park) holds new transactions back for it.
+    ///
+    /// The commit points from the last checkpointed one on stay valid, whether final or not.
+    pub fn restart_carrying_over(&self) -> bool {
+        self.restart_if(|_| true)
+    }
+
+    fn restart_if(&self, may_carry_over: impl Fn(u32) -> bool) -> bool {
         let inner = &*self.inner;
-        let _act = lock(&inner.acts);
+        let _maintenance = lock(&inner.maintenance);
         let epoch = inner.epoch();
-        // Cheaper than the slots, and mostly the answer.
-        if !is_all_in_file(&epoch, &lock(&inner.history)) {
+        let removed = epoch.live.index.backfilled();
+        let is_possible = |history: &History| {
+            removed > 0
+                && !epoch.is_dead()
+                && may_carry_over(history.committed.max_frame() - removed)
+                && history.captured == history.committed
+                && history.oldest_pin().is_none()
+                && !inner.jointly_committed.load(Ordering::SeqCst)
+        };
+        // This is cheaper than taking the slots, and usually decides.
+        if !is_possible(&lock(&inner.history)) {
             return false;
         }
         let Some(write) = epoch.live.locks.take_write_for_vfs(Duration::ZERO) else {
             return false;
         };
-        // READ(0) too: a transaction that has read the file alone would be told that somebody had
-        // committed when it writes later.
+        // This includes READ(0). Otherwise a transaction that has read only from the file would,
+        // when it later writes, fail as if another connection had committed.
         let slots = std::iter::once(CHECKPOINT)
             .chain(READ_SLOTS)
             .filter(|slot| *slot == CHECKPOINT || !mutation!(RestartUnderReaders));
@@ -49,28 +69,25 @@ impl Database {
             return false;
         };
         let mut history = lock(&inner.history);
-        if !is_all_in_file(&epoch, &history) {
+        if !is_possible(&history) {
             return false;
         }
-        lock(&inner.changed_pages).before_restart(&epoch, history.committed.max_frame());
-        let header = history.committed.restarted();
+        lock(&inner.changed_pages).before_restart(&epoch, removed);
         let generation = history.generation() + 1;
-        let frames = epoch.restart(&header, generation);
-        history.restart(header, generation);
+        epoch.restart(generation);
+        history.restart(removed, generation);
         drop(history);
         drop(slots_of_committed);
         drop(slots);
         drop(write);
-        // Thousands of pages: nobody has to wait for that.
-        drop(frames);
         true
     }
 
-    /// Makes transactions that have not begun yet wait, in their first read, until the returned
-    /// value is dropped or `limit` is over. Open ones go on and can end, so that
-    /// [`restart`](Database::restart) gets its turn however many readers there are. The limit has
-    /// to be short (milliseconds), and whoever parks must not begin a transaction on its own thread
-    /// meanwhile: it would wait for itself.
+    /// Makes new transactions wait at their first read, until the returned value is dropped or
+    /// `limit` has elapsed. Open transactions continue and can end, so that
+    /// [`restart`](Database::restart) can succeed however many readers there are. The limit must be
+    /// short (milliseconds). The caller must not begin a transaction on its own thread meanwhile,
+    /// because it would wait for itself.
     pub fn park(&self, limit: Duration) -> Parking {
         *lock(&self.inner.parked_until) = Some(Instant::now() + limit);
         self.inner.parked.store(true, Ordering::Release);
@@ -80,17 +97,8 @@ impl Database {
     }
 }
 
-/// Whether the file is the database. The live header is the last commit's while WRITE is held.
-fn is_all_in_file(epoch: &Epoch, history: &History) -> bool {
-    let frames = history.committed.max_frame();
-    frames > 0
-        && epoch.live.index.backfilled() == frames
-        && history.captured == history.committed
-        && history.oldest_pin().is_none()
-        && !epoch.is_dead()
-}
-
-/// While this lives, and its limit is not over, no transaction begins. One at a time per database.
+/// Blocks new transactions until it is dropped or its time limit elapses. A database can have only
+/// one at a time.
 #[must_use]
 pub struct Parking {
     database: Arc<DatabaseInner>,

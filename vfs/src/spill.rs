@@ -11,14 +11,14 @@ use crate::disk_wait;
 use crate::page::{Page, PageNumber, PageSize};
 use crate::unnamed_file::{Owner, UnnamedFile};
 
-/// What memory has of a frame.
+/// The part of a spilled frame that stays in memory.
 #[derive(Clone, Copy)]
 pub(crate) struct SpilledFrame {
     pub(crate) number: PageNumber,
     pub(crate) sum: u32,
 }
 
-/// Page images, one behind the other. A clone has the same file, and must change none of those that
+/// Consecutive page images in a file. A clone shares the file, and must not change the images that
 /// both have.
 #[derive(Clone)]
 pub(crate) struct Spill {
@@ -27,7 +27,7 @@ pub(crate) struct Spill {
     pub(crate) frames: Vec<SpilledFrame>,
 }
 
-/// The place of one image, which is read and written under no lock.
+/// The location of one image, which is read and written without a lock.
 pub(crate) struct Slot {
     file: Arc<UnnamedFile>,
     offset: u64,
@@ -35,16 +35,16 @@ pub(crate) struct Slot {
 }
 
 impl Spill {
-    /// One without frames, in `directory`.
-    pub(crate) fn make(directory: &Path, page_size: PageSize, owner: Owner) -> io::Result<Spill> {
+    /// Creates an empty spill file in `directory`.
+    pub(crate) fn create(directory: &Path, page_size: PageSize, owner: Owner) -> io::Result<Spill> {
         Ok(Spill {
-            file: Arc::new(UnnamedFile::make(directory, owner)?),
+            file: Arc::new(UnnamedFile::create(directory, owner)?),
             page_size,
             frames: Vec::new(),
         })
     }
 
-    /// Where the image of a frame is, counted from 0.
+    /// The location of a frame's image. Frames are counted from 0.
     pub(crate) fn slot(&self, index: usize) -> Option<Slot> {
         Some(Slot {
             frame: *self.frames.get(index)?,
@@ -63,7 +63,7 @@ impl Spill {
         Ok(())
     }
 
-    /// Reads the frames of a range, as far as there are any.
+    /// Reads the frames of a range, up to the last one that exists.
     pub(crate) fn pages(
         &self,
         range: std::ops::Range<usize>,
@@ -79,22 +79,23 @@ impl Spill {
 }
 
 impl Slot {
-    /// Reads the image for SQLite, whose thread may want to be told before it waits for the disk.
+    /// Reads the image for SQLite, calling the thread's [`disk_wait`] callback before it blocks.
     pub(crate) fn read(&self, into: &mut [u8]) -> io::Result<()> {
         let (file, bytes) = (&self.file.file, into.len() as u64);
         match self.frame.number {
-            // A snapshot begins with it, and those of several databases are to be of one moment.
-            PageNumber(1) => disk_wait::read_here(file, self.offset, into)?,
+            // A snapshot begins with page 1, and the snapshots of several databases must be taken
+            // at the same moment, so this read does not pause.
+            PageNumber(1) => disk_wait::read_blocking(file, self.offset, into)?,
             _ => disk_wait::read(file, self.offset, into, bytes)?,
         };
         self.check(into)
     }
 
-    /// Reads the image, and waits for the disk if it has to.
+    /// Reads the image, blocking on the disk if necessary.
     pub(crate) fn page(&self, size: PageSize) -> io::Result<Page> {
         let mut read = Ok(0);
         let page = Page::build(size, |into| {
-            read = disk_wait::read_here(&self.file.file, self.offset, into);
+            read = disk_wait::read_blocking(&self.file.file, self.offset, into);
         });
         read.and_then(|_| self.check(&page)).map(|()| page)
     }

@@ -15,20 +15,20 @@ pub(crate) use shuttle::{
     thread::yield_now,
 };
 
-/// Time stands still: whoever sleeps lets all others go first.
+/// There is no clock under shuttle, so sleeping yields to the other threads.
 #[cfg(feature = "shuttle")]
 pub(crate) fn sleep(_duration: std::time::Duration) {
     yield_now();
 }
 
-/// The atomics of shuttle, and a fence at which other threads may go on. SQLite has one between any
-/// two steps that others must see in order.
+/// Shuttle's atomics, and a fence at which it may switch threads. SQLite has a fence between any
+/// two steps that other threads must see in order.
 #[cfg(feature = "shuttle")]
 pub(crate) mod atomic {
     pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 
     pub(crate) fn fence(order: Ordering) {
-        // Any access to an atomic of shuttle's is a place to switch threads at.
+        // Shuttle can switch threads at every access to one of its atomics.
         AtomicBool::new(false).load(Ordering::SeqCst);
         std::sync::atomic::fence(order);
     }

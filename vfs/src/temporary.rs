@@ -6,12 +6,12 @@ use std::path::Path;
 
 use crate::unnamed_file::{Owner, UnnamedFile};
 
-/// The content of one temporary file of SQLite (a sorter's run, a statement journal, a temp
-/// database). It is gone when this is dropped, and after a crash.
+/// The contents of one of SQLite's temporary files (a sorter's run, a statement journal, a temp
+/// database). They are lost when this is dropped, and in a crash.
 pub(crate) enum TemporaryContent {
     /// Everything so far fits in memory.
     Memory(Vec<u8>),
-    /// It was too much for memory.
+    /// It has exceeded the memory limit.
     Spilled(UnnamedFile),
 }
 
@@ -21,7 +21,7 @@ impl TemporaryContent {
         TemporaryContent::Memory(Vec::new())
     }
 
-    /// Reads at `offset`; what lies beyond the end is zeros. Returns the bytes that were there.
+    /// Reads at `offset`, with zeros beyond the end. Returns the number of bytes that existed.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         match self {
@@ -68,7 +68,7 @@ impl TemporaryContent {
                 bytes[start..end].copy_from_slice(from);
                 return Ok(());
             }
-            let spilled = UnnamedFile::make(directory, Owner::Statement { modest_bytes: 0 })?;
+            let spilled = UnnamedFile::create(directory, Owner::Statement { modest_bytes: 0 })?;
             spilled.write(0, bytes)?;
             *self = TemporaryContent::Spilled(spilled);
         }
@@ -78,11 +78,11 @@ impl TemporaryContent {
         }
     }
 
-    /// Cuts the content at `length`, or extends it with zeros.
+    /// Truncates the contents to `length`, or extends them with zeros.
     pub(crate) fn truncate(&mut self, length: u64) -> io::Result<()> {
         match self {
             TemporaryContent::Memory(bytes) => {
-                // SQLite only shortens. An extension would have to respect the bound.
+                // SQLite only shortens files. Extending one would have to respect the memory limit.
                 bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
                 Ok(())
             }

@@ -13,59 +13,60 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::{disk_wait, spawn_aside};
 
-/// Tells the names of files apart where the file system cannot make unnamed ones.
-static NAMES_GIVEN: AtomicU64 = AtomicU64::new(0);
+/// Makes file names unique if the file system cannot create unnamed files.
+static NAME_COUNTER: AtomicU64 = AtomicU64::new(0);
 
-/// How many files the process has for statements.
-static PLACES_TAKEN: AtomicUsize = AtomicUsize::new(0);
+/// How many of these files the process has open for statements.
+static PERMITS_TAKEN: AtomicUsize = AtomicUsize::new(0);
 
-/// They may have one in so many of its file descriptors.
+/// Statements may use one in this many of the process's file descriptors.
 const DESCRIPTORS_SHARE: u64 = 16;
 
-/// So much of the disk stays free of them, or a tenth of a smaller one: statements may fail for the
-/// lack of room, and the log, which shares the disk, may not.
+/// Statements leave this much disk space free, or a tenth of a smaller disk. A statement may fail
+/// for lack of space, but the log, which shares the disk, must not.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
-/// After a file has grown by so much it is looked again whether there is room.
+/// Free space is checked again after a file has grown by this much.
 const GROWTH_BYTES: u64 = 1 << 20;
 
-const CLOSED_AT_ONCE_BYTES_MAX: u64 = 16 << 20;
+const CLOSED_INLINE_BYTES_MAX: u64 = 16 << 20;
 
-/// What a larger file gives back to the disk at once, and the time until it goes on.
+/// How much of a large file is freed per step, and the pause between two steps.
 pub(crate) const FREED_BYTES: u64 = 2 << 20;
 const FREED_EVERY: Duration = Duration::from_millis(5);
 
-/// A file of this length is no short-lived one, and the disk is given so much of it at a time.
-const LASTING_BYTES: u64 = 64 << 20;
-const BEHIND_BYTES: u64 = 128 << 10;
+/// A file of this length is not short-lived, and is written back in blocks of `WRITE_BACK_BYTES`.
+const LONG_LIVED_BYTES: u64 = 64 << 20;
+const WRITE_BACK_BYTES: u64 = 128 << 10;
 
-/// For whom a file is.
+/// The user of a file, which determines its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// A statement. It leaves some of the disk, and of the process's file descriptors, to those who
-    /// cannot go on without; a quarter as much of the disk while the file is of modest size.
+    /// A statement. It leaves a reserve of disk space and file descriptors for the node's essential
+    /// work. While the file is at most `modest_bytes` long, it leaves only a quarter as much disk
+    /// space.
     Statement { modest_bytes: u64 },
-    /// What others have committed, which a node cannot refuse.
+    /// Transactions that the cluster has committed, which a node cannot reject.
     Node,
 }
 
-/// A file descriptor that a statement may have, until this is dropped.
-struct Place {
+/// A permit for a statement to use one file descriptor, until this is dropped.
+struct Permit {
     taken: &'static AtomicUsize,
 }
 
-impl Place {
-    /// Takes one of so many places, or fails as on a full disk.
-    fn take(taken: &'static AtomicUsize, places: u64) -> io::Result<Self> {
-        let place = Self { taken };
-        match (taken.fetch_add(1, Ordering::Relaxed) as u64) < places {
-            true => Ok(place),
+impl Permit {
+    /// Takes one of `permits` permits, or fails as on a full disk.
+    fn take(taken: &'static AtomicUsize, permits: u64) -> io::Result<Self> {
+        let permit = Self { taken };
+        match (taken.fetch_add(1, Ordering::Relaxed) as u64) < permits {
+            true => Ok(permit),
             false => Err(io::ErrorKind::StorageFull.into()),
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.taken.fetch_sub(1, Ordering::Relaxed);
     }
@@ -75,26 +76,26 @@ impl Drop for Place {
 pub(crate) struct UnnamedFile {
     pub(crate) file: File,
     owner: Owner,
-    place: Option<Place>,
-    /// It may grow to this length before it is looked again whether there is room.
+    permit: Option<Permit>,
+    /// The length up to which it may grow before free space is checked again.
     granted_bytes: AtomicU64,
-    /// The disk was given what lies before this.
-    behind_bytes: AtomicU64,
+    /// Write-back has been started for all bytes before this offset.
+    written_back_bytes: AtomicU64,
     /// Whether the kernel has reported a failed write-back, which it does only once.
     has_lost_data: AtomicBool,
 }
 
 impl UnnamedFile {
-    /// An empty one in `directory`.
-    pub(crate) fn make(directory: &Path, owner: Owner) -> io::Result<Self> {
+    /// Creates an empty file in `directory`.
+    pub(crate) fn create(directory: &Path, owner: Owner) -> io::Result<Self> {
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-        let place = || Place::take(&PLACES_TAKEN, descriptors / DESCRIPTORS_SHARE);
+        let permit = || Permit::take(&PERMITS_TAKEN, descriptors / DESCRIPTORS_SHARE);
         Ok(Self {
             owner,
-            place: (owner != Owner::Node).then(place).transpose()?,
+            permit: (owner != Owner::Node).then(permit).transpose()?,
             file: unlinked_file(directory)?,
             granted_bytes: AtomicU64::new(0),
-            behind_bytes: AtomicU64::new(0),
+            written_back_bytes: AtomicU64::new(0),
             has_lost_data: AtomicBool::new(false),
         })
     }
@@ -107,7 +108,7 @@ impl UnnamedFile {
                 let disk = rustix::fs::fstatvfs(&self.file)?;
                 let free_bytes = disk.f_bavail * disk.f_frsize;
                 let counts = if end <= modest_bytes { 4 } else { 1 };
-                if !has_room(counts * free_bytes, disk.f_blocks * disk.f_frsize) {
+                if !has_free_space(counts * free_bytes, disk.f_blocks * disk.f_frsize) {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
             }
@@ -115,37 +116,32 @@ impl UnnamedFile {
                 .store(end + GROWTH_BYTES, Ordering::Relaxed);
         }
         self.file.write_all_at(from, offset)?;
-        if end >= LASTING_BYTES && offset / BEHIND_BYTES < end / BEHIND_BYTES {
+        if end >= LONG_LIVED_BYTES && offset / WRITE_BACK_BYTES < end / WRITE_BACK_BYTES {
             // Twice as fast as the file grows, until it has caught up.
-            self.write_behind(end);
-            self.write_behind(end);
+            self.write_back_block(end);
+            self.write_back_block(end);
         }
         Ok(())
     }
 
-    /// Has the disk write the next block before `end`, and waits for the one before that. Left to
-    /// itself the system writes gigabytes at once, and the log waits behind them.
-    fn write_behind(&self, end: u64) {
-        let next = self.behind_bytes.load(Ordering::Relaxed);
-        if next + BEHIND_BYTES > end {
+    /// Starts the write-back of the next block before `end`, and waits for that of the previous
+    /// block. Otherwise the kernel would write back gigabytes in one burst, and delay log writes.
+    fn write_back_block(&self, end: u64) {
+        let next = self.written_back_bytes.load(Ordering::Relaxed);
+        if next + WRITE_BACK_BYTES > end {
             return;
         }
-        self.behind_bytes
-            .store(next + BEHIND_BYTES, Ordering::Relaxed);
+        self.written_back_bytes
+            .store(next + WRITE_BACK_BYTES, Ordering::Relaxed);
         self.sync_block(next, libc::SYNC_FILE_RANGE_WRITE);
         if next > 0 && disk_wait::may_wait() {
-            self.sync_block(next - BEHIND_BYTES, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
+            self.sync_block(next - WRITE_BACK_BYTES, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
         }
     }
 
     /// Starts or awaits the write-back of one block, and records if any data was lost.
     fn sync_block(&self, offset: u64, flags: libc::c_uint) {
-        let (offset, bytes) = (offset.cast_signed(), BEHIND_BYTES.cast_signed());
-        // SAFETY: the call takes numbers only.
-        let code = unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset, bytes, flags) };
-        // Other errors mean that the call is not supported, which costs only speed.
-        let lost = [libc::EIO, libc::ENOSPC, libc::EDQUOT].map(Some);
-        if code != 0 && lost.contains(&io::Error::last_os_error().raw_os_error()) {
+        if sync_range(&self.file, offset, WRITE_BACK_BYTES, flags).is_err() {
             self.has_lost_data.store(true, Ordering::Relaxed);
         }
     }
@@ -162,23 +158,25 @@ impl UnnamedFile {
         }
     }
 
-    /// Cuts it at `length`.
+    /// Truncates the file to `length`.
     pub(crate) fn truncate(&self, length: u64) -> io::Result<()> {
         self.granted_bytes.fetch_min(length, Ordering::Relaxed);
-        self.behind_bytes.fetch_min(length, Ordering::Relaxed);
+        self.written_back_bytes.fetch_min(length, Ordering::Relaxed);
         self.file.set_len(length)
     }
 }
 
 impl Drop for UnnamedFile {
-    /// To close a large file takes about a second for each GiB, so that a thread of its own does.
+    /// Closing a large file takes about a second per GiB, so a separate thread does it.
     fn drop(&mut self) {
-        if *self.granted_bytes.get_mut() > CLOSED_AT_ONCE_BYTES_MAX
+        if *self.granted_bytes.get_mut() > CLOSED_INLINE_BYTES_MAX
             && let Ok(file) = self.file.try_clone()
         {
-            let place = self.place.take();
-            // Without a thread it goes here and at once.
-            drop(spawn_aside("ringlite-free", move || (shrink(&file), place)));
+            let permit = self.permit.take();
+            // If no thread can be started, the file is freed here in one step.
+            drop(spawn_aside("ringlite-free", move || {
+                (shrink(&file), permit)
+            }));
         }
     }
 }
@@ -190,8 +188,8 @@ pub struct ScratchFile(UnnamedFile);
 impl ScratchFile {
     /// Creates an empty one in `directory`.
     pub fn create(directory: &Path) -> io::Result<Self> {
-        let modest_bytes = LASTING_BYTES;
-        UnnamedFile::make(directory, Owner::Statement { modest_bytes }).map(Self)
+        let modest_bytes = LONG_LIVED_BYTES;
+        UnnamedFile::create(directory, Owner::Statement { modest_bytes }).map(Self)
     }
 
     /// Fails with [`io::ErrorKind::StorageFull`] before the disk is full.
@@ -210,10 +208,11 @@ impl ScratchFile {
     }
 }
 
-/// Gives the blocks of a file back that nobody needs, but for the last ones, which go with it.
+/// Gradually frees the blocks of a file that is no longer needed. The last ones are freed when it
+/// is closed.
 ///
-/// It blocks, for some seconds for each GiB. A disk that is told of all of them at once, as by a
-/// file system that is mounted with `discard`, lets the log wait meanwhile: 0.3 s for 1 GiB.
+/// This blocks for a few seconds per GiB. Freeing all blocks in one step stalls log writes, for
+/// example by 0.3 s per GiB on a file system that is mounted with `discard`.
 pub(crate) fn shrink(file: &File) -> io::Result<()> {
     let mut length = file.metadata()?.len();
     while length > FREED_BYTES {
@@ -224,8 +223,8 @@ pub(crate) fn shrink(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// Some file systems do not tell how large they are.
-fn has_room(free_bytes: u64, disk_bytes: u64) -> bool {
+/// Whether more than the reserve is free. Some file systems report their size as 0.
+fn has_free_space(free_bytes: u64, disk_bytes: u64) -> bool {
     disk_bytes == 0 || free_bytes > RESERVE_BYTES_MAX.min(disk_bytes / 10)
 }
 
@@ -238,11 +237,30 @@ fn unlinked_file(directory: &Path) -> io::Result<File> {
         return Ok(file);
     }
     // Not every file system has O_TMPFILE.
-    let number = NAMES_GIVEN.fetch_add(1, Ordering::Relaxed);
+    let number = NAME_COUNTER.fetch_add(1, Ordering::Relaxed);
     let path = directory.join(format!("spill-{}-{number}", std::process::id()));
     let file = options.create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;
     Ok(file)
+}
+
+/// Calls `sync_file_range`, and fails only if data was lost. Other errors mean that the call is not
+/// supported, which costs only speed. A length of 0 reaches to the end of the file.
+pub(crate) fn sync_range(
+    file: &File,
+    offset: u64,
+    bytes: u64,
+    flags: libc::c_uint,
+) -> io::Result<()> {
+    let (offset, bytes) = (offset.cast_signed(), bytes.cast_signed());
+    // SAFETY: the call takes only integers.
+    let code = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, flags) };
+    let error = io::Error::last_os_error();
+    let lost = [libc::EIO, libc::ENOSPC, libc::EDQUOT].map(Some);
+    match code != 0 && lost.contains(&error.raw_os_error()) {
+        true => Err(error),
+        false => Ok(()),
+    }
 }
 
 #[cfg(test)]
@@ -250,24 +268,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nearly_full_disk_has_no_room() {
+    fn a_nearly_full_disk_has_no_free_space() {
         let (mebibyte, gibibyte) = (1 << 20, 1 << 30);
-        assert!(has_room(2 * gibibyte, 1000 * gibibyte));
-        assert!(!has_room(gibibyte, 1000 * gibibyte));
-        assert!(has_room(11 * mebibyte, 100 * mebibyte));
-        assert!(!has_room(10 * mebibyte, 100 * mebibyte));
+        assert!(has_free_space(2 * gibibyte, 1000 * gibibyte));
+        assert!(!has_free_space(gibibyte, 1000 * gibibyte));
+        assert!(has_free_space(11 * mebibyte, 100 * mebibyte));
+        assert!(!has_free_space(10 * mebibyte, 100 * mebibyte));
     }
 
-    /// The node's log would find no descriptor for its next segment.
+    /// Otherwise the log would have no descriptor for its next segment.
     #[test]
     fn spilled_files_leave_descriptors_to_others() {
         static TAKEN: AtomicUsize = AtomicUsize::new(0);
-        let take = || Place::take(&TAKEN, 2);
+        let take = || Permit::take(&TAKEN, 2);
         let first = take().unwrap();
         let _second = take().unwrap();
         for _ in 0..2 {
-            let refused = take().err().map(|error| error.kind());
-            assert_eq!(refused, Some(io::ErrorKind::StorageFull));
+            let rejected = take().err().map(|error| error.kind());
+            assert_eq!(rejected, Some(io::ErrorKind::StorageFull));
         }
         drop(first);
         assert!(take().is_ok());

@@ -12,15 +12,15 @@ use crate::options::VfsOptions;
 use crate::page_pool::PagePool;
 use crate::sync::Mutex;
 
-/// What the handles of a VFS, its databases and SQLite share.
+/// The state that a VFS's handles, its databases and SQLite share.
 pub(crate) struct VfsInner {
     pub(crate) options: VfsOptions,
     /// The name that SQLite knows this VFS by.
     pub(crate) registered_name: CString,
     pub(crate) databases: Mutex<HashMap<String, Weak<DatabaseInner>>>,
-    /// The labels of databases that were found damaged and are not told yet.
-    pub(crate) damaged: Mutex<Vec<u64>>,
-    /// What was read of the databases' files lately.
+    /// The labels of databases that were found corrupt and have not been reported yet.
+    pub(crate) corrupt: Mutex<Vec<u64>>,
+    /// The shared cache of recently read database pages.
     pub(crate) pages: Arc<PagePool>,
     pub(crate) growth_limit: Mutex<Option<ActiveLimit>>,
     pub(crate) raw: RawVfs,
@@ -30,7 +30,7 @@ pub(crate) struct VfsInner {
 pub(crate) struct ActiveLimit {
     pub(crate) reason: String,
     pub(crate) transaction_bytes_max: u64,
-    /// What is left for transactions that free space.
+    /// The growth that is still allowed for transactions that free space.
     pub(crate) allowance_bytes: u64,
 }
 

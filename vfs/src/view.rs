@@ -1,11 +1,11 @@
 //! The views through which connections see the WAL of an epoch.
 //!
-//! There are two. Connections that write see the *live* view, whose header SQLite publishes with
+//! There are two. Read-write connections see the *live* view, whose header SQLite publishes with
 //! each commit. Read-only connections see the *committed* view, whose header the VFS publishes when
-//! it is told that a commit is committed for good. Frames and file are shared. Each view has an
-//! index, read marks and lock slots of its own, because its readers mark what they see by its
-//! header: that keeps all of SQLite's reasoning about readers true within each of them. Whatever
-//! moves frames or drops them asks both.
+//! the caller declares a commit final. Both share the frames and the file. Each view has its own
+//! index, read marks and lock slots, because its readers set their marks from its header. SQLite's
+//! reasoning about readers thus holds within each view. Any operation that checkpoints or drops
+//! frames must check both.
 //!
 //! `nBackfill <= committed view's mxFrame <= live view's mxFrame`, with `nBackfill` the same in
 //! both.
@@ -21,13 +21,13 @@ use crate::wal_index::{READ_MARK_UNUSED, WalIndex};
 /// Which view a connection has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ViewKind {
-    /// The newest commit of SQL or of an apply.
+    /// The newest commit, made by SQL or applied.
     Live,
-    /// The newest commit that is committed for good.
+    /// The newest final commit.
     Committed,
 }
 
-/// An index, and the slots of those who use it.
+/// A wal-index, and the lock slots of its users.
 pub(crate) struct View {
     pub(crate) index: WalIndex,
     pub(crate) locks: LockTable,
@@ -42,23 +42,23 @@ impl View {
         }
     }
 
-    /// Goes on to the commit of `header`, whose frames behind the end of this view are images of
-    /// `numbers`. One at a time; nobody else publishes in this view.
+    /// Advances to the commit of `header`. `numbers` are the pages of its frames after the current
+    /// end of this view. Calls must not overlap, and nothing else publishes in this view.
     pub(crate) fn advance(&self, header: &IndexHeader, numbers: &[PageNumber]) {
-        // Whoever meets the header in the middle of the change waits for this slot. Nobody keeps
-        // it: SQL cannot have it in the committed view.
+        // A reader that finds the header in the middle of this change waits for this slot. It is
+        // never held for long, because SQL cannot take it in the committed view.
         let _write = self.locks.take_write_for_vfs(Duration::ZERO);
         let first_frame = self.index.live_max_frame() + 1;
         self.index.append(first_frame, numbers.iter().copied());
         self.index.publish(header);
     }
 
-    /// The newest frame up to `wanted` that no read transaction has a snapshot below. Marks that
-    /// nobody holds are taken out of use, so that nobody begins to read there. The header has
-    /// `wanted` already.
+    /// The newest frame up to `wanted` that is not above any read transaction's snapshot. Older
+    /// marks that no reader holds are reset, so that no new reader starts at them. The header must
+    /// already include `wanted`.
     pub(crate) fn safe_frame(&self, wanted: u32) -> u32 {
-        // A reader stores its mark, has a fence, and compares the header. So either the mark is
-        // seen here, or the reader sees a header that has `wanted`.
+        // A reader stores its mark, executes a fence, and then compares the header. So either its
+        // mark is seen here, or it sees a header that includes `wanted`.
         fence(Ordering::SeqCst);
         let mut safe = wanted;
         for slot in READ_SLOTS.skip(1) {
@@ -69,7 +69,7 @@ impl View {
             }
             match self.locks.take_for_vfs([slot]) {
                 Some(_held) => {
-                    // SQLite keeps one mark in use, so that there is one to share at any time.
+                    // SQLite keeps one mark in use, so that readers always have one to share.
                     let unheld = if place == 1 { safe } else { READ_MARK_UNUSED };
                     self.index.set_read_mark(place, unheld);
                 }

@@ -1,4 +1,4 @@
-//! One connection's handle of a WAL, and what it shares with the handle of the main file.
+//! One connection's handle of a WAL file.
 
 use std::cell::Cell;
 use std::ffi::c_int;
@@ -11,8 +11,8 @@ use rusqlite::ffi;
 use crate::activity::Activity;
 use crate::database::{Database, DatabaseInner};
 use crate::epoch::Epoch;
-use crate::error::is_disk_full;
-use crate::frames::{FrameFault, Part};
+use crate::error::{VfsError, is_disk_full};
+use crate::frames::{Elsewhere, FrameFault, Part};
 use crate::large::{LargeCommit, Refusal, Verdict};
 use crate::main_handle::MainHandle;
 use crate::spill::Spill;
@@ -20,7 +20,7 @@ use crate::unnamed_file::Owner;
 
 /// Why a write has failed.
 enum Failure {
-    Refused(Refusal),
+    Rejected(Refusal),
     Broken,
 }
 
@@ -33,7 +33,7 @@ impl From<FrameFault> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if is_disk_full(&error) {
-            return Self::Refused(Refusal::NoRoom);
+            return Self::Rejected(Refusal::NoRoom);
         }
         tracing::error!("cannot use the file of a large transaction: {error}");
         Self::Broken
@@ -45,13 +45,14 @@ pub(crate) struct WalHandle {
     database: Arc<DatabaseInner>,
     epoch: Arc<Epoch>,
     activity: Rc<Activity>,
-    /// The size of the database, between the header of a commit's last frame and its image.
+    /// The size of the database, set between the writes of the header and the image of a commit's
+    /// last frame.
     commits: Cell<Option<u32>>,
 }
 
 impl WalHandle {
-    /// The handle for the connection of `main`. The two files are opened at different times and
-    /// have to be of one epoch nevertheless.
+    /// The handle for the connection of `main`. The two files are opened at different times, but
+    /// must belong to the same epoch.
     pub(crate) fn new(main: &MainHandle) -> WalHandle {
         WalHandle {
             database: Arc::clone(&main.database),
@@ -64,9 +65,9 @@ impl WalHandle {
     /// `xRead`.
     pub(crate) fn read(&self, offset: u64, into: &mut [u8]) -> c_int {
         self.activity.reads(&self.epoch);
-        let slot = match self.epoch.frames.read(offset, into) {
+        let elsewhere = match self.epoch.frames.read(offset, into) {
             Ok(None) => return ffi::SQLITE_OK,
-            Ok(Some(slot)) => slot,
+            Ok(Some(elsewhere)) => elsewhere,
             Err(FrameFault::Missing) => {
                 into.fill(0);
                 return ffi::SQLITE_IOERR_SHORT_READ;
@@ -78,9 +79,23 @@ impl WalHandle {
             }
             Err(_) => return ffi::SQLITE_IOERR_READ,
         };
-        match slot.read(into).map_err(Failure::from) {
-            Ok(()) if !self.epoch.is_dead() => ffi::SQLITE_OK,
-            _ => ffi::SQLITE_IOERR_READ,
+        let is_read = match elsewhere {
+            Elsewhere::Spill(slot) => slot.read(into).map_err(Failure::from).is_ok(),
+            Elsewhere::File(number) => match self.database.pooled_page(number) {
+                Ok((page, _)) => {
+                    into.copy_from_slice(page.content());
+                    true
+                }
+                Err(VfsError::DamagedPage { .. }) if !self.epoch.is_dead() => {
+                    return ffi::SQLITE_IOERR_DATA;
+                }
+                Err(_) => false,
+            },
+        };
+        // Checked after the read, because the file may change as soon as the epoch has ended.
+        match is_read && !self.epoch.is_dead() {
+            true => ffi::SQLITE_OK,
+            false => ffi::SQLITE_IOERR_READ,
         }
     }
 
@@ -88,7 +103,7 @@ impl WalHandle {
     pub(crate) fn write(&self, offset: u64, from: &[u8]) -> c_int {
         match self.write_part(offset, from) {
             Ok(()) => ffi::SQLITE_OK,
-            Err(Failure::Refused(refusal)) => {
+            Err(Failure::Rejected(refusal)) => {
                 self.activity.refusal.replace(Some(refusal));
                 ffi::SQLITE_FULL
             }
@@ -101,7 +116,7 @@ impl WalHandle {
         match frames.part(offset, from.len())? {
             Part::WalHeader => Ok(frames.write_wal_header(from)?),
             Part::FrameHeader(index) => {
-                self.make_room(index)?;
+                self.spill_if_too_large(index)?;
                 let page_count = frames.write_header(self.committed(), index, from)?;
                 self.commits.set(page_count);
                 Ok(())
@@ -109,7 +124,7 @@ impl WalHandle {
             Part::Page(index) => {
                 let commits = self.commits.take();
                 if !self.activity.writes(&self.epoch) {
-                    return Err(Failure::Refused(Refusal::Stopped));
+                    return Err(Failure::Rejected(Refusal::Stopped));
                 }
                 commits.map_or(Ok(()), |page_count| self.admit_size(index, page_count))?;
                 let Some(slot) = frames.write_page(index, from)? else {
@@ -131,7 +146,7 @@ impl WalHandle {
         let frees_space = || companion.is_some_and(|companion| companion.frees_space());
         let bytes = self.bytes_up_to(index);
         let admitted = (self.database.vfs).admit_commit(bytes, growth_bytes, frees_space);
-        admitted.map_err(Failure::Refused)
+        admitted.map_err(Failure::Rejected)
     }
 
     /// How many frames earlier transactions have in the WAL.
@@ -151,14 +166,14 @@ impl WalHandle {
         }
     }
 
-    /// Moves the open transaction into a file if the frame at `index` is too much for memory.
-    fn make_room(&self, index: usize) -> Result<(), Failure> {
+    /// Spills the open transaction to a file if the frame at `index` exceeds the memory limit.
+    fn spill_if_too_large(&self, index: usize) -> Result<(), Failure> {
         let (options, page_size) = (&self.database.vfs.options, self.database.page_size);
         let bytes = self.bytes_up_to(index);
         if bytes > options.transaction_bytes_max.max(page_size.bytes().into()) {
-            return Err(Failure::Refused(Refusal::TooLarge));
+            return Err(Failure::Rejected(Refusal::TooLarge));
         }
-        // The first frame stays, so that there is something to move.
+        // The first frame always stays in memory, so that a spill is never empty.
         if bytes <= (options.transaction_memory_bytes as u64).max(page_size.bytes().into()) {
             return Ok(());
         }
@@ -170,17 +185,18 @@ impl WalHandle {
         let owner = Owner::Statement {
             modest_bytes: options.whole_bytes_max,
         };
-        let mut spill = Spill::make(&options.temporary_directory, page_size, owner)?;
+        let mut spill = Spill::create(&options.temporary_directory, page_size, owner)?;
         spill.extend(&in_memory)?;
-        Ok(frames.replace_behind(committed, Some(spill), [])?)
+        Ok(frames.replace_after(committed, Some(spill), [])?)
     }
 
-    /// A transaction that is in a file has all its pages, the last one in the frame at `index`.
+    /// Commits a spilled transaction whose pages are all written, the last one in the frame at
+    /// `index`.
     fn commit(&self, index: usize, page_count: u32) -> Result<(), Failure> {
         let (frames, options) = (&self.epoch.frames, &self.database.vfs.options);
         let (committed, bytes) = (self.committed(), self.bytes_up_to(index));
         let spill = frames.spill_up_to(index)?;
-        // It may have gone back to a savepoint.
+        // It may have shrunk by rolling back to a savepoint.
         let is_large = bytes > options.transaction_memory_bytes as u64;
         let companion = self.activity.companion.get().filter(|_| is_large);
         let verdict = companion.map_or(Verdict::Whole(Refusal::TooLarge), |companion| {
@@ -198,13 +214,13 @@ impl WalHandle {
                 Ok(())
             }
             Verdict::Whole(refusal) if is_large && bytes > options.whole_bytes_max => {
-                Err(Failure::Refused(refusal))
+                Err(Failure::Rejected(refusal))
             }
             Verdict::Whole(_) => {
                 let pages = frames.spill_up_to(index)?.pages(0..usize::MAX)?;
-                Ok(frames.replace_behind(committed, None, &pages)?)
+                Ok(frames.replace_after(committed, None, &pages)?)
             }
-            Verdict::Refused(refusal) => Err(Failure::Refused(refusal)),
+            Verdict::Refused(refusal) => Err(Failure::Rejected(refusal)),
         }
     }
 }

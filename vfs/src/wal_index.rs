@@ -1,13 +1,14 @@
-//! The wal-index: what SQLite keeps in shared memory, here in heap regions of this process.
+//! The wal-index. SQLite normally keeps it in shared memory; here it is in heap regions of this
+//! process.
 //!
-//! SQLite reads and writes the regions directly, from C and from several threads; this side uses
-//! atomics of the same width and keeps the order of stores that SQLite keeps (walformat.html,
-//! section 2). A region never moves and is never given back before its index is gone.
+//! SQLite reads and writes the regions directly, from C and from several threads. This module uses
+//! atomics of the same width, and the same order of stores as SQLite (walformat.html, section 2). A
+//! region never moves, and is freed only with its index.
 
 use std::ffi::c_void;
 use std::ops::Range;
 use std::sync::Arc;
-// SQLite has the regions too, so they are of nothing but these.
+// SQLite accesses the regions too, so they must use real atomics, even under shuttle.
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 
 use crate::header::{HEADER_WORDS, IndexHeader};
@@ -32,10 +33,10 @@ const HASH_FACTOR: u32 = 383;
 const BACKFILL_WORD: usize = 2 * HEADER_WORDS;
 /// The words of the five read marks.
 const READ_MARK_WORDS: Range<usize> = BACKFILL_WORD + 1..BACKFILL_WORD + 6;
-/// The word of `nBackfillAttempted`, behind eight bytes that SQLite's own VFS has its locks on.
+/// The word of `nBackfillAttempted`, after the eight bytes that SQLite's own VFS uses for locks.
 const BACKFILL_ATTEMPTED_WORD: usize = READ_MARK_WORDS.end + 2;
-/// The read marks of an index that no reader has used: slot 0 means the file alone, slot 1 the
-/// empty WAL, and the others are unused.
+/// The read marks of an index that no reader has used: slot 0 means only the file, slot 1 the empty
+/// WAL, and the others are unused.
 const FRESH_READ_MARKS: [u32; 5] = [0, 0, READ_MARK_UNUSED, READ_MARK_UNUSED, READ_MARK_UNUSED];
 /// `READMARK_NOT_USED` of SQLite.
 pub(crate) const READ_MARK_UNUSED: u32 = u32::MAX;
@@ -60,7 +61,7 @@ impl Region {
     }
 }
 
-/// Where a frame is indexed: its region, and its 1-based place there.
+/// Where a frame is indexed: its region, and its 1-based position in it.
 #[derive(Clone, Copy)]
 struct Place {
     region: usize,
@@ -91,7 +92,8 @@ fn page_numbers(region: usize, of: &Region) -> &[AtomicU32] {
 
 /// A wal-index of one epoch.
 pub(crate) struct WalIndex {
-    /// The region with the header, apart from the others so that a header is read without a lock.
+    /// The region with the header. It is kept separately, so that a header can be read without a
+    /// lock.
     first: Arc<Region>,
     /// The regions after the first.
     rest: Mutex<Vec<Arc<Region>>>,
@@ -110,8 +112,8 @@ impl WalIndex {
 
     /// A copy of this index in fresh regions that ends with the last frame of `header`.
     ///
-    /// Safe while a connection still writes this index: entries of committed frames do not change,
-    /// and whatever is copied of later ones is cleaned away.
+    /// This is safe while a connection still writes to this index: the entries of committed frames
+    /// do not change, and any copied entries of later frames are cleared.
     pub(crate) fn copy_up_to(&self, header: &IndexHeader) -> WalIndex {
         let copy = WalIndex::new(header);
         let max_frame = header.max_frame();
@@ -136,24 +138,28 @@ impl WalIndex {
         copy
     }
 
-    /// Makes this the index of an empty WAL, as `walRestartHdr` of SQLite does. The caller holds
-    /// every slot. Whoever has read the old header on the way to a slot compares it again when it
-    /// has got the slot, so the order of the rest does not matter.
+    /// Resets the header and the read marks, like SQLite's `walRestartHdr`. The caller holds every
+    /// slot. A reader that read the old header before it got its slot compares the header again
+    /// afterwards, but not `nBackfill`. With the new header and an equal old `nBackfill`, it would
+    /// ignore the frames that were carried over.
     pub(crate) fn restart(&self, header: &IndexHeader) {
-        self.publish(header);
         self.set_backfilled(0);
+        fence(Ordering::SeqCst);
+        self.publish(header);
         self.set_backfill_attempted(0);
         for (slot, mark) in FRESH_READ_MARKS.iter().enumerate() {
             self.set_read_mark(slot, *mark);
         }
     }
 
-    /// `nBackfill`: readers that begin take older frames' pages from the file.
+    /// `nBackfill`: the last checkpointed frame. New readers take the pages of frames up to it from
+    /// the file.
     pub(crate) fn backfilled(&self) -> u32 {
         self.first.words[BACKFILL_WORD].load(Ordering::Acquire)
     }
 
-    /// Makes readers look for pages of frames up to `frame` in the file, where they have to be.
+    /// Directs readers to the file for the pages of frames up to `frame`, which must be written
+    /// there.
     pub(crate) fn set_backfilled(&self, frame: u32) {
         self.first.words[BACKFILL_WORD].store(frame, Ordering::Release);
     }
@@ -163,7 +169,7 @@ impl WalIndex {
         self.first.words[BACKFILL_ATTEMPTED_WORD].load(Ordering::Acquire)
     }
 
-    /// To be called before the first write to the file.
+    /// Must be called before the first write to the file.
     pub(crate) fn set_backfill_attempted(&self, frame: u32) {
         self.first.words[BACKFILL_ATTEMPTED_WORD].store(frame, Ordering::Release);
     }
@@ -173,13 +179,13 @@ impl WalIndex {
         self.first.words[READ_MARK_WORDS][slot].load(Ordering::Acquire)
     }
 
-    /// The caller holds the slot alone.
+    /// The caller holds the slot exclusively.
     pub(crate) fn set_read_mark(&self, slot: usize, mark: u32) {
         self.first.words[READ_MARK_WORDS][slot].store(mark, Ordering::Release);
     }
 
-    /// The address of a region for SQLite, made if `extend` and not there yet; null otherwise. It
-    /// stays valid as long as this index.
+    /// The address of a region, for SQLite. A missing region is created if `extend` is set;
+    /// otherwise the result is null. The address stays valid as long as this index.
     pub(crate) fn region_address(&self, region: usize, extend: bool) -> *mut c_void {
         let found = match extend {
             true => self.extend(region),
@@ -209,7 +215,7 @@ impl WalIndex {
         rest.get(region - 1).cloned()
     }
 
-    /// The first copy of the live header. Untorn for whoever holds WRITE.
+    /// The first copy of the live header. It cannot be torn while the caller holds WRITE.
     pub(crate) fn live_header(&self) -> IndexHeader {
         let mut words = [0; HEADER_WORDS];
         for (word, live) in words.iter_mut().zip(&self.first.words) {
@@ -223,8 +229,8 @@ impl WalIndex {
         self.first.words[IndexHeader::max_frame_word()].load(Ordering::Acquire)
     }
 
-    /// Publishes a commit, in SQLite's order: the second copy, a fence, the first copy. Readers
-    /// read them the other way round and so notice a header that is being changed.
+    /// Publishes a commit in SQLite's order: the second copy, a fence, the first copy. Readers read
+    /// them in the opposite order, and so detect a header that is being changed.
     pub(crate) fn publish(&self, header: &IndexHeader) {
         let (first, second) = self.first.words[..2 * HEADER_WORDS].split_at(HEADER_WORDS);
         for (live, word) in second.iter().zip(header.0) {
@@ -252,10 +258,11 @@ impl WalIndex {
         }
     }
 
-    /// The newest frame of a page up to the committed `max_frame`, as `walFindFrame` finds it.
+    /// The newest frame of a page up to the committed `max_frame`, as `walFindFrame` finds it. It
+    /// skips the regions whose frames are all checkpointed.
     pub(crate) fn find(&self, number: PageNumber, max_frame: u32) -> Option<u32> {
         let mut last_frame = max_frame;
-        while last_frame > 0 {
+        while last_frame > self.backfilled() {
             let last = Place::of(last_frame);
             last_frame -= last.index;
             let region = self.region(last.region)?;
@@ -275,17 +282,17 @@ impl WalIndex {
         None
     }
 
-    /// Forgets the frames above `frame`, which were committed and are taken back. The caller holds
-    /// WRITE, and has published the header that ends there.
+    /// Removes the frames above `frame`, whose commit is being undone. The caller holds WRITE, and
+    /// has published the header that ends at `frame`.
     pub(crate) fn forget_above(&self, frame: u32) {
-        // Without a frame before it the first one zeroes its region.
+        // If no frame remains, indexing the next one zeroes its region.
         if frame > 0 {
             self.clean_above(frame);
         }
     }
 
-    /// Forgets every frame above `frame` that shares a region with it. Later regions need no care:
-    /// each is zeroed when its first frame is indexed.
+    /// Removes every frame above `frame` that shares a region with it. Later regions can be
+    /// ignored: each is zeroed when its first frame is indexed.
     fn clean_above(&self, frame: u32) {
         let place = Place::of(frame);
         if let Some(region) = self.region(place.region) {
@@ -357,7 +364,7 @@ mod tests {
     use super::*;
     use crate::page::PageSize;
 
-    /// `walFindFrame` of SQLite, as a naive twin.
+    /// A naive implementation of SQLite's `walFindFrame`.
     fn find(index: &WalIndex, number: u32, max_frame: u32) -> u32 {
         for region_number in (0..=Place::of(max_frame).region).rev() {
             let region = index.region(region_number).unwrap();
@@ -414,18 +421,18 @@ mod tests {
         let index = WalIndex::new(&header(0));
         let number_of = |frame: u32| PageNumber(frame * 7 % 997 + 1);
         index.append(1, (1..=9000).map(number_of));
-        for cut in [1, 2, 4061, 4062, 4063, 8157, 8158, 8159, 9000] {
-            let copy = index.copy_up_to(&header(cut));
-            // Nothing of later frames is left, not even where a snapshot would ignore it.
-            let region_end = FIRST_FRAMES + Place::of(cut).region as u32 * REGION_FRAMES;
-            assert!((1..=998).all(|number| find(&copy, number, region_end) <= cut));
+        for length in [1, 2, 4061, 4062, 4063, 8157, 8158, 8159, 9000] {
+            let copy = index.copy_up_to(&header(length));
+            // No later frame remains, not even where a snapshot would ignore it.
+            let region_end = FIRST_FRAMES + Place::of(length).region as u32 * REGION_FRAMES;
+            assert!((1..=998).all(|number| find(&copy, number, region_end) <= length));
             copy.append(
-                cut + 1,
-                (cut + 1..cut + 400).map(|frame| number_of(frame + 3)),
+                length + 1,
+                (length + 1..length + 400).map(|frame| number_of(frame + 3)),
             );
             let mut newest = std::collections::BTreeMap::new();
-            for frame in 1..cut + 400 {
-                let number = if frame <= cut {
+            for frame in 1..length + 400 {
+                let number = if frame <= length {
                     number_of(frame)
                 } else {
                     number_of(frame + 3)
@@ -435,9 +442,9 @@ mod tests {
             for number in 1..=998 {
                 let expected = newest.get(&number).copied().unwrap_or(0);
                 assert_eq!(
-                    find(&copy, number, cut + 399),
+                    find(&copy, number, length + 399),
                     expected,
-                    "page {number}, cut {cut}"
+                    "page {number}, length {length}"
                 );
             }
         }

@@ -2,14 +2,15 @@
 
 use std::fmt;
 
-/// A place in the life of an in-memory WAL. Every commit has a greater one than all commits before
-/// it, also across a roll-back or a restart of the WAL, because each begins a new generation.
+/// A position in the history of an in-memory WAL. Every commit has a greater one than all earlier
+/// commits, even across a rollback or a WAL restart, because each of those begins a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WalPosition {
-    /// Our own counter of roll-backs and restarts of the WAL, from 1. SQLite's salts would not do:
-    /// its first writer in an empty WAL draws new ones.
+    /// Counts the rollbacks and restarts of the WAL, from 1. SQLite's salts cannot serve for this,
+    /// because its first writer in an empty WAL chooses new random ones.
     pub generation: u64,
-    /// The number of frames that the WAL holds there (`mxFrame` in walformat.html); 0 if empty.
+    /// The number of frames in the WAL at this position (`mxFrame` in walformat.html); 0 if it is
+    /// empty.
     pub frame: u32,
 }
 

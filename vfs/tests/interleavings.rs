@@ -1,6 +1,6 @@
-//! Real SQLite over the VFS under shuttle, which runs one thread at a time and decides at each
-//! lock, atomic and fence of the VFS (and each barrier of SQLite) who goes on. A failure prints a
-//! schedule to replay. `VFS_INTERLEAVINGS` says how many schedules are tried.
+//! Real SQLite on the VFS under shuttle, which runs one thread at a time, and chooses the next one
+//! at each lock, atomic and fence of the VFS and at each barrier of SQLite. A failure prints a
+//! schedule to replay. `VFS_INTERLEAVINGS` sets the number of schedules.
 //!
 //! `cargo test -p ringlite-vfs --features shuttle --test interleavings`
 #![cfg(feature = "shuttle")]
@@ -24,13 +24,13 @@ fn check(test: impl Fn() + Send + Sync + Copy + 'static) {
     config.stack_size = 1 << 20;
     config.silence_warnings = true;
     Runner::new(RandomScheduler::new(schedules), config.clone()).run(test);
-    // Few switches at the worst places, where random ones are too many.
+    // PCT makes few switches, and finds bugs that random scheduling misses by switching too often.
     Runner::new(PctScheduler::new(3, schedules), config).run(test);
 }
 
-/// A database of several pages, each account on another.
+/// A database whose accounts are spread over several pages.
 fn bank() -> (tempfile::TempDir, Database) {
-    // Files in memory: thousands of them are made.
+    // Use a file system in memory, because thousands of files are created.
     let directory = tempfile::tempdir_in("/dev/shm").unwrap();
     let root = directory.path();
     let vfs = Vfs::register(VfsOptions::new(root, root)).unwrap();
@@ -66,7 +66,7 @@ fn read(sql: &Connection, rounds: usize) {
 fn write(database: &Database, rounds: usize) {
     let sql = database.connect().unwrap();
     for round in 0..rounds {
-        // It has read first, and is the only writer.
+        // It reads first, and is the only writer.
         sql.execute_batch("BEGIN").unwrap();
         assert_eq!(sum(&sql), ACCOUNTS * CENTS);
         let (from, to) = (1 + round * 11 % 30, 1 + round * 17 % 30);
@@ -78,23 +78,23 @@ fn write(database: &Database, rounds: usize) {
     }
 }
 
-fn move_all(database: &Database, rounds: usize) {
+fn checkpoint_all(database: &Database, rounds: usize) {
     let mut ends = Vec::new();
     for _ in 0..rounds {
         if let Some(capture) = database.take_capture() {
             database.show_committed(&capture.commit_point).unwrap();
             ends.push(capture.commit_point);
         }
-        if let Some(mut backfill) = database.begin_backfill(&ends).unwrap() {
-            while backfill.write_slice(2).unwrap() {}
-            backfill.publish();
+        if let Some(mut checkpoint) = database.begin_backfill(&ends).unwrap() {
+            while checkpoint.write_slice(2).unwrap() {}
+            checkpoint.publish();
         }
         database.restart();
     }
 }
 
-/// What has to be true in the end.
-fn assert_whole(database: &Database) {
+/// Checks the final state.
+fn assert_consistent(database: &Database) {
     assert_eq!(database.recovery_requests(), 0);
     let sql = database.connect().unwrap();
     assert_eq!(sum(&sql), ACCOUNTS * CENTS);
@@ -105,7 +105,7 @@ fn assert_whole(database: &Database) {
 }
 
 #[test]
-fn readers_and_a_writer_while_frames_move() {
+fn readers_and_a_writer_during_checkpoints() {
     check(|| {
         let (_directory, database) = bank();
         let start = database.take_capture().unwrap().commit_point;
@@ -114,14 +114,14 @@ fn readers_and_a_writer_while_frames_move() {
             scope.spawn(|| read(&database.connect().unwrap(), 2));
             scope.spawn(|| read(&database.connect_committed().unwrap(), 2));
             scope.spawn(|| write(&database, 2));
-            move_all(&database, 4);
+            checkpoint_all(&database, 4);
         });
-        assert_whole(&database);
+        assert_consistent(&database);
     });
 }
 
 #[test]
-fn a_follower_that_is_read_while_entries_are_applied_and_moved() {
+fn a_follower_that_is_read_while_entries_are_applied_and_checkpointed() {
     check(|| {
         let (_directory, leader) = bank();
         let (_other, follower) = bank();
@@ -141,25 +141,25 @@ fn a_follower_that_is_read_while_entries_are_applied_and_moved() {
             let mut ends = Vec::new();
             for capture in &captures {
                 ends.push(follower.apply(&capture.pages, capture.page_count).unwrap());
-                if let Some(mut backfill) = follower.begin_backfill(&ends).unwrap() {
-                    while backfill.write_slice(2).unwrap() {}
-                    backfill.publish();
+                if let Some(mut checkpoint) = follower.begin_backfill(&ends).unwrap() {
+                    while checkpoint.write_slice(2).unwrap() {}
+                    checkpoint.publish();
                 }
                 follower.restart();
             }
         });
-        assert_whole(&follower);
+        assert_consistent(&follower);
     });
 }
 
 #[test]
-fn a_roll_back_while_a_backfill_runs_and_others_read() {
+fn a_rollback_while_a_checkpoint_runs_and_others_read() {
     check(|| {
         let (_directory, database) = bank();
         let one = database.take_capture().unwrap().commit_point;
         shuttle::thread::scope(|scope| {
-            // Connections of the old epoch may see the commit that is lost, then get errors, and
-            // never see half of anything.
+            // Connections of the old epoch may see the commit that is later lost, and then get
+            // errors, but never see a partial commit.
             scope.spawn(|| {
                 let Ok(sql) = database.connect() else { return };
                 for _ in 0..3 {
@@ -171,9 +171,9 @@ fn a_roll_back_while_a_backfill_runs_and_others_read() {
             });
             scope.spawn(|| {
                 let mut running = database.begin_backfill(&[one]).unwrap();
-                if let Some(backfill) = &mut running {
-                    while backfill.write_slice(2).unwrap() {}
-                    backfill.publish();
+                if let Some(checkpoint) = &mut running {
+                    while checkpoint.write_slice(2).unwrap() {}
+                    checkpoint.publish();
                 }
             });
             let sql = database.connect().unwrap();
@@ -183,6 +183,6 @@ fn a_roll_back_while_a_backfill_runs_and_others_read() {
             read(&database.connect().unwrap(), 1);
             read(&database.connect_committed().unwrap(), 1);
         });
-        assert_whole(&database);
+        assert_consistent(&database);
     });
 }

@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_paced_limit_keeps_its_pace() {
+    fn a_paced_limit_acts_only_when_it_is_due() {
         let directory = tempfile::tempdir_in(".").unwrap();
-        let pace = Pace::Closed(Duration::from_millis(10));
-        let length = Duration::from_millis(200);
+        // With the warm-up, the run takes 750 ms. One operation is due in it, however slow it is.
+        let pace = Pace::Closed(Duration::from_millis(400));
+        let length = Duration::from_millis(600);
         for limit in [Limit::RAW_WRITE, Limit::Replication] {
             let outcome = limit.measure(directory.path(), pace, length).unwrap();
-            let answered = outcome.answered_in_all;
-            assert!((1..=25).contains(&answered), "{answered}");
+            assert_eq!(outcome.answered_in_all, 1, "{limit:?}");
         }
     }
 }

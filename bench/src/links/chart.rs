@@ -3,7 +3,7 @@
 //! It has no background, and its mid-tone colours are readable on light and dark pages. A media
 //! query would follow the browser's theme, which can differ from that of the embedding page.
 
-use super::{clients_label, label, link_label, link_order};
+use super::{clients_label, link_label, link_order};
 use crate::about::About;
 use crate::html::{escaped, grouped, put};
 use crate::measure::Subject;
@@ -107,8 +107,8 @@ fn heading(about: &About, connections: usize, height: usize) -> String {
     let mut x = 0;
     for (position, system) in about.systems.iter().enumerate() {
         put_bar(&mut svg, (x, LEGEND_Y - 12), 14, position);
-        put_text(&mut svg, (x + 20, LEGEND_Y), "", label(system));
-        x += 36 + CHARACTER_WIDTH * label(system).chars().count();
+        put_text(&mut svg, (x + 20, LEGEND_Y), "", system.label());
+        x += 36 + CHARACTER_WIDTH * system.label().chars().count();
     }
     for (panel, workload) in PANELS.iter().enumerate() {
         put_text(

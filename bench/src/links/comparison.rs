@@ -1,6 +1,6 @@
 //! The table of a run over limited links: medians per system, and Ringlite's ratio to the others.
 
-use super::{clients_label, label, link_label, link_order};
+use super::{clients_label, link_label, link_order};
 use crate::about::About;
 use crate::html::grouped;
 use crate::measure::{Measure, Subject};
@@ -45,9 +45,9 @@ impl Comparison {
         });
         cases.dedup();
         let (own, others) = about.systems.split_first().filter(|_| !cases.is_empty())?;
-        let mut header = vec![String::new(), label(own).to_owned()];
+        let mut header = vec![String::new(), own.label().to_owned()];
         for other in others {
-            header.extend([label(other).to_owned(), "ratio".to_owned()]);
+            header.extend([other.label().to_owned(), "ratio".to_owned()]);
         }
         let mut rows = Vec::new();
         for (heading, figure) in SECTIONS {

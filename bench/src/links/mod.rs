@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use self::network::Network;
 use self::options::Case;
-use crate::about::{About, AboutSystem, Missing};
+use crate::about::About;
 use crate::directory::RunDirectory;
 use crate::error::MeasureError;
 use crate::measure::{Limits, Measure};
@@ -52,7 +52,7 @@ pub(crate) fn run(options: &LinkOptions) -> Result<bool, MeasureError> {
     let directory = RunDirectory::new(&options.dir).map_err(MeasureError::Directory)?;
     let length = Duration::from_secs_f64(options.seconds);
     let mut about = About::without_systems(&directory.path(), length, options.repetitions);
-    let mut servers = servers(options, &mut about)?;
+    let mut servers = options.servers.select(false, &mut about)?;
     if cfg!(debug_assertions) {
         eprintln!("this is a debug build: its load generator takes CPU time from the nodes");
         about
@@ -99,55 +99,6 @@ pub(crate) fn write_chart(
 fn no_chart() -> MeasureError {
     let message = "--svg needs a `links` measurement of the indexed or the append workload";
     MeasureError::Options(message.to_owned())
-}
-
-/// The systems to measure, by name. Records them in `about`.
-fn servers(
-    options: &LinkOptions,
-    about: &mut About,
-) -> Result<Vec<(&'static str, Server)>, MeasureError> {
-    let ringlite = |program: &Path| {
-        let words = options
-            .node_options
-            .iter()
-            .flat_map(|words| words.split_whitespace());
-        Server::Ringlite(program.to_owned(), words.map(str::to_owned).collect())
-    };
-    let built_in = std::env::current_exe().map_err(MeasureError::Processes)?;
-    let program = options.program.as_deref().unwrap_or(&built_in);
-    let mut servers = vec![("ringlite", Some("Ringlite".to_owned()), ringlite(program))];
-    if let Some(baseline) = &options.baseline {
-        servers.push((
-            "baseline",
-            options.baseline_label.clone(),
-            ringlite(baseline),
-        ));
-    }
-    if !options.no_rqlite {
-        match Server::find_rqlite(options.peers.as_deref()) {
-            Some(rqlite) => servers.push(("rqlite", None, rqlite)),
-            None => about.missing.push(Missing {
-                system: "rqlite".to_owned(),
-                why: "rqlited is not installed".to_owned(),
-            }),
-        }
-    }
-    let described = servers.into_iter().map(|(system, label, server)| {
-        let version = server.version().ok_or_else(|| {
-            let program = server.program().display();
-            MeasureError::Options(format!(
-                "cannot run {program}; check its path and permissions"
-            ))
-        })?;
-        about.systems.push(AboutSystem {
-            system: system.to_owned(),
-            version,
-            settings: server.settings(),
-            label,
-        });
-        Ok((system, server))
-    });
-    described.collect()
 }
 
 struct Run {
@@ -231,11 +182,6 @@ impl Run {
     fn fail(&mut self, name: String, error: &MeasureError) -> Result<(), MeasureError> {
         self.report.fail(name, error).map_err(MeasureError::Report)
     }
-}
-
-/// A system's name in tables and charts.
-fn label(system: &AboutSystem) -> &str {
-    system.label.as_deref().unwrap_or(&system.system)
 }
 
 /// A link speed in tables and charts.

@@ -9,6 +9,7 @@ use crate::load::Load;
 use crate::measure::Subject;
 use crate::options::{parse_connections, parse_count, parse_seconds};
 use crate::pace::Pace;
+use crate::servers::ServerOptions;
 use crate::workload::Workload;
 
 const LINKS_MBIT: [u32; 4] = [0, 1000, 100, 10];
@@ -21,24 +22,8 @@ const SLOW_LINK_MBIT: u32 = 100;
 /// The options of `ringlite-bench links`.
 #[derive(Debug, Args)]
 pub(crate) struct LinkOptions {
-    /// The Ringlite binary under test [default: the version built into this benchmark]
-    #[arg(long, value_name = "FILE")]
-    pub(super) program: Option<PathBuf>,
-    /// A second Ringlite binary to compare with
-    #[arg(long, value_name = "FILE")]
-    pub(super) baseline: Option<PathBuf>,
-    /// The baseline's name in tables and charts [default: baseline]
-    #[arg(long, value_name = "TEXT", requires = "baseline")]
-    pub(super) baseline_label: Option<String>,
-    /// Options for `serve` of both Ringlite binaries, separated by spaces
-    #[arg(long, value_name = "OPTIONS", allow_hyphen_values = true)]
-    pub(super) node_options: Option<String>,
-    /// Omit rqlite even if it is installed
-    #[arg(long)]
-    pub(super) no_rqlite: bool,
-    /// Where to look for rqlited before PATH
-    #[arg(long, value_name = "DIR", conflicts_with = "no_rqlite")]
-    pub(super) peers: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) servers: ServerOptions,
     /// Measure all combinations of --workloads, --connections and --mbit instead of the default
     /// cases
     #[arg(long, value_name = "NAME,...", value_delimiter = ',',

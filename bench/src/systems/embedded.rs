@@ -14,9 +14,8 @@ use crate::outcome::{Failure, Outcome};
 use crate::pace::Window;
 use crate::process::Process;
 use crate::requests::Requests;
-use crate::systems::System;
 use crate::systems::remote::free_addresses;
-use crate::systems::served;
+use crate::systems::{Kind, System, served};
 use crate::threads::{self, Call};
 use crate::workload::Workload;
 
@@ -28,16 +27,24 @@ const START_PAUSE: Duration = Duration::from_millis(50);
 /// A node in this process, and the others of its cluster as processes.
 pub(super) struct Embedded {
     node: Node,
+    /// The id of `node`. Node 1 leads.
+    id: usize,
     others: Vec<Process>,
+    shares_handle: bool,
     /// They stay open, as those of a program do.
     handles: Vec<Database>,
 }
 
 impl Embedded {
-    /// Starts `nodes` nodes with their data below `directory`. The one in this process leads, with
-    /// a lease if that is asked for.
-    pub(super) fn start(directory: &Path, nodes: usize, lease: bool) -> Result<Self, MeasureError> {
-        let builder = Node::builder(directory.join("node-1")).lease(lease);
+    /// Starts the nodes of `kind` with their data below `directory`. The leader gets the first
+    /// core, whether or not it is in this process.
+    pub(super) fn start(directory: &Path, kind: Kind) -> Result<Self, MeasureError> {
+        let (nodes, lease) = (kind.nodes(), kind == Kind::EmbeddedLeased);
+        let own = match kind {
+            Kind::SharedHandle { leads: false } => 2,
+            _ => 1,
+        };
+        let builder = Node::builder(directory.join(format!("node-{own}"))).lease(lease);
         let mut others = Vec::new();
         let node = if nodes == 1 {
             builder.start()?
@@ -46,7 +53,7 @@ impl Embedded {
             let cores = ringlite::cores(directory);
             let core = |id: usize| cores.get(id - 1).or(cores.last()).copied().unwrap_or(0);
             let program = std::env::current_exe().map_err(MeasureError::Processes)?;
-            for id in 2..=nodes {
+            for id in (1..=nodes).filter(|id| *id != own) {
                 let mut words = served::arguments(directory, &addresses, id);
                 words.extend(["--cores".to_owned(), core(id).to_string()]);
                 words.extend(lease.then(|| served::LEASE.to_owned()));
@@ -55,17 +62,19 @@ impl Embedded {
                 others.push(other.map_err(MeasureError::Processes)?);
             }
             let node = builder
-                .id(1)
-                .core(core(1))
-                .listen(addresses[0].clone())
+                .id(own as u64)
+                .core(core(own))
+                .listen(addresses[own - 1].clone())
                 .cluster((1..).zip(addresses.clone()))
                 .start()?;
-            lead(&node, &addresses)?;
+            lead(&node)?;
             node
         };
         Ok(Self {
             node,
+            id: own,
             others,
+            shares_handle: matches!(kind, Kind::SharedHandle { .. }),
             handles: Vec::new(),
         })
     }
@@ -89,10 +98,15 @@ impl Embedded {
         Ok(Thread { database, level })
     }
 
-    /// Many callers, each with a session of its own, as tasks of a few threads.
+    /// Runs many callers as tasks of a few threads, each with its own handle unless they share one.
     fn spread(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {
-        let handles = self.handles(load.connections)?.iter().cloned();
-        let sessions: Vec<_> = handles.enumerate().collect();
+        let count = if self.shares_handle {
+            1
+        } else {
+            load.connections
+        };
+        let handles = self.handles(count)?.iter().cloned().cycle();
+        let sessions: Vec<_> = handles.take(load.connections).enumerate().collect();
         let window = Window::after_warm_up(load.pace, length);
         std::thread::scope(|scope| {
             let threads: Vec<ScopedJoinHandle<'_, _>> = sessions
@@ -139,8 +153,17 @@ impl System for Embedded {
     }
 
     fn processes(&self) -> Vec<u32> {
-        let others = self.others.iter().map(Process::id);
-        std::iter::once(std::process::id()).chain(others).collect()
+        let mut processes: Vec<_> = self.others.iter().map(Process::id).collect();
+        processes.insert(self.id - 1, std::process::id());
+        processes
+    }
+
+    fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
+        // After an election, the load would measure another role than its name says.
+        if !self.others.is_empty() {
+            lead(&self.node)?;
+        }
+        Ok(Some(self.processes()[0]))
     }
 
     fn stages(&self) -> Result<Vec<StageTimes>, MeasureError> {
@@ -149,11 +172,11 @@ impl System for Embedded {
 }
 
 /// Waits until node 1 leads, which it is asked to where another one was elected.
-fn lead(node: &Node, addresses: &[String]) -> Result<(), MeasureError> {
+fn lead(node: &Node) -> Result<(), MeasureError> {
     let start = Instant::now();
     loop {
         let leader = node.wait_for_leader(START_PATIENCE)?;
-        if leader.address == addresses[0] {
+        if leader.id.0 == 1 {
             return Ok(());
         }
         let asked = Client::connect_to(&leader.address)
@@ -172,7 +195,7 @@ fn lead(node: &Node, addresses: &[String]) -> Result<(), MeasureError> {
 
 /// Whether its operations run on the thread that asks: reads and transactions do. Whoever writes
 /// with a single statement only waits, which tasks can do as well.
-fn blocks(workload: Workload) -> bool {
+pub(super) fn blocks(workload: Workload) -> bool {
     workload.only_reads()
         || matches!(
             workload,

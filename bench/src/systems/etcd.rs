@@ -10,7 +10,7 @@ use crate::error::{LoadError, MeasureError};
 use crate::load::Client;
 use crate::operation::Operation;
 use crate::systems::grpc::Grpc;
-use crate::systems::remote::{Remote, free_addresses};
+use crate::systems::remote::{Remote, Replicated, free_addresses};
 use crate::workload::VALUE_BYTES;
 
 pub(super) const PROGRAM: &str = "etcd";
@@ -26,49 +26,57 @@ const SEED_STEP: i64 = 250;
 pub(super) fn start(program: &Path, directory: &Path) -> Result<Remote<Etcd>, MeasureError> {
     let addresses = free_addresses(NODES, 2)?;
     let clients: Vec<String> = addresses.iter().map(|pair| pair[0].clone()).collect();
-    let members: Vec<String> = (1..)
-        .zip(&addresses)
-        .map(|(id, pair)| format!("n{id}=http://{}", pair[1]))
-        .collect();
-    let arguments = (1..)
-        .zip(&addresses)
-        .map(|(id, pair)| {
-            let data = directory.join(format!("node-{id}"));
-            let (client, peer) = (format!("http://{}", pair[0]), format!("http://{}", pair[1]));
-            let words = [
-                "--name",
-                &format!("n{id}"),
-                "--data-dir",
-                &data.to_string_lossy(),
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-                "--listen-peer-urls",
-                &peer,
-                "--initial-advertise-peer-urls",
-                &peer,
-                "--initial-cluster",
-                &members.join(","),
-                "--initial-cluster-token",
-                "ringlite-bench",
-                "--initial-cluster-state",
-                "new",
-                "--max-txn-ops",
-                "1024",
-                "--logger",
-                "zap",
-                "--log-level",
-                "error",
-            ];
-            words.map(str::to_owned).into()
-        })
+    let peers: Vec<String> = addresses.iter().map(|pair| pair[1].clone()).collect();
+    let arguments = (1..=NODES)
+        .map(|id| arguments(directory, &clients, &peers, id))
         .collect();
     Remote::start(program, directory, arguments, &clients)
 }
 
+/// The arguments of node `id`, given the client and peer addresses of all nodes.
+pub(super) fn arguments(
+    directory: &Path,
+    clients: &[String],
+    peers: &[String],
+    id: usize,
+) -> Vec<String> {
+    let members: Vec<String> = (1..)
+        .zip(peers)
+        .map(|(id, peer)| format!("n{id}=http://{peer}"))
+        .collect();
+    let data = directory.join(format!("node-{id}"));
+    let [client, peer] = [clients, peers].map(|all| format!("http://{}", all[id - 1]));
+    let words = [
+        "--name",
+        &format!("n{id}"),
+        "--data-dir",
+        &data.to_string_lossy(),
+        "--listen-client-urls",
+        &client,
+        "--advertise-client-urls",
+        &client,
+        "--listen-peer-urls",
+        &peer,
+        "--initial-advertise-peer-urls",
+        &peer,
+        "--initial-cluster",
+        &members.join(","),
+        "--initial-cluster-token",
+        "ringlite-bench",
+        "--initial-cluster-state",
+        "new",
+        "--max-txn-ops",
+        "1024",
+        "--logger",
+        "zap",
+        "--log-level",
+        "error",
+    ];
+    words.map(str::to_owned).into()
+}
+
 /// A connection to the leader.
-pub(super) struct Etcd {
+pub(crate) struct Etcd {
     connection: Grpc,
     /// The keys of its rows begin with this, and no other connection's do.
     number: u64,
@@ -115,6 +123,8 @@ struct Status {
     header: Option<Header>,
     #[prost(uint64, tag = "4")]
     leader: u64,
+    #[prost(uint64, tag = "6")]
+    term: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -126,18 +136,21 @@ struct Header {
 impl Client for Etcd {
     /// Only the leader itself says so: others name an id.
     async fn to_leader_by(address: SocketAddr) -> Result<Option<Self>, LoadError> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let mut connection = Grpc::dial(address).await?;
-        let status = "/etcdserverpb.Maintenance/Status";
-        let status: Status = connection.call(status, &()).await?;
+        let mut client = Self::to_follower(address).await?;
+        let status = client.status().await?;
         let leads = status
             .header
             .is_some_and(|header| header.member == status.leader);
-        Ok(leads.then(|| Self {
-            connection,
+        Ok(leads.then_some(client))
+    }
+
+    async fn to_follower(address: SocketAddr) -> Result<Self, LoadError> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Ok(Self {
+            connection: Grpc::dial(address).await?,
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             rows: 0,
-        }))
+        })
     }
 
     fn leader(&self) -> SocketAddr {
@@ -193,7 +206,28 @@ impl Client for Etcd {
     }
 }
 
+impl Replicated for Etcd {
+    fn write_marker(number: i64) -> Operation {
+        Operation::Upsert(number, Vec::new())
+    }
+
+    /// A node serves a linearizable read only after it has applied all earlier commits.
+    async fn has_marker(address: SocketAddr, number: i64) -> Result<bool, LoadError> {
+        let mut client = Self::to_follower(address).await?;
+        client.perform(Operation::Read(number)).await.map(|()| true)
+    }
+
+    async fn term(address: SocketAddr) -> Result<u64, LoadError> {
+        Ok(Self::to_follower(address).await?.status().await?.term)
+    }
+}
+
 impl Etcd {
+    async fn status(&mut self) -> Result<Status, LoadError> {
+        let method = "/etcdserverpb.Maintenance/Status";
+        self.connection.call(method, &()).await
+    }
+
     fn next_row(&mut self) -> Vec<u8> {
         self.rows += 1;
         format!("row/{}/{}", self.number, self.rows).into()

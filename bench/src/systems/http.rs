@@ -2,8 +2,10 @@
 //! request at a time.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
+use futures_lite::io::AssertAsync;
+use futures_lite::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use serde::de::DeserializeOwned;
 use smol::net::TcpStream;
 
@@ -13,10 +15,14 @@ const RECEIVE_BYTES: usize = 16 << 10;
 const HEADERS_MAX: usize = 32;
 /// The part of a failed answer that is told.
 const WORDS_BYTES: usize = 200;
+const DOWNLOAD_BUFFER_BYTES: usize = 256 << 10;
+const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
+/// How long a blocking connection waits for data.
+const BLOCKING_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A connection that is kept open.
-pub(super) struct Http {
-    stream: TcpStream,
+pub(super) struct Http<S = TcpStream> {
+    stream: S,
     host: SocketAddr,
     outgoing: Vec<u8>,
     received: Vec<u8>,
@@ -42,13 +48,29 @@ impl Http {
     pub(super) async fn dial(host: SocketAddr) -> Result<Self, LoadError> {
         let stream = TcpStream::connect(host).await?;
         stream.set_nodelay(true)?;
-        Ok(Self {
+        Ok(Self::new(stream, host))
+    }
+}
+
+impl Http<AssertAsync<std::net::TcpStream>> {
+    /// Connects to `host`. Requests on this connection block the thread.
+    pub(super) fn dial_blocking(host: SocketAddr) -> Result<Self, LoadError> {
+        let stream = std::net::TcpStream::connect(host)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(BLOCKING_TIMEOUT))?;
+        Ok(Self::new(AssertAsync::new(stream), host))
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Http<S> {
+    fn new(stream: S, host: SocketAddr) -> Self {
+        Self {
             stream,
             host,
             outgoing: Vec::new(),
             received: Vec::new(),
             buffer: vec![0; RECEIVE_BYTES],
-        })
+        }
     }
 
     /// The other end.
@@ -70,12 +92,43 @@ impl Http {
         self.exchange("POST", path, json).await
     }
 
+    /// Gets `path`, and discards the body as it arrives.
+    pub(super) async fn download(mut self, path: &str) -> Result<(), LoadError> {
+        let head = self.request("GET", path, "").await?;
+        if head.status != 200 {
+            return self.body(&head).await.map(drop);
+        }
+        self.buffer.resize(DOWNLOAD_BUFFER_BYTES, 0);
+        let mut discarded = 0;
+        loop {
+            let is_complete = match head.body {
+                Body::Bytes(bytes) => discarded + self.received.len() >= head.bytes + bytes,
+                // Parsing the chunks would copy them. The benchmark's data has no line breaks.
+                Body::Chunked => self.received.ends_with(LAST_CHUNK),
+            };
+            if is_complete {
+                return Ok(());
+            }
+            let excess = self.received.len().saturating_sub(LAST_CHUNK.len());
+            self.received.drain(..excess);
+            discarded += excess;
+            self.receive().await?;
+        }
+    }
+
     async fn exchange<T: DeserializeOwned>(
         &mut self,
         method: &str,
         path: &str,
         json: &str,
     ) -> Result<T, LoadError> {
+        let head = self.request(method, path, json).await?;
+        let body = self.body(&head).await?;
+        serde_json::from_slice(&body).map_err(|error| LoadError::Answer(error.to_string()))
+    }
+
+    /// Sends a request, and receives the head of the response.
+    async fn request(&mut self, method: &str, path: &str, json: &str) -> Result<Head, LoadError> {
         use std::io::Write as _;
         self.outgoing.clear();
         write!(
@@ -87,12 +140,16 @@ impl Http {
         )?;
         self.stream.write_all(&self.outgoing).await?;
         self.received.clear();
-        let head = loop {
+        loop {
             self.receive().await?;
             if let Some(head) = Head::parse(&self.received)? {
-                break head;
+                return Ok(head);
             }
-        };
+        }
+    }
+
+    /// Receives the body of a response. Any status but 200 is an error.
+    async fn body(&mut self, head: &Head) -> Result<Vec<u8>, LoadError> {
         let body = match head.body {
             Body::Bytes(bytes) => {
                 while self.received.len() < head.bytes + bytes {
@@ -114,7 +171,7 @@ impl Http {
                 body: String::from_utf8_lossy(words).into_owned(),
             });
         }
-        serde_json::from_slice(&body).map_err(|error| LoadError::Answer(error.to_string()))
+        Ok(body)
     }
 
     async fn receive(&mut self) -> Result<(), LoadError> {

@@ -12,6 +12,7 @@ mod remote;
 mod rqlite;
 mod secured;
 mod served;
+mod server;
 mod sqlite;
 
 use std::path::{Path, PathBuf};
@@ -27,9 +28,13 @@ use crate::outcome::Outcome;
 use crate::process;
 use crate::workload::Workload;
 
-pub(crate) use linked::{LinkedCluster, Server};
+pub(crate) use etcd::Etcd;
+pub(crate) use linked::LinkedCluster;
+pub(crate) use remote::{Remote, Replicated, free_addresses, start_node};
+pub(crate) use rqlite::{BlockingClient, MARKER_TABLE, Rqlite};
 pub(crate) use secured::CERTIFICATES;
 pub(crate) use served::SERVE;
+pub(crate) use server::Server;
 
 /// A system that runs.
 pub(crate) trait System {
@@ -42,7 +47,7 @@ pub(crate) trait System {
     /// The processes of its nodes.
     fn processes(&self) -> Vec<u32>;
 
-    /// The leader's process, if the load does not run in it.
+    /// The leader's process, if it is known. That of an embedded leader also generates the load.
     fn leader_process(&mut self) -> Result<Option<u32>, MeasureError> {
         Ok(None)
     }
@@ -71,6 +76,9 @@ pub(crate) enum Kind {
     Embedded { nodes: usize },
     /// Three nodes of Ringlite, one of them in this process, which answers reads under a lease.
     EmbeddedLeased,
+    /// Three nodes of Ringlite. All tasks share one handle of the node in this process, which leads
+    /// or follows.
+    SharedHandle { leads: bool },
     /// Ringlite's nodes as processes, and clients over TCP.
     Served { nodes: usize },
     /// Three nodes of Ringlite whose leader answers reads under a lease.
@@ -103,12 +111,14 @@ pub(crate) enum Presence {
 
 impl Kind {
     /// All of them.
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::SqliteFull,
         Self::SqliteNormal,
         Self::Embedded { nodes: 1 },
         Self::Embedded { nodes: 3 },
         Self::EmbeddedLeased,
+        Self::SharedHandle { leads: true },
+        Self::SharedHandle { leads: false },
         Self::Served { nodes: 1 },
         Self::Served { nodes: 3 },
         Self::Leased,
@@ -127,6 +137,8 @@ impl Kind {
             Self::SqliteNormal => "sqlite-normal",
             Self::Embedded { .. } | Self::Served { .. } => "ringlite",
             Self::EmbeddedLeased | Self::Leased => "ringlite-lease",
+            Self::SharedHandle { leads: true } => "ringlite-shared",
+            Self::SharedHandle { leads: false } => "ringlite-follower",
             Self::Secured => "ringlite-tls",
             Self::OverHttp => "ringlite-http",
             Self::Dqlite => "dqlite",
@@ -142,6 +154,7 @@ impl Kind {
             Self::SqliteFull | Self::SqliteNormal => 1,
             Self::Embedded { nodes } | Self::Served { nodes } => nodes,
             Self::EmbeddedLeased
+            | Self::SharedHandle { .. }
             | Self::Leased
             | Self::Secured
             | Self::OverHttp
@@ -159,6 +172,7 @@ impl Kind {
             | Self::SqliteNormal
             | Self::Embedded { .. }
             | Self::EmbeddedLeased
+            | Self::SharedHandle { .. }
             | Self::Hiqlite => "embedded",
             Self::Served { .. } | Self::Leased | Self::Secured | Self::Dqlite => "tcp",
             Self::OverHttp | Self::Rqlite => "http",
@@ -177,7 +191,10 @@ impl Kind {
     /// Whether it is there only if it is asked for, and then in turns with three nodes of Ringlite
     /// as they are.
     pub(crate) fn is_variant(self) -> bool {
-        matches!(self, Self::Secured | Self::OverHttp)
+        matches!(
+            self,
+            Self::Secured | Self::OverHttp | Self::SharedHandle { .. }
+        )
     }
 
     /// Whether it has what the workload asks for, and differs from the others there.
@@ -185,6 +202,7 @@ impl Kind {
         match self {
             _ if workload == Workload::ReadFollower => self.transport() == "http",
             Self::SqliteFull | Self::SqliteNormal | Self::Embedded { .. } => true,
+            Self::SharedHandle { .. } => !embedded::blocks(workload),
             Self::EmbeddedLeased => workload.only_reads(),
             _ if workload.is_for_programs() => false,
             Self::Etcd => workload != Workload::NewOrder,
@@ -209,7 +227,10 @@ impl Kind {
         let settings = match self {
             Self::SqliteFull => sqlite::SETTINGS_FULL,
             Self::SqliteNormal => sqlite::SETTINGS_NORMAL,
-            Self::Embedded { .. } | Self::Served { .. } | Self::OverHttp => served::SETTINGS,
+            Self::Embedded { .. }
+            | Self::SharedHandle { .. }
+            | Self::Served { .. }
+            | Self::OverHttp => served::SETTINGS,
             Self::EmbeddedLeased | Self::Leased => served::SETTINGS_LEASED,
             Self::Secured => secured::SETTINGS,
             Self::Dqlite => dqlite::SETTINGS,
@@ -254,10 +275,9 @@ impl Kind {
         Ok(match self {
             Self::SqliteFull => Box::new(sqlite::Sqlite::new(directory, "FULL")),
             Self::SqliteNormal => Box::new(sqlite::Sqlite::new(directory, "NORMAL")),
-            Self::Embedded { nodes } => {
-                Box::new(embedded::Embedded::start(directory, nodes, false)?)
+            Self::Embedded { .. } | Self::EmbeddedLeased | Self::SharedHandle { .. } => {
+                Box::new(embedded::Embedded::start(directory, self)?)
             }
-            Self::EmbeddedLeased => Box::new(embedded::Embedded::start(directory, 3, true)?),
             Self::Served { nodes } => Box::new(served::start::<Connection<TcpStream>>(
                 directory,
                 nodes,

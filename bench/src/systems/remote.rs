@@ -3,7 +3,9 @@
 use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use smol::Timer;
 
 use crate::error::{LoadError, MeasureError};
 use crate::load::{self, Client, Load};
@@ -12,16 +14,33 @@ use crate::outcome::Outcome;
 use crate::process::Process;
 use crate::systems::System;
 
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A client that can inspect individual nodes.
+pub(crate) trait Replicated: Client {
+    /// Writes a marker. A node that has applied it has applied all earlier commits.
+    fn write_marker(number: i64) -> Operation;
+
+    /// Whether the node at `address` has applied the marker.
+    async fn has_marker(address: SocketAddr, number: i64) -> Result<bool, LoadError>;
+
+    /// The Raft term of the node at `address`.
+    async fn term(address: SocketAddr) -> Result<u64, LoadError>;
+}
+
 /// The nodes, which end when it is dropped.
-pub(super) struct Remote<C> {
+pub(crate) struct Remote<C> {
     nodes: Vec<Process>,
     addresses: Vec<SocketAddr>,
+    /// The number of the latest marker.
+    marker: i64,
     client: PhantomData<C>,
 }
 
 impl<C: Client> Remote<C> {
     /// Starts nodes with the arguments that each one gets, and waits until one leads.
-    pub(super) fn start(
+    pub(crate) fn start(
         program: &Path,
         directory: &Path,
         arguments: Vec<Vec<String>>,
@@ -33,7 +52,7 @@ impl<C: Client> Remote<C> {
     }
 
     /// Takes over running nodes, and waits until one leads.
-    pub(super) fn of_nodes(
+    pub(crate) fn of_nodes(
         nodes: Vec<Process>,
         addresses: &[String],
     ) -> Result<Self, MeasureError> {
@@ -44,6 +63,7 @@ impl<C: Client> Remote<C> {
         let mut remote = Self {
             nodes,
             addresses,
+            marker: 0,
             client: PhantomData,
         };
         remote.leader()?;
@@ -51,31 +71,76 @@ impl<C: Client> Remote<C> {
     }
 
     /// Waits for a leader, and returns its process.
-    pub(super) fn leader(&mut self) -> Result<&mut Process, MeasureError> {
+    pub(crate) fn leader(&mut self) -> Result<&mut Process, MeasureError> {
+        let index = self.leader_index()?;
+        Ok(&mut self.nodes[index])
+    }
+
+    /// Waits for a leader, and returns its position among the nodes.
+    pub(crate) fn leader_index(&mut self) -> Result<usize, MeasureError> {
         let found = load::wait_for_leader::<C>(&self.addresses);
         let leader = found.map_err(|error| self.blamed(error))?;
         let position = self.addresses().position(|address| address == leader);
         let unknown = || LoadError::Answer(format!("the leader {leader} is not one of the nodes"));
-        Ok(&mut self.nodes[position.ok_or_else(unknown)?])
+        Ok(position.ok_or_else(unknown)?)
+    }
+
+    /// The nodes' processes, in the order of their addresses.
+    pub(crate) fn nodes(&mut self) -> &mut [Process] {
+        &mut self.nodes
     }
 
     /// Executes operations in order, with retries.
-    pub(super) fn execute(&mut self, operations: Vec<Operation>) -> Result<(), MeasureError> {
+    pub(crate) fn execute(&mut self, operations: Vec<Operation>) -> Result<(), MeasureError> {
         load::prepare::<C>(&self.addresses, operations).map_err(|error| self.blamed(error))
     }
 
     /// Where its nodes are.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
         self.addresses.iter().copied()
     }
 
     /// The death of a node explains any other error.
-    pub(super) fn blamed(&mut self, error: MeasureError) -> MeasureError {
+    pub(crate) fn blamed(&mut self, error: MeasureError) -> MeasureError {
         let died = (1..).zip(&mut self.nodes).find_map(|(id, node)| {
             let words = node.last_words_if_ended()?;
             Some(MeasureError::Died { id, words })
         });
         died.unwrap_or(error)
+    }
+}
+
+impl<C: Replicated> Remote<C> {
+    /// Waits until every node has applied all commits.
+    pub(crate) fn wait_for_followers(&mut self) -> Result<(), MeasureError> {
+        self.marker += 1;
+        self.execute(vec![C::write_marker(self.marker)])?;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        for address in self.addresses.clone() {
+            loop {
+                let timeout = async {
+                    Timer::at(deadline).await;
+                    Ok(false)
+                };
+                let found = futures_lite::future::or(C::has_marker(address, self.marker), timeout);
+                let words = match smol::block_on(found) {
+                    Ok(true) => break,
+                    Ok(false) => "it has not applied the latest commit".to_owned(),
+                    // A node that is starting rejects requests.
+                    Err(error) => error.to_string(),
+                };
+                let error = self.blamed(MeasureError::NotReady {
+                    system: "a follower",
+                    waited: CATCH_UP_TIMEOUT,
+                    words,
+                });
+                if matches!(error, MeasureError::Died { .. }) || Instant::now() >= deadline {
+                    return Err(error);
+                }
+                std::thread::sleep(CATCH_UP_POLL_INTERVAL);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -112,7 +177,7 @@ impl<C: Client> System for Remote<C> {
 }
 
 /// Starts node `id`, with its log in `directory`.
-pub(super) fn start_node(
+pub(crate) fn start_node(
     program: &Path,
     directory: &Path,
     id: usize,
@@ -123,7 +188,7 @@ pub(super) fn start_node(
 }
 
 /// `count` times `per_node` addresses of the loopback interface that nobody uses.
-pub(super) fn free_addresses(
+pub(crate) fn free_addresses(
     count: usize,
     per_node: usize,
 ) -> Result<Vec<Vec<String>>, MeasureError> {

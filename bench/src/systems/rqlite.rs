@@ -4,13 +4,14 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use futures_lite::future::block_on;
 use serde::Deserialize;
 
 use crate::error::{LoadError, MeasureError};
 use crate::load::Client;
 use crate::operation::{Operation, Parameter, Statement};
 use crate::systems::http::Http;
-use crate::systems::remote::{Remote, free_addresses};
+use crate::systems::remote::{Remote, Replicated, free_addresses};
 
 pub(super) const PROGRAM: &str = "rqlited";
 pub(super) const SETTINGS: &str = "the defaults: the log is synced before a commit is \
@@ -18,6 +19,12 @@ pub(super) const SETTINGS: &str = "the defaults: the log is synced before a comm
      queued writes; reads at the level linearizable";
 
 const NODES: usize = 3;
+
+/// The table of [`Replicated::write_marker`].
+pub(crate) const MARKER_TABLE: &str =
+    "CREATE TABLE marker (id INTEGER PRIMARY KEY, number INTEGER)";
+const WRITE_MARKER: &str = "INSERT OR REPLACE INTO marker VALUES (1, ?)";
+const FIND_MARKER: &str = "SELECT id FROM marker WHERE number = ?";
 
 /// Starts the nodes.
 pub(super) fn start(program: &Path, directory: &Path) -> Result<Remote<Rqlite>, MeasureError> {
@@ -54,19 +61,8 @@ pub(super) fn arguments(
     words.map(str::to_owned).into()
 }
 
-/// Whether `query` returns a row from the local, possibly stale data of the node at `address`.
-pub(super) async fn has_local_row(
-    address: SocketAddr,
-    query: &Statement,
-) -> Result<bool, LoadError> {
-    let mut http = Http::dial(address).await?;
-    let body = as_json(std::slice::from_ref(query));
-    let answer: Answer = http.post("/db/query?level=none", &body).await?;
-    Ok(answer.rows() > 0)
-}
-
 /// A connection to the leader.
-pub(super) struct Rqlite {
+pub(crate) struct Rqlite {
     http: Http,
 }
 
@@ -84,6 +80,14 @@ struct Answer {
 }
 
 impl Answer {
+    fn check(&self) -> Result<(), LoadError> {
+        let failures = self.results.iter().map(|answered| &answered.error);
+        match failures.chain([&self.error]).flatten().next() {
+            Some(error) => Err(LoadError::Refused(error.clone())),
+            None => Ok(()),
+        }
+    }
+
     fn rows(&self) -> usize {
         let rows = |answered: &Answered| answered.values.as_ref().map_or(0, Vec::len);
         self.results.iter().map(rows).sum()
@@ -128,10 +132,7 @@ impl Client for Rqlite {
             (false, _) => "/db/execute?transaction",
         };
         let answer: Answer = self.http.post(path, &as_json(&statements)).await?;
-        let failures = answer.results.iter().map(|answered| &answered.error);
-        if let Some(error) = failures.chain([&answer.error]).flatten().next() {
-            return Err(LoadError::Refused(error.clone()));
-        }
+        answer.check()?;
         if reads && answer.rows() == 0 {
             return Err(LoadError::Answer("no row has the key".to_owned()));
         }
@@ -139,10 +140,63 @@ impl Client for Rqlite {
     }
 }
 
+impl Replicated for Rqlite {
+    fn write_marker(number: i64) -> Operation {
+        Operation::Execute(Statement {
+            sql: WRITE_MARKER,
+            parameters: vec![Parameter::Integer(number)],
+        })
+    }
+
+    async fn has_marker(address: SocketAddr, number: i64) -> Result<bool, LoadError> {
+        let body = as_json(&[Statement {
+            sql: FIND_MARKER,
+            parameters: vec![Parameter::Integer(number)],
+        }]);
+        let mut http = Http::dial(address).await?;
+        let answer: Answer = http.post("/db/query?level=none", &body).await?;
+        Ok(answer.rows() > 0)
+    }
+
+    async fn term(address: SocketAddr) -> Result<u64, LoadError> {
+        let status: serde_json::Value = Http::dial(address).await?.get("/status").await?;
+        let term = status["store"]["raft"]["term"].as_u64();
+        term.ok_or_else(|| LoadError::Answer("the status has no term".to_owned()))
+    }
+}
+
+/// Sends requests concurrently with a load. It uses blocking sockets, because a second thread on
+/// the load generator's reactor would delay the generator.
+pub(crate) struct BlockingClient(pub(crate) SocketAddr);
+
+impl BlockingClient {
+    /// Runs a statement that reads.
+    pub(crate) fn query(&self, sql: &'static str) -> Result<(), LoadError> {
+        self.post("/db/query", sql)
+    }
+
+    /// Runs a statement that writes.
+    pub(crate) fn execute(&self, sql: &'static str) -> Result<(), LoadError> {
+        self.post("/db/execute", sql)
+    }
+
+    /// Downloads a backup, and discards it.
+    pub(crate) fn backup(&self) -> Result<(), LoadError> {
+        block_on(Http::dial_blocking(self.0)?.download("/db/backup"))
+    }
+
+    fn post(&self, path: &str, sql: &'static str) -> Result<(), LoadError> {
+        let parameters = Vec::new();
+        let body = as_json(&[Statement { sql, parameters }]);
+        block_on(Http::dial_blocking(self.0)?.post::<Answer>(path, &body))?.check()
+    }
+}
+
 /// The statements as the body of a request: each an array of its text and its parameters, blobs as
 /// hexadecimal literals.
 fn as_json(statements: &[Statement]) -> String {
-    let mut json = String::from("[");
+    let mut json = String::with_capacity(512);
+    json.push('[');
     for (position, statement) in statements.iter().enumerate() {
         if position > 0 {
             json.push(',');
@@ -163,9 +217,7 @@ fn as_json(statements: &[Statement]) -> String {
                 }
                 Parameter::Blob(bytes) => {
                     json.push_str("\"x'");
-                    for byte in bytes {
-                        let _ = write!(json, "{byte:02x}");
-                    }
+                    data_encoding::HEXLOWER.encode_append(bytes, &mut json);
                     json.push_str("'\"");
                 }
             }

@@ -1,6 +1,6 @@
 //! Transactions as closures: [`Database::write`] and [`Database::read`].
 
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::Error;
 
 use crate::database::Database;
@@ -52,7 +52,8 @@ impl Database {
     }
 
     /// Async version of [`Database::write`]. `work` runs on one of the node's threads. Dropping the
-    /// future rolls the transaction back, unless it has already committed.
+    /// future before `work` has returned interrupts its statement and rolls the transaction back.
+    /// After that, the transaction may still commit.
     ///
     /// # Errors
     /// See [`Database::write`].
@@ -104,7 +105,8 @@ impl Database {
         session.read(level, |at| work(&Tx::for_read(at, session.is_on_leader())))
     }
 
-    /// Async version of [`Database::read`]. `work` runs on one of the node's threads.
+    /// Async version of [`Database::read`]. `work` runs on one of the node's threads. Dropping the
+    /// future interrupts its statements.
     ///
     /// # Errors
     /// See [`Database::read`].

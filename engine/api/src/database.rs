@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
-use ringlite_node::wire::backup_head::BackupHead;
-use ringlite_node::wire::position::Position;
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_protocol::backup_head::BackupHead;
+use ringlite_protocol::position::Position;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::Result;
 use ringlite_replica::request::{Executed, Reply, Work};
 use ringlite_session::{InterruptHandle, Mode, Session};
@@ -36,7 +36,8 @@ use crate::rows::Rows;
 ///
 /// Clones are cheap and may be used concurrently from any thread. They share one session, so a slow
 /// statement delays the others. For an independent session, use [`Database::new_session`] or call
-/// [`Node::database`](crate::Node::database) again.
+/// [`Node::database`](crate::Node::database) again. Async statements take effect in the order in
+/// which they are first polled. Concurrent writes share commits.
 ///
 /// PRAGMAs such as `foreign_keys` apply to all later calls and transactions of the handle, also
 /// after a leader change.
@@ -157,8 +158,8 @@ impl Database {
         self.query_with(ReadLevel::Linearizable, sql, parameters)
     }
 
-    /// Async version of [`Database::query`]. As with [`Database::execute_async`], dropping the
-    /// future does not cancel the statement.
+    /// Async version of [`Database::query`]. Dropping the future cancels a statement that only
+    /// reads. One that writes continues, as with [`Database::execute_async`].
     ///
     /// # Errors
     /// See [`Database::query`].
@@ -189,7 +190,7 @@ impl Database {
     }
 
     /// Async version of [`Database::query_with`]. At the levels `leader` and `local`, the read runs
-    /// on one of the node's threads, and dropping the future cancels it.
+    /// on one of the node's threads. Dropping the future cancels a read at any level.
     ///
     /// # Errors
     /// See [`Database::query_with`]. Also `Error::Busy` if too many such reads are queued.

@@ -1,5 +1,7 @@
 //! The public API for a node that is embedded in an application.
 
+#![forbid(unsafe_code)]
+
 mod autocommit;
 mod changes;
 mod closures;
@@ -23,14 +25,14 @@ pub use legacy::Transaction;
 pub use node::{Node, NodeBuilder};
 pub use open_transaction::OpenTransaction;
 pub use parameters::{Parameters, ToValue};
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub use params::placeholders::assert_as_sqlite;
 pub use params::{Given, Params};
 #[doc(hidden)]
 pub use ringlite_replica::rows::Value;
 pub use row_as::from_sql;
 pub use rows::{ColumnIndex, Row, Rows};
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub use statement_text::assert_kind_as_sqlite;
 pub use statement_text::{StatementKind, StatementText};
 pub use statements::{Prepared, Statements};

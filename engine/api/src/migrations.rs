@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::{Error, Result};
 use rusqlite::ffi;
 

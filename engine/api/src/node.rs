@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::block_on;
-use ringlite_node::stages::StageTimes;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
-use ringlite_node::wire::DatabaseEntry;
+use ringlite_protocol::DatabaseEntry;
 #[cfg(doc)]
 use ringlite_replica::Error;
 use ringlite_replica::{NodeAddress, Result, Status};
+use ringlite_runtime::stages::StageTimes;
 use ringlite_session::Router;
 
 pub use self::builder::NodeBuilder;
@@ -56,7 +56,7 @@ impl Node {
     /// Opens a database, and creates it if it does not exist.
     ///
     /// On a follower, the handle forwards calls to the leader automatically, except for reads at
-    /// the level [`ReadLevel::Local`](ringlite_node::wire::read_level::ReadLevel::Local). A
+    /// the level [`ReadLevel::Local`](ringlite_protocol::read_level::ReadLevel::Local). A
     /// database of which this node has a copy can be opened without a leader.
     ///
     /// # Errors

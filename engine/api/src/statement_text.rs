@@ -137,8 +137,8 @@ fn verb(sql: &str) -> Option<&str> {
 }
 
 /// Asserts that SQLite agrees on whether a statement writes and returns rows, if it compiles.
-#[cfg(any(test, fuzzing))]
-#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+#[cfg(any(test, feature = "fuzzing"))]
+#[cfg_attr(not(feature = "fuzzing"), allow(unreachable_pub))]
 pub fn assert_kind_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     // Recording settings must not panic on any input.
     let settings = ringlite_session::RecordedSettings::default();

@@ -3,12 +3,12 @@
 use std::fmt;
 
 use futures_lite::future::block_on;
-use ringlite_node::sql::direct::{Direct, DirectRows};
-use ringlite_node::sql::{Wanted, ends_with_its_call};
 use ringlite_replica::request::{Executed, Reply, Source, Work};
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
 use ringlite_session::{Connection, Mode};
+use ringlite_sql::direct::{Direct, DirectRows};
+use ringlite_sql::{ExpectedParameters, managed_transaction_error};
 use ringlite_syntax::statement_text::ends_transaction;
 
 use crate::params::{Given, Params};
@@ -108,7 +108,7 @@ impl fmt::Debug for Tx<'_> {
 
 fn check_keeps_transaction(sql: &str) -> Result<()> {
     match ends_transaction(sql) {
-        true => Err(ends_with_its_call()),
+        true => Err(managed_transaction_error()),
         false => Ok(()),
     }
 }
@@ -119,7 +119,7 @@ fn begin<'a>(direct: &'a Direct, sql: &str, parameters: impl Params) -> Result<D
     direct.query(sql, |wanted| values_for(given, &wanted))
 }
 
-fn values_for(given: Given, wanted: &Wanted<'_>) -> Result<Vec<Value>> {
+fn values_for(given: Given, wanted: &ExpectedParameters<'_>) -> Result<Vec<Value>> {
     given.values_for(wanted.parameters(), |number| wanted.name(number))
 }
 

@@ -11,12 +11,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ringlite_log::predecessors;
 use ringlite_node::startup::{NodeError, NodeHandle, NodeSettings};
-use ringlite_node::storage::{self, predecessors};
-use ringlite_node::typed_input::minutes_warning;
-use ringlite_node::users::USERS_DATABASE;
-use ringlite_node::whole_file::WholeFile;
+use ringlite_runtime::typed_input::minutes_warning;
+use ringlite_runtime::whole_file::WholeFile;
 use ringlite_session::Router;
+use ringlite_sql::users::USERS_DATABASE;
 use ringlite_store::Location;
 
 use crate::archive::Archive;
@@ -78,7 +78,7 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
         return Err(problem.as_str().into());
     }
     let directory = settings.data.join(RESTORING);
-    if storage::is_in_use(&directory) {
+    if ringlite_log::is_in_use(&directory) {
         return Err(format!("another node is restoring into {}", directory.display()).into());
     }
     if directory.exists() {

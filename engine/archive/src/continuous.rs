@@ -28,8 +28,6 @@ use self::writer::Writer;
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STALLED_CHECKS_MAX: u64 = 45;
 const SHARDS_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Below that of commits, and high enough to keep up on a saturated machine.
-const NICENESS: i32 = 10;
 
 /// A backup whose settings have been checked.
 pub(crate) struct Backup {
@@ -64,7 +62,7 @@ impl Backup {
             store,
             settings,
             scratch,
-            started: ringlite_node::boot_clock::uptime(),
+            started: ringlite_runtime::boot_clock::uptime(),
         }))
     }
 
@@ -104,9 +102,8 @@ fn run(
     stopping: &flume::Receiver<()>,
     running: flume::Sender<()>,
 ) {
-    let _logs = node.cores.settle();
-    let thread = rustix::thread::gettid();
-    if let Err(error) = rustix::process::setpriority_process(Some(thread), NICENESS) {
+    let _logs = node.cores.move_thread();
+    if let Err(error) = ringlite_runtime::machine::priority::lower_for_background() {
         warn!("cannot lower the priority of the backup: {error}");
     }
     while node.shards.all().is_none() {

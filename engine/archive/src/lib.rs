@@ -2,13 +2,14 @@
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 
+#![forbid(unsafe_code)]
 #![allow(
     missing_docs,
     reason = "the items are public only for Ringlite's other crates"
 )]
 
 #[macro_use]
-extern crate ringlite_node;
+extern crate ringlite_runtime;
 
 mod archive;
 mod bootstrap;
@@ -50,7 +51,7 @@ pub fn start(settings: NodeSettings) -> Result<RunningNode, NodeError> {
 }
 
 /// Parses arbitrary bytes as each of the formats.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn fuzz(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     drop(ltx::count_pages(bytes));

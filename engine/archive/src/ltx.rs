@@ -306,7 +306,7 @@ fn invalid(problem: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem)
 }
 
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn count_pages(file: &[u8]) -> io::Result<usize> {
     let (mut decoder, mut count) = (Decoder::new(file)?, 0);
     while decoder.next_page()?.is_some() {

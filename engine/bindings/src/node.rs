@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringlite::wire::Role;
 use ringlite::{Client, ClientError, Database};
-use ringlite_node::status::NodeStatus;
+use ringlite_protocol::status::NodeStatus;
 use ringlite_replica::BusyReason;
 use ringlite_replica::request::Account;
 use serde_json::json;

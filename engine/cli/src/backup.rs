@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use ringlite_node::client::{Client, ClientError, ClientOptions, SourceFile};
-use ringlite_node::wire::backup_head::BackupHead;
+use ringlite_client::{Client, ClientError, ClientOptions, SourceFile};
+use ringlite_protocol::backup_head::BackupHead;
 use tempfile::TempPath;
 
 use super::output::report;

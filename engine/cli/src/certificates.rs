@@ -10,8 +10,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
 };
-use ringlite_node::storage::CLOCK_SET_SECONDS_MIN;
-use ringlite_node::tls::{TlsError, read_pem, utc};
+use ringlite_log::CLOCK_SET_SECONDS_MIN;
+use ringlite_runtime::tls::{TlsError, read_pem, utc};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::{FromDer as _, X509Certificate};

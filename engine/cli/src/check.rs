@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use ringlite_node::machine::{awake, cores, probe, requirements};
+use ringlite_runtime::machine::{awake, cores, priority, probe, requirements};
 use rustix::process::{Resource, getrlimit};
 use serde::Serialize;
 
@@ -79,6 +79,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<(), CheckError> {
         loopback()?,
         cores_found(),
         idle_cores(),
+        priorities(),
         clock(),
         descriptors(),
     ];
@@ -100,7 +101,7 @@ pub(crate) fn run(args: &CheckArgs) -> Result<(), CheckError> {
 }
 
 fn io_uring() -> Finding {
-    let why = requirements::no_ring();
+    let why = requirements::io_uring_problem();
     let found = why.map_or("allowed", |_| "refused");
     Finding::new("io_uring", found, why)
 }
@@ -160,7 +161,7 @@ fn cores_found() -> Finding {
 }
 
 fn idle_cores() -> Finding {
-    let (found, advice) = match (awake::device(), awake::is_heeded()) {
+    let (found, advice) = match (awake::device(), awake::is_effective()) {
         (Some(_), true) => ("stay awake while a node is active", None),
         (Some(_), false) => (
             "sleep between the steps of a commit",
@@ -175,6 +176,15 @@ fn idle_cores() -> Finding {
         ),
     };
     Finding::new("idle cores", found, advice)
+}
+
+fn priorities() -> Finding {
+    let nice = priority::attainable();
+    let advice = (nice >= 0).then_some(
+        "busy processes on this machine delay commits: start the node with Nice=-10 in a systemd \
+         unit, `nice -n -10`, or `docker run --ulimit nice=30`",
+    );
+    Finding::new("priority", format!("nice {nice}"), advice)
 }
 
 fn clock() -> Finding {

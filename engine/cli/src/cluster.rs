@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _, Read as _, Write};
 use std::time::Duration;
 
-use ringlite_node::client::{Client, ClientError, ClientOptions, DatabaseDigest};
-use ringlite_node::wire::DatabaseEntry;
+use ringlite_client::{Client, ClientError, ClientOptions, DatabaseDigest};
+use ringlite_protocol::DatabaseEntry;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use rustix::io::Errno;
@@ -91,16 +91,19 @@ enum ClusterCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Cancel and roll back a database's current write transaction, such as a VACUUM
+    /// Cancel and roll back a database's current write transaction, or cancel one statement
     ///
-    /// `ringlite cluster status` lists long-running transactions.
+    /// `ringlite cluster status` lists running statements and long-running transactions.
     #[command(alias = "stop")]
     Cancel {
         #[command(flatten)]
         nodes: Nodes,
         /// The database name
-        #[arg(value_name = "DB")]
-        database: String,
+        #[arg(value_name = "DB", required_unless_present = "statement")]
+        database: Option<String>,
+        /// Cancel the statement or lock holder with this id instead, on any node
+        #[arg(long, value_name = "ID", conflicts_with = "database")]
+        statement: Option<u64>,
     },
     /// Add a member before its node is started
     ///
@@ -161,6 +164,9 @@ pub(crate) enum ClusterError {
         /// Those that there are.
         members: String,
     },
+    /// No member runs a statement with this id.
+    #[error("no statement with the id {0} is running: `ringlite cluster status` lists the ids")]
+    NoStatement(u64),
     /// A person has said no.
     #[error("{0:?} was not dropped")]
     NotConfirmed(String),
@@ -212,7 +218,11 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), ClusterError> {
             }
             Ok(nodes.leader()?.drop_database(&database)?)
         }
-        ClusterCommand::Cancel { nodes, database } => Ok(nodes.leader()?.stop_writer(&database)?),
+        ClusterCommand::Cancel {
+            nodes,
+            database,
+            statement,
+        } => cancel(&nodes, database, statement),
         ClusterCommand::Add { nodes, address, id } => {
             members::change(&nodes, &Change::Add { address, id })
         }
@@ -225,6 +235,14 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), ClusterError> {
             members::change(&nodes, &Change::Remove { member })
         }
         ClusterCommand::Transfer { nodes, to } => members::change(&nodes, &Change::Transfer { to }),
+    }
+}
+
+fn cancel(nodes: &Nodes, database: Option<String>, id: Option<u64>) -> Result<(), ClusterError> {
+    match id {
+        Some(id) if status::cancel_statement(&nodes.addresses(), id)? => Ok(()),
+        Some(id) => Err(ClusterError::NoStatement(id)),
+        None => Ok((nodes.leader()?).stop_writer(&database.unwrap_or_default())?),
     }
 }
 

@@ -86,7 +86,7 @@ fn advice(message: &str) -> &'static str {
 
 fn open(path: &Path) -> rusqlite::Result<Connection> {
     let connection = Connection::open(path)?;
-    ringlite_node::sql::functions::add(&connection)?;
+    ringlite_sql::functions::add(&connection)?;
     // A dump reaches no other file of this machine.
     connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
     connection.pragma_update(None, "synchronous", "OFF")?;

@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-use ringlite_node::storage::StorageError;
-use ringlite_node::storage::inspect::{Found, Inspection, inspect};
+use ringlite_log::StorageError;
+use ringlite_log::inspect::{Found, Inspection, inspect};
 
 use super::output::{Format, print_json, print_object_table, print_table};
 

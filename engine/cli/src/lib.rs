@@ -1,7 +1,7 @@
 //! The command line.
 
 #[macro_use]
-extern crate ringlite_node;
+extern crate ringlite_runtime;
 
 mod archive;
 mod backup;
@@ -40,10 +40,10 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Parser, Subcommand};
-use ringlite_node::client::{Client, ClientError, ClientOptions};
-use ringlite_node::printable::escape_except;
+use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::NodeSettings;
 use ringlite_node::startup::settings::reject_key;
+use ringlite_runtime::printable::escape_except;
 
 const FIRST_STEPS: &str = "Getting started:
   ringlite serve
@@ -222,20 +222,20 @@ fn rows(count: u64) -> String {
 }
 
 /// Reads a script of the shell, and a line of it as a command.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn fuzz_script(bytes: &[u8]) {
     script_file::assert_pieces_do_not_matter(bytes);
     shell::words::assert_read_again(&String::from_utf8_lossy(bytes));
 }
 
 /// Reads a response as `ringlite watch` does.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn fuzz_events(mut bytes: &[u8]) {
     while let Ok(Some(_)) = watch::Event::read(&mut bytes) {}
 }
 
 /// Reads a file as an import does.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn fuzz_import(bytes: &[u8]) {
     import::assert_all_or_nothing(bytes);
 }

@@ -4,8 +4,8 @@ use std::fmt;
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_node::printable::escape_except;
 use ringlite_node::startup::NodeSettings;
+use ringlite_runtime::printable::escape_except;
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
@@ -63,7 +63,7 @@ fn is_free_of_secrets(event: &Metadata<'_>) -> bool {
 fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Display + use<>> {
     let directives = directives.split(',').map(str::trim);
     let directives = directives.filter(|it| !it.is_empty());
-    let mut directives: Vec<_> = directives.map(with_current_target).collect();
+    let mut directives: Vec<_> = directives.flat_map(with_current_targets).collect();
     if directives.is_empty() {
         directives.push(format!("ringlite={level}"));
     }
@@ -72,15 +72,38 @@ fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Disp
     filter.map(|filter| filter.with_target("ringlite::node", LevelFilter::OFF))
 }
 
-/// In version 0.2, all modules belonged to the crate `ringlite`.
-fn with_current_target(directive: &str) -> String {
-    match directive.strip_prefix("ringlite::") {
+/// The modules of `ringlite_node` that have moved to other crates, with their targets there.
+const MOVED_MODULES: [(&str, &str); 9] = [
+    ("changes", "ringlite_sql::changes"),
+    ("client", "ringlite_client"),
+    ("executor", "ringlite_runtime::executor"),
+    ("machine", "ringlite_runtime::machine"),
+    ("sql", "ringlite_sql"),
+    ("storage", "ringlite_log"),
+    ("tls", "ringlite_runtime::tls"),
+    ("users", "ringlite_sql::users"),
+    ("wire", "ringlite_protocol"),
+];
+
+/// Translates the targets of earlier releases, whose modules belonged to the crate `ringlite`, and
+/// later to `ringlite_node`.
+fn with_current_targets(directive: &str) -> Vec<String> {
+    let directive = match directive.strip_prefix("ringlite::") {
         Some(path) if ["api", "cli", "http"].iter().any(|it| path.starts_with(it)) => {
             format!("ringlite_{path}")
         }
         Some(path) => format!("ringlite_node::{path}"),
         None => directive.to_owned(),
-    }
+    };
+    let moved = MOVED_MODULES.iter().filter_map(|(module, target)| {
+        let rest = directive.strip_prefix("ringlite_node")?;
+        let rest = match rest.strip_prefix("::") {
+            Some(path) => path.strip_prefix(module)?,
+            None => rest,
+        };
+        Some(format!("{target}{rest}"))
+    });
+    moved.chain([directive.clone()]).collect()
 }
 
 /// Reports the error that ends the process.
@@ -156,5 +179,21 @@ mod tests {
             assert!(!filter.would_enable("ringlite::node", &Level::ERROR));
         }
         assert!(parse_filter("ringlite=loud", "info").is_err());
+    }
+
+    #[test]
+    fn a_released_target_selects_its_module_in_another_crate() {
+        for (directives, log, sql) in [
+            ("ringlite::storage=debug", true, false),
+            ("ringlite_node::storage::writer", true, false),
+            ("ringlite_node=debug", true, true),
+            ("ringlite_node=debug,ringlite_node::sql=info", true, false),
+            ("ringlite_node::shard", false, false),
+        ] {
+            let filter = parse_filter(directives, "info").ok().unwrap();
+            let enabled = ["ringlite_log::writer", "ringlite_sql::session"]
+                .map(|target| filter.would_enable(target, &Level::DEBUG));
+            assert_eq!(enabled, [log, sql], "{directives}");
+        }
     }
 }

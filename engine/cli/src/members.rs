@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlite_node::client::{Client, ClientError, ClientOptions};
-use ringlite_node::wire::{Role, ServerEntry};
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_protocol::{Role, ServerEntry};
 
 use super::Nodes;
 use super::cluster::ClusterError;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets::UTF8_FULL_CONDENSED};
-use ringlite_node::printable;
+use ringlite_runtime::printable;
 
 /// The narrowest terminal that a table is wrapped for, in columns.
 const TERMINAL_COLUMNS_MIN: u16 = 20;

@@ -4,8 +4,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
-use ringlite_node::storage::StorageError;
-use ringlite_node::storage::forced_recovery::ForcedRecovery;
+use ringlite_log::StorageError;
+use ringlite_log::forced_recovery::ForcedRecovery;
 
 use super::tell;
 
@@ -53,7 +53,7 @@ pub(crate) enum RecoverError {
 pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     let mut forced = ForcedRecovery::plan(&args.directory)?;
     // An earlier attempt may have been interrupted between two shards.
-    forced.retain(|shard| !shard.is_needless());
+    forced.retain(|shard| !shard.is_unnecessary());
     if forced.is_empty() {
         return Err(RecoverError::Needless {
             path: args.directory.clone(),
@@ -70,7 +70,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), RecoverError> {
     if !args.yes && !confirms()? {
         return Err(RecoverError::NotConfirmed);
     }
-    ForcedRecovery::carry_out_all(forced, |place, done| {
+    ForcedRecovery::apply_all(forced, |place, done| {
         tell(format_args!(
             "node {} is now a single-node cluster, with its log{} up to {}; copies of the changed \
              files are in {}",

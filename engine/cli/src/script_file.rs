@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use ringlite_syntax::dump_load::STATEMENT_BYTES_MAX;
 use ringlite_syntax::script_file::ScriptFile;
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub(super) use ringlite_syntax::script_file::assert_pieces_do_not_matter;
 
 use super::text_file::TextFile;

@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use ring::rand::{SecureRandom as _, SystemRandom};
-use ringlite_node::typed_input::read_text;
-use ringlite_node::users::as_typed;
+use ringlite_runtime::typed_input::read_text;
+use ringlite_sql::users::as_typed;
 
 /// The length of a token, in bytes before it is written out.
 const TOKEN_BYTES: usize = 32;

@@ -72,6 +72,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Box<dyn Error>> {
             .map_err(|error| format!("cannot watch the parent process: {error}"))?;
     }
     raise_descriptor_limit();
+    ringlite_runtime::machine::priority::raise();
     // Before the node starts its threads, so that no signal triggers the default action.
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])
         .map_err(|error| format!("cannot install signal handlers: {error}"))?;

@@ -4,11 +4,13 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
-use ringlite_node::client::{ClientError, ClientOptions};
-use ringlite_node::stages::StageTimes;
-use ringlite_node::status::{
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_protocol::status::{
     BackupStatus, LongWork, MemberStatus, NodeStatus, ShardStatus, StoredSettings, WebhookStatus,
 };
+use ringlite_runtime::printable::shorten;
+use ringlite_runtime::stages::StageTimes;
+use ringlite_runtime::statements::{RunningStatement, StatementTotal};
 use serde_json::{Value, json};
 
 use super::output::{Format, print_json, print_object_table, print_table};
@@ -16,8 +18,13 @@ use super::tls;
 
 /// For the node whose status is requested.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// A cancellation is most needed on a node that is busy.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 /// For each probe of a member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The tables show fewer statements than the JSON, and less of their text.
+const PRINTED_TOTALS_MAX: usize = 10;
+const PRINTED_CHARACTERS_MAX: usize = 150;
 
 /// The status of the node at `address`, with the leader's view of the members and a probe of each.
 pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
@@ -44,12 +51,44 @@ pub(crate) fn collect(address: &str) -> Result<NodeStatus, ClientError> {
 }
 
 fn request(address: &str, timeout: Duration) -> Result<NodeStatus, ClientError> {
+    connect(address, timeout)?.node_status_with_totals()
+}
+
+fn connect(address: &str, timeout: Duration) -> Result<Client, ClientError> {
     let options = ClientOptions {
         connect_timeout: timeout,
         request_timeout: timeout,
         ..ClientOptions::default()
     };
-    tls::connect_to(address, options)?.node_status()
+    tls::connect_to(address, options)
+}
+
+/// Cancels a statement on whichever member runs it. Returns false if none does.
+pub(crate) fn cancel_statement(addresses: &[String], id: u64) -> Result<bool, ClientError> {
+    let (mut addresses, mut first_error) = (addresses.to_vec(), None);
+    let (given, mut next) = (addresses.len(), 0);
+    while let Some(address) = addresses.get(next) {
+        let mut members = Vec::new();
+        let is_cancelled = connect(address, CANCEL_TIMEOUT).and_then(|mut node| {
+            // An older node rejects the cancellation, but still names the other members.
+            if next < given {
+                members = node.node_status()?.first.members;
+            }
+            node.stop_statement(id)
+        });
+        match is_cancelled {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+        for member in members {
+            if !addresses.contains(&member.address) {
+                addresses.push(member.address);
+            }
+        }
+        next += 1;
+    }
+    first_error.map_or(Ok(false), Err)
 }
 
 pub(crate) fn print_status(
@@ -67,6 +106,8 @@ pub(crate) fn print_status(
         let tables = [
             "members",
             "long_work",
+            "running_statements",
+            "statement_totals",
             "settings",
             "stages",
             "shards",
@@ -86,12 +127,16 @@ pub(crate) fn print_status(
     let stages = status.first.stages.as_deref().unwrap_or_default();
     print_columns(out, &MEMBER_COLUMNS, &status.first.members)?;
     print_columns(out, &WORK_COLUMNS, long_work)?;
+    print_columns(out, &RUNNING_COLUMNS, &status.running_statements)?;
     print_columns(out, &BACKUP_COLUMNS, status.backup.as_slice())?;
     print_columns(out, &WEBHOOK_COLUMNS, status.webhook.as_slice())?;
     print_object_table(out, &json)?;
     print_columns(out, &SETTING_COLUMNS, status.settings.as_slice())?;
     print_columns(out, &STAGE_COLUMNS, stages)?;
+    print_columns(out, &CAUSE_COLUMNS, &mean_causes(&status.first))?;
     print_columns(out, &SHARD_COLUMNS, &status.shards)?;
+    let totals = status.statement_totals.chunks(PRINTED_TOTALS_MAX).next();
+    print_columns(out, &TOTAL_COLUMNS, totals.unwrap_or_default())?;
     out.flush()
 }
 
@@ -106,6 +151,25 @@ const STAGE_COLUMNS: [Column<StageTimes>; 6] = [
     ("p99 µs", |times| rounded(times.p99_us)),
     ("max µs", |times| rounded(times.max_us)),
 ];
+
+const CAUSE_COLUMNS: [Column<(String, u64)>; 2] = [
+    ("slowest 1% of commits", |(cause, _)| {
+        text(cause.replace('_', " "))
+    }),
+    ("mean µs", |(_, mean_us)| text(mean_us)),
+];
+
+/// The mean time that a slow commit has spent on each cause, the longest first.
+fn mean_causes(shard: &ShardStatus) -> Vec<(String, u64)> {
+    let slow = shard.slow_commits.iter().filter(|slow| slow.count > 0);
+    let means = slow.flat_map(|slow| {
+        let causes = slow.causes_us.iter();
+        causes.map(|(cause, time_us)| (cause.clone(), time_us / slow.count))
+    });
+    let mut means: Vec<_> = means.collect();
+    means.sort_by_key(|(_, mean_us)| std::cmp::Reverse(*mean_us));
+    means
+}
 
 const SHARD_COLUMNS: [Column<ShardStatus>; 11] = [
     ("shard", |shard| text(shard.shard)),
@@ -178,6 +242,33 @@ const WORK_COLUMNS: [Column<LongWork>; 7] = [
     ("sent", |work| size(work.sent_bytes)),
 ];
 
+const RUNNING_COLUMNS: [Column<RunningStatement>; 7] = [
+    ("statement id", |it| text(it.id)),
+    ("node", |it| text(it.node)),
+    ("in", |it| text(&it.database)),
+    ("user", |it| it.user.clone()),
+    ("state", |it| {
+        let state = if it.idle { "idle" } else { "running" };
+        Some(format!("{state} for {:.1} s", it.seconds))
+    }),
+    ("write lock", |it| {
+        Some(format!("{:.1} s", it.lock_seconds?))
+    }),
+    ("sql", |it| text(shorten(&it.sql, PRINTED_CHARACTERS_MAX))),
+];
+
+const TOTAL_COLUMNS: [Column<StatementTotal>; 7] = [
+    ("statement", |it| {
+        text(shorten(&it.sql, PRINTED_CHARACTERS_MAX))
+    }),
+    ("in", |it| text(&it.database)),
+    ("calls", |it| text(it.calls)),
+    ("total ms", |it| milliseconds(it.time_us)),
+    ("max ms", |it| milliseconds(it.max_time_us)),
+    ("lock ms", |it| milliseconds(it.lock_wait_us)),
+    ("pages", |it| text(it.pages_written)),
+];
+
 /// Prints a table without its empty columns.
 fn print_columns<T>(out: &mut impl Write, columns: &[Column<T>], rows: &[T]) -> io::Result<()> {
     let mut columns = columns.to_vec();
@@ -210,6 +301,10 @@ fn size(bytes: Option<u64>) -> Option<String> {
 
 fn rounded(number: f64) -> Option<String> {
     Some(format!("{number:.0}"))
+}
+
+fn milliseconds(microseconds: u64) -> Option<String> {
+    Some(format!("{:.1}", microseconds as f64 / 1e3))
 }
 
 fn unless_zero(number: u64) -> Option<String> {

@@ -201,6 +201,9 @@ mod tests {
     }
 
     proptest! {
+        // Each read clears a whole chunk, which is slow without optimisation.
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
         #[test]
         fn unicode_is_read_with_and_without_a_mark(rest: String, mark: bool, piece in 1..9_usize) {
             let text = format!("id{rest}");

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use ringlite_node::client::{Client, ClientError, ClientOptions};
+use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::{NodeError, NodeSettings};
-use ringlite_node::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
+use ringlite_runtime::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
 
 use super::options::Options;
 use super::secrets::{self, SecretError};

@@ -11,13 +11,12 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use ringlite_api::{Database, Node};
-use ringlite_node::client::{Client, ClientError};
-use ringlite_node::storage;
-use ringlite_node::typed_input::read_text;
-use ringlite_node::users::{
-    ANYBODY, CREATE_TABLES, HashError, Rights, USERS_DATABASE, hash_password,
-};
+use ringlite_client::{Client, ClientError};
 use ringlite_replica::{Error, request::SessionOptions, rows::Value};
+use ringlite_runtime::typed_input::read_text;
+use ringlite_sql::users::{
+    ANYBODY, CREATE_TABLES, HashError, Permissions, USERS_DATABASE, hash_password,
+};
 
 use super::output::Format;
 use super::results::{ResultPrinter, Style};
@@ -343,16 +342,16 @@ fn grants(words: &[String], database: Option<&str>) -> Result<Vec<[Value; 2]>, U
     if database == Some("") {
         return Err(UserError::NoDatabase);
     }
-    let mut rights = Rights::NONE;
+    let mut rights = Permissions::NONE;
     for word in words {
         let word = &word.trim().to_lowercase();
-        rights |= match (Rights::of_word(word), database) {
+        rights |= match (Permissions::of_word(word), database) {
             _ if word == ALL => match database {
-                Some(_) => Rights::ALL.without(Rights::OF_CLUSTER),
-                None => Rights::ALL,
+                Some(_) => Permissions::ALL.without(Permissions::OF_CLUSTER),
+                None => Permissions::ALL,
             },
             (None, _) => return Err(UserError::NoRight(word.clone())),
-            (Some(right), Some(_)) if right.overlaps(Rights::OF_CLUSTER) => {
+            (Some(right), Some(_)) if right.overlaps(Permissions::OF_CLUSTER) => {
                 return Err(UserError::OfCluster(word.clone()));
             }
             (Some(right), _) => right,
@@ -467,7 +466,7 @@ fn open_or_create(nodes: &Nodes) -> Result<(Client, bool), UserError> {
         Err(error) if is_missing(&error) => client.open(USERS_DATABASE)?,
         opened => opened?,
     }
-    let tables = client.query(ringlite_node::users::HAS_TABLES, &[])?;
+    let tables = client.query(ringlite_sql::users::HAS_TABLES, &[])?;
     Ok((client, tables.rows != [[Value::Integer(2)]]))
 }
 
@@ -548,11 +547,11 @@ fn import(nodes: &Nodes, file: &Path) -> Result<(), UserError> {
             continue;
         }
         let words: Vec<_> = match user.rights {
-            Rights::ALL => vec![ALL.to_owned()],
+            Permissions::ALL => vec![ALL.to_owned()],
             rights => rights.words().map(str::to_owned).collect(),
         };
         let new = NewUser::new(name, user.password.as_deref(), grants(&words, None)?)?;
-        has_administrator |= user.rights == Rights::ALL && new.can_log_in();
+        has_administrator |= user.rights == Permissions::ALL && new.can_log_in();
         users.push(new);
         report.push(format!(
             "{name:?} has the permissions: {}",
@@ -589,7 +588,7 @@ fn reset_admin(directory: &Path, name: &str, password: &NewPassword) -> Result<(
     if !directory.join("identity").is_file() {
         return Err(UserError::NoDirectory(directory.to_owned()));
     }
-    if storage::is_in_use(directory) {
+    if ringlite_log::is_in_use(directory) {
         return Err(UserError::Runs(directory.to_owned()));
     }
     let password = match password.take()? {
@@ -660,7 +659,7 @@ fn give_all_rights(users: &Database, name: &str, password: &str) -> ringlite_rep
     let add = "INSERT INTO users (name, password) VALUES (?, ?)
                ON CONFLICT (name) DO UPDATE SET password = excluded.password;";
     let grant = "INSERT OR IGNORE INTO grants (user, database, right) VALUES (?, '', ?);";
-    let rights: Vec<_> = Rights::ALL.words().collect();
+    let rights: Vec<_> = Permissions::ALL.words().collect();
     let script = transaction(&format!(
         "{CREATE_TABLES} {add} {}",
         grant.repeat(rights.len())

@@ -83,7 +83,7 @@ impl Webhook {
     }
 
     fn monitor(&self, router: &Router) {
-        let _logs = router.node().cores.settle();
+        let _logs = router.node().cores.move_thread();
         while !router.node().has_stopped() {
             thread::sleep(POLL_INTERVAL);
             self.publish(router);
@@ -115,7 +115,7 @@ impl Webhook {
     }
 
     fn run(&self, router: &Router) {
-        let _logs = router.node().cores.settle();
+        let _logs = router.node().cores.move_thread();
         let (mut mirror, mut history, mut pause) = (None, History::default(), POLL_INTERVAL);
         while !router.node().has_stopped() {
             let advanced = self.advance(router, &mut mirror, &mut history);

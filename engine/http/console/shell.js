@@ -11,6 +11,7 @@ import { currentVerdict, monitor } from "./monitor.js";
 import { overviewView } from "./overview.js";
 import { currentRoute, linkTo } from "./routes.js";
 import { createDatabase } from "./sql.js";
+import { statementsView } from "./statements.js";
 import { button, emptyState, iconButton, notice, showDialog, showError } from "./widgets.js";
 
 /**
@@ -22,11 +23,14 @@ import { button, emptyState, iconButton, notice, showDialog, showError } from ".
 /** @type {Page[]} */
 const PAGES = [
   { name: "overview", title: "Overview", icon: "overview", create: overviewView },
+  { name: "statements", title: "Statements", icon: "history", create: statementsView },
   { name: "data", title: "Databases", icon: "database", create: dataView },
   { name: "sql", title: "SQL editor", icon: "sql", create: editorView },
   { name: "changes", title: "Changes", icon: "changes", create: changesView },
 ];
-const [OVERVIEW] = PAGES;
+const [OVERVIEW, STATEMENTS] = PAGES;
+/** These pages cover all databases. */
+const CLUSTER_PAGES = [OVERVIEW, STATEMENTS];
 
 /** @param {string} view The view in which to open it. */
 async function newDatabase(view) {
@@ -124,7 +128,8 @@ export class Shell {
     this.#lifetime.abort();
     this.#lifetime = new AbortController();
     const context = { database, parameters, signal: this.#lifetime.signal };
-    this.#view = page === OVERVIEW || names.includes(database) ? page.create(context) : null;
+    const canShow = CLUSTER_PAGES.includes(page) || names.includes(database);
+    this.#view = canShow ? page.create(context) : null;
     if (this.#view) fill(this.#content, this.#view.element);
     else this.#showMissing();
     if (isNewPage) this.#title.focus();
@@ -152,7 +157,7 @@ export class Shell {
     patch(this.#connection, connectionNotice());
     const databases = report?.databases ?? [];
     const selected = databases.find(({ name }) => name === this.#database);
-    this.#databaseControls.hidden = this.#page === OVERVIEW || databases.length === 0;
+    this.#databaseControls.hidden = CLUSTER_PAGES.includes(this.#page) || databases.length === 0;
     patch(this.#size, selected && formatBytes(selected.bytes));
     const options = databases.map(({ name }) => html("option", { value: name }, name));
     const prompt = !selected && html("option", { value: "", disabled: true }, "Choose a database");

@@ -8,9 +8,9 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderValue};
-use ringlite_node::users::Rights;
 use ringlite_replica::{Error, Result};
 use ringlite_session::BackupStream;
+use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 
 use super::dumps::{self, Conversion, Format};
@@ -30,7 +30,7 @@ pub(super) async fn backup(
     request: &Forwardable,
 ) -> Result<Response> {
     let database = database_of(&context.parameters);
-    authorize(http, context, Rights::BACKUP, Some(database))?;
+    authorize(http, context, Permissions::BACKUP, Some(database))?;
     let conversion = conversion(&context.parameters)?;
     if context.parameters.has("noleader") {
         return backup_here(http, context, &conversion, true).await;
@@ -101,7 +101,11 @@ async fn backup_here(
         }));
         return Ok(response);
     }
-    let slot = http.transfers.take(context.parameters.timeout()).await?;
+    let slot = http
+        .thread()
+        .transfers
+        .take(context.parameters.timeout())
+        .await?;
     let pages = Pages::request(http, database, is_local, &conversion.format).await?;
     let output = dumps::convert(pages, conversion.clone(), http.node.clone(), slot)?;
     // Most failures come before the first chunk, while the status can still report them.

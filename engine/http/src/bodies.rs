@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use hyper::body::{Body, Bytes, Frame, SizeHint};
-use ringlite_node::machine::memory::{Exhausted, Reservation};
+use ringlite_sql::memory::{Exhausted, Reservation};
 
 /// The maximum size of a block of received data.
 const BLOCK_BYTES: usize = 1 << 20;

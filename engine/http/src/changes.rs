@@ -14,11 +14,11 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use hyper::header::{self, HeaderMap, HeaderValue};
-use ringlite_node::changes::{ChangeBatch, ChangeCursor};
-use ringlite_node::executor;
-use ringlite_node::users::Rights;
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::executor;
 use ringlite_session::{ChangeReader, ChangeStart, Polled, WatchedDatabase, on_worker};
+use ringlite_sql::changes::{ChangeBatch, ChangeCursor};
+use ringlite_sql::users::Permissions;
 use serde_json::json;
 
 pub(super) use self::event_source::{invite_retry, is_event_source};
@@ -44,7 +44,7 @@ pub(super) async fn watch(http: &Http, context: &RequestContext) -> Result<Respo
     let (parameters, watched) = (&context.parameters, watched(http, context)?);
     let after = parameters.get("after").map(str::parse).transpose()?;
     let changed = async { Ok(watched.changed(after.unwrap_or(watched.origin())).await) };
-    let changed = executor::in_time(parameters.timeout(), changed)
+    let changed = executor::with_timeout(parameters.timeout(), changed)
         .await
         .ok()
         .transpose()?;
@@ -77,7 +77,7 @@ pub(super) async fn stream(
     };
     if start == ChangeStart::Copy {
         let timeout = context.parameters.timeout();
-        consumer.copy_slot = Some(http.change_copies.take(timeout).await?);
+        consumer.copy_slot = Some(http.thread().change_copies.take(timeout).await?);
     }
     let reader = consumer.open(start).await?;
     executor::spawn(async move { consumer.run(reader).await }).detach();
@@ -99,7 +99,7 @@ fn check_permission(http: &Http, context: &RequestContext) -> Result<()> {
     authorize(
         http,
         context,
-        Rights::READ,
+        Permissions::READ,
         Some(database_of(&context.parameters)),
     )
 }
@@ -177,6 +177,7 @@ impl Consumer {
 
     async fn take_slot(&self) -> Result<Slot> {
         self.http
+            .thread()
             .change_reads
             .take(self.context.parameters.timeout())
             .await
@@ -227,7 +228,7 @@ impl Consumer {
             // Clients discard an incomplete event.
             check_permission(&self.http, &self.context).ok()?;
             let sent = async { Ok(self.send(std::mem::take(out).into()).await) };
-            executor::in_time(LARGE_STALL_MAX, sent).await.ok()?
+            executor::with_timeout(LARGE_STALL_MAX, sent).await.ok()?
         };
         let flush = async |out: &mut Vec<u8>| match out.len() >= SLICE_BYTES {
             true => send(out).await,
@@ -276,7 +277,11 @@ impl Consumer {
             }
             (Some(Polled::Pending(_)), None) => unreachable!("a copy is always ready"),
             (Some(Polled::Pending(_)), Some(cursor)) => {
-                let feed = self.http.feeds.join(cursor, reader, shards, database);
+                let feed = self
+                    .http
+                    .thread()
+                    .feeds
+                    .join(cursor, reader, shards, database);
                 return Ok((Output::Events(Vec::new()), Source::Shared(feed, cursor)));
             }
             (None, _) => {

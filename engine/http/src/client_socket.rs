@@ -1,16 +1,17 @@
-//! The server side of a connection: detecting client disconnects, and closing gracefully.
+//! The server side of a connection: timeouts, client disconnects, moving, and closing gracefully.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::io::Result;
+use std::io::{Error, ErrorKind, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::poll_once;
 use hyper::rt::{Read, ReadBufCursor, Write};
-use ringlite_node::executor::{self, Sleep};
 use ringlite_node::server::http::discard_input;
+use ringlite_runtime::executor::{self, Sleep};
+use ringlite_runtime::tls::{Detached, Stream};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::net::sockopt;
 
@@ -19,17 +20,46 @@ use super::io::Io;
 
 /// Every response starts with these bytes.
 const RESPONSE_PREFIX: &[u8] = b"HTTP/1.";
+/// The timeout for receiving a request's headers, including the idle time before it.
+const HEAD_TIME_MAX: Duration = Duration::from_secs(120);
 /// How often the connection is checked while a request runs.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Requests that complete sooner are never probed.
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
+/// An idle connection keeps this much of each buffer.
+const IDLE_BUFFER_BYTES: usize = 2 << 10;
 /// How long a rejected client may continue to send before the connection is reset.
 const DISCARD_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A client's connection. hyper reads and writes it through a shared reference.
 pub(super) struct ClientSocket(RefCell<State>);
 
+/// A connection on its way to another executor.
+pub(super) struct DetachedSocket {
+    stream: Detached,
+    /// All that was received, from the start of the current request.
+    unread: Vec<u8>,
+    probe_bytes: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// hyper has been reading the head of a request since this time.
+    Head(Instant),
+    Request,
+    /// The response has begun. hyper reads again when it is complete.
+    Response,
+    /// The request continues on another executor.
+    Moving,
+}
+
 struct State {
+    phase: Phase,
+    /// What hyper has been passed of the current request, if that can still move.
+    recorded: Vec<u8>,
+    is_recording: bool,
+    /// Expires no later than the timeout of the current or next head.
+    head_timer: Sleep,
     io: Io,
     framing: Framing,
     /// Received, and not yet passed to hyper from `unread_from` on.
@@ -47,11 +77,16 @@ struct State {
 }
 
 impl ClientSocket {
-    pub(super) fn new(io: Io) -> Self {
+    /// Wraps a stream from which the bytes in `unread` have already been received.
+    pub(super) fn new(stream: Stream, unread: Vec<u8>) -> Self {
         Self(RefCell::new(State {
-            io,
+            phase: Phase::Head(Instant::now()),
+            recorded: Vec::new(),
+            is_recording: true,
+            head_timer: executor::sleep(HEAD_TIME_MAX),
+            io: Io::new(stream, Vec::new()),
             framing: Framing::default(),
-            unread: Vec::new(),
+            unread,
             unread_from: 0,
             next_check: None,
             probe_bytes: 0,
@@ -61,14 +96,74 @@ impl ClientSocket {
         }))
     }
 
-    /// hyper has parsed the head of a request. `body_bytes` is `None` for a chunked body.
-    pub(super) fn begin_body(&self, body_bytes: Option<u64>) {
-        self.0.borrow_mut().framing.begin_body(body_bytes);
+    pub(super) fn attach(detached: DetachedSocket) -> Result<Self> {
+        let mut socket = Self::new(Stream::attach(detached.stream)?, detached.unread);
+        socket.0.get_mut().probe_bytes = detached.probe_bytes;
+        Ok(socket)
     }
 
-    /// The request has been read completely.
-    pub(super) fn end_body(&self) {
-        self.0.borrow_mut().framing = Framing::Idle;
+    pub(super) fn detach(self) -> Result<DetachedSocket> {
+        let mut state = self.0.into_inner();
+        debug_assert!(state.is_recording && state.is_flushed);
+        (state.recorded).extend_from_slice(&state.unread[state.unread_from..]);
+        Ok(DetachedSocket {
+            stream: state.io.into_stream().into_inner().detach()?,
+            unread: state.recorded,
+            probe_bytes: state.probe_bytes,
+        })
+    }
+
+    /// hyper has parsed the head of a request. Returns the size of the whole request, which like
+    /// `body_bytes` is `None` for a chunked body.
+    pub(super) fn begin_request(&self, body_bytes: Option<u64>) -> Option<u64> {
+        let state = &mut *self.0.borrow_mut();
+        state.phase = Phase::Request;
+        state.framing.begin_body(body_bytes);
+        body_bytes.map(|bytes| bytes.saturating_add(state.recorded.len() as u64))
+    }
+
+    /// The current request stays on this executor, and may be large.
+    pub(super) fn stop_recording(&self) {
+        self.0.borrow_mut().is_recording = false;
+    }
+
+    /// The current request moves to another executor.
+    pub(super) fn stop_reading(&self) {
+        self.0.borrow_mut().phase = Phase::Moving;
+    }
+
+    /// The request has been read completely, and its response begins.
+    pub(super) fn end_request(&self) {
+        let state = &mut *self.0.borrow_mut();
+        (state.phase, state.framing) = (Phase::Response, Framing::Idle);
+        state.is_recording = true;
+        state.recorded.clear();
+        state.recorded.shrink_to(IDLE_BUFFER_BYTES);
+    }
+
+    /// Whether hyper has written all responses, and waits for the head of a request.
+    pub(super) fn awaits_request(&self) -> bool {
+        matches!(self.0.borrow().phase, Phase::Head(_))
+    }
+
+    pub(super) fn is_flushed(&self) -> bool {
+        self.0.borrow().is_flushed
+    }
+
+    /// Ready when the head of a request is overdue.
+    pub(super) fn poll_head_timeout(&self, context: &mut Context<'_>) -> Poll<Error> {
+        let state = &mut *self.0.borrow_mut();
+        loop {
+            ready!(Pin::new(&mut state.head_timer).poll(context));
+            let waited = match state.phase {
+                Phase::Head(since) => since.elapsed(),
+                _ => Duration::ZERO,
+            };
+            match HEAD_TIME_MAX.checked_sub(waited) {
+                Some(left) => state.head_timer = executor::sleep(left),
+                None => return Poll::Ready(ErrorKind::TimedOut.into()),
+            }
+        }
     }
 
     /// Makes every end of the connection a reset, also a crash, unless hyper completes the
@@ -129,6 +224,8 @@ impl State {
         match RESPONSE_PREFIX.get(self.probe_bytes..=self.probe_bytes) {
             Some(byte) if self.is_flushed => {
                 self.probe_bytes += ready!(Pin::new(&mut self.io).poll_write(context, byte))?;
+                // TLS may have buffered it. hyper flushes whenever it is polled.
+                self.is_flushed = false;
                 Poll::Ready(Ok(()))
             }
             _ => Poll::Pending,
@@ -151,16 +248,30 @@ impl Read for &ClientSocket {
         mut into: ReadBufCursor<'_>,
     ) -> Poll<Result<()>> {
         let state = &mut *self.0.borrow_mut();
+        match state.phase {
+            // The connection moves without a wake-up, as soon as it is flushed.
+            Phase::Moving => return Poll::Pending,
+            Phase::Response => state.phase = Phase::Head(Instant::now()),
+            Phase::Head(_) | Phase::Request => {}
+        }
         let capacity = into.remaining();
-        let mut pass = |input: &[u8]| state.framing.pass(input, capacity, |at| into.put_slice(at));
+        let mut pass = |input: &[u8]| {
+            let count = state.framing.pass(input, capacity, |at| into.put_slice(at));
+            if state.is_recording {
+                state.recorded.extend_from_slice(&input[..count]);
+            }
+            count
+        };
         if state.unread.is_empty() {
             return state.io.poll_receive(context, usize::MAX, |received| {
-                state.unread = received[pass(received)..].to_vec();
+                state.unread.extend_from_slice(&received[pass(received)..]);
             });
         }
         state.unread_from += pass(&state.unread[state.unread_from..]);
         if state.unread_from == state.unread.len() {
-            (state.unread, state.unread_from) = (Vec::new(), 0);
+            state.unread_from = 0;
+            state.unread.clear();
+            state.unread.shrink_to(IDLE_BUFFER_BYTES);
         }
         Poll::Ready(Ok(()))
     }

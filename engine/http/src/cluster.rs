@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_node::executor;
-use ringlite_node::status::{MemberStatus, ShardStatus};
+use ringlite_protocol::status::{MemberStatus, ShardStatus};
 use ringlite_replica::Status;
 use ringlite_replica::request::Account;
+use ringlite_runtime::executor;
 use serde_json::{Value, json};
 
 use super::parameters::Parameters;

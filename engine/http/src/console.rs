@@ -6,15 +6,16 @@ use std::time::Duration;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringlite_node::executor;
-use ringlite_node::status::{MemberStatus, NodeStatus};
-use ringlite_node::users::{ANYBODY, Rights};
-use ringlite_node::wire::Principal;
+use ringlite_client::{Client, ClientError};
+use ringlite_protocol::Principal;
+use ringlite_protocol::status::{MemberStatus, NodeStatus};
 use ringlite_replica::Result;
 use ringlite_replica::request::{Admin, Request};
+use ringlite_runtime::executor;
+use ringlite_sql::users::{ANYBODY, Permissions};
 use serde_json::{Value, json};
 
-use super::operations::{at_leader, authorize, leading_shard, respond};
+use super::operations::{at_leader, authorize, bad_request, leading_shard, respond};
 use super::relay::Forwardable;
 use super::requests::{RequestContext, database_of, json_response};
 use super::responses::{Response, build_response, plain};
@@ -32,6 +33,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 pub(super) const SESSION_PATH: &str = "/console/session";
 /// Less than the interval at which the page polls.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+/// A cancellation is most needed on a node that is busy.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A file of the console. The files contain no data, so anyone may load them.
 pub(super) fn file(http: &Http, request: &Parts) -> Option<Response> {
@@ -71,6 +74,10 @@ pub(super) async fn serve(
 ) -> Response {
     let json = match (&request.parts.method, request.parts.uri.path()) {
         (&Method::GET, "/console/status") => status(http, context).await,
+        (&Method::GET, "/console/statements") => statements(http, context).await,
+        (&Method::POST, "/console/statements/cancel") => {
+            return respond(http, context, cancel_statement(http, context).await);
+        }
         (&Method::POST, "/console/cancel") => {
             return respond(http, context, cancel(http, context, request).await);
         }
@@ -95,19 +102,31 @@ pub(super) fn session(http: &Http, login: std::result::Result<&Principal, &str>)
     build_response(StatusCode::OK, super::responses::JSON, json.to_string())
 }
 
-/// The leader's status if it responds, and otherwise this node's, with a probe of each member.
-async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
-    let (own, mut databases) = http.node.overview().await;
-    let id = own.first.id;
+/// This node's status, followed by those of the other members that respond to `request`.
+async fn all_statuses(
+    http: &Rc<Http>,
+    own: &NodeStatus,
+    request: fn(&mut Client) -> std::result::Result<NodeStatus, ClientError>,
+) -> Vec<NodeStatus> {
     let probe = |member: &MemberStatus| {
         let (http, address) = (Rc::clone(http), member.address.clone());
-        executor::spawn(async move { probes::status_at(&http, &address, PROBE_TIMEOUT).await })
+        executor::spawn(
+            async move { probes::request_at(&http, &address, PROBE_TIMEOUT, request).await },
+        )
     };
-    let others = own.first.members.iter().filter(|member| member.id != id);
+    let others = own.first.members.iter().filter(|it| it.id != own.first.id);
     let mut all = vec![own.clone()];
     for probe in Vec::from_iter(others.map(probe)) {
         all.extend(probe.await.ok().flatten());
     }
+    all
+}
+
+/// The leader's status if it responds, and otherwise this node's, with a probe of each member.
+async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
+    let (own, mut databases) = http.node.overview().await;
+    let id = own.first.id;
+    let all = all_statuses(http, &own, Client::node_status).await;
     let leaders = all.iter().filter(|status| status.first.is_serving_leader());
     let mut status: NodeStatus = leaders
         .max_by_key(|it| it.first.term)
@@ -116,7 +135,9 @@ async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
     status.add_probes(&all);
     let shards = &http.node.shards;
     shards.restrict(&mut status, context.account);
-    databases.retain(|it| shards.users().rights(context.account, Some(&it.name)) != Rights::NONE);
+    databases.retain(|it| {
+        shards.users().permissions(context.account, Some(&it.name)) != Permissions::NONE
+    });
     let databases = databases
         .iter()
         .map(|it| json!({"name": it.name, "bytes": it.page_size * it.page_count}));
@@ -129,6 +150,41 @@ async fn status(http: &Rc<Http>, context: &RequestContext) -> Value {
     })
 }
 
+/// The running statements and the statement totals of all members, or null without the permission.
+/// A browser may answer a 401 with its own prompt.
+async fn statements(http: &Rc<Http>, context: &RequestContext) -> Value {
+    let permissions = http.node.shards.users().permissions(context.account, None);
+    if !permissions.has(Permissions::OPERATE) {
+        return Value::Null;
+    }
+    let (mut status, _) = http.node.overview().await;
+    status.statement_totals = http.node.shards.report_statement_totals().await;
+    status.add_probes(&all_statuses(http, &status, Client::node_status_with_totals).await);
+    http.node.shards.restrict(&mut status, context.account);
+    json!({"running": status.running_statements, "totals": status.statement_totals})
+}
+
+/// Cancels a statement or a lock holder, on whichever member has it.
+async fn cancel_statement(http: &Rc<Http>, context: &RequestContext) -> Result<Response> {
+    authorize(http, context, Permissions::OPERATE, None)?;
+    let id = context.parameters.get("id").and_then(|id| id.parse().ok());
+    let id: u64 = id.ok_or_else(|| bad_request("id must be the number of a statement"))?;
+    let mut is_cancelled = http.node.shards.cancel_statement(id).await;
+    for address in http.node.shards.members().iter() {
+        if !is_cancelled && **address != *http.node.address {
+            let cancel = move |node: &mut Client| node.stop_statement(id);
+            let response = probes::request_at(http, address, CANCEL_TIMEOUT, cancel).await;
+            is_cancelled = response == Ok(Some(true));
+        }
+    }
+    match is_cancelled {
+        true => Ok(plain(StatusCode::OK, "")),
+        false => Err(bad_request(
+            "the statement has ended, or its node does not respond",
+        )),
+    }
+}
+
 /// Cancels the write transaction of a database, as `ringlite cluster cancel` does.
 async fn cancel(
     http: &Rc<Http>,
@@ -136,7 +192,7 @@ async fn cancel(
     request: &Forwardable,
 ) -> Result<Response> {
     let database = database_of(&context.parameters);
-    authorize(http, context, Rights::OPERATE, Some(database))?;
+    authorize(http, context, Permissions::OPERATE, Some(database))?;
     let attempt = async || {
         leading_shard(http, database)?;
         let (session, name) = (

@@ -10,9 +10,9 @@ use flate2::write::GzEncoder;
 use flume::{Receiver, Sender};
 use futures_lite::future::block_on;
 use hyper::body::Bytes;
-use ringlite_node::machine::memory::Reservation;
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::{BusyReason, Error, rows::RowBatch, rows::Value};
+use ringlite_sql::memory::Reservation;
 use ringlite_syntax::dump::{self, Snapshot};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ffi};
@@ -68,7 +68,7 @@ pub(super) fn convert(
     let (client, output) = flume::bounded(CHUNKS_IN_FLIGHT);
     let thread = std::thread::Builder::new().name("ringlite-dump".into());
     let spawned = thread.spawn(move || {
-        let (_logs, _slot) = (node.cores.settle(), slot);
+        let (_logs, _slot) = (node.cores.move_thread(), slot);
         let chunks = BufWriter::with_capacity(CHUNK_BYTES, Chunks(&client));
         let job = Job {
             format: conversion.format,

@@ -111,7 +111,7 @@ fn encoding(byte: u8) -> Option<&'static [u8]> {
 }
 
 /// Passes all of `input` in chunks of `chunk_bytes`, and checks the contract of [`Framing::pass`].
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn pass_all(input: &[u8], chunk_bytes: usize, capacity: usize) -> Vec<u8> {
     let (mut framing, mut all) = (Framing::default(), Vec::new());
     for mut chunk in input.chunks(chunk_bytes) {

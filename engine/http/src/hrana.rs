@@ -3,6 +3,7 @@
 //! A stream is a session on the leader. Other nodes relay its requests, so a baton is valid at any
 //! node, and clients need not reach the leader's address.
 
+mod chain;
 mod errors;
 mod execution;
 mod output;
@@ -17,14 +18,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
-use ringlite_node::executor;
-use ringlite_node::users::Rights;
 use ringlite_raft::FormatLevel;
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
+use ringlite_runtime::executor;
 use ringlite_session::{
     Attempted, BatchLevel, Failure, ShardClient, WriteId, only_disables_foreign_keys,
 };
+use ringlite_sql::users::Permissions;
 use ringlite_syntax::statement_text::{first_keyword, is_script, is_single_select, may_commit};
 use ringlite_syntax::tokens::is_one_of;
 
@@ -52,6 +53,12 @@ enum Endpoint {
 pub(super) fn has_path(path: &str) -> bool {
     let first = path.split('/').find(|segment| !segment.is_empty());
     matches!(first, Some("v2" | "v3" | "hrana"))
+}
+
+/// The database of a pipeline or cursor.
+pub(super) fn database_of(path: &str) -> Option<&str> {
+    let (database, endpoint) = parse_path(path).ok()?;
+    (endpoint != Endpoint::Version).then_some(database)
 }
 
 /// The response to a request without valid credentials.
@@ -83,7 +90,7 @@ fn parse_path(path: &str) -> Result<(&str, Endpoint), Problem> {
 pub(super) async fn serve(
     http: &Rc<Http>,
     context: &RequestContext,
-    request: Forwardable,
+    request: &mut Forwardable,
 ) -> Response {
     let served = try_serve(http, context, request).await;
     served.unwrap_or_else(|problem| problem.response())
@@ -92,7 +99,7 @@ pub(super) async fn serve(
 async fn try_serve(
     http: &Rc<Http>,
     context: &RequestContext,
-    mut request: Forwardable,
+    request: &mut Forwardable,
 ) -> Result<Response, Problem> {
     let uri = request.parts.uri.clone();
     let (database, endpoint) = parse_path(uri.path())?;
@@ -118,7 +125,7 @@ async fn try_serve(
     let key = request.parts.headers.get(IDEMPOTENCY_KEY);
     let stateless = stateless(http, context, database, &parsed, key.is_some()).await?;
     let id = match (key, &stateless) {
-        (Some(key), Some(_)) => id_of_key(http, context, key, (database, b"hrana"), &request).await,
+        (Some(key), Some(_)) => id_of_key(http, context, key, (database, b"hrana"), request).await,
         (Some(_), None) => return Err(Problem::key_has_no_effect()),
         (None, Some(_)) => WriteId::Automatic,
         (None, None) => WriteId::None,
@@ -132,7 +139,7 @@ async fn try_serve(
         parsed,
     };
     let attempt = async |tag| call.attempt(tag).await;
-    let response = route(http, context, (database, id), &request, attempt).await;
+    let response = route(http, context, (database, id), request, attempt).await;
     let mut response = response.inspect_err(|error| context.report_denial(http, error))?;
     if let Some(shard) = http.router.shard(database) {
         positions::add(&mut response, shard);
@@ -160,8 +167,15 @@ fn commits_nothing(parsed: &Parsed) -> bool {
     stored.retain(|_, _| parsed.baton.is_none());
     let texts = statements.map(|at| at.sql.as_ref().or(stored.get(&at.sql_id).copied()));
     let texts = texts.map(|sql| sql.map(|sql| &*sql.0));
-    let mut writes =
-        texts.filter(|sql| !sql.is_some_and(|sql| is_single_select(sql) || begins(sql)));
+    // Any number of steps can name one stored text, which is scanned only once.
+    let mut known = HashMap::new();
+    let mut is_harmless = |sql: &str| {
+        let scan = || is_single_select(sql) || begins(sql);
+        *known
+            .entry((sql.as_ptr().addr(), sql.len()))
+            .or_insert_with(scan)
+    };
+    let mut writes = texts.filter(|sql| !sql.is_some_and(&mut is_harmless));
     let baton = parsed
         .baton
         .as_ref()
@@ -231,9 +245,10 @@ impl Call<'_> {
         let (context, (batch, results)) = (self.context, stateless.batch(self.parsed.bytes));
         let (owner, level) = ((context.account, self.database), BatchLevel::Linearizable);
         let run = (self.http.batches).run(owner, &batch, level, tag, &context.has_created);
-        let answers = stateless.answers(&self.parsed.requests, run.await?, |error| {
-            context.report_denial(self.http, error);
-        });
+        let report = |error: &Error| context.report_denial(self.http, error);
+        let answers = stateless
+            .answers(&self.parsed.requests, run.await?, report)
+            .await;
         let memory = (Arc::clone(&self.parsed.memory), results);
         Ok(output::pipeline(None, answers, memory))
     }
@@ -250,14 +265,15 @@ impl Call<'_> {
             bytes,
         } = &self.parsed;
         let (users, account) = (self.http.node.shards.users(), self.context.account);
-        if users.rights(account, Some(self.database)) == Rights::NONE {
-            let refused = users.refused(account, Rights::NONE, Some(self.database));
+        if users.permissions(account, Some(self.database)) == Permissions::NONE {
+            let refused = users.refused(account, Permissions::NONE, Some(self.database));
             return Err(Error::from(refused).into());
         }
         let closes = matches!(requests.last(), Some(Request::Close));
         let owner = (account, self.database);
         let mut lease = match self
             .http
+            .shared
             .streams
             .lease(users, baton.as_deref(), owner, closes)
         {
@@ -275,7 +291,7 @@ impl Call<'_> {
 }
 
 /// Fuzz entry point for the parsers of paths, bodies and batons.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn parse_anything(bytes: &[u8]) {
     drop((request::parse(bytes, false), request::parse(bytes, true)));
     if let Ok(text) = std::str::from_utf8(bytes) {

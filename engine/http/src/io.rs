@@ -1,15 +1,14 @@
-//! Adapters from the executor's streams and timers to hyper's I/O traits.
+//! Adapters from the executor's streams to hyper's I/O traits.
 
 use std::cell::RefCell;
 use std::io::Result;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_lite::{AsyncRead as _, AsyncWrite as _};
-use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
-use ringlite_node::executor;
-use ringlite_node::tls::{AsyncStream, Stream};
+use hyper::rt::{Read, ReadBufCursor, Write};
+use ringlite_runtime::tls::{AsyncStream, Stream};
 
 /// How long a write may stall because the peer is not reading.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -83,31 +82,5 @@ impl Write for Io {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
         Pin::new(&mut self.stream).poll_close(context)
-    }
-}
-
-/// hyper's timer, backed by the executor.
-#[derive(Clone, Copy)]
-pub(super) struct Clock;
-
-struct Timeout(executor::Sleep);
-
-impl Future for Timeout {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.0).poll(context)
-    }
-}
-
-impl Sleep for Timeout {}
-
-impl Timer for Clock {
-    fn sleep(&self, time: Duration) -> Pin<Box<dyn Sleep>> {
-        Box::pin(Timeout(executor::sleep(time)))
-    }
-
-    fn sleep_until(&self, end: Instant) -> Pin<Box<dyn Sleep>> {
-        self.sleep(end.saturating_duration_since(Instant::now()))
     }
 }

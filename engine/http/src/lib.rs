@@ -1,10 +1,19 @@
 //! The HTTP APIs of rqlite and libSQL, with metrics and health checks. See [`serve`].
 //!
-//! It runs on its own threads, and reaches the shards through the session layer.
+//! Small SQL requests are served on the event loop of their database's shard, and all others on the
+//! HTTP thread. Both run the same code, and a connection moves between them: start with
+//! `placement.rs` and `connection.rs`.
+//!
+//! Applications use the `ringlite` crate.
 
 // | file | purpose |
 // |---|---|
-// | `connection.rs` | serving a connection; authentication |
+// | `placement.rs` | which executor serves a request; moving connections |
+// | `shard_service.rs` | serving on a shard's event loop |
+// | `time_budget.rs`, `pacer.rs` | yielding to its other tasks |
+// | `connection.rs` | serving a connection on one executor |
+// | `link_service.rs`, `detached.rs` | serving a request from a follower's link |
+// | `admission.rs` | authentication; the headers of all responses |
 // | `client_socket.rs`, `framing.rs` | half-closed and rejected connections; unencoded URLs |
 // | `origins.rs` | accepted host names and origins, CORS |
 // | `request_body.rs` | reading and decompressing a request's body |
@@ -28,16 +37,19 @@
 // | `scratch.rs`, `slots.rs` | temporary files for these; bounds on concurrent requests |
 // | `membership.rs` | removing members and transferring leadership |
 // | `readiness.rs`, `probes.rs` | `/readyz`; requesting the status of other nodes |
-// | `metrics.rs` | the node's metrics |
+// | `metrics.rs`, `status_counts.rs` | the node's metrics |
 // | `exposition.rs` | Prometheus and JSON output of metrics |
-// | `io.rs` | stream and timer adapters for hyper |
+// | `io.rs` | stream adapters for hyper |
 // | `relay.rs` | sending a request to the leader |
 // | `shutdown.rs` | draining queues and connections at a clean stop |
 // | `cluster.rs` | cluster status in rqlite's format |
 
-#[macro_use]
-extern crate ringlite_node;
+#![forbid(unsafe_code)]
 
+#[macro_use]
+extern crate ringlite_runtime;
+
+mod admission;
 mod backups;
 mod bodies;
 mod changes;
@@ -46,17 +58,21 @@ mod cluster;
 mod connection;
 #[cfg(feature = "console")]
 mod console;
+mod detached;
 mod dumps;
 mod exposition;
 mod framing;
 mod hrana;
 mod io;
+mod link_service;
 mod membership;
 mod merging;
 mod metrics;
 mod operations;
 mod origins;
+mod pacer;
 mod parameters;
+mod placement;
 mod positions;
 mod probes;
 mod queries;
@@ -70,27 +86,34 @@ mod results;
 mod routes;
 mod scratch;
 mod scripts;
+mod shard_service;
 mod shutdown;
 mod slots;
 mod statements;
+mod status_counts;
+mod time_budget;
 mod uploads;
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use hyper::header::HeaderValue;
+use placement::{Arrival, Executor, Executors};
 use queues::Queues;
 use relay::ConnectionPool;
 use ringlite_api::Node;
-use ringlite_node::executor::{self, Spin};
-use ringlite_node::server::http::HttpCaller;
 use ringlite_node::server::logins::Logins;
+use ringlite_node::shard::Shard;
 use ringlite_node::startup::NodeHandle;
 use ringlite_replica::BusyReason;
-use ringlite_session::{BatchRunner, Router};
+use ringlite_runtime::executor::{self, Spin};
+use ringlite_session::{BatchAdmission, BatchRunner, Router};
+use ringlite_sql::users::Passwords;
+use shard_service::ShardService;
 use shutdown::Shutdown;
 use slots::Slots;
+use status_counts::{StatusCounter, StatusCounts};
+use time_budget::TimeBudget;
 
 /// Uploads and converted backups that run concurrently. Each has temporary files.
 const TRANSFERS_MAX: usize = 8;
@@ -101,27 +124,89 @@ const CHANGE_READS_MAX: usize = 2;
 /// Initial copies that are being sent to such consumers. Each has a temporary file.
 const CHANGE_COPIES_MAX: usize = 16;
 
-/// The state that all connections share.
+/// The state that all executors of a node share.
+struct Shared {
+    router: Arc<Router>,
+    executors: Executors,
+    batches: Arc<BatchAdmission>,
+    passwords: Arc<Passwords>,
+    streams: Arc<hrana::Streams>,
+    status_counts: StatusCounts,
+}
+
+/// The state that the connections of one executor share.
 struct Http {
+    shared: Arc<Shared>,
+    executor: Executor,
     node: NodeHandle,
+    /// The node's address, if it is valid in a header.
+    address: Option<HeaderValue>,
     router: Arc<Router>,
     batches: BatchRunner,
     pool: ConnectionPool,
     logins: Logins,
-    queues: Queues,
-    streams: Rc<hrana::Streams>,
     shutdown: Shutdown,
+    budget: TimeBudget,
+    status_counter: Arc<StatusCounter>,
+    /// `None` on a shard.
+    thread: Option<ThreadState>,
+}
+
+/// The state of the endpoints that only the HTTP thread serves.
+struct ThreadState {
+    queues: Queues,
     transfers: Slots,
     probes: Slots,
     feeds: changes::Feeds,
     change_reads: Slots,
     change_copies: Slots,
-    /// The number of responses by status code.
-    status_counts: RefCell<BTreeMap<u16, u64>>,
 }
 
-/// Starts serving the HTTP API on the node's ports, on its own thread, until the node stops. Call
-/// it once per node.
+impl Http {
+    /// Creates it on the executor of `shard`, or on that of the HTTP thread.
+    fn new(shared: Arc<Shared>, shard: Option<&Rc<Shard>>) -> Rc<Self> {
+        let (router, node) = (&shared.router, shared.router.node());
+        let (users, admission) = (node.shards.users(), Arc::clone(&shared.batches));
+        let http = Rc::new(Self {
+            executor: shard.map_or(Executor::Thread, |at| Executor::Shard(at.place().number)),
+            node: node.clone(),
+            address: HeaderValue::from_str(&node.address).ok(),
+            router: Arc::clone(router),
+            batches: BatchRunner::new(Arc::clone(router), admission, shard.cloned()),
+            pool: ConnectionPool::new(node.tls.clone()),
+            logins: Logins::sharing(Arc::clone(users), Arc::clone(&shared.passwords)),
+            shutdown: Shutdown::default(),
+            budget: TimeBudget::start(),
+            status_counter: shared.status_counts.new_counter(),
+            thread: shard.is_none().then(|| ThreadState {
+                queues: Queues::default(),
+                transfers: Slots::new(TRANSFERS_MAX, BusyReason::Transfers),
+                probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
+                feeds: changes::Feeds::default(),
+                change_reads: Slots::new(CHANGE_READS_MAX, BusyReason::ChangeConsumers),
+                change_copies: Slots::new(CHANGE_COPIES_MAX, BusyReason::ChangeConsumers),
+            }),
+            shared,
+        });
+        let sessions = Rc::clone(&http);
+        executor::spawn(async move { sessions.batches.close_idle_sessions().await }).detach();
+        http
+    }
+
+    fn thread(&self) -> &ThreadState {
+        let state = self.thread.as_ref();
+        state.expect("this endpoint is served on the HTTP thread")
+    }
+
+    /// Serves the connections that move to this executor, until no more can come.
+    async fn accept(self: &Rc<Self>, arrivals: &flume::Receiver<Arrival>) {
+        while let Ok(arrival) = arrivals.recv_async().await {
+            connection::receive(self, arrival);
+        }
+    }
+}
+
+/// Starts serving the HTTP API on the node's ports, until the node stops. Call it once per node.
 ///
 /// ```no_run
 /// let node = ringlite::Node::builder("data").listen("127.0.0.1:9001").start()?;
@@ -134,62 +219,45 @@ struct Http {
 /// Fails if the thread cannot be started.
 pub fn serve(node: &Node) -> std::io::Result<()> {
     let (node, router) = node.internals();
-    let router = Arc::clone(router);
-    let (node, callers, steps) = (node.handle().clone(), node.open_http(), node.stop_steps());
+    let (executors, arrivals) = Executors::new();
+    let cores = node.handle().cores.clone();
+    let shared = Arc::new(Shared {
+        router: Arc::clone(router),
+        executors,
+        batches: Arc::default(),
+        passwords: Arc::new(Passwords::new(cores.clone())),
+        streams: Arc::default(),
+        status_counts: StatusCounts::default(),
+    });
+    let (for_shards, steps) = (Arc::clone(&shared), node.stop_steps());
     let thread = std::thread::Builder::new().name("ringlite-http".into());
     thread.spawn(move || {
-        let _logs = node.cores.settle();
-        scratch::remove_leftovers(&node);
-        let cores = node.cores.clone();
-        let http = Rc::new(Http {
-            batches: BatchRunner::new(Arc::clone(&router)),
-            router,
-            pool: ConnectionPool::new(node.tls.clone()),
-            logins: Logins::new(Arc::clone(node.shards.users()), node.cores.clone()),
-            queues: Queues::default(),
-            streams: Rc::default(),
-            shutdown: Shutdown::default(),
-            transfers: Slots::new(TRANSFERS_MAX, BusyReason::Transfers),
-            probes: Slots::new(PROBES_MAX, BusyReason::StatusRequests),
-            feeds: changes::Feeds::default(),
-            change_reads: Slots::new(CHANGE_READS_MAX, BusyReason::ChangeConsumers),
-            change_copies: Slots::new(CHANGE_COPIES_MAX, BusyReason::ChangeConsumers),
-            status_counts: RefCell::default(),
-            node,
-        });
+        let _logs = cores.move_thread();
+        scratch::remove_leftovers(shared.router.node());
         let server = async move {
-            let sessions = Rc::clone(&http);
-            executor::spawn(async move { sessions.batches.close_idle_sessions().await }).detach();
-            futures_lite::future::or(accept(&http, callers), shutdown::run(&http, steps)).await;
+            let http = Http::new(shared, None);
+            let stops = shutdown::run(&http, steps, &arrivals);
+            futures_lite::future::or(http.accept(&arrivals), stops).await;
         };
         if let Err(error) = executor::run(cores, Spin::default(), server) {
             error!("the HTTP server failed: {error}");
         }
     })?;
+    node.open_http(Box::new(move || {
+        Rc::new(ShardService::new(Arc::clone(&for_shards)))
+    }));
     Ok(())
 }
 
-async fn accept(http: &Rc<Http>, callers: flume::Receiver<HttpCaller>) {
-    while let Ok(caller) = callers.recv_async().await {
-        let served = connection::serve(Rc::clone(http), caller);
-        let served = async {
-            if let Err(error) = served.await {
-                debug!("HTTP connection closed: {error}");
-            }
-        };
-        executor::spawn(served).detach();
-    }
-}
-
 /// Fuzz entry point for all parsers of requests.
-#[cfg(fuzzing)]
+#[cfg(feature = "fuzzing")]
 pub fn fuzz_request(bytes: &[u8]) {
     drop(statements::read(bytes));
     hrana::parse_anything(bytes);
     drop(framing::pass_all(bytes, 7, 5));
     if let Ok(query) = std::str::from_utf8(bytes) {
         drop(parameters::Parameters::of(query));
-        if let Ok(position) = query.parse::<ringlite_node::wire::position::Position>() {
+        if let Ok(position) = query.parse::<ringlite_protocol::position::Position>() {
             assert_eq!(position.to_string().parse(), Ok(position));
         }
     }

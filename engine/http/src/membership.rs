@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
-use ringlite_node::executor;
-use ringlite_node::users::Rights;
 use ringlite_raft::NodeId;
 use ringlite_replica::request::{MemberRequest, Request};
 use ringlite_replica::{Error, Result, Status};
+use ringlite_runtime::executor;
+use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 use serde_json::{Map, Value};
 
@@ -29,7 +29,7 @@ pub(super) async fn remove(
     context: &RequestContext,
     request: &Forwardable,
 ) -> Result<Response> {
-    authorize(http, context, Rights::OPERATE, None)?;
+    authorize(http, context, Permissions::OPERATE, None)?;
     let id = id_in(&request.body)?.ok_or_else(invalid_body)?;
     let Ok(id) = id.parse().map(NodeId) else {
         return Ok(plain(StatusCode::OK, ""));
@@ -53,7 +53,7 @@ pub(super) async fn step_down(
     context: &RequestContext,
     request: &Forwardable,
 ) -> Result<Response> {
-    authorize(http, context, Rights::OPERATE, None)?;
+    authorize(http, context, Permissions::OPERATE, None)?;
     let unknown =
         |id: &dyn std::fmt::Display| bad_request(format!("no member has the id {id:.40}"));
     let to = id_in(&request.body)?.map(|id| id.parse().map(NodeId).map_err(|_| unknown(&id)));

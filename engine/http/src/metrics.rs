@@ -3,15 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
-use ringlite_node::executor;
 use ringlite_node::shard::handles::{FollowerReadCounts, ShardHandle};
-use ringlite_node::stages::Stage;
-use ringlite_node::status::{BackupStatus, ShardStatus, WebhookStatus};
-use ringlite_node::storage;
-use ringlite_node::users::Rights;
-use ringlite_node::wire::DatabaseEntry;
+use ringlite_protocol::DatabaseEntry;
+use ringlite_protocol::status::{BackupStatus, ShardStatus, WebhookStatus};
 use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::Account;
+use ringlite_runtime::executor;
+use ringlite_runtime::stages::Stage;
+use ringlite_sql::users::Permissions;
 
 use super::Http;
 use super::exposition::{Kind, Metrics};
@@ -25,6 +24,7 @@ pub(super) async fn read(http: &Http, account: Account) -> Metrics {
     put_shards(&mut metrics, &measured.shards);
     put_members(&mut metrics, measured.shards.first());
     put_stages(&mut metrics, &measured.shards);
+    put_slow_commits(&mut metrics, &measured.shards);
     let help = "Longest event-loop stall of a shard in the last few minutes.";
     let stalls = metrics.begin("ringlite_core_held_seconds", Kind::Gauge, help);
     for (shard, status) in measured.shards.iter().enumerate() {
@@ -126,9 +126,9 @@ fn put_databases(metrics: &mut Metrics, http: &Http, account: Account, all: &[Da
             .node
             .shards
             .users()
-            .rights(account, Some(&database.name))
+            .permissions(account, Some(&database.name))
         {
-            Rights::NONE => *hidden_bytes.get_or_insert(0.0) += bytes,
+            Permissions::NONE => *hidden_bytes.get_or_insert(0.0) += bytes,
             _ => sizes.put(&[("database", &database.name)], bytes),
         }
     }
@@ -265,9 +265,32 @@ fn put_stages(metrics: &mut Metrics, shards: &[ShardStatus]) {
     }
 }
 
+/// The number of the slowest commits, and their time by cause.
+fn put_slow_commits(metrics: &mut Metrics, shards: &[ShardStatus]) {
+    let all = || {
+        let numbered = shards.iter().enumerate();
+        numbered.filter_map(|(shard, it)| Some((shard_label(shard), it.slow_commits.as_ref()?)))
+    };
+    let help = "Commits that were among the slowest 1% of their 10 seconds.";
+    let commits = metrics.begin("ringlite_slow_commits_total", Kind::Counter, help);
+    for (shard, slow) in all() {
+        commits.put(&[("shard", &shard)], slow.count as f64);
+    }
+    let help = "Time that the slowest 1% of the commits have spent, by cause.";
+    let seconds = metrics.begin("ringlite_slow_commit_seconds_total", Kind::Counter, help);
+    for (shard, slow) in all() {
+        for (cause, time_us) in &slow.causes_us {
+            seconds.put(
+                &[("shard", &shard), ("cause", cause)],
+                *time_us as f64 / 1e6,
+            );
+        }
+    }
+}
+
 async fn put_process(metrics: &mut Metrics, http: &Http) {
     let data = http.node.data.clone();
-    let (disk, memory) = executor::unblock(move || (storage::disk_use(&data), memory())).await;
+    let (disk, memory) = executor::unblock(move || (ringlite_log::disk_use(&data), memory())).await;
     let help = "Disk space used by the Raft log.";
     metrics.one(
         "ringlite_log_bytes",
@@ -285,8 +308,8 @@ async fn put_process(metrics: &mut Metrics, http: &Http) {
     metrics.one("ringlite_clients", Kind::Gauge, help, clients);
     let help = "HTTP responses by status code.";
     let responses = metrics.begin("ringlite_http_answers_total", Kind::Counter, help);
-    for (status, count) in &*http.status_counts.borrow() {
-        responses.put(&[("status", &status.to_string())], *count as f64);
+    for (status, count) in http.shared.status_counts.totals() {
+        responses.put(&[("status", &status.to_string())], count as f64);
     }
 }
 
@@ -305,7 +328,7 @@ async fn put_security(metrics: &mut Metrics, http: &Http) {
     let has_users = number(users.has_any());
     metrics.one("ringlite_has_users", Kind::Gauge, help, has_users);
     let help = "Connections and requests denied since the node started.";
-    let refusals = users.refusals() as f64;
+    let refusals = users.denials() as f64;
     metrics.one("ringlite_refusals_total", Kind::Counter, help, refusals);
     let help = "When the certificate of the node expires, in seconds since 1970.";
     let name = "ringlite_certificate_expiry_timestamp_seconds";

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use hyper::{StatusCode, header};
-use ringlite_node::users::Rights;
 use ringlite_replica::{Error, Result};
 use ringlite_session::{ShardClient, WriteId};
+use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 use serde_json::Value;
 
@@ -21,14 +21,14 @@ use super::responses::{JSON, Response};
 pub(super) fn authorize(
     http: &Http,
     context: &RequestContext,
-    rights: Rights,
+    permissions: Permissions,
     database: Option<&str>,
 ) -> Result<()> {
     Ok(http
         .node
         .shards
         .users()
-        .check(context.account, rights, database)?)
+        .check(context.account, permissions, database)?)
 }
 
 /// Converts the result of an operation to a response.

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Version};
 use ringlite_node::server::http::HttpAccess;
-use ringlite_node::tls::host_of;
+use ringlite_runtime::tls::host_of;
 
 /// Top-level domains that public DNS does not delegate, so that no attacker can register a name.
 const PRIVATE_DOMAINS: [&str; 10] = [
@@ -25,6 +25,8 @@ const PRIVATE_DOMAINS: [&str; 10] = [
 /// Marks a relayed request that must create no database. Anyone may send it.
 pub(super) const NO_CREATE: &str = "x-ringlite-no-create";
 
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+
 const UNKNOWN_HOST: &str = "the host name of the request is not known to this node: use an \
                             address, or allow the name with --http-allow-host";
 const CROSS_ORIGIN: &str = "cross-origin requests are not allowed: see --http-allow-origin. A \
@@ -39,10 +41,10 @@ pub(super) fn check(
     is_open: bool,
 ) -> Result<(), &'static str> {
     let headers = &request.headers;
-    let host = text(headers, "host").unwrap_or_default();
+    let host = text(headers, header::HOST).unwrap_or_default();
     let is_known = |host| is_own(name_of(host), access, members);
     let is_safe = |host| is_known(host) || !is_public(name_of(host));
-    let site = text(headers, "sec-fetch-site").filter(|site| *site != "none");
+    let site = text(headers, FETCH_SITE).filter(|site| *site != "none");
     let origin = headers.get(header::ORIGIN);
     let page = match origin {
         Some(origin) => Some(origin.to_str().unwrap_or_default()),
@@ -70,17 +72,18 @@ pub(super) fn check(
 /// GET for an image, a frame or a link has no Origin, and the page can suppress its Referer.
 pub(super) fn may_be_foreign(request: &Parts, access: &HttpAccess) -> bool {
     let headers = &request.headers;
-    let is_checked = headers.contains_key(header::ORIGIN) || headers.contains_key("sec-fetch-site");
-    let host = text(headers, "host").unwrap_or_default();
+    let is_checked = || headers.contains_key(header::ORIGIN) || headers.contains_key(FETCH_SITE);
+    if !request.method.is_safe() || is_checked() {
+        return false;
+    }
+    let host = text(headers, header::HOST).unwrap_or_default();
     match referring_origin(headers) {
-        _ if headers.contains_key(NO_CREATE) => true,
-        _ if is_checked || !request.method.is_safe() => false,
         Some(page) => !authority(page).eq_ignore_ascii_case(host) && !is_allowed(page, access),
         None => is_browser(headers),
     }
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     str::from_utf8(headers.get(name)?.as_bytes()).ok()
 }
 
@@ -97,7 +100,7 @@ fn name_of(host: &str) -> &str {
 }
 
 fn referring_origin(headers: &HeaderMap) -> Option<&str> {
-    let url = text(headers, "referer")?;
+    let url = text(headers, header::REFERER)?;
     let path = url.match_indices('/').nth(2);
     Some(path.map_or(url, |(start, _)| &url[..start]))
 }
@@ -117,7 +120,7 @@ fn is_proxied(request: &Parts) -> bool {
 
 /// Whether a foreign page could send this only after a CORS preflight, which it would have failed.
 fn needs_preflight(request: &Parts) -> bool {
-    let kind = text(&request.headers, "content-type").unwrap_or_default();
+    let kind = text(&request.headers, header::CONTENT_TYPE).unwrap_or_default();
     let kind = kind.split(';').next().unwrap_or_default().trim();
     let kinds = ["application/json", "application/octet-stream"];
     request.method == Method::DELETE || kinds.iter().any(|it| it.eq_ignore_ascii_case(kind))
@@ -167,15 +170,14 @@ pub(super) fn add_cors_headers(
     origin: Option<HeaderValue>,
     access: &HttpAccess,
 ) {
+    const METHODS: HeaderValue = HeaderValue::from_static("OPTIONS, GET, POST, DELETE");
+    const HEADERS: HeaderValue = HeaderValue::from_static(
+        "Content-Type, Authorization, Content-Encoding, Idempotency-Key, Last-Event-ID",
+    );
     let fixed = HeaderValue::from_static;
     // rqlite sends these two with every response.
-    response.insert(
-        header::ACCESS_CONTROL_ALLOW_METHODS,
-        fixed("OPTIONS, GET, POST, DELETE"),
-    );
-    let allowed =
-        fixed("Content-Type, Authorization, Content-Encoding, Idempotency-Key, Last-Event-ID");
-    response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, allowed);
+    response.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+    response.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HEADERS);
     // A forwarded response has the leader's, whose settings may differ.
     response.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
     response.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringlite_node::wire::position::Position;
+use ringlite_protocol::position::Position;
 use ringlite_replica::request::{BatchUse, Nanoseconds};
 use ringlite_session::BatchLevel;
 

@@ -1,10 +1,10 @@
-//! Requests the status of other nodes, for `/nodes` and `/readyz?sync`.
+//! Short requests to other nodes, for `/nodes`, `/readyz?sync` and the console.
 
 use std::time::{Duration, Instant};
 
-use ringlite_node::client::{Client, ClientError, ClientOptions};
-use ringlite_node::executor;
-use ringlite_node::status::NodeStatus;
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_protocol::status::NodeStatus;
+use ringlite_runtime::executor;
 
 use super::Http;
 
@@ -21,8 +21,19 @@ pub(super) async fn status_at(
     address: &str,
     timeout: Duration,
 ) -> Result<Option<NodeStatus>, String> {
+    request_at(http, address, timeout, Client::node_status).await
+}
+
+/// Like [`status_at`], for any request.
+pub(super) async fn request_at<T: Send + 'static>(
+    http: &Http,
+    address: &str,
+    timeout: Duration,
+    request: impl FnOnce(&mut Client) -> Result<T, ClientError> + Send + 'static,
+) -> Result<Option<T>, String> {
     let deadline = Instant::now() + timeout;
     let slot = http
+        .thread()
         .probes
         .take(timeout)
         .await
@@ -35,14 +46,12 @@ pub(super) async fn status_at(
             request_timeout: PROBE_TIME_MAX,
             ..ClientOptions::default()
         };
-        let status =
-            Client::dial_to(&address, options, tls).and_then(|mut node| node.node_status());
-        match status {
+        match Client::dial_to(&address, options, tls).and_then(|mut node| request(&mut node)) {
             Err(ClientError::Failure { .. } | ClientError::Refused { .. }) => Ok(None),
-            status => status.map(Some).map_err(|error| error.to_string()),
+            response => response.map(Some).map_err(|error| error.to_string()),
         }
     });
     let left = deadline.saturating_duration_since(Instant::now());
-    let result = executor::in_time(left, async { Ok(request.await) }).await;
+    let result = executor::with_timeout(left, async { Ok(request.await) }).await;
     result.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")))
 }

@@ -4,17 +4,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use hyper::body::Bytes;
-use hyper::http::request::Parts;
+use hyper::header::HeaderName;
 use hyper::{Method, StatusCode, header};
-use ringlite_node::executor;
 use ringlite_replica::{
     Error, ErrorKind,
-    request::{Batch, BatchAnswer, BatchUse},
+    request::{Batch, BatchUse, StatementResult},
 };
+use ringlite_runtime::executor;
 use ringlite_session::{BatchMemory, BatchResults, WriteId, errors, only_selects};
 use rusqlite::ffi;
 
+use super::pacer::Pacer;
 use super::relay::Forwardable;
 use super::requests::{
     RequestContext, database_of, error_response, json_response, name_error, route,
@@ -27,7 +27,7 @@ use super::{Http, cluster, queues};
 /// The header with the SQLite result code of a failed statement. A queue on another node needs it.
 pub(super) const ERROR_CODE: &str = "x-ringlite-error-code";
 /// The header with which a client makes its own retries safe.
-pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// A longer body is parsed on another thread.
 pub(super) const LARGE_BODY_BYTES: usize = 256 << 10;
 
@@ -61,19 +61,18 @@ pub(super) async fn unchanged(context: &RequestContext, request: &Forwardable) -
 /// `/db/execute`, `/db/query` and `/db/request`.
 pub(super) async fn run(
     http: &Rc<Http>,
-    context: RequestContext,
+    context: &RequestContext,
     usage: BatchUse,
-    parts: Parts,
-    body: Bytes,
+    request: &Forwardable,
 ) -> Response {
-    let is_get = parts.method == Method::GET && usage == BatchUse::Query;
-    if !is_get && parts.method != Method::POST {
+    let method = &request.parts.method;
+    let is_get = method == Method::GET && usage == BatchUse::Query;
+    if !is_get && method != Method::POST {
         return plain(StatusCode::METHOD_NOT_ALLOWED, "");
     }
-    let request = Forwardable { parts, body };
     match usage == BatchUse::Execute && context.parameters.has("queue") {
-        true => Box::pin(queues::queue(http, context, request)).await,
-        false => execute(http, &context, usage, &request).await,
+        true => Box::pin(queues::queue(http, context.clone(), request.clone())).await,
+        false => execute(http, context, usage, request).await,
     }
 }
 
@@ -176,7 +175,8 @@ pub(super) async fn execute(
     let (owner, level) = ((context.account, database), parameters.level(usage));
     let attempt = async |tag| {
         let run = (http.batches).run(owner, &batch, level, tag, &context.has_created);
-        Ok(respond(http, context, &batch, run.await?, started).await)
+        let results = run.await?;
+        Ok(respond(http, context, &batch, results, started).await)
     };
     let id = write_id(http, context, usage, request).await;
     match route(http, context, (database, id), request, attempt).await {
@@ -191,7 +191,7 @@ pub(super) async fn execute(
         // This is the error of a statement's commit. With any status but 200, gorqlite would send
         // the write again, to the next node.
         Err(error @ Error::OutcomeUnknown) => {
-            let results = vec![(BatchAnswer::Failed(error), 0)];
+            let results = vec![(StatementResult::Failed(error), 0)];
             respond(http, context, &batch, results, started).await
         }
         Err(error) => {
@@ -224,7 +224,11 @@ async fn respond(
     started: Instant,
 ) -> Response {
     let parameters = &context.parameters;
-    errors(&results).for_each(|error| context.report_denial(http, error));
+    let mut pacer = None;
+    for error in errors(&results) {
+        context.report_denial(http, error);
+        pacer.get_or_insert_with(Pacer::new).yield_if_due().await;
+    }
     let worst = errors(&results).min_by_key(|error| is_invalid_statement(error.code()));
     let failure = worst.map(|error| (error.code(), error.kind()));
     name_timeout(batch, &mut results);
@@ -270,7 +274,7 @@ fn describe_error(response: &mut Response, (code, kind): (i32, ErrorKind)) {
 
 /// Starts the error of an expired `db_timeout` with the words that rqlite's clients look for.
 fn name_timeout(batch: &Batch, results: &mut BatchResults) {
-    if let [(BatchAnswer::Failed(error), _)] = &mut results[..]
+    if let [(StatementResult::Failed(error), _)] = &mut results[..]
         && error.kind() == ErrorKind::StatementTimeout
         && batch.time_max.is_some()
         && let Error::Sqlite { message, .. } = error

@@ -16,14 +16,14 @@ use futures_lite::FutureExt as _;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
-use ringlite_node::executor;
-use ringlite_node::machine::memory::Reservation;
-use ringlite_node::users::Rights;
-use ringlite_node::wire::Principal;
+use ringlite_protocol::Principal;
 use ringlite_replica::{
     Error,
-    request::{Account, Batch, BatchAnswer, BatchUse},
+    request::{Account, Batch, BatchUse, StatementResult},
 };
+use ringlite_runtime::executor;
+use ringlite_sql::memory::Reservation;
+use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 
 use super::relay::Forwardable;
@@ -140,7 +140,7 @@ pub(super) async fn queue(
         true => format!("\"time\":{},", started.elapsed().as_secs_f64()),
         false => String::new(),
     };
-    let number = http.queues.next_number();
+    let number = http.thread().queues.next_number();
     let json = format!("{{\"results\":[],{time}\"sequence_number\":{number}}}");
     json_response(parameters, json)
 }
@@ -200,19 +200,21 @@ async fn check_permissions(
     parsed: &Parsed,
 ) -> Result<(), Error> {
     let (users, database) = (http.node.shards.users(), database_of(&context.parameters));
-    let rights = users.rights(context.account, Some(database));
-    if users.is_starting() || rights.has(Rights::READ | Rights::WRITE | Rights::SCHEMA) {
+    let permissions = users.permissions(context.account, Some(database));
+    if users.is_starting()
+        || permissions.has(Permissions::READ | Permissions::WRITE | Permissions::SCHEMA)
+    {
         return Ok(());
     }
-    if !rights.has(Rights::WRITE) && !rights.has(Rights::SCHEMA) {
-        return Ok(users.check(context.account, Rights::WRITE, Some(database))?);
+    if !permissions.has(Permissions::WRITE) && !permissions.has(Permissions::SCHEMA) {
+        return Ok(users.check(context.account, Permissions::WRITE, Some(database))?);
     }
     let denials = async |account| {
         let batch = Batch::new(parsed.statements.clone(), BatchUse::Check);
         let results = http.batches.read(account, database, batch).await;
         let results = results.ok().flatten().unwrap_or_default().into_iter();
         results.map(|(result, _)| match result {
-            BatchAnswer::Failed(error) if error.code() == ffi::SQLITE_AUTH => Some(error),
+            StatementResult::Failed(error) if error.code() == ffi::SQLITE_AUTH => Some(error),
             _ => None,
         })
     };
@@ -228,7 +230,7 @@ async fn check_permissions(
 
 /// Appends a write as soon as there is space, and starts the queue's task if it has none.
 async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Response> {
-    let queues = &http.queues;
+    let queues = &http.thread().queues;
     loop {
         if queues.is_draining.get() && !write.body.is_empty() {
             return Err(plain(StatusCode::SERVICE_UNAVAILABLE, STOPPING));
@@ -246,9 +248,9 @@ async fn add(http: &Rc<Http>, database: &str, write: Queued) -> Result<(), Respo
     let (http, database) = (Rc::clone(http), Rc::<str>::from(database));
     writes.insert(Rc::clone(&database), [write].into());
     let runs = async move {
-        while let Some(group) = http.queues.next_group(&database) {
+        while let Some(group) = http.thread().queues.next_group(&database) {
             let outcomes = delivery::deliver(&http, &database, &group).await;
-            http.queues.finish(&database, group, outcomes);
+            http.thread().queues.finish(&database, group, outcomes);
         }
     };
     executor::spawn(runs).detach();

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use hyper::StatusCode;
-use ringlite_node::executor;
-use ringlite_node::status::{MemberRole, ShardStatus};
+use ringlite_protocol::status::{MemberRole, ShardStatus};
+use ringlite_runtime::executor;
 
 use super::Http;
 use super::parameters::Parameters;

@@ -1,37 +1,32 @@
-//! Relays a whole request to the leader's HTTP port, and streams the response back.
+//! Relays a whole request to the leader, and streams the response back.
 //!
-//! This is the transport of a [`Route`](ringlite_session::Route). Leaders of every version
-//! understand it.
+//! This is the transport of a [`Route`](ringlite_session::Route). The leader parses the request
+//! itself, so a follower buffers no large result, and a Hrana baton is valid at every node.
 
-use std::cell::{Cell, RefCell};
+mod connections;
+pub(super) mod link;
+
+use std::cell::Cell;
 use std::collections::HashMap;
-use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+pub(super) use connections::ConnectionPool;
 use data_encoding::HEXLOWER;
-use futures_lite::{FutureExt as _, stream};
-use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::{Body as _, Bytes, Incoming};
-use hyper::client::conn::http1::{self, SendRequest};
+use futures_lite::FutureExt as _;
+use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
-use ringlite_node::executor;
-use ringlite_node::machine::memory::Reservation;
-use ringlite_node::tls::{self, Tls};
-use ringlite_node::wire::Principal;
+use ringlite_node::shard::link::Path;
+use ringlite_protocol::Principal;
 use ringlite_replica::Error;
 use ringlite_replica::request::WriteTag;
+use ringlite_runtime::executor;
 use ringlite_session::{Attempted, Failure, ShardClient};
-use rustix::io::Errno;
-use rustix::net::{RecvFlags, Shutdown};
 
-use super::bodies::SlicedBody;
-use super::io::Io;
 use super::responses::{Body, Response};
 use super::{Http, origins, positions};
 
@@ -44,23 +39,10 @@ pub(super) const IN_DOUBT: &str = "leadership lost: retry with the same write id
 pub(super) const WRITE_TAG: &str = "x-ringlite-write";
 /// The header that names the user of a relayed request. It is trusted only from cluster members.
 pub(super) const FORWARDED: &str = "x-ringlite-for";
-/// How often to check whether a silent node is still the leader.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a former leader gets to respond to a write. After a leadership transfer it always does.
 const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
-/// The maximum number of idle connections per leader.
-const IDLE_MAX: usize = 64;
-/// Much less than the leader's own limit, so that it never closes one as a request is being sent.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
-/// A stopping node waits for its idle connections to be closed.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Responses up to this size are read whole, and larger ones are streamed.
 const BUFFERED_BYTES_MAX: u64 = 32 << 10;
-/// The limit for each of hyper's buffers.
-const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// The approximate memory of a streamed response.
-const STREAM_BYTES: usize = 3 * BUFFER_BYTES_MAX;
 /// The longest pause within a streamed response.
 const STALL_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -82,6 +64,7 @@ pub(super) struct HasPosition;
 pub(super) struct StoredBody(pub(super) Arc<dyn Fn() -> Body + Send + Sync>);
 
 /// A request that another node may have to serve.
+#[derive(Clone)]
 pub(super) struct Forwardable {
     pub(super) parts: Parts,
     pub(super) body: Bytes,
@@ -114,56 +97,51 @@ pub(super) struct Relayed<'a> {
     pub(super) has_key: bool,
 }
 
-/// A connection to a leader.
-struct Connection {
-    requests: SendRequest<Body>,
-    socket: OwnedFd,
-    /// Whether its last response has confirmed that the node understands write ids.
-    knows_tags: bool,
-}
-
-impl Connection {
-    /// Whether nothing has been received since the last response. Otherwise the peer has closed it.
-    fn is_idle(&self) -> bool {
-        let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        let received = rustix::net::recv(&self.socket, &mut [0], flags);
-        received.is_err_and(|error| error == Errno::AGAIN)
-    }
-
-    /// Whether the node's HTTP thread responds. If so, a clean stop waits for this connection.
-    async fn probe(&mut self, address: &str) -> bool {
-        let responded = async {
-            let body = SlicedBody(Bytes::new()).boxed_unsync();
-            let mut probe = request_for(&Principal::Stranger, address, body).ok()?;
-            *probe.method_mut() = Method::OPTIONS;
-            self.requests.ready().await.ok()?;
-            let response = self.requests.send_request(probe).await.ok()?;
-            self.knows_tags = response.headers().contains_key(WRITE_TAG);
-            let is_ok = response.status().is_success();
-            response.into_body().collect().await.ok().filter(|_| is_ok)
-        };
-        let late = async {
-            executor::sleep(CONNECT_TIME_MAX).await;
-            None
-        };
-        responded.or(late).await.is_some()
+impl Relayed<'_> {
+    /// The head of the request to the leader at `address`.
+    fn head(&self, address: &str, knows_tags: bool) -> Attempted<Parts> {
+        let (original, mut head) = (&self.request.parts, head_for(self.principal, address)?);
+        (head.method, head.uri) = (original.method.clone(), original.uri.clone());
+        for name in ["content-type", origins::NO_CREATE] {
+            if let Some(value) = original.headers.get(name) {
+                head.headers.insert(name, value.clone());
+            }
+        }
+        if let Some(tag) = self.tag.filter(|_| knows_tags) {
+            let hex = HeaderValue::from_str(&HEXLOWER.encode(&tag.to_bytes()));
+            (head.headers).insert(WRITE_TAG, hex.expect("digits are valid in a header"));
+        }
+        Ok(head)
     }
 }
 
-/// The rest of an abandoned request must never be sent.
-impl Drop for Connection {
-    fn drop(&mut self) {
-        let _ = rustix::net::shutdown(&self.socket, Shutdown::Both);
-    }
+/// A head with the headers that all relayed requests have.
+fn head_for(principal: &Principal, address: &str) -> Attempted<Parts> {
+    let request = Request::builder()
+        // The leader need not accept the name by which the client knows this node.
+        .header(header::HOST, address)
+        .header(FORWARDED, encode_principal(principal));
+    let request = request.body(()).map_err(|_| Failure::NotExecuted)?;
+    Ok(request.into_parts().0)
 }
 
-/// The pool of connections to other nodes.
-pub(super) struct ConnectionPool {
-    tls: Option<Arc<Tls>>,
-    /// By address, each with the time of its last use.
-    idle: RefCell<HashMap<String, Vec<(Connection, Instant)>>>,
-    /// Whether [`close_unneeded`] is running.
-    is_watched: Cell<bool>,
+/// Whether a request is no bulk transfer, which would share the link with all others.
+pub(super) fn uses_link(request: &Forwardable) -> bool {
+    let bulk_paths = ["/db/backup", "/db/load", "/boot"];
+    !(bulk_paths.iter()).any(|prefix| request.parts.uri.path().starts_with(prefix))
+}
+
+/// Recognises the responses that leave the request to another node. `body` is the whole body.
+fn check_executed(response: Response, body: &[u8]) -> Attempted<Response> {
+    match response.status() {
+        StatusCode::SERVICE_UNAVAILABLE if body.starts_with(NO_LEADER.as_bytes()) => {
+            Err(Failure::NotExecuted)
+        }
+        StatusCode::SERVICE_UNAVAILABLE if body.starts_with(IN_DOUBT.as_bytes()) => {
+            Err(Error::OutcomeUnknown.into())
+        }
+        _ => Ok(response),
+    }
 }
 
 /// How much of a request has been sent. A leader runs none before it has the whole body.
@@ -188,65 +166,6 @@ impl Progress {
             true => Failure::Final(Error::OutcomeUnknown),
         }
     }
-
-    /// The body of a request. One from a file counts as sent from the start.
-    fn track(&self, request: &Forwardable) -> Body {
-        if let Some(stored) = request.parts.extensions.get::<StoredBody>() {
-            return stored.0();
-        }
-        let unsent = Arc::clone(&self.unsent_bytes);
-        unsent.store(request.body.len(), Ordering::Relaxed);
-        let body = SlicedBody(request.body.clone()).inspect_frame(move |frame| {
-            unsent.fetch_sub(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
-        });
-        body.boxed_unsync()
-    }
-}
-
-impl ConnectionPool {
-    pub(super) fn new(tls: Option<Arc<Tls>>) -> Self {
-        Self {
-            tls,
-            idle: RefCell::default(),
-            is_watched: Cell::new(false),
-        }
-    }
-
-    fn take_idle(&self, address: &str) -> Option<Connection> {
-        let mut idle = self.idle.borrow_mut();
-        let idle = idle.get_mut(address)?;
-        let connections = std::iter::from_fn(|| idle.pop());
-        connections.map(|(at, _)| at).find(Connection::is_idle)
-    }
-}
-
-fn release_to_pool(http: &Rc<Http>, address: &str, connection: Connection) {
-    let mut idle = http.pool.idle.borrow_mut();
-    let idle = idle.entry(address.to_owned()).or_default();
-    if idle.len() < IDLE_MAX {
-        idle.push((connection, Instant::now()));
-    }
-    if !http.pool.is_watched.replace(true) {
-        executor::spawn(close_unneeded(Rc::clone(http))).detach();
-    }
-}
-
-/// Closes idle connections that are old or go to a node that no longer leads, until none is left.
-async fn close_unneeded(http: Rc<Http>) {
-    let leads = |address: &str| {
-        http.router.shards().iter().any(|shard| {
-            let leadership = shard.leadership();
-            !leadership.is_stopped() && leadership.leader().is_some_and(|at| at.address == address)
-        })
-    };
-    while !http.pool.idle.borrow().is_empty() {
-        executor::sleep(IDLE_CHECK_INTERVAL).await;
-        http.pool.idle.borrow_mut().retain(|address, idle| {
-            idle.retain(|(_, used_at)| used_at.elapsed() < IDLE_TIME_MAX);
-            !idle.is_empty() && leads(address)
-        });
-    }
-    http.pool.is_watched.set(false);
 }
 
 /// Sends a request to the leader at `address`. Gives up if that node is silent and no longer leads.
@@ -260,7 +179,7 @@ pub(super) async fn send(
     let lost = async {
         let mut led_at = Instant::now();
         loop {
-            executor::sleep(LEADER_CHECK_INTERVAL).await;
+            executor::sleep(shard.leadership().former_leader_grace()).await;
             let leader = shard.leadership().leader();
             let can_retry = leader.is_some() && progress.has_tag.get() && shard.records_write_ids();
             if leader.is_some_and(|leader| leader.address == address) {
@@ -273,7 +192,16 @@ pub(super) async fn send(
             }
         }
     };
-    let response = exchange(http, address, relayed, &progress).or(lost).await?;
+    let exchange = async {
+        match shard.path() {
+            Path::Link(link) if uses_link(request) => {
+                link::exchange(&link, address, relayed, &progress).await
+            }
+            Path::None => Err(Failure::NotExecuted),
+            _ => Box::pin(connections::exchange(http, address, relayed, &progress)).await,
+        }
+    };
+    let response = exchange.or(lost).await?;
     if request.has_position() {
         positions::note(&response, shard);
     }
@@ -287,129 +215,9 @@ pub(super) async fn send(
     }
 }
 
-async fn exchange(
-    http: &Rc<Http>,
-    address: &str,
-    relayed: &Relayed<'_>,
-    progress: &Progress,
-) -> Attempted<Response> {
-    let request = relayed.request;
-    let connection = ready_connection(http, address, request).await;
-    let mut connection = connection.ok_or(Failure::NotExecuted)?;
-    if !connection.knows_tags && relayed.is_retry {
-        return Err(Failure::Final(Error::OutcomeUnknown));
-    } else if !connection.knows_tags && relayed.has_key {
-        let what = "the leader runs an older version, which ignores Idempotency-Key: upgrade it";
-        return Err(Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what).into());
-    }
-    let mut forwarded = request_for(relayed.principal, address, progress.track(request))?;
-    *forwarded.method_mut() = request.parts.method.clone();
-    *forwarded.uri_mut() = request.parts.uri.clone();
-    let headers = forwarded.headers_mut();
-    for name in ["content-type", origins::NO_CREATE] {
-        if let Some(value) = request.parts.headers.get(name) {
-            headers.insert(name, value.clone());
-        }
-    }
-    if let Some(tag) = relayed.tag.filter(|_| connection.knows_tags) {
-        let hex = HeaderValue::from_str(&HEXLOWER.encode(&tag.to_bytes()));
-        headers.insert(WRITE_TAG, hex.expect("digits are valid in a header"));
-        progress.has_tag.set(true);
-    }
-    progress.is_started.set(true);
-    let response = connection.requests.try_send_request(forwarded).await;
-    let response = response.map_err(|mut error| match error.take_message() {
-        Some(_) => Failure::NotExecuted,
-        None => progress.failure(request),
-    })?;
-    let (mut head, body) = response.into_parts();
-    // These describe the connection with the leader, not the one with the client.
-    head.headers.remove(header::CONNECTION);
-    head.headers.remove(header::TRANSFER_ENCODING);
-    connection.knows_tags = head.headers.remove(WRITE_TAG).is_some();
-    let bytes = body.size_hint().exact();
-    if bytes.is_none_or(|bytes| bytes > BUFFERED_BYTES_MAX) {
-        return Ok(Response::from_parts(head, streamed(connection, body)));
-    }
-    let body = body.collect().await;
-    let body = body.map_err(|_| progress.failure(request))?.to_bytes();
-    if progress.is_sent() {
-        release_to_pool(http, address, connection);
-    }
-    let is_unavailable = |reason: &str| {
-        head.status == StatusCode::SERVICE_UNAVAILABLE && body.starts_with(reason.as_bytes())
-    };
-    if is_unavailable(NO_LEADER) {
-        return Err(Failure::NotExecuted);
-    } else if is_unavailable(IN_DOUBT) {
-        return Err(Error::OutcomeUnknown.into());
-    }
-    Ok(Response::from_parts(head, SlicedBody(body).boxed_unsync()))
-}
-
 /// The write id in a header.
 pub(super) fn write_tag(value: &HeaderValue) -> Option<WriteTag> {
     WriteTag::from_bytes(&HEXLOWER.decode(value.as_bytes()).ok()?)
-}
-
-/// An idle connection, or a new one.
-async fn ready_connection(http: &Http, address: &str, request: &Forwardable) -> Option<Connection> {
-    let (mut connection, needs_probe) = match http.pool.take_idle(address) {
-        Some(idle) => (idle, request.parts.extensions.get::<ProbeFirst>().is_some()),
-        // A stopping node resets the connections that it has not accepted yet.
-        None => (connect(http, address).await.ok()?, !request.only_reads()),
-    };
-    if needs_probe && !connection.probe(address).await {
-        return None;
-    }
-    connection.requests.ready().await.ok()?;
-    Some(connection)
-}
-
-/// Builds a request with the headers that all forwarded requests have.
-fn request_for(principal: &Principal, address: &str, body: Body) -> Attempted<Request<Body>> {
-    let request = Request::builder()
-        // The leader need not accept the name by which the client knows this node.
-        .header(header::HOST, address)
-        .header(FORWARDED, encode_principal(principal));
-    request.body(body).map_err(|_| Failure::NotExecuted)
-}
-
-/// Relays a response body at the pace of the client. The connection ends with it.
-fn streamed(connection: Connection, body: Incoming) -> Body {
-    let held = (connection, Reservation::unchecked(STREAM_BYTES));
-    let frames = stream::unfold((body, held), |(mut body, held)| async move {
-        let next = async { Some(body.frame().await?.map_err(io::Error::other)) };
-        let stalls = async {
-            executor::sleep(STALL_TIME_MAX).await;
-            Some(Err(io::ErrorKind::TimedOut.into()))
-        };
-        let frame = next.or(stalls).await?;
-        Some((frame, (body, held)))
-    });
-    StreamBody::new(frames).boxed_unsync()
-}
-
-async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::error::Error>> {
-    let tls = http.pool.tls.as_ref();
-    let stream = tls::connect(address, CONNECT_TIME_MAX, tls).await?;
-    let socket = stream.as_fd().try_clone_to_owned()?;
-    let io = Io::new(stream, Vec::new());
-    let (requests, driver) = http1::Builder::new()
-        .max_buf_size(BUFFER_BYTES_MAX)
-        .handshake(io)
-        .await?;
-    let driver = async {
-        if let Err(error) = driver.await {
-            debug!("HTTP connection to the leader closed: {error}");
-        }
-    };
-    executor::spawn(driver).detach();
-    Ok(Connection {
-        requests,
-        socket,
-        knows_tags: false,
-    })
 }
 
 /// Encodes a principal for the header.

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use flate2::write::MultiGzDecoder;
 use futures_lite::FutureExt as _;
-use futures_lite::future::yield_now;
+use futures_lite::future::{poll_once, yield_now};
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::header::{self, HeaderMap};
-use ringlite_node::executor;
+use ringlite_runtime::executor;
 
 use super::bodies::BodyBuffer;
 use super::requests::error_response;
@@ -22,6 +22,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 /// The largest body that is kept in memory, after decompression.
 const BODY_BYTES_MAX: usize = 64 << 20;
+/// A body up to this size may stay in hyper's buffer. The memory budget would not count it.
+const UNCOPIED_BYTES_MAX: usize = 8 << 10;
 /// Compressed bytes that are decoded at a time. They expand to about 1 MiB at most.
 const DECODE_BYTES: usize = 1 << 10;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
@@ -111,6 +113,11 @@ impl RequestBody {
         Ok(Some(std::mem::take(decoder.get_mut()).into()))
     }
 
+    /// Reads it without keeping it.
+    pub(super) async fn discard(&mut self) {
+        while let Ok(Some(_)) = self.receive().await {}
+    }
+
     /// Reads all of it into memory.
     pub(super) async fn read_all(&mut self) -> Result<Bytes, Response> {
         let too_large = || {
@@ -125,6 +132,10 @@ impl RequestBody {
         }
         let mut body = BodyBuffer::default();
         while let Some(chunk) = self.next().await? {
+            let is_whole = self.is_complete && body.len() == 0 && self.decoder.is_none();
+            if is_whole && chunk.len() <= UNCOPIED_BYTES_MAX {
+                return Ok(chunk);
+            }
             if body.len() + chunk.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
@@ -142,16 +153,23 @@ impl RequestBody {
             {
                 return Err(late());
             }
-            let started = Instant::now();
-            let stalls = async {
-                executor::sleep(PAUSE_MAX).await;
-                Err(late())
+            // A small body usually arrives with its head, and needs no timer.
+            let frame = match poll_once(self.incoming.frame()).await {
+                Some(frame) => frame,
+                None => {
+                    let started = Instant::now();
+                    let stalls = async {
+                        executor::sleep(PAUSE_MAX).await;
+                        Err(late())
+                    };
+                    let frame = async { Ok(self.incoming.frame().await) }.or(stalls).await?;
+                    self.waited += started.elapsed();
+                    frame
+                }
             };
-            let frame = async { Ok(self.incoming.frame().await) }.or(stalls).await?;
-            self.waited += started.elapsed();
             let frame = frame.transpose();
             let frame = frame.map_err(|error| plain(StatusCode::BAD_REQUEST, error.to_string()))?;
-            self.is_complete = frame.is_none();
+            self.is_complete = frame.is_none() || self.incoming.is_end_stream();
             if let Some(Ok(data)) = frame.map(hyper::body::Frame::into_data) {
                 self.received_bytes += data.len() as u64;
                 return Ok(Some(data));

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use hyper::header::{self, HeaderValue};
-use ringlite_node::executor;
-use ringlite_node::machine::memory::Reservation;
-use ringlite_node::wire::Principal;
+use hyper::header::{self, HeaderName, HeaderValue};
+use ringlite_protocol::Principal;
 use ringlite_replica::request::{Account, WriteTag};
 use ringlite_replica::{Error, ErrorKind};
+use ringlite_runtime::executor;
 use ringlite_session::{Attempted, Failure, Route, Step, WriteId};
+use ringlite_sql::memory::Reservation;
 use rusqlite::ffi;
 
 use super::Http;
@@ -24,7 +24,7 @@ use super::results;
 /// The database of requests without a `database` parameter.
 pub(super) const DEFAULT_DATABASE: &str = "main.db";
 /// The header that names the node that served the request.
-pub(super) const SERVED_BY: &str = "x-rqlite-served-by";
+pub(super) const SERVED_BY: HeaderName = HeaderName::from_static("x-rqlite-served-by");
 /// The polling interval while waiting for a leader or another state change.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -61,7 +61,7 @@ impl RequestContext {
         let users = http.node.shards.users();
         if error.code() == ffi::SQLITE_AUTH && users.has_any() {
             let who = format!("{} from {}", users.name(self.account), self.address);
-            http.logins.refusals.tell(&who, &error.to_string());
+            http.logins.denials.record(&who, &error.to_string());
         }
     }
 }
@@ -74,22 +74,24 @@ pub(super) async fn route(
     request: &Forwardable,
     attempt: impl AsyncFn(Option<WriteTag>) -> Attempted<Response>,
 ) -> Result<Response, Error> {
-    let attempt = async |tag| {
-        let mut response = attempt(tag).await?;
-        if let Ok(address) = HeaderValue::from_str(&http.node.address) {
+    let served_here = |mut response: Response| {
+        if let Some(address) = http.address.clone() {
             response.headers_mut().insert(SERVED_BY, address);
         }
-        Ok(response)
+        response
     };
     if context.is_forwarded {
-        return respond_to_relay(attempt(context.tag).await, context.tag);
+        return respond_to_relay(attempt(context.tag).await.map(served_here), context.tag);
     }
     let mut route = Route::new(context.parameters.timeout(), id);
     loop {
         let shard = http.router.shard(database).map(AsRef::as_ref);
         let leader = || shard?.leadership().leader();
         let attempted = match route.next(shard) {
-            Ok(Step::Local) => attempt(shard.and_then(|shard| route.tag(shard))).await,
+            Ok(Step::Local) => {
+                let tag = shard.and_then(|shard| route.tag(shard));
+                attempt(tag).await.map(served_here)
+            }
             Ok(Step::Leader) => match shard.zip(leader()) {
                 None => continue,
                 Some((_, leader)) if context.parameters.has("redirect") && !route.is_in_doubt() => {
@@ -108,7 +110,10 @@ pub(super) async fn route(
                 }
             },
             Ok(Step::Wait(time)) => {
-                executor::sleep(time).await;
+                match shard {
+                    Some(shard) => Box::pin(shard.pause(time)).await,
+                    None => executor::sleep(time).await,
+                }
                 continue;
             }
             Err(Error::NotLeader { .. }) => return Ok(unavailable(NO_LEADER)),

@@ -6,11 +6,13 @@ use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use hyper::header::{self, HeaderValue};
+use hyper::header::{self, HeaderMap, HeaderValue};
 
 use super::bodies::SlicedBody;
 
 pub(super) const JSON: &str = "application/json; charset=utf-8";
+/// The headers of a typical response, including those that every response gets later.
+const HEADERS_EXPECTED: usize = 9;
 
 /// A response body, which may be streamed.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -34,11 +36,12 @@ pub(super) fn build_response(
     let mut response = Response::new(SlicedBody(body.into()).boxed_unsync());
     *response.status_mut() = status;
     let headers = response.headers_mut();
+    *headers = HeaderMap::with_capacity(HEADERS_EXPECTED);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     // Prevents browsers from interpreting stored data as a web page.
     headers.insert(
         header::X_CONTENT_TYPE_OPTIONS,
-        HeaderValue::from_static("nosniff"),
+        const { HeaderValue::from_static("nosniff") },
     );
     response
 }

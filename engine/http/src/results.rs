@@ -5,14 +5,15 @@ mod writer;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ringlite_node::wire::is_time;
+use ringlite_protocol::is_time;
 use ringlite_replica::{
-    request::{BatchAnswer, BatchUse, Executed, Nanoseconds},
+    Error,
+    request::{BatchUse, Executed, Nanoseconds, StatementResult},
     rows::{PackedRows, ValueRef},
 };
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-pub(super) use writer::{JsonWriter, pretty, respond};
+pub(super) use writer::{JsonWriter, LargeResult, pretty, respond};
 
 use super::parameters::Parameters;
 
@@ -46,23 +47,23 @@ impl Form {
 /// Writes the array of all results.
 pub(super) async fn write_results(
     out: &mut JsonWriter,
-    results: Vec<(BatchAnswer, Nanoseconds)>,
+    results: Vec<(StatementResult, Nanoseconds)>,
     form: Form,
 ) {
     out.raw("[");
     for (number, (result, time)) in results.into_iter().enumerate() {
         out.raw(if number == 0 { "{" } else { ",{" });
         let has_fields = match result {
-            BatchAnswer::Executed(executed) => write_counts(out, executed, form),
-            BatchAnswer::Failed(error) => {
+            StatementResult::Executed(executed) => write_counts(out, executed, form),
+            StatementResult::Failed(error) => {
                 if form.is_associative && form.is_query {
                     out.raw("\"rows\":[],");
                 }
                 out.raw("\"error\":");
-                out.string(error.to_string().as_bytes()).await;
+                out.string(message_of(error).as_bytes()).await;
                 true
             }
-            BatchAnswer::Rows(rows) => {
+            StatementResult::Rows(rows) => {
                 // Boxed, so that the responses to writes stay small.
                 Box::pin(write_rows(out, &rows, form)).await;
                 true
@@ -80,6 +81,14 @@ pub(super) async fn write_results(
         out.flush_if_full().await;
     }
     out.raw("]");
+}
+
+/// The text of an error. SQLite's can quote a value of any size, so it is not copied.
+pub(super) fn message_of(error: Error) -> String {
+    match error {
+        Error::Sqlite { message, .. } => message,
+        error => error.to_string(),
+    }
 }
 
 /// Returns whether it wrote a field.
@@ -208,6 +217,9 @@ async fn begin_item(out: &mut JsonWriter, number: usize, field: &Field<'_>, form
 }
 
 async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>, field: &Field<'_>, form: Form) {
+    if let ValueRef::Blob(blob) = value {
+        out.flush_before(blob.len()).await;
+    }
     let time = match value {
         ValueRef::Integer(value) if field.is_time => time_of(value),
         ValueRef::Text(value) if field.is_time => rfc3339(value),

@@ -3,8 +3,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use hyper::body::Bytes;
-use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use ringlite_replica::request::BatchUse;
 use ringlite_session::ShardClient;
@@ -28,68 +26,76 @@ pub(super) fn is_health_check(path: &str) -> bool {
     ["/livez", "/readyz"].contains(&path)
 }
 
+/// What the statements may do, if the path is that of one of rqlite's SQL endpoints.
+pub(super) fn usage_of(path: &str) -> Option<BatchUse> {
+    let usages = [
+        ("/db/execute", BatchUse::Execute),
+        ("/db/query", BatchUse::Query),
+        ("/db/request", BatchUse::Both),
+    ];
+    let mut usages = usages.into_iter();
+    usages.find_map(|(prefix, usage)| path.starts_with(prefix).then_some(usage))
+}
+
+/// Serves a request whose body has not been read yet.
 pub(super) async fn serve(
     http: &Rc<Http>,
-    context: RequestContext,
-    parts: Parts,
+    context: &RequestContext,
+    request: &mut Forwardable,
     body: &mut RequestBody,
 ) -> Response {
-    let path = parts.uri.path().to_owned();
-    let is = |prefix: &str| path.starts_with(prefix);
-    if parts.method == Method::POST && (is("/db/load") || path == "/boot") {
-        let endpoint = if is("/boot") {
-            Endpoint::Boot
-        } else {
-            Endpoint::Load
+    let path = request.parts.uri.path();
+    if request.parts.method == Method::POST && (path.starts_with("/db/load") || path == "/boot") {
+        let endpoint = match path {
+            "/boot" => Endpoint::Boot,
+            _ => Endpoint::Load,
         };
-        let loaded = Box::pin(uploads::load(http, &context, endpoint, parts, body)).await;
-        let response = operations::respond(http, &context, loaded);
+        let parts = request.parts.clone();
+        let loaded = Box::pin(uploads::load(http, context, endpoint, parts, body)).await;
+        let response = operations::respond(http, context, loaded);
         return with_position(
             response,
             http.router.shard(database_of(&context.parameters)),
         );
     }
-    let body = match is_health_check(&path) {
-        true => Bytes::new(),
-        false => match body.read_all().await {
+    if !is_health_check(path) {
+        request.body = match body.read_all().await {
             Ok(body) => body,
             Err(rejection) => return rejection,
-        },
-    };
-    if hrana::has_path(&path) {
-        return Box::pin(hrana::serve(http, &context, Forwardable { parts, body })).await;
+        };
     }
-    let usage = [
-        ("/db/execute", BatchUse::Execute),
-        ("/db/query", BatchUse::Query),
-        ("/db/request", BatchUse::Both),
-    ];
-    if let Some((_, usage)) = usage.iter().find(|(prefix, _)| is(prefix)) {
+    serve_whole(http, context, request).await
+}
+
+/// Serves a request whose body is in memory. It needs no connection, but must be on the executor
+/// that [`placement::executor_for`](super::placement::executor_for) names, or on the HTTP thread.
+pub(super) async fn serve_whole(
+    http: &Rc<Http>,
+    context: &RequestContext,
+    request: &mut Forwardable,
+) -> Response {
+    let path = request.parts.uri.path();
+    if let Some(usage) = usage_of(path) {
         let parameters = &context.parameters;
         let is_pending =
-            *usage == BatchUse::Execute && parameters.has("queue") && !parameters.has("wait");
-        let database = (*usage != BatchUse::Query && !is_pending).then(|| database_of(parameters));
+            usage == BatchUse::Execute && parameters.has("queue") && !parameters.has("wait");
+        let database = (usage != BatchUse::Query && !is_pending).then(|| database_of(parameters));
+        let response = queries::run(http, context, usage, request).await;
         // The cluster may form while the request waits, so the shard is looked up afterwards.
-        let database = database.map(str::to_owned);
-        let response = queries::run(http, context, *usage, parts, body).await;
-        return with_position(response, database.and_then(|name| http.router.shard(&name)));
+        return with_position(response, database.and_then(|name| http.router.shard(name)));
     }
-    if is("/db/sql") {
-        return Box::pin(queries::unchanged(&context, &Forwardable { parts, body })).await;
+    // The others are boxed, so that the future of a request that runs statements stays small.
+    if hrana::has_path(path) {
+        return Box::pin(hrana::serve(http, context, request)).await;
+    }
+    if path.starts_with("/db/sql") {
+        return Box::pin(queries::unchanged(context, request)).await;
     }
     #[cfg(feature = "console")]
-    if super::console::has_path(http, &path) {
-        let request = Forwardable { parts, body };
-        return Box::pin(super::console::serve(http, &context, &request)).await;
+    if super::console::has_path(http, path) {
+        return Box::pin(super::console::serve(http, context, request)).await;
     }
-    // Boxed, so that the future of a request that runs statements stays small.
-    Box::pin(serve_other(
-        http,
-        context,
-        &path,
-        Forwardable { parts, body },
-    ))
-    .await
+    Box::pin(serve_other(http, context, request)).await
 }
 
 fn with_position(mut response: Response, shard: Option<&Arc<ShardClient>>) -> Response {
@@ -100,12 +106,8 @@ fn with_position(mut response: Response, shard: Option<&Arc<ShardClient>>) -> Re
 }
 
 /// Serves the endpoints that run no SQL statements.
-async fn serve_other(
-    http: &Rc<Http>,
-    context: RequestContext,
-    path: &str,
-    request: Forwardable,
-) -> Response {
+async fn serve_other(http: &Rc<Http>, context: &RequestContext, request: &Forwardable) -> Response {
+    let path = request.parts.uri.path();
     let prefixes = [
         "/remove",
         "/readyz",
@@ -129,20 +131,20 @@ async fn serve_other(
     else {
         return plain(StatusCode::NOT_FOUND, "");
     };
-    let respond = |result| operations::respond(http, &context, result);
+    let respond = |result| operations::respond(http, context, result);
     let json = match (&request.parts.method, endpoint) {
         (&Method::GET, BACKUP_PATH) => {
-            return respond(backups::backup(http, &context, &request).await);
+            return respond(backups::backup(http, context, request).await);
         }
         (&Method::GET, "/db/changes") => {
-            return respond(changes::stream(http, &context, &request.parts.headers).await);
+            return respond(changes::stream(http, context, &request.parts.headers).await);
         }
-        (&Method::GET, "/db/watch") => return respond(changes::watch(http, &context).await),
+        (&Method::GET, "/db/watch") => return respond(changes::watch(http, context).await),
         (&Method::DELETE, "/remove") => {
-            return respond(membership::remove(http, &context, &request).await);
+            return respond(membership::remove(http, context, request).await);
         }
         (&Method::POST, "/leader") => {
-            return respond(membership::step_down(http, &context, &request).await);
+            return respond(membership::step_down(http, context, request).await);
         }
         // Log compaction is automatic.
         (&Method::POST, "/snapshot") => return plain(StatusCode::NO_CONTENT, ""),
@@ -152,7 +154,7 @@ async fn serve_other(
                 let text = metrics::read(http, context.account).await.to_text();
                 return build_response(StatusCode::OK, PROMETHEUS_TEXT, text);
             }
-            "/debug/vars" => Some(variables(http, &context).await),
+            "/debug/vars" => Some(variables(http, context).await),
             "/readyz" => return readiness::ready(http, &context.parameters).await,
             "/leader" => cluster::leader(http, &context.parameters).await,
             "/nodes" => Some(cluster::nodes(http, &context.parameters).await),

@@ -105,7 +105,7 @@ impl ScratchFile {
             // SQLite's own temporary files would be outside the data directory.
             connection.pragma_update(None, "temp_store", "MEMORY")?;
             connection.pragma_update(None, "synchronous", "OFF")?;
-            ringlite_node::sql::functions::add(&connection)?;
+            ringlite_sql::functions::add(&connection)?;
             Ok(connection)
         };
         let connection = open().map_err(|error| sqlite_error(&error))?;

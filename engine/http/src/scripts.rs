@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::StatusCode;
-use ringlite_node::executor;
-use ringlite_node::machine::memory::Reservation;
 use ringlite_replica::request::{
-    Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Reply, Request, Work,
+    Batch, BatchStatement, BatchUse, Executed, Reply, Request, StatementResult, Work,
 };
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::executor;
 use ringlite_session::{BatchMemory, DedicatedSession};
+use ringlite_sql::memory::Reservation;
 use ringlite_syntax::dump_load::{DumpLoader, STATEMENT_BYTES_MAX, Step};
 use ringlite_syntax::script_file::{Piece, ScriptFile};
 use rusqlite::ffi;
@@ -147,8 +147,8 @@ impl Load<'_> {
             unreachable!("unexpected reply to a batch: {reply:?}");
         };
         match answers.pop() {
-            Some((BatchAnswer::Failed(error), _)) => return Ok(Some(error)),
-            Some((BatchAnswer::Executed(counts), _)) if counts != Executed::default() => {
+            Some((StatementResult::Failed(error), _)) => return Ok(Some(error)),
+            Some((StatementResult::Executed(counts), _)) if counts != Executed::default() => {
                 self.counts = counts;
             }
             _ => {}

@@ -3,18 +3,21 @@
 //! A follower cannot distinguish a connection closed mid-request from a leader that died after
 //! running the request. So a stopping node lets other nodes close their connections, which they do
 //! as soon as it no longer leads. Until then it returns 503, which means "not executed".
+//!
+//! The HTTP thread outlives the shards, and takes over their connections when they have stopped.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
+use std::rc::Rc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use futures_lite::FutureExt as _;
-use ringlite_node::executor;
 use ringlite_node::startup::StopStep;
+use ringlite_runtime::executor;
 
-use super::Http;
+use super::placement::Arrival;
+use super::{Http, connection};
 
 /// How long other nodes get to close their connections. Older versions never do.
 const PEER_TIME_MAX: Duration = Duration::from_secs(2);
@@ -22,13 +25,16 @@ const PEER_TIME_MAX: Duration = Duration::from_secs(2);
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Tracks the open connections.
+/// Tracks the open connections of one executor.
 pub(super) struct Shutdown {
     /// Dropped to close the connections.
     serving: RefCell<Option<flume::Sender<()>>>,
     /// Each connection holds a clone.
     closing: flume::Receiver<()>,
 }
+
+/// Counts a connection as open.
+pub(super) struct Registration(flume::Receiver<()>);
 
 impl Default for Shutdown {
     fn default() -> Self {
@@ -41,41 +47,33 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    /// Drives a connection to its end. When the node stops, `close` must make it end after the
-    /// current response. `is_peer` says whether it has carried a request of another node.
-    pub(super) async fn supervise<C: Future>(
-        &self,
-        connection: C,
-        is_peer: &Cell<bool>,
-        close: impl FnOnce(Pin<&mut C>),
-    ) -> C::Output {
-        let (mut connection, closing) = (pin!(connection), self.closing.clone());
-        let stops = async {
-            // Nothing is sent: the channel closes.
-            let (mut closed, mut is_registered) = (closing.recv_async(), false);
-            // This is polled several times for each request, and the channel takes a lock.
-            let _ = poll_fn(|context| {
-                match std::mem::replace(&mut is_registered, true) && self.serving.borrow().is_some()
-                {
-                    true => Poll::Pending,
-                    false => Pin::new(&mut closed).poll(context),
-                }
-            })
-            .await;
-            if is_peer.get() {
-                executor::sleep(PEER_TIME_MAX).await;
-            }
-            None
-        };
-        let ends = async { Some(connection.as_mut().await) };
-        if let Some(output) = ends.or(stops).await {
-            return output;
-        }
-        close(connection.as_mut());
-        connection.await
+    pub(super) fn register(&self) -> Registration {
+        Registration(self.closing.clone())
     }
 
-    async fn close(&self) {
+    pub(super) fn is_closing(&self) -> bool {
+        self.serving.borrow().is_none()
+    }
+
+    /// Returns when a connection has to leave this executor after its current response.
+    pub(super) async fn stops(&self, open: &Registration, waits_for_peer: impl Fn() -> bool) {
+        // Nothing is sent: the channel closes.
+        let (mut closed, mut is_registered) = (open.0.recv_async(), false);
+        // This is polled several times for each request, and the channel takes a lock.
+        let _ = poll_fn(|context| {
+            match std::mem::replace(&mut is_registered, true) && !self.is_closing() {
+                true => Poll::Pending,
+                false => Pin::new(&mut closed).poll(context),
+            }
+        })
+        .await;
+        if waits_for_peer() {
+            executor::sleep(PEER_TIME_MAX).await;
+        }
+    }
+
+    /// Waits until all connections have left.
+    pub(super) async fn close(&self) {
         self.serving.take();
         let deadline = Instant::now() + CLOSE_TIME_MAX;
         while self.closing.receiver_count() > 1 && Instant::now() < deadline {
@@ -85,12 +83,16 @@ impl Shutdown {
 }
 
 /// Performs the steps of the node's stop. HTTP ends when this returns.
-pub(super) async fn run(http: &Http, steps: flume::Receiver<StopStep>) {
+pub(super) async fn run(
+    http: &Rc<Http>,
+    steps: flume::Receiver<StopStep>,
+    arrivals: &flume::Receiver<Arrival>,
+) {
     let completed = loop {
         match steps.recv_async().await {
             Ok(StopStep::Drain(stop_shards)) => {
-                http.queues.drain().await;
-                http.batches.stop().await;
+                http.thread().queues.drain().await;
+                http.shared.batches.stop().await;
                 drop(stop_shards);
             }
             Ok(StopStep::Close(completed)) => break completed,
@@ -100,7 +102,10 @@ pub(super) async fn run(http: &Http, steps: flume::Receiver<StopStep>) {
     // Dropping the node stops it once more. A step that the channel still accepted then would
     // never be completed.
     drop(steps);
-    http.queues.abandon();
+    http.thread().queues.abandon();
+    for arrival in arrivals.try_iter() {
+        connection::receive(http, arrival);
+    }
     http.shutdown.close().await;
     drop(completed);
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ringlite_node::executor;
 use ringlite_replica::{BusyReason, Error, Result};
+use ringlite_runtime::executor;
 
 pub(super) struct Slots {
     free: flume::Receiver<()>,
@@ -29,7 +29,7 @@ impl Slots {
     /// Waits for a free slot for at most `timeout`.
     pub(super) async fn take(&self, timeout: Duration) -> Result<Slot> {
         let freed = async { Ok(self.free.recv_async().await) };
-        match executor::in_time(timeout, freed).await {
+        match executor::with_timeout(timeout, freed).await {
             Ok(_) => Ok(Slot(self.release.clone())),
             Err(_) => Err(Error::busy(self.exhausted)),
         }

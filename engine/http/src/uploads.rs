@@ -11,14 +11,14 @@ use futures_lite::stream;
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use ringlite_node::changes::restore::add_stream;
-use ringlite_node::executor;
 use ringlite_node::startup::NodeHandle;
-use ringlite_node::users::Rights;
 use ringlite_replica::file_header::{self, HEADER_BYTES};
 use ringlite_replica::request::{Admin, Request};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
+use ringlite_runtime::executor;
 use ringlite_session::{WatchedDatabase, WriteId, on_worker};
+use ringlite_sql::changes::restore::add_stream;
+use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 
 use super::backups::streamed;
@@ -58,7 +58,11 @@ pub(super) async fn load(
         return Err(bad_request(what));
     }
     admit(http, context, endpoint).await?;
-    let _slot = http.transfers.take(context.parameters.timeout()).await?;
+    let _slot = http
+        .thread()
+        .transfers
+        .take(context.parameters.timeout())
+        .await?;
     let start = async {
         body.detect_gzip().await?;
         next_chunk(body).await
@@ -69,7 +73,7 @@ pub(super) async fn load(
     };
     let is_file = start.starts_with(MAGIC);
     if is_file {
-        authorize(http, context, Rights::OPERATE, Some(database))?;
+        authorize(http, context, Permissions::OPERATE, Some(database))?;
         scratch::set_rollback_mode(&mut start);
     } else if endpoint == Endpoint::Boot && start.len() < HEADER_BYTES {
         return Ok(plain(StatusCode::SERVICE_UNAVAILABLE, "EOF"));
@@ -121,10 +125,10 @@ async fn admit(http: &Http, context: &RequestContext, endpoint: Endpoint) -> Res
         }
         executor::sleep(POLL_INTERVAL).await;
     }
-    match (endpoint, users.rights(context.account, Some(database))) {
-        (Endpoint::Boot, _) => authorize(http, context, Rights::OPERATE, Some(database)),
-        (Endpoint::Load, Rights::NONE) => Err(users
-            .refused(context.account, Rights::NONE, Some(database))
+    match (endpoint, users.permissions(context.account, Some(database))) {
+        (Endpoint::Boot, _) => authorize(http, context, Permissions::OPERATE, Some(database)),
+        (Endpoint::Load, Permissions::NONE) => Err(users
+            .refused(context.account, Permissions::NONE, Some(database))
             .into()),
         // The session checks each statement.
         (Endpoint::Load, _) => Ok(()),
@@ -222,7 +226,7 @@ async fn restore(http: &Http, context: &RequestContext, file: &Arc<ScratchFile>)
         send(Admin::RestoreChunk(chunk)).await?;
     }
     // The permission may have been revoked during a long upload.
-    authorize(http, context, Rights::OPERATE, Some(database))?;
+    authorize(http, context, Permissions::OPERATE, Some(database))?;
     send(Admin::FinishRestore).await
 }
 

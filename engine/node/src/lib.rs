@@ -1,12 +1,11 @@
-//! The runtime of a Ringlite node: shards, storage, SQL execution, peer links and the dqlite
-//! protocol. It performs the effects of `ringlite-replica` on real disks and networks.
+//! A Ringlite node: its startup, its port, its shards and their links to other nodes. It performs
+//! the effects of `ringlite-replica` with the log, SQL and runtime crates.
 //!
+//! Start reading at [`startup`] for a node's life cycle, and at [`shard`] for its event loop.
 //! Applications use the `ringlite` crate, which re-exports the stable parts of this one.
 
-#![allow(
-    missing_docs,
-    reason = "most items are public only for Ringlite's other crates"
-)]
+#[macro_use]
+extern crate ringlite_runtime;
 
 /// Whether a bug is switched on: never, except in builds that test the tests.
 #[cfg(not(feature = "mutations"))]
@@ -22,28 +21,11 @@ macro_rules! mutation {
     };
 }
 
-// First, so that all other modules see its macros.
-#[macro_use]
-pub mod log;
-
-pub mod boot_clock;
-pub mod changes;
-pub mod client;
-pub mod deadline;
-pub mod executor;
 pub mod local_cluster;
-pub mod machine;
-pub mod peers;
-pub mod printable;
+mod peers;
 pub mod server;
 pub mod shard;
-pub mod sql;
-pub mod stages;
 pub mod startup;
-pub mod status;
-pub mod storage;
-pub mod tls;
-pub mod typed_input;
-pub mod users;
-pub mod whole_file;
-pub mod wire;
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub use peers::{inbox::assert_independent_of_reads, seeds::assert_source_round_trips};

@@ -163,7 +163,7 @@ impl LocalCluster {
     /// Kills a node with SIGKILL.
     pub fn kill(&mut self, id: usize) {
         if let Some(mut child) = self.nodes[id - 1].child.take() {
-            // It may have died by itself, which `dead_node` would have told.
+            // It may already have exited, which `dead_node` reports.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -216,8 +216,8 @@ impl Drop for LocalCluster {
     }
 }
 
-/// Ports below those that the system gives to outgoing connections: such a connection could take
-/// a node's port while the node is down, and then it could not come back.
+/// Ports below the ephemeral range. An outgoing connection could otherwise take a node's port while
+/// the node is down, and prevent its restart.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
 /// A process reserves this many ports at a time.

@@ -9,7 +9,7 @@ use crate::DatabaseId;
 #[derive(Clone, Debug)]
 pub struct Bases {
     pub(crate) entry: EntryId,
-    /// Who needs them.
+    /// The role of the node that needs them.
     pub reader: Reader,
     /// By database and page number.
     pub pages: Vec<BasePage>,
@@ -30,14 +30,14 @@ pub struct BasePage {
     pub image: Option<Page>,
 }
 
-/// Who needs bases, which decides where the runtime looks for them and when it answers.
+/// The role of the node that needs bases. It decides where the runtime looks, and when it responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
-    /// A leader, to encode. Answered before the next effect.
+    /// A leader, to encode. The bases are returned before the next effect.
     Leader,
-    /// A follower, to expand. Answered before the next effect.
+    /// A follower, to expand. The bases are returned before the next effect.
     Follower,
-    /// A follower that lacks bases which are not cached. Answered when the disk has been read.
+    /// A follower whose bases are not all cached. They are returned after a disk read.
     ColdFollower {
         /// The sender of the delta.
         leader: NodeId,

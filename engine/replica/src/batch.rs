@@ -14,9 +14,9 @@ use crate::DatabaseId;
 use crate::payload::{DatabaseChange, encode_ahead, encode_changes};
 use crate::writes::{Owner, Records};
 
-/// Pieces of large transactions are shorter than parts by this: the next commit of another database
-/// waits for up to two of them at each node.
-pub(crate) const PIECES_IN_PART: usize = 4;
+/// A chunk of a large transaction is this many times smaller than a part, because a commit in
+/// another database waits for up to two chunks at each node.
+pub(crate) const CHUNKS_IN_PART: usize = 4;
 
 /// Writers wait while a batch has this many bytes of write records, which go into a single entry.
 const RECORDS_BYTES_MAX: usize = 1 << 20;
@@ -58,7 +58,7 @@ impl PendingChange {
         self.end = commit_point;
     }
 
-    /// Takes about so many bytes of pages out.
+    /// Takes out about `bytes_max` bytes of pages.
     fn take(&mut self, database: DatabaseId, bytes_max: usize) -> DatabaseChange {
         let mut pages = Vec::new();
         let mut bytes = 0;
@@ -77,26 +77,26 @@ impl PendingChange {
     }
 }
 
-/// Transactions that will be one entry, or some.
+/// Transactions that will become one or more entries.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     changes: BTreeMap<DatabaseId, PendingChange>,
-    /// What is left of large ones, one for each database, oldest first. A part of the first may be
-    /// in the log already.
+    /// The remaining pages of large transactions, one per database, oldest first. Some chunks of
+    /// the first may be in the log already.
     large: VecDeque<(DatabaseId, PendingChange)>,
-    /// Whether a transaction in it has changed several databases: all of them, or none, are in the
-    /// log.
+    /// Whether one of its transactions has changed several databases. Those changes must enter the
+    /// log atomically.
     is_joint: bool,
 }
 
-/// A batch made ready for the log.
+/// A batch that is encoded for the log.
 #[derive(Debug)]
 pub(crate) struct SealedBatch {
     /// The payloads of its entries, in order.
     pub(crate) parts: Vec<(EntryKind, Bytes)>,
-    /// What the first of them holds of transactions that go on.
+    /// The chunks in the first entry, which belong to transactions that continue in later ones.
     pub(crate) ahead: Vec<DatabaseChange>,
-    /// Where it leaves each database.
+    /// The state of each database after it.
     pub(crate) ends: Vec<(DatabaseId, CommitPoint)>,
     /// Bytes of pages in it.
     pub(crate) page_bytes: usize,
@@ -115,12 +115,12 @@ impl Batch {
         self.changes.contains_key(&database) || large.any(|(at, _)| *at == database)
     }
 
-    /// Bytes of page images in it, without those of large transactions that are on their way.
+    /// Bytes of page images in it, excluding large transactions that are being sent in chunks.
     pub(crate) fn page_bytes(&self) -> usize {
         self.changes.values().map(|change| change.page_bytes).sum()
     }
 
-    /// All bytes of page images that it has of one database.
+    /// Bytes of page images in it for one database.
     pub(crate) fn bytes_of(&self, database: DatabaseId) -> usize {
         let large = self.large.iter().filter(|(at, _)| *at == database);
         let changes = large.map(|(_, change)| change);
@@ -128,7 +128,7 @@ impl Batch {
         changes.map(|change| change.page_bytes).sum()
     }
 
-    /// Bytes of page images of large transactions that are on their way.
+    /// Bytes of page images of large transactions that are being sent in chunks.
     pub(crate) fn large_bytes(&self) -> usize {
         self.large.iter().map(|(_, change)| change.page_bytes).sum()
     }
@@ -172,13 +172,12 @@ impl Batch {
         self.records().map(Records::bytes).sum::<usize>() >= RECORDS_BYTES_MAX
     }
 
-    /// What was added last may be of one transaction in several databases.
+    /// Records that the latest captures may belong to one transaction across several databases.
     pub(crate) fn note_joint(&mut self) {
         self.is_joint = true;
     }
 
-    /// Takes all of the batch out as the payloads of one run of entries, each about `part_bytes` at
-    /// the most.
+    /// Takes out the whole batch as one run of entries, each of at most about `part_bytes`.
     pub(crate) fn seal_all(&mut self, part_bytes: usize) -> SealedBatch {
         let Self { changes, large, .. } = std::mem::take(self);
         let mut all = BTreeMap::from_iter(large);
@@ -200,10 +199,10 @@ impl Batch {
         seal(all, Vec::new(), part_bytes)
     }
 
-    /// Takes out what is to be in the log next, if there is anything: a piece of the transactions
-    /// larger than `part_bytes`, unless too much of them `is_on_its_way`, and all others that need
-    /// not wait for these.
-    pub(crate) fn seal_next(&mut self, part_bytes: usize, is_on_its_way: bool) -> SealedBatch {
+    /// Takes out the changes that should enter the log next, if any: one chunk of the transactions
+    /// larger than `part_bytes`, unless `is_window_full`, and all others that need not wait for
+    /// those.
+    pub(crate) fn seal_next(&mut self, part_bytes: usize, is_window_full: bool) -> SealedBatch {
         if self.is_joint {
             return self.seal_all(part_bytes);
         }
@@ -213,8 +212,8 @@ impl Batch {
             ready.partition(|(_, change)| change.page_bytes <= part_bytes);
         self.large.extend(large);
         let mut ahead = Vec::new();
-        let piece_bytes = part_bytes / PIECES_IN_PART;
-        let mut left = if is_on_its_way { 0 } else { piece_bytes };
+        let chunk_bytes = part_bytes / CHUNKS_IN_PART;
+        let mut left = if is_window_full { 0 } else { chunk_bytes };
         while left > 0
             && let Some((database, next)) = self.large.front_mut()
         {
@@ -228,7 +227,7 @@ impl Batch {
         seal(ready, ahead, part_bytes)
     }
 
-    /// Leadership is lost before the batch became an entry: the databases that it changed.
+    /// Discards the batch after a loss of leadership. Returns the databases that it changed.
     pub(crate) fn abandon(self) -> BTreeSet<DatabaseId> {
         let large = self.large.into_iter().map(|(database, _)| database);
         self.changes.into_keys().chain(large).collect()

@@ -6,7 +6,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 const PAIR_BYTES: usize = 10;
 const VOTER_GONE_TICKS_DEFAULT: u64 = 6_000;
 
-/// How many members should be what.
+/// The target number of members in each role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoleTargets {
     /// Voters, at least 1.
@@ -99,7 +99,7 @@ impl ClusterSettings {
         out.into()
     }
 
-    /// Reads what [`ClusterSettings::encode`] wrote; `None` for any other bytes.
+    /// Decodes the output of [`ClusterSettings::encode`]; `None` for any other bytes.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut settings = Self::default();
         for mut pair in bytes.chunks_exact(PAIR_BYTES) {

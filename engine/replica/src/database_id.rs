@@ -4,8 +4,8 @@ use std::fmt;
 
 use ringlite_raft::LogIndex;
 
-/// A database's identity: the index of the entry that created it in its shard's log. Dropping and
-/// creating a database of one name therefore cannot meet.
+/// A database's identity: the index of the entry that created it in its shard's log. A database
+/// that is dropped and recreated under the same name therefore has a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DatabaseId(pub LogIndex);
 

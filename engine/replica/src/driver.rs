@@ -1,40 +1,39 @@
 //! The driver, which decides the order and the time budget of a replica's inputs in each event-loop
-//! iteration (*turn*).
+//! iteration.
 //!
-//! Whoever runs a replica does so through this, be it the runtime of a node, the simulator or a
-//! test. So there is one schedule, and it is the one that is tried. The whole contract:
+//! The node, the simulator and the tests all run a replica through it, so the schedule that is
+//! tested is the one that runs in production. The contract:
 //!
-//! 1. **Start.** Give [`Driver::replay`] the entries that the log has as committed. Before the
-//!    first of them, and after each, perform what [`Driver::next_effect`] has.
-//! 2. **Inputs** go to [`Driver::push`] at any time. They are taken in the next turn.
-//! 3. **A turn** is what [`Driver::next`] says, one [`Step`] after the other, until [`Step::End`].
-//!    Each step is done before the next one is asked for. What has an answer at once gets it by
-//!    [`Driver::answer`]; every other answer is an input.
-//! 4. **Another turn** follows when something was pushed, or when the last one says so. Others get
-//!    their time in between: the links to other nodes and the log have what this turn has left.
-//! 5. **The disk** tells [`Driver::persisted`] how far it is. The messages that have waited for
-//!    that leave at once, also between two turns.
+//! 1. **Start.** Pass the log's committed entries to [`Driver::replay`]. Before the first and after
+//!    each, perform the effects of [`Driver::next_effect`].
+//! 2. **Inputs** go to [`Driver::push`] at any time. The next iteration handles them.
+//! 3. **An iteration** consists of the [`Step`]s that [`Driver::next`] returns, up to
+//!    [`Step::End`]. Complete each step before getting the next. Pass an immediate result to
+//!    [`Driver::answer`], and push a later one as an input.
+//! 4. **Another iteration** follows when an input was pushed, or when the last one reports more
+//!    work. Other tasks run in between, so that the peer links and the log can process its output.
+//! 5. **The disk** reports its progress to [`Driver::persisted`]. Messages that have waited for it
+//!    are sent immediately, even between iterations.
 //!
-//! A turn has these stages:
+//! An iteration has these stages:
 //!
-//! | stage | takes |
+//! | stage | handles |
 //! |---|---|
-//! | round | nothing; see below |
-//! | applying | nothing: a slice of what earlier turns have left is applied, then expanded |
-//! | news | what clock, disk and other nodes tell |
-//! | returns | what has become of SQL that has left the core |
-//! | requests | what clients ask. Before each of them those go on that need wait no longer |
-//! | captures | what SQL on other threads has committed |
-//! | closing | what follows from all this: the batch becomes an entry, and everything leaves |
+//! | round | no input; see below |
+//! | applying | no input: applies a slice of the deferred entries, then expands deferred deltas |
+//! | events | clock, disk and peer events |
+//! | returns | results of SQL that has moved to another thread |
+//! | requests | client requests. Waiting requests that can resume go before each of them |
+//! | captures | commits of SQL on other threads |
+//! | closing | the consequences: the batch becomes an entry, and all output is released |
 //!
-//! **The round.** If clients want to read, the other nodes may have to confirm that this one leads.
-//! Then they are asked before anything else, and the turn ends: their answers come while SQLite
-//! runs.
+//! **The round.** Reads may need a quorum to confirm that this node is the leader. In that case the
+//! iteration only sends heartbeats and ends, so that their responses travel while SQLite runs.
 //!
-//! News and requests get [`STAGE_TIME_MAX_US`] each, and ticks as long as they need: leases are
-//! judged by them. What is left of the others is for the next turn, so that a crowd of slow
-//! statements cannot hold up the heartbeats of a leader. No step is cut in two: one that takes long
-//! by itself holds up everything, and the simulator shows what comes of it.
+//! Events and requests get [`STAGE_TIME_MAX_US`] each, and the rest waits for the next iteration,
+//! so that many slow statements cannot delay a leader's heartbeats. Ticks are exempt, because
+//! leases depend on them. A step is never split: a single slow one delays everything, and the
+//! simulator tests the consequences.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -44,151 +43,159 @@ use crate::interface::{Effect, Input};
 use crate::request::{Admin, BatchUse, Reply, Request, RequestId, Work};
 use crate::{DatabaseId, Replica, Result, deltas};
 
-/// For how long a turn takes news, and for how long it takes requests, in µs; one of each at least.
+/// An iteration's time budget for events, and again for requests, in µs. It handles at least one of
+/// each.
 pub const STAGE_TIME_MAX_US: u64 = 5_000;
 
-/// What is to be done next in a turn.
+/// The next step of an iteration.
 #[derive(Debug)]
 pub enum Step {
-    /// Do this.
+    /// Perform this effect.
     Perform(Effect),
-    /// Take back one run of SQL that has left the core and was told of by [`Driver::push_return`],
-    /// and give what has become of it to [`Driver::answer`].
+    /// Take back one run from another thread, as announced by [`Driver::push_return`], and pass its
+    /// result to [`Driver::answer`].
     TakeReturn,
-    /// Give what SQL has committed and no run has brought to [`Driver::answer`], as
-    /// [`Input::Captured`], and then the large transactions that have begun to wait before it, as
-    /// [`Input::Offered`].
+    /// Pass the commits that no run has returned to [`Driver::answer`], as [`Input::Captured`].
+    /// Then pass the large transactions that began to wait before this step, as [`Input::Offered`].
     Capture,
-    /// Let everything leave that was sent and written in this turn, which is over: first to the
-    /// other nodes, then to the disk.
+    /// The iteration is over. Submit its messages to the other nodes, and then its writes to the
+    /// disk.
     End {
-        /// Whether there is work for another turn at once.
-        goes_on: bool,
-        /// The commit index that the leader has reported in this turn; 0 if it sends this node no
-        /// log.
-        heard_leader: Option<u64>,
+        /// Whether another iteration should follow immediately.
+        continues: bool,
+        /// The commit index that the leader has reported in this iteration; 0 if it sends this node
+        /// no log.
+        leader_commit: Option<u64>,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Between two turns.
-    Resting,
+    /// Between two iterations.
+    Idle,
     Applying,
-    News,
+    Events,
     Returns,
     Requests,
     Captures,
     Closing,
 }
 
-/// A replica with what it has not been told yet, and with what may not leave yet.
+/// A replica with its queued inputs, and the messages that wait for the disk.
 pub struct Driver {
     replica: Replica,
-    /// Of clock, disk and other nodes. It comes first: an election is due where it has to wait, and
+    /// Clock, disk and peer events. They come first: delaying them can cause an election, and
     /// writers wait for the disk.
-    news: VecDeque<Input>,
-    /// Of clients, whose statements take time. A stop comes behind what was asked before it.
+    events: VecDeque<Input>,
+    /// Inputs from clients, whose statements take time. A flush is queued here too, so that it
+    /// follows the requests that arrived before it.
     requests: VecDeque<Input>,
-    /// How many runs have something to tell that have left the core.
+    /// The number of runs on other threads that have a result to report.
     returns: usize,
-    /// Messages that may not leave before the disk has what they tell of, oldest first.
+    /// Messages that must not be sent before the state that they report is durable, oldest first.
     unsent: VecDeque<(IoId, NodeId, Message)>,
     persisted: IoId,
     stage: Stage,
     /// When the stage began.
     since_us: u64,
-    /// The last turn has asked the others whether this node leads, and done nothing else.
+    /// Whether the last iteration only sent a round of heartbeats.
     has_sent_round: bool,
-    /// How many of the requests had come by then.
+    /// How many of the queued requests arrived before that round.
     before_round: usize,
-    heard_leader: Option<u64>,
+    leader_commit: Option<u64>,
 }
 
 impl Driver {
-    /// Drives a replica that has just been made.
+    /// Drives a new replica.
     pub fn new(replica: Replica) -> Self {
         Self {
             replica,
-            news: VecDeque::new(),
+            events: VecDeque::new(),
             requests: VecDeque::new(),
             returns: 0,
             unsent: VecDeque::new(),
             persisted: IoId(0),
-            stage: Stage::Resting,
+            stage: Stage::Idle,
             since_us: 0,
             has_sent_round: false,
             before_round: 0,
-            heard_leader: None,
+            leader_commit: None,
         }
     }
 
-    /// The replica, to be asked where it stands.
+    /// The replica, for read-only queries.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// The entries that are about to be replayed end these databases: their pages need no room on
-    /// the way.
+    /// Skips the pages of these databases, which the entries about to be replayed drop or replace.
+    /// They then take no space during the replay.
     pub fn skip(&mut self, ended: BTreeSet<DatabaseId>) {
         self.replica.skip(ended);
     }
 
-    /// Applies a committed entry that storage has recovered; in order, from the log's first.
+    /// Applies a committed entry that storage has recovered. Entries come in order, from the first.
     pub fn replay(&mut self, entry: &Entry) {
         self.replica.replay(entry);
     }
 
-    /// What is to be done before the next entry is replayed, and before the first turn.
+    /// The next effect to perform before another entry is replayed, or before the first iteration.
     pub fn next_effect(&mut self) -> Option<Effect> {
-        assert_eq!(self.stage, Stage::Resting, "a turn has steps");
+        assert_eq!(
+            self.stage,
+            Stage::Idle,
+            "within an iteration, effects come as steps"
+        );
         self.replica.next_effect()
     }
 
-    /// Takes an input, for the next turn.
+    /// Queues an input for the next iteration.
     pub fn push(&mut self, input: Input) {
         let queue = match input {
-            Input::Asked { .. }
+            Input::Request { .. }
             | Input::Interrupted { .. }
             | Input::SessionClosed { .. }
-            | Input::RightsRevoked { .. }
-            | Input::Unheard { .. }
-            | Input::DigestAsked { .. }
+            | Input::PermissionsRevoked { .. }
+            | Input::HolderCancelled { .. }
+            | Input::Abandoned { .. }
+            | Input::ReadCancelled { .. }
+            | Input::DigestRequested { .. }
             | Input::Flush => &mut self.requests,
-            _ => &mut self.news,
+            _ => &mut self.events,
         };
         queue.push_back(input);
     }
 
-    /// Ticks have passed, which come before all other news of the next turn.
+    /// Queues ticks ahead of all other events of the next iteration.
     ///
-    /// Leases need that. The requests of the turn have arrived before, so that an answer whose turn
-    /// began with a valid lease is right, however long the process stands still before it leaves.
+    /// Leases depend on that. The iteration's requests arrived before it began, so if the lease was
+    /// valid at its start, their replies are correct however long the process then stalls.
     pub fn push_ticks_first(&mut self, ticks: u32) {
         for _ in 0..ticks {
-            self.news.push_front(Input::Tick);
+            self.events.push_front(Input::Tick);
         }
     }
 
-    /// A run that has left the core has something to tell: the next turn takes it by
+    /// Announces that a run on another thread has a result. The next iteration collects it with
     /// [`Step::TakeReturn`].
     pub fn push_return(&mut self) {
         self.returns += 1;
     }
 
-    /// Other threads are writing pieces of a large transaction or a restore, or have caught up. A
-    /// follower applies nothing in between, so that it never has to wait for them within a step.
-    /// Another turn has to follow when they have caught up.
+    /// Reports whether other threads are still writing chunks of a large transaction or a restore.
+    /// A follower applies nothing meanwhile, so that it never waits for them within a step. Run
+    /// another iteration when they have caught up.
     pub fn set_writers_busy(&mut self, are_busy: bool) {
         self.replica.set_writers_busy(are_busy);
     }
 
-    /// Whether something waits for a turn.
+    /// Whether any input is queued.
     pub fn has_inputs(&self) -> bool {
-        !self.news.is_empty() || !self.requests.is_empty() || self.returns > 0
+        !self.events.is_empty() || !self.requests.is_empty() || self.returns > 0
     }
 
-    /// The disk has everything up to `io`. Returns the messages that have waited for that.
+    /// Reports that all writes up to `io` are durable. Returns the messages that have waited for
+    /// that.
     pub fn persisted(&mut self, io: IoId) -> impl Iterator<Item = (NodeId, Message)> {
         self.persisted = io;
         self.push(Input::Persisted { io });
@@ -198,14 +205,14 @@ impl Driver {
         due.map(|(_, to, message)| (to, message))
     }
 
-    /// What the last step has come to, if that is known at once. Between two turns it also takes
-    /// any input that must count at once; what follows from it comes with the next turn.
+    /// Passes the immediate result of the last step. Between iterations it also accepts any input
+    /// that must take effect immediately, whose effects then come with the next iteration.
     pub fn answer(&mut self, input: Input) {
         self.replica.step(input);
     }
 
-    /// The next step of the turn; the first one of another turn after [`Step::End`]. `now_us` reads
-    /// a clock that never goes back.
+    /// The next step of the iteration, or the first of a new one after [`Step::End`]. `now_us`
+    /// reads a monotonic clock.
     pub fn next(&mut self, now_us: impl Fn() -> u64) -> Step {
         loop {
             match self.replica.next_effect() {
@@ -221,12 +228,12 @@ impl Driver {
                 None => {}
             }
             match self.stage {
-                Stage::Resting => self.begin(),
+                Stage::Idle => self.begin(),
                 Stage::Applying => {
-                    self.replica.expand_left();
-                    self.enter(Stage::News, now_us());
+                    self.replica.expand_deferred();
+                    self.enter(Stage::Events, now_us());
                 }
-                Stage::News => self.take_news(now_us()),
+                Stage::Events => self.take_event(now_us()),
                 Stage::Returns if self.returns > 0 => {
                     self.returns -= 1;
                     return Step::TakeReturn;
@@ -237,19 +244,19 @@ impl Driver {
                     self.stage = Stage::Closing;
                     return Step::Capture;
                 }
-                Stage::Closing if self.replica.close_turn() => {}
+                Stage::Closing if self.replica.close_iteration() => {}
                 Stage::Closing => {
-                    self.stage = Stage::Resting;
+                    self.stage = Stage::Idle;
                     return Step::End {
-                        goes_on: self.has_inputs() || self.replica.has_work(),
-                        heard_leader: std::mem::take(&mut self.heard_leader),
+                        continues: self.has_inputs() || self.replica.has_work(),
+                        leader_commit: std::mem::take(&mut self.leader_commit),
                     };
                 }
             }
         }
     }
 
-    /// The node ends, and takes no more turns. Returns an answer for each request that has none.
+    /// Stops the replica, which runs no more iterations. Returns a reply for each pending request.
     pub fn stop(&mut self) -> Vec<(RequestId, Result<Reply>)> {
         self.replica.step(Input::Stopped);
         let effects = std::iter::from_fn(|| self.replica.next_effect());
@@ -265,14 +272,14 @@ impl Driver {
         self.since_us = now_us;
     }
 
-    /// Whether the stage has taken as long as it may.
+    /// Whether the stage has used up its time budget.
     fn is_late(&self, now_us: u64) -> bool {
         now_us.saturating_sub(self.since_us) > STAGE_TIME_MAX_US
     }
 
     fn begin(&mut self) {
         let sends_round = !std::mem::take(&mut self.has_sent_round)
-            && self.is_read_asked()
+            && self.has_read_request()
             && self.replica.begin_round();
         if sends_round {
             self.has_sent_round = true;
@@ -280,18 +287,21 @@ impl Driver {
             self.stage = Stage::Closing;
             return;
         }
-        self.replica.apply_left();
+        self.replica.apply_deferred();
         self.stage = Stage::Applying;
     }
 
-    /// Whether a client wants to read, for which leadership has to be confirmed.
-    fn is_read_asked(&self) -> bool {
+    /// Whether a queued read needs leadership to be confirmed.
+    fn has_read_request(&self) -> bool {
         let mut requests = self.requests.iter();
         requests.any(|input| match input {
-            Input::Asked { id, request, .. } => match request {
+            Input::Request { id, .. } if self.replica.is_confirmed_by_sender(*id) => false,
+            Input::Request { id, request, .. } => match request {
                 Request::Sql(work) | Request::Write { work, .. } => match work {
                     Work::Query { .. } => !self.replica.is_confirmed(id.session),
-                    Work::Batch(batch) => batch.usage == BatchUse::Query,
+                    Work::Batch(batch) => {
+                        batch.usage == BatchUse::Query && !self.replica.is_confirmed(id.session)
+                    }
                     _ => false,
                 },
                 Request::Admin(Admin::Confirm) | Request::CatchUp { index: None } => true,
@@ -301,24 +311,24 @@ impl Driver {
         })
     }
 
-    fn take_news(&mut self, now_us: u64) {
-        let is_tick = matches!(self.news.front(), Some(Input::Tick));
-        let news = match self.is_late(now_us) && !is_tick {
+    fn take_event(&mut self, now_us: u64) {
+        let is_tick = matches!(self.events.front(), Some(Input::Tick));
+        let event = match self.is_late(now_us) && !is_tick {
             true => None,
-            false => self.news.pop_front(),
+            false => self.events.pop_front(),
         };
-        let Some(news) = news else {
+        let Some(event) = event else {
             return self.enter(Stage::Returns, now_us);
         };
-        let report = match &news {
+        let report = match &event {
             Input::Receive { from, message } => reported_commit(message).map(|at| (*from, at)),
             _ => None,
         };
-        self.replica.step(news);
+        self.replica.step(event);
         if let Some((from, commit)) = report
             && self.replica.leader_id() == Some(from)
         {
-            self.heard_leader = self.heard_leader.max(Some(commit));
+            self.leader_commit = self.leader_commit.max(Some(commit));
         }
     }
 
@@ -370,65 +380,65 @@ mod tests {
         Driver::new(replica.unwrap())
     }
 
-    fn asked(serial: u64) -> Input {
+    fn request(serial: u64) -> Input {
         let session = SessionId(serial);
-        Input::Asked {
+        Input::Request {
             id: RequestId { session, serial },
             options: SessionOptions::default(),
             request: Request::Sql(Work::Continue),
         }
     }
 
-    /// Runs a turn in which each look at the clock finds that so much time has passed. Returns how
-    /// many replies there were, and whether it goes on.
-    fn turn(driver: &mut Driver, look_us: u64) -> (usize, bool) {
+    /// Runs an iteration in which the clock advances by `step_us` each time it is read. Returns the
+    /// number of replies, and whether more work remains.
+    fn iterate(driver: &mut Driver, step_us: u64) -> (usize, bool) {
         let now = Cell::new(0);
         let mut replies = 0;
         loop {
-            match driver.next(|| now.replace(now.get() + look_us)) {
+            match driver.next(|| now.replace(now.get() + step_us)) {
                 Step::Perform(Effect::Reply { .. }) => replies += 1,
-                Step::End { goes_on, .. } => return (replies, goes_on),
+                Step::End { continues, .. } => return (replies, continues),
                 _ => {}
             }
         }
     }
 
-    /// Writers are parked until a WAL is begun anew, which is when the disk has done both.
+    /// Writers may be waiting for a checkpoint, which depends on both of these disk events.
     #[test]
-    fn what_the_disk_has_done_does_not_wait_behind_clients() {
+    fn disk_events_do_not_queue_with_client_requests() {
         let mut driver = driver();
-        driver.push(asked(1));
+        driver.push(request(1));
         driver.push(Input::ManifestSaved);
         driver.push(Input::DiskSpace(crate::DiskSpace::Reserve(0)));
-        assert_eq!((driver.requests.len(), driver.news.len()), (1, 2));
+        assert_eq!((driver.requests.len(), driver.events.len()), (1, 2));
     }
 
     #[test]
-    fn a_crowd_that_takes_long_is_taken_in_several_turns() {
+    fn slow_requests_are_spread_over_several_iterations() {
         let mut driver = driver();
-        (0..10).for_each(|serial| driver.push(asked(serial)));
-        assert_eq!(turn(&mut driver, 0), (10, false));
-        (0..3).for_each(|serial| driver.push(asked(serial)));
-        // One in each turn, however long it takes.
-        let turns = [(); 3].map(|()| turn(&mut driver, STAGE_TIME_MAX_US));
-        assert_eq!(turns, [(1, true), (1, true), (1, false)]);
-        assert_eq!(turn(&mut driver, STAGE_TIME_MAX_US), (0, false));
+        (0..10).for_each(|serial| driver.push(request(serial)));
+        assert_eq!(iterate(&mut driver, 0), (10, false));
+        (0..3).for_each(|serial| driver.push(request(serial)));
+        // Each iteration handles one request, however long that takes.
+        let iterations = [(); 3].map(|()| iterate(&mut driver, STAGE_TIME_MAX_US));
+        assert_eq!(iterations, [(1, true), (1, true), (1, false)]);
+        assert_eq!(iterate(&mut driver, STAGE_TIME_MAX_US), (0, false));
     }
 
-    /// A leader that has stood still would else take its lease for valid.
+    /// Otherwise a leader that has stalled would consider its lease valid.
     #[test]
     fn all_ticks_come_before_the_first_request() {
         let mut driver = driver();
-        driver.push(asked(1));
+        driver.push(request(1));
         driver.push(Input::DiskSpace(crate::DiskSpace::Reserve(0)));
         driver.push_ticks_first(25);
-        assert_eq!(turn(&mut driver, STAGE_TIME_MAX_US), (1, true));
-        assert_eq!(driver.news.len(), 1);
-        assert!(matches!(driver.news[0], Input::DiskSpace(_)));
+        assert_eq!(iterate(&mut driver, STAGE_TIME_MAX_US), (1, true));
+        assert_eq!(driver.events.len(), 1);
+        assert!(matches!(driver.events[0], Input::DiskSpace(_)));
     }
 
     #[test]
-    fn a_message_waits_for_the_disk_and_leaves_at_once() {
+    fn a_message_is_released_as_soon_as_its_write_is_durable() {
         let mut driver = driver();
         let message = Message::TimeoutNow {
             term: ringlite_raft::Term(1),

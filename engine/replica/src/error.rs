@@ -136,6 +136,16 @@ const STATEMENT_TIMEOUT: &str = "the statement ran for longer than ";
 const CURSOR_EXPIRED: &str = "the cursor has expired: ";
 
 impl Error {
+    /// Whether a session on another node is over after this reply, together with its transaction.
+    #[doc(hidden)]
+    pub fn ends_session(&self) -> bool {
+        use Error::{NoDatabaseOpened, NotLeader, OutcomeUnknown, Removed, Stopped};
+        matches!(
+            self,
+            NotLeader { .. } | NoDatabaseOpened | OutcomeUnknown | Removed | Stopped
+        )
+    }
+
     /// The kind of this error, which has a stable number and name.
     pub fn kind(&self) -> ErrorKind {
         match self {
@@ -315,6 +325,20 @@ impl Error {
             message: format!(
                 "{SNAPSHOT_TOO_OLD}this read held its snapshot for longer than --read-timeout \
                  allows, and was aborted because it blocked a checkpoint; retry it"
+            ),
+        }
+    }
+
+    /// A read transaction was aborted before the read timeout, because writes needed the space that
+    /// it kept in use.
+    #[doc(hidden)]
+    pub fn snapshot_blocks_checkpoint() -> Self {
+        Self::Sqlite {
+            code: rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
+            message: format!(
+                "{SNAPSHOT_TOO_OLD}this read was aborted early because it blocked a checkpoint \
+                 while writes filled the disk, or the WAL to four times --wal-size; retry it when \
+                 there are fewer writes, or raise --wal-size"
             ),
         }
     }

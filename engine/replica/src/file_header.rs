@@ -4,15 +4,15 @@ use ringlite_vfs::PageSize;
 
 /// The length of the header that every SQLite database file begins with.
 pub const HEADER_BYTES: usize = 100;
-/// Where the header says how the file is to be written and read: 1 with a rollback journal, 2 with
-/// a WAL (fileformat2.html, section 1.3.3).
+/// The header's write and read versions: 1 for a rollback journal, 2 for a WAL (fileformat2.html,
+/// section 1.3.3).
 const VERSIONS: std::ops::Range<usize> = 18..20;
 const WAL_VERSION: u8 = 2;
 
 /// Checks the header at the start of a SQLite database file of `file_bytes` bytes.
 ///
 /// # Errors
-/// What is wrong with it, to stand behind the name of the file and a colon.
+/// The defect, worded to follow the file name and a colon.
 pub fn check_header(start: &[u8], file_bytes: u64) -> Result<PageSize, &'static str> {
     if start.len() < HEADER_BYTES {
         return Err("it is shorter than the header of a SQLite database");
@@ -37,8 +37,8 @@ pub fn check_header(start: &[u8], file_bytes: u64) -> Result<PageSize, &'static 
     Ok(page_size)
 }
 
-/// Checks that a file, which no journal and no WAL belongs to, has all the pages that its header
-/// counts (fileformat2.html, section 1.3.7).
+/// Checks that a file without a journal or WAL has all the pages that its header counts
+/// (fileformat2.html, section 1.3.7).
 ///
 /// # Errors
 /// As [`check_header`].
@@ -66,7 +66,7 @@ pub fn file_bytes_min(header: &[u8]) -> u64 {
     }
 }
 
-/// The page size that a header says; `None` if it is none.
+/// The page size in a header; `None` if it is invalid.
 pub fn page_size(header: &[u8]) -> Option<PageSize> {
     // 65536 does not fit in the two bytes; 1 stands for it.
     let bytes = match u16::from_be_bytes([*header.get(16)?, *header.get(17)?]) {
@@ -83,7 +83,7 @@ pub fn is_in_wal_mode(header: &[u8]) -> bool {
         .is_some_and(|versions| versions.contains(&WAL_VERSION))
 }
 
-/// Makes a header say WAL mode, which is the only one that databases have here.
+/// Sets a header to WAL mode, the only mode that Ringlite's databases use.
 pub(crate) fn set_wal_mode(header: &mut [u8]) {
     if let Some(versions) = header.get_mut(VERSIONS) {
         versions.fill(WAL_VERSION);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_database_is_refused() {
+    fn an_invalid_header_is_rejected() {
         let good = header([16, 0], [2, 2]);
         assert!(check_header(&good, 8192).is_ok());
         assert!(check_header(&good[..99], 8192).is_err());
@@ -130,19 +130,19 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_its_last_pages_is_refused() {
+    fn a_file_without_its_last_pages_is_rejected() {
         let mut header = header([16, 0], [1, 1]);
         header[31] = 3;
         assert!(check_whole(&header, 3 * 4096).is_ok());
         assert!(check_whole(&header, 4 * 4096).is_ok());
         assert!(check_whole(&header, 2 * 4096).is_err());
-        // The count is not that of the last change.
+        // The page count predates the last change.
         header[27] = 1;
         assert!(check_whole(&header, 2 * 4096).is_ok());
     }
 
     #[test]
-    fn the_mode_is_set_and_seen() {
+    fn wal_mode_is_set_and_detected() {
         let mut bytes = header([16, 0], [1, 1]);
         assert!(!is_in_wal_mode(&bytes));
         set_wal_mode(&mut bytes);

@@ -6,41 +6,41 @@ use ringlite_vfs::{DATABASE_FILE_SUFFIXES, PageSize};
 use crate::DatabaseId;
 use crate::writes::SavedWrites;
 
-/// What a restart has to know of a database and its file; the manifest tells it.
+/// The manifest's record of a database and its file, which a restart needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseFile {
-    /// Which database.
+    /// The database.
     pub id: DatabaseId,
     /// Its name, which is also the name of its file. At most 65,535 bytes.
     pub name: String,
     /// The size of its pages.
     pub page_size: PageSize,
-    /// The file is the state at this index, unless something above it was written already.
+    /// The file holds the state at this index, unless later pages were already written.
     pub applied: LogIndex,
-    /// Nothing above this index was written to the file. At least `applied`; if it is above, the
-    /// file is whole only once it holds everything up to here.
+    /// No entry above this index was written to the file. It is at least `applied`. If it is
+    /// greater, the file is consistent only once everything up to here is applied.
     pub target: LogIndex,
 }
 
-/// What a snapshot consists of, besides the bytes of the files.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
-    /// Which one it is.
+    /// Its id.
     pub id: SnapshotId,
-    /// What comes behind this entry is in the log.
+    /// The entries after this one are in the log.
     pub base: EntryId,
     /// The members as of the base.
     pub configuration: Configuration,
-    /// The databases, by their ids. As long as their files are being copied, the targets are those
-    /// of the beginning.
+    /// The databases, ordered by id. While the files are being copied, the targets are those from
+    /// the start of the copy.
     pub databases: Vec<DatabaseFile>,
     /// The table of writes, as of the base or a later entry.
     pub writes: SavedWrites,
 }
 
 impl SnapshotHead {
-    /// The file at a place in the list of all files: its database, and what its name has behind
-    /// that of the database. `None` behind the last one.
+    /// The file at a position in the list of all files: its database, and the suffix of its name.
+    /// `None` after the last one.
     pub fn file(&self, place: u32) -> Option<(&DatabaseFile, &'static str)> {
         let place = place as usize;
         let suffix = DATABASE_FILE_SUFFIXES[place % DATABASE_FILE_SUFFIXES.len()];
@@ -49,7 +49,7 @@ impl SnapshotHead {
     }
 }
 
-/// Which snapshot: the term of the leader that sends it, and a number of that leader's own.
+/// Identifies a snapshot by its sender's term and a serial number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotId {
     /// The leader's term.
@@ -58,13 +58,13 @@ pub struct SnapshotId {
     pub serial: u64,
 }
 
-/// What became of a snapshot that has arrived.
+/// The outcome of a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotOutcome {
-    /// It is what this node consists of now.
+    /// It has replaced this node's state.
     Installed,
-    /// The node has all of it already.
+    /// The node already has all of its contents.
     NotNeeded,
-    /// The node does not follow a leader now. It may be tried again.
-    Refused,
+    /// The node follows no leader at the moment. The sender may retry.
+    Rejected,
 }

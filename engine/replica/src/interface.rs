@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use ringlite_raft::{
     Configuration, Entry, EntryId, FormatLevel, HardState, IoId, LogIndex, Message, NodeId, Role,
+    Term,
 };
 use ringlite_vfs::{Capture, CommitPoint, GrowthLimit, Page, PageNumber, PageSize, Verdict};
 
@@ -25,97 +26,119 @@ use crate::request::{
 
 use crate::writes::SavedWrites;
 
-/// What happens to a replica.
+/// An event that a replica handles.
 #[derive(Debug)]
 pub enum Input {
-    /// A tick of the runtime's one timer.
+    /// A tick of the runtime's timer.
     Tick,
-    /// A message of another node.
+    /// A message from another node.
     Receive {
         /// Its sender.
         from: NodeId,
-        /// What it says.
+        /// The message.
         message: Message,
     },
-    /// This node has connected.
+    /// A peer has connected.
     PeerConnected {
         /// The node.
         peer: NodeId,
-        /// The highest format level that it understands.
+        /// The highest format level that it supports.
         format_level_max: FormatLevel,
     },
-    /// The connection from this node broke.
+    /// The connection from a peer broke.
     PeerLost {
         /// The node.
         peer: NodeId,
     },
-    /// Everything with this id or a smaller one is on stable storage. [`Driver::persisted`] gives
-    /// it, with the messages that have waited for that.
+    /// All writes up to this id are durable. [`Driver::persisted`] creates this input, and returns
+    /// the messages that have waited for it.
     ///
     /// [`Driver::persisted`]: crate::Driver::persisted
     Persisted {
-        /// The newest of a contiguous prefix.
+        /// The newest write of a contiguous prefix.
         io: IoId,
     },
-    /// Entries that [`Effect::ReadEntries`] asked for.
+    /// The result of [`Effect::ReadEntries`].
     EntriesRead {
-        /// For whom.
+        /// The peer that needs them.
         peer: NodeId,
-        /// A prefix of what was asked.
+        /// A prefix of the requested entries.
         entries: Vec<Entry>,
     },
-    /// A client asks.
-    Asked {
-        /// Who asks, and which of its requests it is.
+    /// A client request.
+    Request {
+        /// Its id.
         id: RequestId,
-        /// How the session's statements are to be understood.
+        /// The options of its session.
         options: SessionOptions,
-        /// What it asks.
+        /// The request.
         request: Request,
     },
-    /// A session has ended; what it left open is rolled back.
+    /// A session has ended. Its open transaction is rolled back.
     SessionClosed {
-        /// Which.
+        /// The session.
         session: SessionId,
     },
-    /// A client wants what its session runs, or waits to run, to be stopped.
+    /// A client interrupts the statement that its session runs or has queued.
     Interrupted {
-        /// Which session.
+        /// The session.
         session: SessionId,
     },
-    /// The open transaction of a session has used rights that are revoked.
-    RightsRevoked {
-        /// Which session.
+    /// The open transaction of a session has used permissions that are now revoked.
+    PermissionsRevoked {
+        /// The session.
         session: SessionId,
     },
-    /// Nobody awaits the answer to this request any more. A transaction that it has begun is rolled
-    /// back: others who share the session would go on in it, and nobody would commit it.
-    Unheard {
-        /// Which.
+    /// An operator has cancelled the transaction of a session, if that still holds a write lock.
+    HolderCancelled {
+        /// The session.
+        session: SessionId,
+    },
+    /// The caller no longer awaits the reply to this request. A transaction that the request began
+    /// is rolled back: other callers that share the session would continue in it, and none would
+    /// commit it.
+    Abandoned {
+        /// The request.
         request: RequestId,
     },
-    /// SQL ran.
+    /// The caller of a read has left. The read is stopped, or does not start. Other requests of its
+    /// session continue.
+    ReadCancelled {
+        /// The read.
+        request: RequestId,
+    },
+    /// A follower has sent a request while it followed this node. If the two are a quorum, that
+    /// confirms this node's leadership for the request. It must precede the request.
+    Forwarded {
+        /// The request.
+        request: RequestId,
+        /// The follower.
+        by: NodeId,
+        /// The follower's term when it sent the request.
+        term: Term,
+    },
+    /// The result of [`Effect::Run`].
     Ran(Ran),
-    /// SQL goes on on another thread; [`Input::Ran`] comes at its end.
-    Left {
-        /// For which request.
+    /// A run has moved to another thread. [`Input::Ran`] follows when it ends.
+    MovedToWorker {
+        /// The request.
         request: RequestId,
         /// Whether it has begun to write.
         writes: bool,
     },
-    /// SQL that goes on on another thread has committed something.
+    /// A run on another thread has committed something.
     Captured {
-        /// What, in each database. What one transaction committed is here as a whole.
+        /// The changes in each database. A transaction is always included completely.
         captures: Vec<(DatabaseId, Capture)>,
     },
-    /// SQL that goes on on another thread waits before the commit of a large transaction, until
-    /// [`DatabaseEffect::Judge`]. All that its database has committed before was captured.
+    /// A run on another thread is about to commit a large transaction, and waits for
+    /// [`DatabaseEffect::Judge`]. All earlier commits of its database have been captured.
     Offered(Offer),
     /// [`Effect::ReadFrames`] is done.
     FramesRead {
-        /// Of which transaction.
+        /// The transaction.
         offer: Offer,
-        /// Their images, or why there are none, in words for its client.
+        /// The page images, or an error message for its client.
         pages: Result<Vec<(PageNumber, Page)>, String>,
     },
     /// [`Effect::ReadBases`] is done.
@@ -123,28 +146,28 @@ pub enum Input {
     /// A database was opened by [`DatabaseEffect::Open`], [`DatabaseEffect::Create`] or
     /// [`DatabaseEffect::FinishRestore`].
     Opened {
-        /// Which.
+        /// The database.
         database: DatabaseId,
         /// The size of its pages.
         page_size: PageSize,
         /// Its state.
         commit_point: CommitPoint,
     },
-    /// This node's disk has refused what [`DatabaseEffect::WriteRestore`] gave it.
+    /// This node's disk has failed a [`DatabaseEffect::WriteRestore`].
     RestoreFailed {
-        /// Which restore.
+        /// The restore.
         restore: RestoreId,
     },
-    /// What did not commit was undone by [`DatabaseEffect::RollBack`].
+    /// [`DatabaseEffect::RollBack`] is done.
     RolledBack {
-        /// In which database.
+        /// The database.
         database: DatabaseId,
-        /// Its state, as the new life of the in-memory WAL knows it.
+        /// Its state in the new epoch of the in-memory WAL.
         to: CommitPoint,
     },
     /// A database was changed by [`DatabaseEffect::Apply`].
     Applied {
-        /// Which.
+        /// The database.
         database: DatabaseId,
         /// The entry that has changed it.
         index: LogIndex,
@@ -155,80 +178,76 @@ pub enum Input {
     WalPruned {
         /// The database.
         database: DatabaseId,
-        /// How far its WAL is pruned now.
-        pruned: ringlite_vfs::Pruned,
+        /// How much of its WAL is released now.
+        retention: ringlite_vfs::Retention,
     },
-    /// Leadership goes to another voter, if this node leads and there is one: to the one that is to
-    /// have it anyway, if it can.
-    HandOver,
-    /// What the first shard of this node has come to know; for the other ones.
+    /// Transfers leadership to another voter, if this node is the leader and there is one. It
+    /// prefers the node that the first shard designates.
+    TransferLeadership,
+    /// For the other shards: the decisions of this node's first shard.
     Guided(Guidance),
-    /// What the node has learned about its cluster outside this shard's log.
-    Cluster(ClusterNews),
-    /// The node is about to stop: nothing new is taken, and everything that is committed goes
-    /// into the database files.
+    /// Information about the cluster from outside this shard's log.
+    Cluster(ClusterEvent),
+    /// The node is about to stop: it accepts no new work, and checkpoints everything that is
+    /// committed.
     Flush,
-    /// The node ends, and takes no more turns: each request gets its answer. `Driver::stop` gives
-    /// it.
+    /// The node has stopped: every pending request gets a reply. `Driver::stop` creates this input.
     Stopped,
     /// The state of this node's disk.
     DiskSpace(DiskSpace),
-    /// The manifest that [`Effect::SaveManifest`] gave is on stable storage.
+    /// The manifest of [`Effect::SaveManifest`] is durable.
     ManifestSaved,
-    /// [`Effect::Backfill`] is done.
-    Backfilled {
-        /// Which database.
+    /// [`Effect::Checkpoint`] is done.
+    Checkpointed {
+        /// The database.
         database: DatabaseId,
-        /// The newest entry whose pages it has written; `None` if something stood in the way, or
-        /// there was nothing to write.
+        /// The newest entry whose pages it has written; `None` if it was blocked, or had nothing to
+        /// write.
         end: Option<LogIndex>,
-        /// Whether something else than readers stands in the way: a copy that is being made of a
-        /// past state, or a full disk.
+        /// Whether something other than readers blocks it: a copy of a past state, or a full disk.
         is_hindered: bool,
     },
     /// [`Effect::RestartWal`] was tried.
     WalRestarted {
-        /// In which database.
+        /// The database.
         database: DatabaseId,
-        /// The newest entry whose pages it has written, not yet durably.
-        end: Option<LogIndex>,
-        /// The state of the empty WAL; `None` if readers stood in the way.
-        commit_point: Option<CommitPoint>,
-        /// As of [`Input::Backfilled`].
+        /// Whether it has succeeded. Open transactions and copies of past states prevent that.
+        is_restarted: bool,
+        /// As in [`Input::Checkpointed`].
         is_hindered: bool,
     },
-    /// The end of [`Effect::SendSnapshot`].
+    /// [`Effect::SendSnapshot`] has ended.
     SnapshotSent {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// Which one.
+        /// The snapshot.
         id: SnapshotId,
-        /// Whether the member has installed it, or did not need it; else it was given up.
+        /// Whether the member has installed it or did not need it. Otherwise it was abandoned.
         is_installed: bool,
     },
-    /// All files of a snapshot are here, durable, and nothing uses them. Answered by
-    /// [`Effect::SnapshotEnded`]; until then there is no other.
+    /// All files of a snapshot have arrived, and are durable and unused. No other snapshot arrives
+    /// before [`Effect::SnapshotEnded`] reports the outcome.
     SnapshotArrived {
-        /// What it consists of, with the targets of the end of the copy, and without databases that
+        /// Its metadata, with the targets from the end of the copy, and without the databases that
         /// were dropped meanwhile.
         head: SnapshotHead,
     },
     /// [`Effect::InstallSnapshot`] is done, durably.
     SnapshotInstalled,
-    /// A digest of a database is wanted.
-    DigestAsked {
-        /// Who asks.
+    /// A request for the digest of a database.
+    DigestRequested {
+        /// Its id.
         id: RequestId,
         /// The database's name.
         database: String,
-        /// Not before this index is applied.
+        /// The request waits until this index is applied.
         index_min: LogIndex,
     },
 }
 
 /// Information about the cluster that does not come from a shard's own log.
 #[derive(Debug)]
-pub enum ClusterNews {
+pub enum ClusterEvent {
     /// For the first shard: the leader has recorded the options that this node was started with.
     OptionsRecorded,
     /// For the first shard: the nodes that vote in any other shard.
@@ -241,48 +260,49 @@ pub enum ClusterNews {
     Capture(Vec<(NodeId, bool)>),
 }
 
-/// What a replica wants done.
+/// An action that the runtime performs for a replica.
 #[derive(Debug)]
 pub enum Effect {
-    /// Run SQL, and answer with [`Input::Ran`], before the next effect or after [`Input::Left`].
+    /// Run SQL. Before the next effect, respond with [`Input::Ran`], or with
+    /// [`Input::MovedToWorker`] if that comes later.
     Run {
-        /// For which request.
+        /// The request.
         request: RequestId,
-        /// What.
+        /// The work.
         work: Work,
         /// Whether it may take the write locks.
         may_write: MayWrite,
     },
-    /// Stop what a session runs on another thread.
+    /// Stop a session's run on another thread.
     StopRun {
-        /// Which session.
+        /// The session.
         session: SessionId,
-        /// Why.
+        /// The reason.
         reason: StopReason,
     },
-    /// Read frames of a large transaction; answered by [`Input::FramesRead`].
+    /// Read frames of a large transaction, and respond with [`Input::FramesRead`].
     ReadFrames {
-        /// Of which.
+        /// The transaction.
         offer: Offer,
-        /// Which, counted from 0.
+        /// The frames, counted from 0.
         frames: Range<usize>,
     },
-    /// Fill in the missing base images of a delta, as far as their reader's reach goes; answered by
-    /// [`Input::BasesRead`], at the time that the reader needs.
+    /// Fill in the missing base images of a delta, and respond with [`Input::BasesRead`]. Their
+    /// reader determines where to look, and when to respond.
     ReadBases(Bases),
-    /// Have SQL do something with its databases, before the next effect.
+    /// Have the SQL layer change its databases or sessions, before the next effect.
     Database(DatabaseEffect),
-    /// Close a database and remove its file. No session is on it any more.
+    /// Close a database and remove its file. No session uses it any more.
     RemoveDatabase {
-        /// Which.
+        /// The database.
         database: DatabaseId,
     },
-    /// Save the manifest durably; answered by [`Input::ManifestSaved`].
+    /// Save the manifest durably, and respond with [`Input::ManifestSaved`].
     SaveManifest {
-        /// The log begins behind this entry, as far as the databases need it.
+        /// The databases need only the log after this entry.
         base: LogIndex,
         /// Targets up to here came with a snapshot, and this node's log may end before them; 0 for
-        /// none. Without databases: the index up to which the log is applied.
+        /// none. If there are no databases: the applied index.
         owed: LogIndex,
         /// The members as of the base.
         configuration: Configuration,
@@ -291,156 +311,156 @@ pub enum Effect {
         /// The table of writes, as of the base or a later entry.
         writes: SavedWrites,
     },
-    /// Write what the file of a database lacks of the entries that end at `ends`, as far as
-    /// readers let it; answered by [`Input::Backfilled`].
-    Backfill {
-        /// Which database.
+    /// Checkpoint the entries in `ends`, as far as readers allow and at the pace of
+    /// [`Replica::checkpoint_pace`](crate::Replica::checkpoint_pace). Sync the file, and respond
+    /// with [`Input::Checkpointed`].
+    Checkpoint {
+        /// The database.
         database: DatabaseId,
-        /// Where each entry leaves the database; none: there is nothing but to sync.
+        /// The state of the database after each entry.
         ends: Vec<(LogIndex, CommitPoint)>,
-        /// Whether the file is to be synced; not if writers wait, and it will be later.
-        syncs: bool,
     },
-    /// Write what the file still lacks and begin the WAL anew, at once; answered by
+    /// Remove the checkpointed frames from a WAL, and respond immediately with
     /// [`Input::WalRestarted`].
     RestartWal {
-        /// Of which database.
+        /// The database.
         database: DatabaseId,
-        /// Where each entry that the file lacks leaves the database.
-        ends: Vec<(LogIndex, CommitPoint)>,
+        /// Whether to wait briefly for readers on other threads.
+        waits_for_readers: bool,
     },
-    /// Take back the connection that a session has lent, if nobody has used it for so long, and
-    /// tell by [`Input::Ran`].
+    /// Take back a session's borrowed connection if it has been idle, and report that with
+    /// [`Input::Ran`].
     EndIdle {
-        /// Whose.
+        /// The session.
         session: SessionId,
-        /// For how long.
+        /// The minimum idle time.
         ticks: u64,
-        /// What its transaction hears.
+        /// The error that its transaction gets.
         why: Error,
     },
-    /// End what other threads have been reading of a database for too long: its WAL has to begin
-    /// anew.
+    /// Abort old reads of a database on other threads, because they keep its WAL in memory.
     EndReads {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
-        /// What began before this many ticks.
+        /// The minimum age of those reads.
         ticks: u64,
+        /// The reason that they report.
+        reason: StopReason,
     },
-    /// Nobody needs the log's entries up to here any more.
-    CutLog {
-        /// The last of them.
+    /// Compact the log.
+    CompactLog {
+        /// The last entry that is no longer needed.
         up_to: LogIndex,
     },
-    /// Stream the files of these databases to a member, which installs them; answered by
-    /// [`Input::SnapshotSent`] unless
-    /// [`Replica::snapshot_targets`](crate::Replica::snapshot_targets) says that it is not wanted
-    /// any more. When all files have been read, that tells the targets.
+    /// Stream the files of these databases to a member, which installs them. When all files are
+    /// read, get their targets from
+    /// [`Replica::snapshot_targets`](crate::Replica::snapshot_targets). Respond with
+    /// [`Input::SnapshotSent`], unless that reports that the snapshot is no longer wanted.
     SendSnapshot {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What it consists of.
+        /// Its metadata.
         head: SnapshotHead,
     },
-    /// Put a snapshot in the place of all databases, of the log and of the manifest, in this order:
-    /// await all writes to the log; save a manifest with an empty log behind the snapshot's base
-    /// and with its databases; remove the databases that are open; bring its files to their names.
-    /// Answered by [`Input::SnapshotInstalled`]. A crash leaves either the old state or, once the
-    /// manifest is saved, one from which a start finishes the rest.
+    /// Replace all databases, the log and the manifest with a snapshot, and respond with
+    /// [`Input::SnapshotInstalled`]. The order is: await all writes to the log; save a manifest
+    /// with the snapshot's databases and an empty log after its base; remove the open databases;
+    /// rename the snapshot's files. A crash leaves the old state or, once the manifest is saved, a
+    /// state from which the next start completes the installation.
     InstallSnapshot {
-        /// What it consists of.
+        /// Its metadata.
         head: SnapshotHead,
     },
-    /// What has become of the snapshot that [`Input::SnapshotArrived`] told of.
+    /// Report the outcome of an [`Input::SnapshotArrived`].
     SnapshotEnded {
-        /// What.
+        /// The outcome.
         outcome: SnapshotOutcome,
     },
-    /// Hash a database and answer the request.
+    /// Hash a database, and reply to the request.
     Digest {
-        /// Who asked.
+        /// The request.
         request: RequestId,
-        /// Which database.
+        /// The database.
         database: DatabaseId,
-        /// Which state of it.
+        /// The state to hash.
         at: CommitPoint,
         /// The applied index of that state.
         applied: LogIndex,
     },
-    /// Answer a client.
+    /// Reply to a client.
     Reply {
-        /// Which request.
+        /// The request.
         request: RequestId,
-        /// The answer.
+        /// The reply.
         reply: Result<Reply, Error>,
         /// Whether its session has a transaction open.
         transaction: TransactionState,
     },
-    /// Send a message. The driver gives it out when `after` is persisted.
+    /// Send a message. The driver releases it when `after` is durable.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: Message,
-        /// What must be on stable storage first.
+        /// The write that must be durable first.
         after: Option<IoId>,
     },
-    /// Save term and vote durably; answered by [`Input::Persisted`].
+    /// Save the term and vote durably, and respond with [`Input::Persisted`].
     SaveHardState {
         /// Its id.
         io: IoId,
-        /// What to save.
+        /// The term and vote.
         hard_state: HardState,
     },
-    /// Append to the log durably; answered by [`Input::Persisted`].
+    /// Append to the log durably, and respond with [`Input::Persisted`].
     Append {
         /// Its id.
         io: IoId,
-        /// The log is void from here on, before the append.
+        /// Before the append, truncate the log from this entry on.
         truncate_from: Option<LogIndex>,
         /// The entries.
         entries: Vec<Entry>,
-        /// What its records may say of the commit index.
+        /// The commit index that its records may carry.
         commit: LogIndex,
     },
-    /// Read entries from the log for a peer; answered by [`Input::EntriesRead`].
+    /// Read entries from the log for a peer, and respond with [`Input::EntriesRead`].
     ReadEntries {
-        /// For whom.
+        /// The peer.
         peer: NodeId,
         /// The first.
         from: LogIndex,
         /// The last.
         up_to: LogIndex,
-        /// About how many bytes at once.
+        /// The approximate size limit of one read.
         bytes_max: usize,
     },
-    /// The members are these: messages go to them.
+    /// Update the members to which messages are sent.
     SetMembers {
         /// All of them, this node included if it is one.
         members: Vec<Member>,
     },
-    /// The node must stop: it cannot go on without lying.
+    /// Stop the node, which cannot continue safely.
     Halt {
-        /// Why, as a sentence.
+        /// The reason, as a sentence.
         reason: String,
     },
 }
 
-/// What SQL does by itself, and answers at once if it is answered.
+/// An action of the SQL layer. If it has a response, that is immediate.
 #[derive(Debug)]
 pub enum DatabaseEffect {
-    /// Drop a session's connection; what it runs on another thread is stopped, and its end is not
-    /// told.
+    /// Close a session's connection. A run on another thread is stopped, and its end is not
+    /// reported.
     CloseSession {
-        /// Which.
+        /// The session.
         session: SessionId,
     },
     /// Whether SQL may write at all on this node.
     SetWritable(bool),
     /// Limit writes because disks are nearly full, or lift that limit.
     LimitGrowth(Option<GrowthLimit>),
-    /// Open a database that was created in an earlier life; answered by [`Input::Opened`], unless
-    /// its file is gone, because what the log has still to say of it is its end.
+    /// Open a database that already has a file, and respond with [`Input::Opened`]. There is no
+    /// response if the file is missing, which happens when a later entry drops the database.
     Open {
         /// Its id.
         id: DatabaseId,
@@ -449,7 +469,7 @@ pub enum DatabaseEffect {
         /// The size of its pages.
         page_size: PageSize,
     },
-    /// Create the file of a database and open it; answered by [`Input::Opened`].
+    /// Create the file of a database and open it. Respond with [`Input::Opened`].
     Create {
         /// Its id.
         id: DatabaseId,
@@ -458,19 +478,19 @@ pub enum DatabaseEffect {
         /// The size of its pages.
         page_size: PageSize,
     },
-    /// Make room for a file that will become a database.
+    /// Create the temporary file of a restore.
     BeginRestore {
-        /// Its restore.
+        /// The restore.
         restore: RestoreId,
     },
     /// Append to the file of a restore.
     WriteRestore {
-        /// Which restore.
+        /// The restore.
         restore: RestoreId,
         /// The bytes.
         bytes: Bytes,
     },
-    /// Make the file of a restore the file of a database, durably, and open it; answered by
+    /// Durably turn the file of a restore into a database, and open it. Respond with
     /// [`Input::Opened`].
     FinishRestore {
         /// The restore.
@@ -480,55 +500,55 @@ pub enum DatabaseEffect {
         /// The database's name.
         name: String,
     },
-    /// Forget the file of a restore.
+    /// Delete the file of a restore.
     DiscardRestore {
-        /// Which restore.
+        /// The restore.
         restore: RestoreId,
     },
-    /// Let the transaction go on that was [offered](Input::Offered) last in a database. If it was
-    /// sent, its pages are what is staged for the database from now on.
+    /// Resume the transaction that was last [offered](Input::Offered) in a database. If it was
+    /// sent, its pages become the database's staged pages.
     Judge {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
-        /// What becomes of it.
+        /// How it continues.
         verdict: Verdict,
     },
-    /// Keep pages that have come ahead of their commit where nobody sees them.
+    /// Store pages that precede their commit, invisible to readers.
     Stage {
         /// The pages.
         change: DatabaseChange,
     },
-    /// Forget what is staged for a database.
+    /// Discard the staged pages of a database.
     DiscardStaged {
-        /// Which.
+        /// The database.
         database: DatabaseId,
     },
-    /// Append committed pages to a database's WAL, behind what is staged for it; answered by
+    /// Append a database's staged pages and then these committed pages to its WAL. Respond with
     /// [`Input::Applied`].
     Apply {
-        /// The entry that they are of.
+        /// The entry that they belong to.
         index: LogIndex,
         /// The pages.
         change: DatabaseChange,
     },
-    /// What a database's WAL holds up to here is committed: readers on other threads may see it.
-    /// Performed before the answers that tell of it.
+    /// Extend the committed view of a database, which readers on other threads see. This precedes
+    /// the replies that acknowledge the commits.
     ShowCommitted {
-        /// Which database.
+        /// The database.
         database: DatabaseId,
         /// Its state at the commit index.
         to: CommitPoint,
     },
-    /// Drop superseded frames from a WAL; answered by [`Input::WalPruned`].
+    /// Drop superseded frames from a WAL, and respond with [`Input::WalPruned`].
     PruneWal {
         /// The database.
         database: DatabaseId,
         /// Committed states, ascending. The newest that no reader blocks becomes the horizon.
         ends: Vec<CommitPoint>,
     },
-    /// Undo what did not commit; answered by [`Input::RolledBack`].
+    /// Roll back uncommitted changes, and respond with [`Input::RolledBack`].
     RollBack {
-        /// In which database.
+        /// The database.
         database: DatabaseId,
         /// Its state at the commit index.
         to: CommitPoint,
@@ -580,11 +600,11 @@ pub struct Status {
 /// A large transaction that waits before its commit.
 #[derive(Clone, Copy, Debug)]
 pub struct Offer {
-    /// Whose it is.
+    /// Its session.
     pub session: SessionId,
     /// The database that it changes.
     pub database: DatabaseId,
-    /// Tells it from all other offers on this node.
+    /// Distinguishes it from all other offers on this node.
     pub serial: u64,
     /// How many frames it has.
     pub frames: usize,
@@ -603,15 +623,15 @@ pub struct MemberStatus {
     pub silent_ticks: Option<u64>,
 }
 
-/// What the first shard's group has decided, as this node knows it.
+/// The decisions of the first shard's group, as this node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guidance {
     /// The members, as committed; without this node if it was removed.
     pub members: Vec<Member>,
-    /// Who leads it. While nobody is known to, the members may be those of long ago.
+    /// Its leader. While none is known, `members` may be far out of date.
     pub leader: Option<NodeId>,
-    /// Whether this node is a member no more, and is to lead nothing.
+    /// Whether this node was removed, and so must lead no shard.
     pub is_removed: bool,
-    /// What its log may hold. Those of the other shards may hold no more.
+    /// Its format level, which the other shards must not exceed.
     pub format_level: FormatLevel,
 }

@@ -10,21 +10,21 @@ use std::collections::VecDeque;
 
 use ringlite_raft::{Entry, LogIndex};
 
-/// How precisely the window is kept: one mark for each such part of it.
+/// The number of marks in the window, which determines its precision.
 const MARKS: u64 = 256;
 /// Marks are at most this far apart, since a full disk leaves the log much less than the window.
 const MARK_SPACING_BYTES_MAX: u64 = 256 << 10;
 
-/// How long the log is from each of its entries on, and where its last bytes begin.
+/// Tracks the size of the log after each entry, and so where the window starts.
 #[derive(Debug)]
 pub(crate) struct LogWindow {
     window_bytes: u64,
-    /// Beyond the window and the copy that the log is held for.
+    /// How far the log may exceed the window plus the size of a copy for which it is retained.
     held_bytes_max: u64,
-    /// Of all entries so far.
+    /// The size of all entries appended so far.
     total_bytes: u64,
-    /// Entries, each with the total up to it, ascending. The first is the newest one that the log
-    /// may begin behind.
+    /// Entries in ascending order, each with the total size up to it. The first is the newest one
+    /// that the log may start after.
     marks: VecDeque<(LogIndex, u64)>,
 }
 
@@ -38,9 +38,9 @@ impl LogWindow {
         }
     }
 
-    /// An entry has joined the log.
+    /// Records an appended entry.
     pub(crate) fn appended(&mut self, entry: &Entry) {
-        // Void entries count on, which at the worst makes the window shorter by what they were.
+        // Truncated entries stay in the total. At worst that shortens the window by their size.
         let kept = self
             .marks
             .partition_point(|(index, _)| *index < entry.index);
@@ -52,18 +52,18 @@ impl LogWindow {
         }
     }
 
-    /// The log begins behind `base` now.
-    pub(crate) fn cut(&mut self, base: LogIndex) {
+    /// Records that the log was compacted up to `base`.
+    pub(crate) fn compacted(&mut self, base: LogIndex) {
         let gone = self.marks.partition_point(|(index, _)| *index <= base);
         self.marks.drain(..gone.saturating_sub(1));
     }
 
-    /// Another log, which is empty behind `base`, has taken the place of this one.
+    /// Records that the log was replaced by an empty one that starts after `base`.
     pub(crate) fn replaced(&mut self, base: LogIndex) {
         self.marks = [(base, self.total_bytes)].into();
     }
 
-    /// What is at or below is outside of the window.
+    /// The newest entry that is outside the window.
     pub(crate) fn start(&self) -> LogIndex {
         self.start_of_last(self.window_bytes)
     }
@@ -77,8 +77,8 @@ impl LogWindow {
         }
     }
 
-    /// How long the log is behind an entry.
-    pub(crate) fn bytes_behind(&self, index: LogIndex) -> u64 {
+    /// The size of the log after an entry.
+    pub(crate) fn bytes_after(&self, index: LogIndex) -> u64 {
         let at_or_before = self.marks.partition_point(|(at, _)| *at <= index);
         let total = match at_or_before {
             0 => 0,
@@ -87,11 +87,10 @@ impl LogWindow {
         self.total_bytes - total
     }
 
-    /// Whether the log is longer behind an entry than it may get while it is held from there on for
-    /// a copy of so many bytes.
+    /// Whether the log after `from` exceeds the limit for retaining it for a copy of `copy_bytes`.
     pub(crate) fn is_held_too_long(&self, from: LogIndex, copy_bytes: u64) -> bool {
         let allowed = self.window_bytes.saturating_add(self.held_bytes_max);
-        self.bytes_behind(from) > allowed.saturating_add(copy_bytes)
+        self.bytes_after(from) > allowed.saturating_add(copy_bytes)
     }
 }
 
@@ -116,12 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_its_bytes_and_little_more() {
+    fn the_window_keeps_its_size_and_little_more() {
         for records in [1, 10, 300, 1_000] {
             let mut window = LogWindow::new(records * RECORD_BYTES, 0);
             for last in 1..=3_000 {
                 append(&mut window, last..=last);
-                window.cut(window.start());
+                window.compacted(window.start());
                 let kept = last - window.start().0;
                 assert!(kept >= records.min(last), "{kept} of {records} at {last}");
                 assert!(kept <= records + records / MARKS + 1, "{kept} at {last}");
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_void_is_no_mark() {
+    fn truncated_entries_leave_no_mark() {
         let mut window = LogWindow::new(10 * RECORD_BYTES, 0);
         append(&mut window, 1..=100);
         append(&mut window, 95..=96);
@@ -141,18 +140,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_bounded_by_its_bytes() {
+    fn a_held_log_is_bounded_by_its_bytes() {
         let mut window = LogWindow::new(10 * RECORD_BYTES, 5 * RECORD_BYTES);
         append(&mut window, 1..=100);
-        assert_eq!(window.bytes_behind(LogIndex(60)), 40 * RECORD_BYTES);
+        assert_eq!(window.bytes_after(LogIndex(60)), 40 * RECORD_BYTES);
         assert!(!window.is_held_too_long(LogIndex(60), 25 * RECORD_BYTES));
         assert!(window.is_held_too_long(LogIndex(59), 25 * RECORD_BYTES));
-        window.cut(LogIndex(70));
+        window.compacted(LogIndex(70));
         append(&mut window, 101..=110);
-        assert_eq!(window.bytes_behind(LogIndex(70)), 40 * RECORD_BYTES);
+        assert_eq!(window.bytes_after(LogIndex(70)), 40 * RECORD_BYTES);
         window.replaced(LogIndex(500));
         append(&mut window, 501..=502);
-        assert_eq!(window.bytes_behind(LogIndex(500)), 2 * RECORD_BYTES);
+        assert_eq!(window.bytes_after(LogIndex(500)), 2 * RECORD_BYTES);
     }
 
     #[test]

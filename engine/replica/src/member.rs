@@ -1,8 +1,8 @@
 //! A member of the cluster, as the configuration in the log describes it.
 //!
-//! Consensus knows a member's id and role; everything else is the member's *context*, which is
-//! ours: `version u16, assigned role u16, address length u16, databases u16, incarnation u64,
-//! failure domain u64, weight u64, address`. All integers are little-endian.
+//! Raft knows a member's id and role. Everything else is in the member's *context*, whose layout is
+//! `version u16, assigned role u16, address length u16, databases u16, incarnation u64, failure
+//! domain u64, weight u64, address`. All integers are little-endian.
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -12,16 +12,16 @@ use ringlite_raft::{MemberRole, NodeId};
 
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 32;
-/// The longest address: a name of the DNS with a port, and some.
+/// The maximum length of an address: a DNS name with a port, plus a margin.
 pub const ADDRESS_BYTES_MAX: usize = 262;
 
 /// The weight that marks a member with the assigned role standby as a read replica.
 const READ_REPLICA_WEIGHT: u64 = u64::MAX;
 
-/// Whether others can reach a node at an address, as far as it tells by itself.
+/// Checks that an address has a form at which other nodes could reach this one.
 ///
 /// # Errors
-/// Why not, with the address.
+/// A message that names the address and its defect.
 pub fn check_address(address: &str) -> Result<(), String> {
     if let Ok(socket) = address.parse::<SocketAddr>()
         && socket.ip().is_unspecified()
@@ -32,7 +32,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
     }
     let is_good = |(host, port): (&str, &str)| {
         let has_port = port.parse::<u16>().is_ok_and(|port| port > 0);
-        // One of IPv6 stands in brackets, or its end would pass for a port.
+        // An IPv6 host needs brackets, or its last group would be taken for a port.
         let is_host =
             !host.is_empty() && (!host.contains(':') || address.parse::<SocketAddr>().is_ok());
         has_port && is_host
@@ -110,7 +110,7 @@ impl Member {
     pub fn context(&self) -> Bytes {
         assert!(
             self.address.len() <= ADDRESS_BYTES_MAX,
-            "an address was checked when it came in"
+            "addresses are validated on input"
         );
         let mut out = BytesMut::with_capacity(HEADER_BYTES + self.address.len());
         out.put_u16_le(VERSION);
@@ -187,14 +187,14 @@ mod tests {
     }
 
     #[test]
-    fn a_context_is_read_as_it_was_written_and_no_part_of_it_is_one() {
+    fn a_context_survives_the_codec_and_a_truncated_one_is_rejected() {
         use MemberRole::{Spare, Standby, Voter};
         for assigned in [None, Some(Voter), Some(Standby), Some(Spare)] {
-            is_read_as_it_was_written(assigned);
+            check_round_trip(assigned);
         }
     }
 
-    fn is_read_as_it_was_written(assigned: Option<MemberRole>) {
+    fn check_round_trip(assigned: Option<MemberRole>) {
         let member = Member {
             id: NodeId(7),
             role: MemberRole::Standby,

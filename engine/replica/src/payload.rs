@@ -1,9 +1,9 @@
 //! The payload of a log entry: a list of typed sections.
 //!
-//! A section holds the pages that transactions changed in one database, or a [`DatabaseAct`]: the
-//! creation, dropping or restoring of one. It is `tag u8, 0 u8, 0 u16, body length u32, body`; a
-//! reader refuses a tag that it does not know. All integers are little-endian. The byte tables are
-//! in `docs/FORMAT.md`.
+//! A section holds the pages that transactions changed in one database, or a [`DatabaseAct`], which
+//! creates, drops or restores one. Its layout is `tag u8, 0 u8, 0 u16, body length u32, body`, and
+//! a reader rejects an unknown tag. All integers are little-endian. The byte tables are in
+//! `docs/FORMAT.md`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ringlite_raft::{EntryKind, LogIndex};
@@ -11,8 +11,8 @@ use ringlite_vfs::{Page, PageNumber, PageSize};
 
 use crate::DatabaseId;
 
-/// By default a payload is closed and the next part begun once it is this long; a part can exceed
-/// it by one page. It bounds what one entry, and one message between nodes, holds.
+/// The default size at which a payload is closed and the next part starts. A part can exceed it by
+/// one page. It bounds the size of an entry, and of a message between nodes.
 pub const PART_BYTES: usize = 1 << 20;
 
 const TAG_CREATE_DATABASE: u8 = 1;
@@ -29,13 +29,13 @@ const SECTION_HEADER_BYTES: usize = 8;
 
 const IMAGE_RAW: u8 = 0;
 const IMAGE_ZERO_RUN: u8 = 1;
-/// A shorter run of zeros is not worth its description.
+/// A shorter run of zeros is not worth encoding.
 const ZERO_RUN_BYTES_MIN: usize = 64;
 
-/// What the transactions of one entry made of one database: whole pages and its size.
+/// The changes of one entry to one database: whole pages, and its new size.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseChange {
-    /// Which database.
+    /// The database.
     pub database: DatabaseId,
     /// Its size in pages after the change.
     pub page_count: u32,
@@ -47,50 +47,49 @@ pub struct DatabaseChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RestoreId(pub LogIndex);
 
-/// What happens to a database as a whole. Unlike pages, which are in a leader's WAL before they are
-/// in its log, it takes effect on every node alike: when its entry is committed.
+/// An operation on a whole database. Pages are in the leader's WAL before they are in its log, but
+/// an act takes effect at the same point on every node: when its entry is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DatabaseAct {
-    /// A database comes into being; its id is the index of the entry.
+    /// Creates a database, whose id is the index of the entry.
     Create {
         /// The name clients open it by.
         name: String,
         /// The size of its pages.
         page_size: PageSize,
     },
-    /// A database ceases to be, and its name is free.
+    /// Drops a database, which frees its name.
     Drop {
-        /// Which.
+        /// The database.
         database: DatabaseId,
     },
-    /// A database file begins to arrive; the id of the restore is the index of the entry. Nothing
-    /// of it is visible before [`DatabaseAct::FinishRestore`], and the no-op of a new term discards
-    /// it.
+    /// Starts a restore, whose id is the index of the entry. Nothing of it is visible before
+    /// [`DatabaseAct::FinishRestore`], and the no-op entry of a new term discards it.
     BeginRestore {
-        /// How long the file is, in bytes.
+        /// The length of the file, in bytes.
         file_bytes: u64,
     },
-    /// A piece of the file; pieces come in order and without gaps.
+    /// A chunk of the file. Chunks come in order and without gaps.
     RestoreChunk {
-        /// Of which restore.
+        /// The restore.
         restore: RestoreId,
-        /// Where in the file it begins.
+        /// Its offset in the file.
         offset: u64,
         /// The bytes.
         bytes: Bytes,
     },
-    /// The file is whole and becomes a database, whose id is the index of the entry.
+    /// Turns the complete file into a database, whose id is the index of the entry.
     FinishRestore {
-        /// Of which restore.
+        /// The restore.
         restore: RestoreId,
-        /// The database of this name that ceases to be in the same moment, if there is one.
+        /// The database of this name that it atomically replaces, if there is one.
         replaces: Option<DatabaseId>,
         /// The name clients open it by.
         name: String,
     },
-    /// What has arrived of a file is discarded.
+    /// Discards the received part of a file.
     AbortRestore {
-        /// Of which restore.
+        /// The restore.
         restore: RestoreId,
     },
 }
@@ -98,13 +97,13 @@ pub enum DatabaseAct {
 /// One decoded section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Section {
-    /// Something happens to a database as a whole.
+    /// An operation on a whole database.
     Act(DatabaseAct),
     /// Pages of one database changed.
     Pages(DatabaseChange),
-    /// Some of the pages that the next [`Section::Pages`] of their database will change.
+    /// A chunk of the pages that the next [`Section::Pages`] of their database will change.
     PagesAhead(DatabaseChange),
-    /// The pages that have come ahead for this database are void.
+    /// Discards the staged chunks of this database.
     DiscardAhead(DatabaseId),
     /// The records of the [tagged writes](crate::writes) that commit with this entry.
     Writes(Bytes),
@@ -120,7 +119,8 @@ impl Section {
     }
 }
 
-/// Why a payload cannot be read: a bug of ours or a newer version, as the checksums are right.
+/// Why a payload cannot be decoded. Its checksum was valid, so the cause is a bug or a newer
+/// version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
     /// It ends within a field.
@@ -168,7 +168,7 @@ pub fn encode_act(act: &DatabaseAct) -> Bytes {
             name,
         } => {
             out.put_u64_le(restore.0.0);
-            // No entry has index 0, and so no database.
+            // No entry has index 0, so no database has that id.
             out.put_u64_le(replaces.map_or(0, |database| database.0.0));
             out.put_slice(name.as_bytes());
             TAG_FINISH_RESTORE
@@ -183,7 +183,7 @@ pub fn encode_act(act: &DatabaseAct) -> Bytes {
     out.freeze()
 }
 
-/// The bytes of an act that are not of a fixed length.
+/// The length of an act's variable-length field.
 fn act_bytes(act: &DatabaseAct) -> usize {
     match act {
         DatabaseAct::Create { name, .. } | DatabaseAct::FinishRestore { name, .. } => name.len(),
@@ -192,10 +192,10 @@ fn act_bytes(act: &DatabaseAct) -> usize {
     }
 }
 
-/// Encodes changes as the payloads of one entry or, when they are long, of a run of entries.
+/// Encodes changes as the payload of one entry or, if they are long, of a run of entries.
 ///
-/// All but the last are [`EntryKind::DataPart`]; a part is readable by itself. A part is closed
-/// once it is `part_bytes` long.
+/// All but the last are [`EntryKind::DataPart`], and each part can be decoded on its own. A part is
+/// closed once it is `part_bytes` long.
 pub fn encode_changes(changes: &[DatabaseChange], part_bytes: usize) -> Vec<(EntryKind, Bytes)> {
     let mut parts = Vec::new();
     let mut out = BytesMut::with_capacity(first_part_capacity(changes, part_bytes));
@@ -216,8 +216,7 @@ pub fn encode_changes(changes: &[DatabaseChange], part_bytes: usize) -> Vec<(Ent
     parts
 }
 
-/// Encodes pages that come ahead of the rest of their transactions, as the payload of an entry.
-/// From format level 2 on.
+/// Encodes chunks of large transactions as the payload of an entry. From format level 2 on.
 pub fn encode_ahead(changes: &[DatabaseChange]) -> Bytes {
     encode_tagged(changes.iter().map(|change| (TAG_PAGES_AHEAD, change)))
 }
@@ -259,8 +258,8 @@ fn encode_tagged<'a>(changes: impl Iterator<Item = (u8, &'a DatabaseChange)> + C
     out.freeze()
 }
 
-/// Encodes that the pages which have come ahead for a database are void, as the payload of an
-/// entry. From format level 3 on.
+/// Encodes the payload of an entry that discards the staged chunks of a database. From format level
+/// 3 on.
 pub fn encode_discard(database: DatabaseId) -> Bytes {
     let mut out = BytesMut::new();
     put_section_header(&mut out, TAG_DISCARD_AHEAD, size_of::<u64>());
@@ -348,7 +347,7 @@ fn longest_zero_run(page: &[u8]) -> (usize, usize) {
     best
 }
 
-/// Decodes a payload; the pages are fresh copies that stand by themselves.
+/// Decodes a payload. The pages are copies that share no memory with it.
 pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
     let mut sections = Vec::with_capacity(1);
     while !payload.is_empty() {
@@ -370,7 +369,7 @@ pub fn decode(mut payload: &[u8]) -> Result<Vec<Section>, PayloadError> {
     Ok(sections)
 }
 
-/// The databases that a payload ends, without a look at its pages.
+/// The databases that a payload drops or replaces, without decoding its pages.
 pub fn ended_databases(mut payload: &[u8]) -> Result<Vec<DatabaseId>, PayloadError> {
     let mut ended = Vec::new();
     while !payload.is_empty() {
@@ -532,7 +531,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(changes in prop::collection::vec(change(), 1..3)) {
+        fn changes_survive_the_codec(changes in prop::collection::vec(change(), 1..3)) {
             let parts = encode_changes(&changes, PART_BYTES);
             prop_assert_eq!(parts.len(), 1);
             let decoded = decode(&parts[0].1).unwrap();
@@ -541,7 +540,7 @@ mod tests {
         }
 
         #[test]
-        fn what_comes_ahead_is_known_as_that(changes in prop::collection::vec(change(), 1..3)) {
+        fn chunks_are_decoded_as_chunks(changes in prop::collection::vec(change(), 1..3)) {
             let decoded = decode(&encode_ahead(&changes)).unwrap();
             let expected: Vec<_> = changes.into_iter().map(Section::PagesAhead).collect();
             prop_assert_eq!(decoded, expected);
@@ -557,7 +556,7 @@ mod tests {
         }
 
         #[test]
-        fn random_bytes_are_refused_without_a_panic(
+        fn random_bytes_never_panic(
             bytes in prop::collection::vec(any::<u8>(), 0..300),
         ) {
             let _ = decode(&bytes);
@@ -641,7 +640,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_act_survives_the_codec_and_no_part_of_it_does(
+        fn an_act_survives_the_codec_and_a_truncated_one_is_rejected(
             act in act(),
             cut in any::<prop::sample::Index>(),
         ) {
@@ -653,7 +652,7 @@ mod tests {
         }
     }
 
-    /// The bytes of each act: a change here is a new format.
+    /// If this fails, the format has changed.
     #[test]
     fn acts_are_laid_out_as_documented() {
         let check = |act: DatabaseAct, expected: &[u8]| {

@@ -4,17 +4,17 @@ use ringlite_vfs::WalPosition;
 
 use crate::DatabaseId;
 
-/// A position in the WAL of each of a few databases; mostly of one.
+/// A WAL position for each of a few databases, usually one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Positions(Vec<(DatabaseId, WalPosition)>);
 
 impl Positions {
-    /// Whether there is none.
+    /// Whether it has no positions.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Counts `position` in, if it is beyond what is known of the database.
+    /// Raises the position of a database to at least `position`.
     pub fn raise(&mut self, database: DatabaseId, position: WalPosition) {
         match self.0.iter_mut().find(|(known, _)| *known == database) {
             Some((_, known)) => *known = position.max(*known),
@@ -22,7 +22,7 @@ impl Positions {
         }
     }
 
-    /// Counts all of `others` in.
+    /// Raises the positions to at least those of `others`.
     pub(crate) fn raise_all(&mut self, others: &Positions) {
         for (database, position) in others.iter() {
             self.raise(database, position);
@@ -35,7 +35,7 @@ impl Positions {
         found.map(|(_, position)| position)
     }
 
-    /// All of them.
+    /// All positions.
     pub fn iter(&self) -> impl Iterator<Item = (DatabaseId, WalPosition)> {
         self.0.iter().copied()
     }

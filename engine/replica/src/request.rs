@@ -25,45 +25,67 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// One request of a session; the serial is chosen by the asker and comes back with the reply.
+/// Identifies a request of a session. The caller chooses the serial, which returns with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
-    /// Whose request.
+    /// The session.
     pub session: SessionId,
-    /// Which of its requests.
+    /// The request's number in the session.
     pub serial: u64,
 }
 
-/// For whom a session runs SQL. What that one may do is known where it runs.
+/// The identity on whose behalf a node forwards requests. The numbers are the wire encoding.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Principal {
+    /// 0: the node itself.
+    Node,
+    /// 1: an unauthenticated client.
+    Stranger,
+    /// 2: a client that presented a certificate.
+    Certificate {
+        /// The name in the certificate.
+        name: String,
+    },
+    /// 3: a user who authenticated with a password.
+    User {
+        /// The user name.
+        name: String,
+        /// The user's id in the cluster.
+        id: i64,
+    },
+}
+
+/// The account on whose behalf a session runs SQL. The SQL layer knows its permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Account(pub u32);
 
 impl Account {
-    /// The node itself, and the program that it is a part of.
+    /// The node itself, and the application that embeds it.
     pub const NODE: Self = Self(0);
 }
 
-/// For whom a session runs, and how it wants some statements to be understood.
+/// A session's account, and how it interprets some statements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionOptions {
-    /// Whose session it is.
+    /// The account that owns the session.
     pub account: Account,
-    /// Its client sends `BEGIN` alone, and does not expect to hear that others have written since:
-    /// a transaction that has read and then writes goes on, on the newest state, if what it has
-    /// read is still the same there.
+    /// Whether its client sends a plain `BEGIN`, and does not expect a conflict with later writers.
+    /// A transaction that has read and then writes continues on the newest state, if its reads give
+    /// the same results there.
     pub repeats_reads: bool,
-    /// A request that fails takes the transaction with it that it has begun: callers share the
-    /// session, and none of them would know of it.
+    /// Whether a failed request rolls back the transaction that it began. Callers that share the
+    /// session would not know that one is open.
     pub ends_failed_scripts: bool,
-    /// The session is for one transaction. Once that has ended nothing runs in it any more, as it
-    /// would be committed by itself.
+    /// Whether the session is for one transaction. Nothing runs in it after that has ended, since
+    /// it would be committed automatically.
     pub is_transaction: bool,
-    /// How long its requests wait for the write lock, if not as long as the node's setting says.
+    /// How long its requests wait for the write lock, if that differs from the node's setting.
     pub write_wait_ticks: Option<NonZeroU16>,
 }
 
 impl SessionOptions {
-    /// Those of a handle of the Rust API.
+    /// The options of a handle of the Rust API.
     pub const HANDLE: Self = Self {
         account: Account::NODE,
         repeats_reads: false,
@@ -71,7 +93,7 @@ impl SessionOptions {
         is_transaction: false,
         write_wait_ticks: None,
     };
-    /// Those of a transaction of the Rust API.
+    /// The options of a transaction of the Rust API.
     pub const TRANSACTION: Self = Self {
         is_transaction: true,
         ..Self::HANDLE
@@ -82,7 +104,7 @@ impl SessionOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StatementId(pub u32);
 
-/// What a client asks.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// Use the database of this name in the session.
@@ -103,61 +125,63 @@ pub enum Request {
         tag: WriteTag,
     },
     /// Waits until this node's committed view has every write that was acknowledged before the
-    /// request. Any member takes it, without a session. "Not leader" means that the read should be
-    /// forwarded.
+    /// request. Any member accepts it, without a session. "Not leader" means that the read should
+    /// be forwarded.
     CatchUp {
         /// An applied index that is sufficient too.
         index: Option<LogIndex>,
     },
-    /// Something that is not about the session's database.
+    /// A request that does not concern the session's database.
     Admin(Admin),
-    /// Something about the members of the cluster.
+    /// A request about the members of the cluster.
     Members(MemberRequest),
 }
 
-/// What is asked about the members of the cluster, of the leader. Where several changes are needed,
-/// they are made one after the other, and the answer comes when the last one is committed. All of
-/// them may be asked again without harm.
+/// A membership request to the leader. If it needs several changes, they are made in sequence, and
+/// the reply comes when the last is committed. All of these requests are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberRequest {
-    /// A node asks to become a member, or tells what has changed about it; answered by
-    /// [`Reply::Joined`]. A member that is gone and had its address leaves.
+    /// A node requests membership, or reports its changed details. The reply is [`Reply::Joined`].
+    /// An unreachable member with the same address is removed.
     Join {
-        /// The id that it wants or has; `None` if the leader shall choose one.
+        /// The id that it wants or has; `None` to let the leader choose.
         id: Option<NodeId>,
         /// The incarnation of its data directory.
         incarnation: u64,
-        /// Where it is reached; empty for what is known.
+        /// Its address; empty to keep the recorded one.
         address: String,
-        /// `None` for what is known, or 0.
+        /// `None` to keep the recorded value, which defaults to 0.
         failure_domain: Option<u64>,
-        /// `None` for what is known, or 0.
+        /// `None` to keep the recorded value, which defaults to 0.
         weight: Option<u64>,
-        /// For how many databases it has file descriptors; `None` for what is known.
+        /// The number of databases for which it has file descriptors; `None` to keep the recorded
+        /// one.
         databases_max: Option<u16>,
-        /// Whether it has been a member: one that was removed meanwhile is refused.
+        /// Whether it has been a member. A node that was removed since is rejected.
         was_member: bool,
-        /// The highest format level that it understands: one that could not read the log is
-        /// refused.
+        /// The highest format level that it supports. A node that could not read the log is
+        /// rejected.
         format_level_max: FormatLevel,
-        /// Whether it is a read replica; `None` for what is known, or false.
+        /// Whether it is a read replica; `None` to keep the recorded value, which defaults to
+        /// false.
         is_read_replica: Option<bool>,
     },
-    /// Make a place for a node that will join.
+    /// Reserve a place for a node that will join.
     Add {
-        /// The id that it will have; `None` if the leader shall choose one.
+        /// The id that it will have; `None` to let the leader choose.
         id: Option<NodeId>,
-        /// Where it will be reached.
+        /// Its address.
         address: String,
     },
-    /// Give a member a role, to keep under every leader. One that is to vote catches up first.
+    /// Assign a role to a member, which it keeps under every leader. A future voter catches up
+    /// first.
     Assign {
         /// The member.
         id: NodeId,
-        /// Its role; `None`: what the leader chooses, from now on.
+        /// Its role; `None` to let the leader choose from now on.
         role: Option<MemberRole>,
     },
-    /// Remove a member for ever.
+    /// Remove a member permanently.
     Remove {
         /// The member.
         id: NodeId,
@@ -167,19 +191,18 @@ pub enum MemberRequest {
         /// Those that it does not specify stay as they are.
         options: crate::ClusterSettings,
     },
-    /// Hand leadership over; answered when this node leads no longer.
+    /// Transfer leadership. The reply comes when this node has stepped down.
     Transfer {
         /// To this voter; `None` for the best one.
         to: Option<NodeId>,
     },
 }
 
-/// What a client asks about databases as a whole. It needs no open database, and is answered by
-/// [`Reply::Done`].
+/// A request about whole databases. It needs no open database, and its reply is [`Reply::Done`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Admin {
-    /// Nothing but the answer: when it comes, this node was the leader at or after the time of the
-    /// request, so that its committed state has everything acknowledged before.
+    /// Only confirms leadership. The reply proves that this node was the leader at or after the
+    /// time of the request, so its committed state has every write that was acknowledged before.
     Confirm,
     /// Create a database.
     Create {
@@ -193,23 +216,23 @@ pub enum Admin {
         /// Its name.
         name: String,
     },
-    /// Stop what writes in a database now, and roll its transaction back.
+    /// Stop the current writer of a database, and roll back its transaction.
     Stop {
         /// Its name.
         name: String,
     },
-    /// The session will send a SQLite database file, from its start to its end.
+    /// Start a restore: the session will upload a SQLite database file, in order.
     BeginRestore {
-        /// The name of the database that it will be.
+        /// The name of the restored database.
         name: String,
         /// The length of the file, in bytes.
         file_bytes: u64,
-        /// Whether it may take the place of a database of this name.
+        /// Whether it may replace a database of this name.
         replace: bool,
     },
     /// The next bytes of the file, at most [`crate::RESTORE_CHUNK_BYTES_MAX`].
     RestoreChunk(Bytes),
-    /// The file is sent: make it the database.
+    /// The upload is complete: turn the file into the database.
     FinishRestore,
 }
 
@@ -220,7 +243,7 @@ pub enum Work {
     Connect {
         /// The database.
         database: DatabaseId,
-        /// How statements are to be understood.
+        /// The session's options.
         options: SessionOptions,
     },
     /// Compiles one statement.
@@ -230,22 +253,23 @@ pub enum Work {
         /// Whether text after the first statement is allowed; its offset is then in the reply.
         allow_tail: bool,
     },
-    /// Runs a prepared statement, or a script, that gives no rows.
+    /// Runs a prepared statement, or a script, that returns no rows.
     Execute(Source),
-    /// Runs a single statement and gives its rows.
+    /// Runs a single statement, and returns its rows.
     Query {
         /// The statement.
         source: Source,
-        /// How much at once.
+        /// How many rows each reply may hold.
         limit: RowLimit,
     },
-    /// Runs statements one after the other, whatever they give, and tells of each.
+    /// Runs statements of any kind in sequence, and returns a result for each.
     Batch(Batch),
-    /// Runs statements whose commits are recorded. The replica makes this of a [`Request::Write`].
+    /// Runs statements whose commits are recorded. The replica creates this from a
+    /// [`Request::Write`].
     Recorded(Box<RecordedWork>),
-    /// Lends a connection that may write to whoever asks. The run has left the core then, and ends
-    /// when the connection comes back.
-    Lend,
+    /// Lets the caller borrow a connection that may write. The run then counts as being on another
+    /// thread, and ends when the connection is returned.
+    Borrow,
     /// The next batch of the running query.
     Continue,
     /// Ends the running query, if there is one.
@@ -254,7 +278,7 @@ pub enum Work {
     Finalize(StatementId),
     /// Rolls the session's transaction back.
     Abort,
-    /// Rolls it back if this request has begun it, whose answer nobody awaits any more.
+    /// Rolls it back if this request, whose reply is no longer awaited, began it.
     Abandon(RequestId),
 }
 
@@ -295,33 +319,33 @@ impl Work {
         }
     }
 
-    /// Whether its client looks at the answer. Some things are asked in passing.
-    pub(crate) fn is_heard(&self) -> bool {
+    /// Whether its client reads the reply. Cleanup requests are sent without waiting for one.
+    pub(crate) fn is_awaited(&self) -> bool {
         !matches!(self, Self::Finalize(_) | Self::Interrupt | Self::Abandon(_))
     }
 }
 
-/// Whether a run may take the write locks of its session's databases. One that may not comes back
-/// when it needs them, with [`Outcome::NeedsWriteLock`].
+/// Whether a run may take the write locks of its session's databases. A run that may not returns
+/// [`Outcome::NeedsWriteLock`] when it needs them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MayWrite {
-    /// Others have them, or come first.
+    /// Other sessions hold them, or are ahead in the queue.
     No,
-    /// If it begins to write before it leaves the core.
-    OnCore,
-    /// They are kept for it until its end, wherever it is compiled.
+    /// Only if it begins to write before it moves to a worker.
+    OnEventLoop,
+    /// They are reserved for it until it ends, on whichever thread it is compiled.
     Anywhere,
 }
 
-/// How many rows come at once.
+/// How many rows a reply may hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RowLimit {
-    /// Batches of about this many bytes, each asked for by [`Work::Continue`].
+    /// Batches of about this many bytes, each requested with [`Work::Continue`].
     Batches {
         /// The bytes.
         bytes: usize,
     },
-    /// All of them, and an error if they are more than this.
+    /// All rows, or an error if they exceed this size.
     Whole {
         /// The bytes.
         bytes_max: usize,
@@ -331,9 +355,9 @@ pub enum RowLimit {
 /// The statement to run.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Source {
-    /// One that was prepared.
+    /// A prepared statement.
     Prepared {
-        /// Which.
+        /// Its id.
         statement: StatementId,
         /// Its parameters, from the first.
         parameters: Vec<Value>,
@@ -343,7 +367,7 @@ pub enum Source {
     Text {
         /// The text.
         sql: Arc<str>,
-        /// Where in the text to begin, in bytes: what was before has run.
+        /// The byte offset at which to start. The text before it has already run.
         from: usize,
         /// The parameters of all statements.
         parameters: Vec<Value>,
@@ -364,57 +388,60 @@ impl Source {
     }
 }
 
-/// What a statement of a [`Batch`] may do.
+/// What the statements of a [`Batch`] may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchUse {
-    /// Anything; only what RETURNING and EXPLAIN give is told.
+    /// Anything. Only the rows of RETURNING and EXPLAIN are returned.
     Execute,
-    /// Nothing but read.
+    /// Only read.
     Query,
-    /// Anything, and all rows are told.
+    /// Anything, and all rows are returned.
     Both,
     /// Nothing: it is compiled, and its permissions are checked. The result has its columns.
     Check,
 }
 
-/// One of the statements of a [`Batch`], or several in one text, of which the last one is told.
+/// A statement of a [`Batch`]. If its text has several, the result is that of the last one.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BatchStatement {
     /// The text.
     pub sql: Arc<str>,
-    /// The parameters without a name, in order.
+    /// The positional parameters, in order.
     pub parameters: Vec<Value>,
-    /// Those with one, which has no prefix.
+    /// The named parameters, with names that have no prefix.
     pub named: Vec<(String, Value)>,
 }
 
-/// What became of a statement of a [`Batch`].
+/// The result of a statement of a [`Batch`].
 #[derive(Clone, Debug, PartialEq)]
-pub enum BatchAnswer {
-    /// It gave no rows.
+pub enum StatementResult {
+    /// It returned no rows.
     Executed(Executed),
-    /// It gave these.
+    /// It returned these rows.
     Rows(Box<PackedRows>),
     /// It failed.
     Failed(Error),
 }
 
-/// Statements that run one after the other, none of another session between them.
+/// Statements that run in sequence, with none of another session between them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Batch {
     /// The statements.
     pub statements: Arc<[BatchStatement]>,
     /// What they may do.
     pub usage: BatchUse,
-    /// Whether they are one transaction, which ends with the first that fails. Else the others go
-    /// on.
+    /// Whether they are one transaction, which ends at the first failure. Otherwise the remaining
+    /// statements still run.
     pub is_transaction: bool,
-    /// Whether columns are named with their tables.
+    /// Whether column names include their table.
     pub names_tables: bool,
-    /// How long they may take, if that is less than any others may.
+    /// Their timeout, if it is shorter than the general one.
     pub time_max: Option<Nanoseconds>,
     /// Whether a transaction may stay open for the session's next batch, as in a long script.
     pub keeps_transaction: bool,
+    /// Whether they stand for separate requests, each sent only if the one before has succeeded.
+    /// The first failure ends the batch without a rollback, and each has its own timeout.
+    pub is_chain: bool,
     /// Whether `last_insert_rowid()` and `changes()` start at 0, for a session's new client.
     pub resets_counts: bool,
     /// Whether a query whose rows are discarded still returns its columns.
@@ -424,7 +451,7 @@ pub struct Batch {
     pub leaves_marks: bool,
     /// Counts the memory of their rows and error messages.
     pub meter: Option<Arc<dyn MemoryMeter>>,
-    /// How far they have come.
+    /// Their progress.
     pub progress: BatchProgress,
 }
 
@@ -438,6 +465,7 @@ impl Batch {
             names_tables: false,
             time_max: None,
             keeps_transaction: false,
+            is_chain: false,
             resets_counts: false,
             keeps_columns: false,
             leaves_marks: false,
@@ -462,19 +490,19 @@ impl PartialEq for dyn MemoryMeter {
     }
 }
 
-/// How long a statement has taken.
+/// The duration of a statement.
 pub type Nanoseconds = u64;
 
-/// How far a [`Batch`] has come that waits for the write lock.
+/// The progress of a [`Batch`] that waits for the write lock.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BatchProgress {
-    /// What became of the statements that have run, and how long each has taken.
-    pub answers: Vec<(BatchAnswer, Nanoseconds)>,
+    /// The result and duration of each statement that has run.
+    pub answers: Vec<(StatementResult, Nanoseconds)>,
     /// Whether the transaction has begun.
     pub has_begun: bool,
-    /// Where in the text of the next statement to begin, in bytes: what was before has run.
+    /// The byte offset at which to start in the next statement's text. The text before it has run.
     pub from: usize,
-    /// How many of its parameters that has used.
+    /// The number of parameters that this part of the text has used.
     pub parameters_used: usize,
     /// The counts of the last write in that part of the text.
     pub executed: Executed,
@@ -482,19 +510,19 @@ pub struct BatchProgress {
     pub answer_bytes: usize,
 }
 
-/// The transaction of a session, as an answer leaves it.
+/// The state of a session's transaction after a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TransactionState {
     /// None is open, or the session itself is over.
     #[default]
     None,
-    /// One is open that an earlier request has begun.
+    /// One is open that an earlier request began.
     Open,
-    /// The request that is answered has begun the one that is open.
+    /// One is open that this request began.
     Begun,
 }
 
-/// A successful answer.
+/// A successful reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     /// The database is open in the session.
@@ -512,11 +540,11 @@ pub enum Reply {
     Executed(Executed),
     /// A batch of rows.
     Rows(RowBatch),
-    /// What became of the statements of a [`Batch`], in order.
+    /// The results of the statements of a [`Batch`].
     Batch {
-        /// In the order of the statements, with the time that each has taken.
-        answers: Vec<(BatchAnswer, Nanoseconds)>,
-        /// Whether the session may have something that others do not, such as a temporary table.
+        /// In the order of the statements, each with its duration.
+        answers: Vec<(StatementResult, Nanoseconds)>,
+        /// Whether the session may have private state, such as a temporary table.
         has_state: bool,
     },
     /// A digest of a database.
@@ -530,7 +558,7 @@ pub enum Reply {
     NotCommitted,
     /// The outcome of a tagged write is unknown, and a retry would not reveal or complete it.
     Expired,
-    /// Done, and nothing to tell.
+    /// The request is done, and has no result.
     Done,
 }
 
@@ -574,49 +602,53 @@ pub struct Digest {
     pub digest: String,
 }
 
-/// Where a session's connection stands after a run.
+/// The state of a session's connection after a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
-    /// Whether BEGIN was given and neither COMMIT nor ROLLBACK.
+pub struct ConnectionState {
+    /// Whether an explicit transaction is open.
     pub in_transaction: bool,
-    /// Whether it was in none after one of the run's statements: what is open now has begun in this
-    /// run.
+    /// Whether none was open after one of the run's statements. An open transaction then began in
+    /// this run.
     pub was_outside: bool,
     /// Whether a read snapshot of any of its databases is held.
     pub has_snapshot: bool,
     /// Whether the write lock of any of its databases is held.
     pub has_write_lock: bool,
-    /// Whether its transaction has moved on to the newest state in this run.
+    /// Whether its transaction has moved to the newest state in this run.
     pub is_renewed: bool,
-    /// Whether the run has committed the end of the session's own database.
+    /// Whether the run has committed a request to drop the session's own database.
     pub ends_database: bool,
-    /// The snapshot that was granted last, in each of its databases that it has read.
+    /// The last snapshot that it got of each database that it has read.
     pub snapshots: Positions,
-    /// The databases that are attached to it, besides its own one.
+    /// The databases that are attached besides its own.
     pub attached: Vec<DatabaseId>,
 }
 
-/// Why a run is stopped before its end.
+/// Why a run is stopped early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// Its client asked for it, or has left.
+    /// Its client has interrupted it, or has left.
     Interrupted,
-    /// It ran for longer than statements may.
+    /// It exceeded the statement timeout.
     StatementTime,
-    /// It would be one long statement too many.
+    /// The limit on long-running statements is reached.
     TooManyLong,
-    /// Its snapshot is older than readers may hold one.
+    /// Its snapshot has exceeded the read timeout.
     SnapshotTooOld,
-    /// An operator asked for it.
+    /// Its snapshot keeps a full WAL or log from being checkpointed.
+    BlocksCheckpoint,
+    /// An operator has cancelled its transaction.
     Operator,
+    /// An operator has cancelled its statement, which only reads.
+    OperatorOfRead,
 }
 
 /// How a run ended.
 #[derive(Debug)]
 pub enum Outcome {
-    /// It needs the write lock, which it may not take now; what is left to be run.
+    /// It needs the write lock, which it may not take now. This work remains.
     NeedsWriteLock(Work),
-    /// It gave this.
+    /// It succeeded.
     Reply(Reply),
     /// It failed.
     Failed(Error),
@@ -625,29 +657,29 @@ pub enum Outcome {
 /// A completed [`crate::Effect::Run`].
 #[derive(Debug)]
 pub struct Ran {
-    /// For whom it ran.
+    /// Its request.
     pub request: RequestId,
     /// How it ended.
     pub outcome: Outcome,
-    /// Where the connection stands now.
-    pub standing: Standing,
-    /// What was committed into the in-memory WALs of the session's databases and not captured
-    /// before. What one transaction committed is here as a whole.
+    /// The connection's state now.
+    pub connection_state: ConnectionState,
+    /// The commits in the in-memory WALs of the session's databases that were not captured before.
+    /// A transaction is always included completely.
     pub captures: Vec<(DatabaseId, Capture)>,
-    /// The databases whose snapshot in `standing` holds a commit that is in no capture yet: another
-    /// thread is about to complete it.
+    /// The databases whose snapshot in `connection_state` holds a commit that is not captured yet,
+    /// because another thread is about to complete it.
     pub ahead: Vec<DatabaseId>,
 }
 
-/// What a reply waits for that no run has given.
+/// The condition for releasing a reply that does not come from a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Until {
-    /// Nothing: it does not tell what the log holds.
+    /// None: it reveals nothing about the log.
     Now,
     /// Leadership is confirmed.
     Confirmed,
-    /// All that the log holds now is committed, and leadership is confirmed.
+    /// The whole current log is committed, and leadership is confirmed.
     AllOfTheLog,
-    /// This entry is committed, which was made for the request.
+    /// This entry, which was proposed for the request, is committed.
     Committed(LogIndex),
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// How many shards a node can have.
+/// The maximum number of shards on a node.
 pub const SHARDS_MAX: u32 = 64;
 
 /// A shard's number, and the total number of shards.
@@ -59,8 +59,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_keeps_its_shard_for_ever() {
-        // Of the directories that exist: a change of the function would lose their databases.
+    fn a_name_keeps_its_shard_forever() {
+        // Existing data directories depend on these values: a change would lose their databases.
         for (name, of_2, of_3, of_64) in [
             ("main", 0, 2, 36),
             ("shop", 0, 0, 34),
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_before_the_first_dot_counts() {
+    fn only_the_part_before_the_first_dot_counts() {
         for shards in [1, 2, 3, 7] {
             assert_eq!(shard_of("shop.orders.db", shards), shard_of("shop", shards));
             assert_eq!(shard_of("shop.users", shards), shard_of("shop", shards));

@@ -11,11 +11,11 @@ use crate::batch::{Batch, SealedBatch};
 use crate::payload::DatabaseChange;
 use crate::writes::{Owner, Records};
 
-/// How many pieces of large transactions may be in the log and not committed. What commits in other
-/// databases meanwhile waits behind them, on the disks of a majority.
-const PIECES_IN_FLIGHT_MAX: usize = 2;
+/// The maximum number of uncommitted chunks of large transactions in the log. Commits in other
+/// databases queue after them on the disks of a quorum.
+const CHUNKS_IN_FLIGHT_MAX: usize = 2;
 
-/// A batch in the log: a run of entries, mostly of one.
+/// A batch in the log: a run of entries, usually just one.
 #[derive(Debug)]
 struct Run {
     first: LogIndex,
@@ -23,93 +23,92 @@ struct Run {
     bytes: usize,
 }
 
-/// The batch, and the runs that earlier ones have become.
+/// The current batch, and the runs of earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct Speculation {
     batch: Batch,
-    /// Until they are committed, oldest first.
+    /// The uncommitted runs, oldest first.
     runs: VecDeque<Run>,
     /// The sum of the bytes in `runs`.
     runs_bytes: usize,
-    /// What has become of large transactions in entries that are not committed yet, by index.
+    /// The steps of large transactions in uncommitted entries, by index.
     large: VecDeque<(LogIndex, LargeStep)>,
     /// The write records in entries that are not committed yet, each with their section.
     records: VecDeque<(LogIndex, Records, Vec<u8>)>,
 }
 
-/// A step of a large transaction on its way through the log.
+/// A step of a large transaction in the log.
 #[derive(Debug)]
 pub(crate) enum LargeStep {
-    /// These pages have gone ahead.
+    /// A chunk with these pages.
     Ahead(DatabaseChange),
-    /// Some have, of a transaction that the runtime has in a file.
+    /// A chunk of a transaction whose pages the runtime holds in a file.
     Sent(DatabaseId),
-    /// What has gone ahead for this database counts, or is void.
+    /// The earlier chunks of this database take effect, or are discarded.
     Over(DatabaseId),
 }
 
 impl Speculation {
-    /// What is in no entry yet.
+    /// The transactions that are in no entry yet.
     pub(crate) fn batch(&self) -> &Batch {
         &self.batch
     }
 
-    /// Whether there is nothing of the kind.
+    /// Whether there are no speculative transactions.
     pub(crate) fn is_empty(&self) -> bool {
         self.batch.is_empty() && self.runs.is_empty()
     }
 
-    /// Bytes of pages that Raft has not committed, without those of large transactions that are
-    /// still to go into the log.
+    /// Bytes of pages that Raft has not committed, excluding chunks that have yet to enter the log.
     pub(crate) fn bytes(&self) -> usize {
         self.runs_bytes + self.batch.page_bytes()
     }
 
-    /// A transaction has committed locally.
+    /// Adds a transaction that SQLite has committed.
     pub(crate) fn add(&mut self, database: DatabaseId, capture: Capture) {
         self.batch.add(database, capture);
     }
 
-    /// What has committed last may be one transaction in several databases.
+    /// Records that the latest captures may belong to one transaction across several databases.
     pub(crate) fn note_joint(&mut self) {
         self.batch.note_joint();
     }
 
-    /// How many runs this node's own disk does not hold as a whole.
-    pub(crate) fn runs_behind(&self, durable: LogIndex) -> usize {
+    /// The number of runs that are not completely durable on this node.
+    pub(crate) fn runs_after(&self, durable: LogIndex) -> usize {
         let newest_first = self.runs.iter().rev();
         newest_first.take_while(|run| run.last > durable).count()
     }
 
-    /// Takes all of the batch out, to become a run of entries; [`Speculation::proposed`] tells
-    /// which.
+    /// Takes out the whole batch for a run of entries. Report their indexes to
+    /// [`Speculation::proposed`].
     pub(crate) fn seal_all(&mut self, part_bytes: usize) -> SealedBatch {
         self.batch.seal_all(part_bytes)
     }
 
-    /// As [`Speculation::seal_all`], but only what is to be in the log next, if there is anything.
+    /// As [`Speculation::seal_all`], but takes only the changes that should enter the log next.
     pub(crate) fn seal_next(&mut self, part_bytes: usize) -> SealedBatch {
-        self.batch.seal_next(part_bytes, !self.takes_piece())
+        self.batch.seal_next(part_bytes, !self.takes_chunk())
     }
 
-    /// Whether one more piece of a large transaction may go into the log.
-    pub(crate) fn takes_piece(&self) -> bool {
-        self.pieces() < PIECES_IN_FLIGHT_MAX
+    /// Whether another chunk of a large transaction may enter the log.
+    pub(crate) fn takes_chunk(&self) -> bool {
+        self.chunks() < CHUNKS_IN_FLIGHT_MAX
     }
 
-    /// How many are in the log and not committed.
-    pub(crate) fn pieces(&self) -> usize {
+    /// The number of uncommitted chunks in the log.
+    pub(crate) fn chunks(&self) -> usize {
         let steps = self.large.iter();
-        let pieces = steps.filter(|(_, step)| !matches!(step, LargeStep::Over(_)));
-        pieces.count()
+        let chunks = steps.filter(|(_, step)| !matches!(step, LargeStep::Over(_)));
+        chunks.count()
     }
 
-    /// A step is in the log that is no part of a batch.
+    /// Records a step that was proposed outside a batch.
     pub(crate) fn step_proposed(&mut self, index: LogIndex, step: LargeStep) {
         self.large.push_back((index, step));
     }
 
-    /// A batch is in the log, from `first` to `last`.
+    /// Records that a batch was proposed as the entries `first` to `last`.
     pub(crate) fn proposed(&mut self, first: LogIndex, last: LogIndex, sealed: SealedBatch) {
         let bytes = sealed.page_bytes;
         self.runs.push_back(Run { first, last, bytes });
@@ -145,16 +144,16 @@ impl Speculation {
         Some((index, section))
     }
 
-    /// The next step of a large transaction that is committed, if everything up to `applied` is.
+    /// Removes the next step of a large transaction in an entry up to `applied`.
     pub(crate) fn next_large_step(&mut self, applied: LogIndex) -> Option<(LogIndex, LargeStep)> {
         let (index, _) = self.large.front()?;
         (*index <= applied).then(|| self.large.pop_front())?
     }
 
-    /// The commit index has reached `up_to`. Returns what counts as applied.
+    /// Advances to the commit index `up_to`. Returns the index that counts as applied.
     ///
-    /// A run counts as a whole: should leadership be lost in the middle of it, it is rolled back,
-    /// and applied from its first part on if the next leader commits the rest.
+    /// A run counts only as a whole. If leadership is lost in the middle of it, it is rolled back,
+    /// and applied again from its first part if the next leader commits the rest.
     pub(crate) fn commit(&mut self, up_to: LogIndex) -> LogIndex {
         while let Some(run) = self.runs.front()
             && run.last <= up_to
@@ -168,13 +167,13 @@ impl Speculation {
         }
     }
 
-    /// Leadership is lost. Returns the databases that the batch has changed, of which no entry
-    /// tells.
+    /// Discards everything after a loss of leadership. Returns the databases that the batch has
+    /// changed, which no entry records.
     pub(crate) fn abandon(&mut self) -> BTreeSet<DatabaseId> {
         std::mem::take(self).batch.abandon()
     }
 
-    /// Checks that the sum is right.
+    /// Checks that `runs_bytes` is correct.
     pub(crate) fn check_invariants(&self) {
         let bytes: usize = self.runs.iter().map(|run| run.bytes).sum();
         assert_eq!(bytes, self.runs_bytes);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
-use ringlite_node::client::{Client, ClientError, ClientOptions, SourceFile};
+use ringlite_client::{Client, ClientError, ClientOptions, SourceFile};
 use ringlite_replica::request::{Admin, Request, SessionOptions};
 use ringlite_replica::{Error, RESTORE_CHUNK_BYTES_MAX, Result};
 use rusqlite::ffi;

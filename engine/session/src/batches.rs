@@ -1,32 +1,38 @@
 //! Stateless batches of statements for any user, on pooled sessions of this node.
 //!
-//! A [`BatchRunner`] belongs to one thread, which runs Ringlite's executor.
+//! A [`BatchRunner`] belongs to one thread, which runs Ringlite's executor. On a shard's thread,
+//! it submits the batches for that shard directly.
 
+mod admission;
 mod reads;
 mod streams;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+pub use admission::BatchAdmission;
+use admission::RunningWrite;
 use futures_lite::FutureExt as _;
 pub use reads::{BatchLevel, only_selects};
-use ringlite_node::executor;
-use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
-use ringlite_node::users::Rights;
+use ringlite_node::shard::Shard;
 use ringlite_replica::request::{
-    Account, Batch, BatchAnswer, BatchUse, MemoryMeter, Nanoseconds, Reply, Request,
-    SessionOptions, Work, WriteTag,
+    Account, Batch, BatchUse, MemoryMeter, Nanoseconds, Reply, Request, SessionOptions,
+    StatementResult, Work, WriteTag,
 };
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::executor;
+use ringlite_sql::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
+use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;
 
-use crate::connection_pool::lock;
 use crate::failure::{Attempted, Failure};
 use crate::local_session::{LocalSession, sql_request};
+use crate::lock;
 use crate::router::Router;
 use crate::shard_client::ShardClient;
 
@@ -37,17 +43,14 @@ const POOL_WAIT_MAX: Duration = Duration::from_millis(5);
 /// How many idle sessions a pool keeps, and for how long.
 const IDLE_MAX: usize = 64;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
-/// How long a clean stop waits for running writes.
-const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
-const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The result of each statement of a batch, and its duration.
-pub type BatchResults = Vec<(BatchAnswer, Nanoseconds)>;
+pub type BatchResults = Vec<(StatementResult, Nanoseconds)>;
 
 /// The errors among the results of a batch.
 pub fn errors(results: &BatchResults) -> impl Iterator<Item = &Error> {
     results.iter().filter_map(|(result, _)| match result {
-        BatchAnswer::Failed(error) => Some(error),
+        StatementResult::Failed(error) => Some(error),
         _ => None,
     })
 }
@@ -90,20 +93,11 @@ impl MemoryMeter for BatchMemory {
 /// Runs batches on this node. Its owner routes them to the leader with a [`Route`](crate::Route).
 pub struct BatchRunner {
     router: Arc<Router>,
-    pools: RefCell<HashMap<PoolKey, Rc<Pool>>>,
-    phase: Cell<Phase>,
-    /// Each running write holds a clone.
-    writes: Rc<()>,
-}
-
-/// How far the node's stop has come.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Serving,
-    /// New writes go to the next leader.
-    FinishingWrites,
-    /// Everything does. A shard that stops leaves its commands unanswered until it has flushed.
-    Stopping,
+    /// The shard on whose executor it runs, if any.
+    own_shard: Option<Rc<Shard>>,
+    pools: RefCell<HashMap<PoolKey, Arc<Pool>>>,
+    admission: Arc<BatchAdmission>,
+    running_writes: Arc<AtomicUsize>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -124,32 +118,33 @@ impl PoolKey {
     }
 }
 
-/// The sessions of one account on one database.
+/// The sessions of one account on one database. A stream may return its own from another thread.
 struct Pool {
     /// Idle sessions, each with the time of its last use.
     idle: flume::Sender<(PooledSession, Instant)>,
     next: flume::Receiver<(PooledSession, Instant)>,
     /// Each open session holds a clone.
-    open: Rc<()>,
+    open: Arc<()>,
 }
 
-type PooledSession = (LocalSession, Rc<()>);
+type PooledSession = (LocalSession, Arc<()>);
 
 impl Pool {
-    fn new() -> Rc<Self> {
+    fn new() -> Arc<Self> {
         let (idle, next) = flume::unbounded();
-        let open = Rc::default();
-        Rc::new(Self { idle, next, open })
+        let open = Arc::default();
+        Arc::new(Self { idle, next, open })
     }
 
     fn open_count(&self) -> usize {
-        Rc::strong_count(&self.open) - 1
+        Arc::strong_count(&self.open) - 1
     }
 
     /// An idle session, or `None` if another should be opened.
     async fn take(&self) -> Option<PooledSession> {
-        if !self.next.is_empty() || self.open_count() < POOL_SIZE {
-            return self.next.try_recv().ok().map(|(session, _)| session);
+        let idle = self.next.try_recv().ok().map(|(session, _)| session);
+        if idle.is_some() || self.open_count() < POOL_SIZE {
+            return idle;
         }
         let next = async { self.next.recv_async().await.ok() };
         let late = async {
@@ -160,7 +155,7 @@ impl Pool {
     }
 
     fn put_back(&self, session: PooledSession, used_at: Instant) {
-        if self.next.len() < IDLE_MAX && used_at.elapsed() < IDLE_TIME_MAX {
+        if self.next.len() < IDLE_MAX {
             // The pool has the other end.
             let _ = self.idle.send((session, used_at));
         }
@@ -190,19 +185,26 @@ impl DedicatedSession<'_> {
     /// # Errors
     /// Those of the shard.
     pub async fn send(&self, request: Request) -> Result<Reply> {
-        self.runner.shard(self.database)?;
-        self.session.send(request).wait().await
+        self.runner
+            .call(&self.session, self.database, request)
+            .await
     }
 }
 
 impl BatchRunner {
-    /// Creates it. The owner also spawns [`BatchRunner::close_idle_sessions`].
-    pub fn new(router: Arc<Router>) -> Self {
+    /// Creates it, on the executor of `own_shard` or on another one. The owner also spawns
+    /// [`BatchRunner::close_idle_sessions`].
+    pub fn new(
+        router: Arc<Router>,
+        admission: Arc<BatchAdmission>,
+        own_shard: Option<Rc<Shard>>,
+    ) -> Self {
         Self {
             router,
+            own_shard,
             pools: RefCell::default(),
-            phase: Cell::new(Phase::Serving),
-            writes: Rc::default(),
+            running_writes: admission.new_counter(),
+            admission,
         }
     }
 
@@ -210,21 +212,26 @@ impl BatchRunner {
     ///
     /// # Errors
     /// The node is stopping.
-    pub fn begin_write(&self, database: &str) -> Result<Rc<()>> {
-        match self.phase.get() {
-            Phase::Serving => Ok(Rc::clone(&self.writes)),
-            _ => Err(self.unavailable(database)),
-        }
+    pub fn begin_write(&self, database: &str) -> Result<RunningWrite<'_>> {
+        let running = self.admission.begin_write(&self.running_writes);
+        running.ok_or_else(|| self.unavailable(database))
     }
 
-    /// Lets the running writes finish, and then uses the shards no more.
-    pub async fn stop(&self) {
-        self.phase.set(Phase::FinishingWrites);
-        let deadline = Instant::now() + FINISH_TIME_MAX;
-        while Rc::strong_count(&self.writes) > 1 && Instant::now() < deadline {
-            executor::sleep(FINISH_POLL_INTERVAL).await;
+    /// Runs a request in a session on `database`, unless the node is stopping.
+    async fn call(
+        &self,
+        session: &LocalSession,
+        database: &str,
+        request: Request,
+    ) -> Result<Reply> {
+        if self.admission.rejects_all() {
+            return Err(self.unavailable(database));
         }
-        self.phase.set(Phase::Stopping);
+        let here = self.own_shard.as_deref().filter(|shard| {
+            let own = &self.router.shards()[shard.place().number as usize];
+            Arc::ptr_eq(own, &session.shard)
+        });
+        session.call(here, request).await
     }
 
     /// The error of a request that a stopping node does not execute.
@@ -238,7 +245,7 @@ impl BatchRunner {
 
     /// The shard of a database, if it takes requests.
     fn shard(&self, database: &str) -> Result<&Arc<ShardClient>> {
-        if self.phase.get() == Phase::Stopping {
+        if self.admission.rejects_all() {
             return Err(self.unavailable(database));
         }
         let shard = self.router.shard(database);
@@ -254,8 +261,8 @@ impl BatchRunner {
         Ok(LocalSession::new(self.shard(&key.database)?, options))
     }
 
-    fn pool(&self, key: PoolKey) -> Rc<Pool> {
-        Rc::clone(self.pools.borrow_mut().entry(key).or_insert_with(Pool::new))
+    fn pool(&self, key: PoolKey) -> Arc<Pool> {
+        Arc::clone(self.pools.borrow_mut().entry(key).or_insert_with(Pool::new))
     }
 
     /// A new session on the shard of a database, outside the pools.
@@ -278,12 +285,14 @@ impl BatchRunner {
     /// Opens a database in a new session. Returns whether that has created it.
     async fn open(&self, session: &LocalSession, account: Account, name: &str) -> Result<bool> {
         let users = self.router.node().shards.users();
-        let rights = users.rights(account, Some(name));
-        if rights == Rights::NONE {
-            return Err(users.refused(account, rights, Some(name)).into());
+        let permissions = users.permissions(account, Some(name));
+        if permissions == Permissions::NONE {
+            return Err(users.refused(account, permissions, Some(name)).into());
         }
         match session.open(name, false).wait().await {
-            Err(error) if rights.has(Rights::CREATE) && error.code() == ffi::SQLITE_NOTFOUND => {
+            Err(error)
+                if permissions.has(Permissions::CREATE) && error.code() == ffi::SQLITE_NOTFOUND =>
+            {
                 session.open(name, true).wait().await?;
                 info!("an HTTP request created the new database {name:?}");
                 Ok(true)
@@ -327,9 +336,8 @@ impl BatchRunner {
                     grown.await.map_err(Failure::of_open)?
                 }
             };
-            self.shard(database)?;
             let request = sql_request(Work::Batch(batch.clone()), tag);
-            match session.0.send(request).wait().await {
+            match self.call(&session.0, database, request).await {
                 // The node has lost and regained leadership, or the database was replaced.
                 Err(Error::NoDatabaseOpened | Error::DatabaseGone { .. }) if !is_new => {}
                 Ok(Reply::Batch { answers, has_state }) => {
@@ -353,7 +361,7 @@ impl BatchRunner {
         key: &PoolKey,
         has_created: &Cell<bool>,
     ) -> Result<PooledSession> {
-        let count = Rc::clone(&pool.open);
+        let count = Arc::clone(&pool.open);
         let opened = async {
             let session = self.new_session(key)?;
             if self.open(&session, key.account, &key.database).await? {
@@ -374,7 +382,9 @@ impl BatchRunner {
             executor::sleep(IDLE_TIME_MAX / 2).await;
             self.pools.borrow_mut().retain(|_, pool| {
                 for (session, used_at) in pool.next.drain() {
-                    pool.put_back(session, used_at);
+                    if used_at.elapsed() < IDLE_TIME_MAX {
+                        pool.put_back(session, used_at);
+                    }
                 }
                 pool.open_count() > 0
             });
@@ -387,9 +397,9 @@ impl BatchRunner {
 fn as_result(error: Error) -> Result<BatchResults> {
     match error {
         Error::Sqlite { code, .. } | Error::Misuse { code, .. } if code != ffi::SQLITE_AUTH => {
-            Ok(vec![(BatchAnswer::Failed(error), 0)])
+            Ok(vec![(StatementResult::Failed(error), 0)])
         }
-        Error::ResultLost => Ok(vec![(BatchAnswer::Failed(error), 0)]),
+        Error::ResultLost => Ok(vec![(StatementResult::Failed(error), 0)]),
         error => Err(error),
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_lite::future::block_on;
-use ringlite_node::sql::borrowed_connection::Lent;
 use ringlite_replica::request::Executed;
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, Result};
+use ringlite_sql::borrowed_connection::BorrowedConnection;
 
 use crate::local_session::PendingReply;
 use crate::session::Session;
@@ -16,7 +16,7 @@ use crate::session::Session;
 /// The session's SQLite connection. Its other requests wait until [`BorrowedTransaction::finish`].
 /// Dropping it rolls the transaction back.
 pub struct BorrowedTransaction {
-    connection: Lent,
+    connection: BorrowedConnection,
     reply: PendingReply,
     session: Arc<Session>,
 }

@@ -7,24 +7,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_lite::future::block_on;
-use ringlite_node::changes::configuration::Configuration;
-use ringlite_node::changes::log::ChangeLog;
-use ringlite_node::changes::tables::{self, Captured, log_error, malformed};
-use ringlite_node::changes::{ChangeBatch, ChangeCursor, codec};
-use ringlite_node::machine::memory::{Exhausted, Reservation};
 use ringlite_node::shard::readers::ReadDatabase;
 use ringlite_node::shard::watches::{Rise, Watcher};
-use ringlite_node::wire::position::Position;
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_protocol::position::Position;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::request::SessionId;
 use ringlite_replica::{BusyReason, Error, Result};
+use ringlite_sql::changes::configuration::Configuration;
+use ringlite_sql::changes::log::ChangeLog;
+use ringlite_sql::changes::tables::{self, Captured, log_error, malformed};
+use ringlite_sql::changes::{ChangeBatch, ChangeCursor, codec};
+use ringlite_sql::memory::{Exhausted, Reservation};
 use rusqlite::ffi;
 
 pub use self::progress::StreamProgress;
 use self::reading::{Reading, foreign_cursor};
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::shard_client::ShardClient;
-use crate::workers::{JobQueue, Mode};
+use crate::workers;
 
 /// SQLite's limit for the values of one row.
 const ROW_BYTES_MAX: u64 = 64 << 20;
@@ -151,9 +151,12 @@ impl WatchedDatabase {
             Err(error) if is_missing(&error) => return Ok(None),
             copy => copy?,
         };
-        (self.shard.readers).transact(self.session, ReadLevel::LOCAL, &copy, |direct| {
-            tables::configuration(&Reading(direct), "main")
-        })
+        (self.shard.readers).transact(
+            self.shard.readers.new_read(self.session),
+            ReadLevel::LOCAL,
+            &copy,
+            |direct| tables::configuration(&Reading(direct), "main"),
+        )
     }
 
     fn copy(&self) -> Result<Arc<ReadDatabase>> {
@@ -175,13 +178,18 @@ impl WatchedDatabase {
         copy: &ReadDatabase,
         mut work: impl FnMut(&Reading<'_>, ChangeCursor) -> Result<T>,
     ) -> Result<T> {
-        let read = (self.shard.readers).transact(self.session, ReadLevel::LOCAL, copy, |direct| {
-            let reading = Reading(direct);
-            let configuration = tables::configuration(&reading, "main")?;
-            let nonce = configuration.ok_or_else(|| self.capture_is_off())?.nonce;
-            let cluster = self.shard.positions().cluster();
-            work(&reading, ChangeCursor::origin(cluster, copy.id(), nonce))
-        });
+        let read = (self.shard.readers).transact(
+            self.shard.readers.new_read(self.session),
+            ReadLevel::LOCAL,
+            copy,
+            |direct| {
+                let reading = Reading(direct);
+                let configuration = tables::configuration(&reading, "main")?;
+                let nonce = configuration.ok_or_else(|| self.capture_is_off())?.nonce;
+                let cluster = self.shard.positions().cluster();
+                work(&reading, ChangeCursor::origin(cluster, copy.id(), nonce))
+            },
+        );
         // A stop interrupts the read, and the consumer has to continue elsewhere.
         read.map_err(|error| match self.shard.leadership().is_stopped() {
             true => Error::Stopped,
@@ -348,7 +356,7 @@ impl ChangeReader {
 pub async fn on_worker<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    JobQueue::default().run(Mode::Async, work).await?
+    workers::run(work).await?
 }
 
 /// Calls `poll` until it is ready. `None` if the deadline has passed first.

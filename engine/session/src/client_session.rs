@@ -11,14 +11,20 @@
 
 use std::sync::Arc;
 
-use ringlite_node::client::{Client, ClientError, QueryEnd};
-use ringlite_node::wire::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
+use ringlite_client::interrupter::Interrupter;
+use ringlite_client::{Client, ClientError, QueryEnd};
+use ringlite_protocol::{CODE_EXPIRED, CODE_NOT_COMMITTED, Trailer};
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
 use ringlite_syntax::statement_text::{may_change_transaction, may_commit, may_return_written};
 
-use crate::connection_pool::PooledConnection;
 use crate::scope::{Scope, sql_of};
+
+/// A connection that another thread can interrupt.
+pub(crate) struct PooledConnection {
+    pub(crate) client: Client,
+    pub(crate) interrupter: Arc<Interrupter>,
+}
 
 /// Why a request has no result.
 #[derive(Debug)]

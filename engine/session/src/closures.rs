@@ -1,18 +1,20 @@
 //! Transactions as closures, which run again if a leader change prevents them.
 //!
 //! Whether a closure runs again depends on what happened to its transaction, never on the error
-//! that it returns.
+//! that it returns. The closure of an asynchronous caller has a thread only while it runs, and not
+//! while it waits for a leader, the write lock or its commit.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
-use ringlite_node::sql::direct::Direct;
-use ringlite_node::sql::settings::Settings;
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::Error;
+use ringlite_sql::direct::Direct;
+use ringlite_sql::settings::Settings;
 
+use crate::cancellation::{CancelOnDrop, Cancellation};
 use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
 use crate::read_transaction::ReadTransaction;
@@ -20,7 +22,7 @@ use crate::reads::Need;
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::session::Session;
 use crate::transaction::Transaction;
-use crate::workers::Mode;
+use crate::workers::{self, Mode};
 use crate::write_queue::WritePermit;
 
 /// Where the statements of a closure run.
@@ -43,6 +45,25 @@ struct Speculative<T, E> {
     reply: PendingReply,
 }
 
+/// The data that a read-only closure sees.
+enum Snapshot {
+    /// This node's copy, at this level. With `true`, the leader can serve the read instead.
+    Copy(ReadLevel, Arc<ReadDatabase>, bool),
+    Leader(Box<ReadTransaction>),
+}
+
+/// Calls `work` until it is cancelled, if it can be. See [`Cancellation::run`].
+fn unless_cancelled<T, Stop: FnOnce() + Send + 'static>(
+    cancellation: Option<&Cancellation>,
+    stop: impl FnOnce() -> Stop,
+    work: impl FnOnce() -> T,
+) -> Option<T> {
+    match cancellation {
+        Some(cancellation) => cancellation.run(stop(), work),
+        None => Some(work()),
+    }
+}
+
 impl Session {
     /// Runs `work` in a write transaction, and commits if it succeeds.
     ///
@@ -52,54 +73,92 @@ impl Session {
         &self,
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
-        let settings = self.scope.settings.for_transaction();
+        let (settings, mode) = (self.scope.settings.for_transaction(), Mode::Blocking);
         self.retry(|| {
-            if !self.runs_closures_locally() {
-                return self.write_in_transaction(settings, &mut work);
+            if self.runs_closures_locally() {
+                let permit = block_on(self.writers.acquire())?;
+                let speculative = self.write_directly(permit, &settings, None, &mut work);
+                return block_on(self.await_commit(speculative, mode));
             }
-            let permit = block_on(self.writers.acquire())?;
-            let speculative = self.write_directly(permit, &settings, &mut work);
-            block_on(self.await_commit(speculative, Mode::Blocking))
+            // An error here comes after the whole wait for a leader.
+            let begun = block_on(self.begin_write(settings, &[], mode));
+            let transaction = begun.map_err(Failure::Final)?;
+            let result = work(Connection::Write(&transaction));
+            block_on(commit_if_ok(transaction, result, mode))
         })
     }
 
-    /// [`Session::write`] that runs `work` on one of the node's threads.
+    /// [`Session::write`] that runs `work` on one of the node's threads. Dropping the future rolls
+    /// the transaction back, unless `work` has returned.
     ///
     /// # Errors
     /// See [`Session::write`].
     pub async fn write_async<T: Send + 'static, E: From<Error> + Send + 'static>(
         self: &Arc<Self>,
-        mut work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
+        work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        let settings = self.scope.settings.for_transaction();
-        let (readers, mut route) = (
-            &self.shard().readers,
-            Route::new(LEADER_TIMEOUT, WriteId::None),
-        );
+        let (settings, mut work) = (self.scope.settings.for_transaction(), Some(work));
+        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
         loop {
-            let session = Arc::clone(self);
-            let attempted;
-            if !self.runs_closures_locally() {
-                let run = move || (session.write_in_transaction(settings, &mut work), work);
-                (attempted, work) = readers.run_beside(run).await?;
-            } else {
-                attempted = match self.writers.acquire().await {
-                    Ok(permit) => {
-                        let run =
-                            move || (session.write_directly(permit, &settings, &mut work), work);
-                        let speculative;
-                        (speculative, work) = readers.run_beside(run).await?;
-                        self.await_commit(speculative, Mode::Async).await
-                    }
-                    Err(error) => Err(error.into()),
-                };
-            }
+            let attempted = match self.runs_closures_locally() {
+                true => self.write_locally_async(settings, &mut work).await,
+                false => self.write_on_shard_async(settings, &mut work).await,
+            };
             if let Some(result) = route.settle(attempted) {
                 return result?;
             }
-            let pause = route.pause(Some(self.shard()))?;
-            self.remote.sleep(pause, Mode::Async).await?;
+            self.shard().pause(route.pause(Some(self.shard()))?).await;
         }
+    }
+
+    async fn write_locally_async<T: Send + 'static, E: From<Error> + Send + 'static>(
+        self: &Arc<Self>,
+        settings: Settings,
+        work: &mut Option<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>,
+    ) -> Attempted<Result<T, E>> {
+        let (permit, session) = (self.writers.acquire().await?, Arc::clone(self));
+        let speculative = self.on_worker(work, move |work, cancellation| {
+            session.write_directly(permit, &settings, Some(cancellation), work)
+        });
+        self.await_commit(speculative.await?, Mode::Async).await
+    }
+
+    async fn write_on_shard_async<T: Send + 'static, E: Send + 'static>(
+        &self,
+        settings: Settings,
+        work: &mut Option<impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static>,
+    ) -> Attempted<Result<T, E>> {
+        let permit = self.forwarded_writers.acquire().await;
+        if self.runs_closures_locally() {
+            return Err(Failure::NotExecuted);
+        }
+        let transaction = self.try_begin_write(settings).await?;
+        let ran = self.on_worker(work, move |work, cancellation| {
+            let run = || work(Connection::Write(&transaction));
+            let result = cancellation.run(transaction.session().closer(), run);
+            Some((result?, transaction))
+        });
+        let (result, transaction) = ran.await?.ok_or(Error::interrupted())?;
+        drop(permit);
+        commit_if_ok(transaction, result, Mode::Async).await
+    }
+
+    /// Calls `run` with the closure, on a thread. Dropping the future cancels it.
+    async fn on_worker<Work: Send + 'static, R: Send + 'static>(
+        &self,
+        work: &mut Option<Work>,
+        run: impl FnOnce(&mut Work, &Cancellation) -> R + Send + 'static,
+    ) -> Attempted<R> {
+        let mut taken = work.take().expect("each attempt returns the closure");
+        let (awaited, cores) = (CancelOnDrop::default(), self.shard().cores.clone());
+        let cancellation = awaited.0.clone();
+        let ran = workers::run(move || {
+            let _logs = cores.move_thread();
+            (run(&mut taken, &cancellation), taken)
+        });
+        let (result, returned) = ran.await.map_err(Failure::Final)?;
+        *work = Some(returned);
+        Ok(result)
     }
 
     /// Runs `work` in a read-only transaction.
@@ -112,52 +171,13 @@ impl Session {
         mut work: impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         self.retry(|| {
-            let Need::Current(index) = self.need(level)? else {
-                let database = self.local_copy(level)?;
-                return self.read_copy(level, &database, &mut work);
-            };
-            if self.scope.attached.is_empty()
-                && let Some(database) = block_on(self.current_copy(index))?
-            {
-                let read = self.read_copy(ReadLevel::LOCAL, &database, &mut work);
-                let can_forward = !self.shard().leadership().is_serving();
-                if matches!(read, Ok(Ok(_))) || !(can_forward && database.is_corrupt()) {
-                    return read;
-                }
-            }
-            let transaction = block_on(self.begin_read()).map_err(Failure::Final)?;
-            let read = ReadTransaction::new(transaction);
-            match work(Connection::Read(&read)) {
-                _ if read.is_lost() => Err(Failure::NotExecuted),
-                result => Ok(result),
-            }
+            let snapshot = block_on(self.snapshot(level, Mode::Blocking))?;
+            self.read_snapshot(&snapshot, None, &mut work)
         })
     }
 
-    /// Runs a closure on this node's copy.
-    fn read_copy<T, E>(
-        &self,
-        level: ReadLevel,
-        database: &ReadDatabase,
-        work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
-    ) -> Attempted<Result<T, E>> {
-        // The reader needs to know only that the closure has failed.
-        let mut own_error = None;
-        let read = self.read_directly(level, database, |direct| {
-            let result = work(Connection::Direct(direct));
-            own_error = None;
-            result.map_err(|error| {
-                own_error = Some(error);
-                Error::AlreadyOpen
-            })
-        });
-        match (read, own_error) {
-            (Err(Error::AlreadyOpen), Some(error)) => Ok(Err(error)),
-            (read, _) => Ok(Ok(read?)),
-        }
-    }
-
-    /// [`Session::read`] on one of the node's threads.
+    /// [`Session::read`] that runs `work` on one of the node's threads. Dropping the future cancels
+    /// it.
     ///
     /// # Errors
     /// See [`Session::read`].
@@ -166,9 +186,104 @@ impl Session {
         level: ReadLevel,
         work: impl FnMut(Connection<'_>) -> Result<T, E> + Send + 'static,
     ) -> Result<T, E> {
-        let session = Arc::clone(self);
-        let read = move || session.read(level, work);
-        self.shard().readers.run_beside(read).await?
+        let (mut work, mut route) = (Some(work), Route::new(LEADER_TIMEOUT, WriteId::None));
+        loop {
+            let attempt = async {
+                // Each would have a session on the leader while it waits for a thread.
+                let _permit = match self.need(level)? {
+                    Need::Current(_) => Some(self.current_readers.acquire().await),
+                    Need::AsItIs => None,
+                };
+                let (snapshot, session) =
+                    (self.snapshot(level, Mode::Async).await?, Arc::clone(self));
+                let thread = self.shard().read_closures.acquire_arc().await;
+                let read = self.on_worker(&mut work, move |work, cancellation| {
+                    let _thread = thread;
+                    session.read_snapshot(&snapshot, Some(cancellation), work)
+                });
+                read.await?
+            };
+            if let Some(result) = route.settle(attempt.await) {
+                return result?;
+            }
+            self.shard().pause(route.pause(Some(self.shard()))?).await;
+        }
+    }
+
+    /// Waits until a read at `level` can start.
+    async fn snapshot(&self, level: ReadLevel, mode: Mode) -> Attempted<Snapshot> {
+        let Need::Current(index) = self.need(level)? else {
+            let database = self.local_copy(level).await?;
+            self.shard().readers.reach(self.local.id, level).await?;
+            return Ok(Snapshot::Copy(level, database, false));
+        };
+        if self.scope.attached.is_empty()
+            && let Some(database) = self.current_copy(index).await?
+        {
+            return Ok(Snapshot::Copy(ReadLevel::LOCAL, database, true));
+        }
+        let transaction = self.try_begin_read(mode).await?;
+        Ok(Snapshot::Leader(Box::new(ReadTransaction::new(
+            transaction,
+        ))))
+    }
+
+    fn read_snapshot<T, E>(
+        &self,
+        snapshot: &Snapshot,
+        cancellation: Option<&Cancellation>,
+        work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
+    ) -> Attempted<Result<T, E>> {
+        match snapshot {
+            Snapshot::Copy(level, database, can_forward) => {
+                let read = self.read_copy(*level, database, cancellation, work);
+                let can_forward = *can_forward && !self.is_on_leader();
+                match read {
+                    Err(_) | Ok(Err(_)) if can_forward && database.is_corrupt() => {
+                        Err(Failure::NotExecuted)
+                    }
+                    read => read,
+                }
+            }
+            Snapshot::Leader(read) => {
+                let run = || work(Connection::Read(read));
+                let result = unless_cancelled(cancellation, || read.session().closer(), run);
+                result
+                    .filter(|_| !read.is_lost())
+                    .ok_or(Failure::NotExecuted)
+            }
+        }
+    }
+
+    /// Runs a closure on this node's copy.
+    fn read_copy<T, E>(
+        &self,
+        level: ReadLevel,
+        database: &Arc<ReadDatabase>,
+        cancellation: Option<&Cancellation>,
+        work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
+    ) -> Attempted<Result<T, E>> {
+        let (readers, settings) = (&self.shard().readers, self.scope.settings.get());
+        let id = readers.new_read(self.local.id);
+        let stop = || {
+            let database = Arc::clone(database);
+            move || database.interrupt(id)
+        };
+        // The reader needs to know only that the closure has failed.
+        let mut own_error = None;
+        let read = readers.transact(id, level, database, |direct| {
+            direct.adopt_for_reads(&settings)?;
+            own_error = None;
+            let result = unless_cancelled(cancellation, stop, || work(Connection::Direct(direct)));
+            result.ok_or_else(Error::interrupted)?.map_err(|error| {
+                own_error = Some(error);
+                Error::AlreadyOpen
+            })
+        });
+        match (read, own_error) {
+            (Err(Error::AlreadyOpen), Some(error)) => Ok(Err(error)),
+            (read, _) => Ok(Ok(read?)),
+        }
     }
 
     /// The connections that the calling thread can use have one database.
@@ -185,26 +300,8 @@ impl Session {
             if let Some(result) = route.settle(attempt()) {
                 return result?;
             }
-            std::thread::sleep(route.pause(Some(self.shard()))?);
+            block_on(self.shard().pause(route.pause(Some(self.shard()))?));
         }
-    }
-
-    fn write_in_transaction<T, E>(
-        &self,
-        settings: Settings,
-        work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
-    ) -> Attempted<Result<T, E>> {
-        // An error here comes after the whole wait for a leader.
-        let begun = block_on(self.begin_write(settings, &[], Mode::Blocking));
-        let transaction = begun.map_err(Failure::Final)?;
-        let result = work(Connection::Write(&transaction));
-        if transaction.is_lost() {
-            return Err(Failure::NotExecuted);
-        }
-        if result.is_ok() {
-            block_on(transaction.commit(Mode::Blocking))?;
-        }
-        Ok(result)
     }
 
     /// Runs `work` on this thread. The next writer starts without waiting for the commit.
@@ -213,6 +310,7 @@ impl Session {
         &self,
         permit: WritePermit,
         settings: &Settings,
+        cancellation: Option<&Cancellation>,
         work: &mut impl FnMut(Connection<'_>) -> Result<T, E>,
     ) -> Speculative<T, E> {
         let (connection, reply) = permit.connection();
@@ -221,7 +319,8 @@ impl Session {
             Err(error) => (Ok(Err(error.clone().into())), Err(error)),
             Ok(()) => {
                 let run = AssertUnwindSafe(|| work(Connection::Direct(connection.direct())));
-                let result = catch_unwind(run);
+                let ran = unless_cancelled(cancellation, || permit.revoker(), || catch_unwind(run));
+                let result = ran.unwrap_or_else(|| Ok(Err(Error::interrupted().into())));
                 let commits = matches!(result, Ok(Ok(_)));
                 if commits && let Some(tag) = route.tag(self.shard()) {
                     connection.set_tag(tag);
@@ -263,4 +362,18 @@ impl Session {
         speculative.committed?;
         Ok((speculative.result).unwrap_or_else(|panic| resume_unwind(panic)))
     }
+}
+
+async fn commit_if_ok<T, E>(
+    transaction: Transaction,
+    result: Result<T, E>,
+    mode: Mode,
+) -> Attempted<Result<T, E>> {
+    if transaction.is_lost() {
+        return Err(Failure::NotExecuted);
+    }
+    if result.is_ok() {
+        transaction.commit(mode).await?;
+    }
+    Ok(result)
 }

@@ -11,27 +11,33 @@
 //! | [`ReadTransaction`] | queries that stream their rows from the leader |
 //! | [`ChangeReader`] | a consumer of a database's change stream |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
-//! | [`ClientSession`] | a session over a network connection, for followers and the shell |
+//! | [`ClientSession`] | a session over a connection, for the shell and leaders without links |
 //! | [`NetworkSession`] | a session for a process without a node |
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 
+#![forbid(unsafe_code)]
+
 #[macro_use]
-extern crate ringlite_node;
+extern crate ringlite_runtime;
 
 mod administration;
 mod batches;
 mod borrowed_transaction;
+mod cancellation;
 mod changes;
 mod client_session;
 mod closures;
-mod connection_pool;
 mod failure;
+mod leader_connection;
 mod local_session;
 mod network_session;
+mod order;
 mod read_transaction;
 mod reads;
 mod recorded_settings;
+mod released;
+mod remote_call;
 mod remote_session;
 mod route;
 mod router;
@@ -42,9 +48,11 @@ mod transaction;
 mod workers;
 mod write_queue;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use batches::{
-    BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession, StreamSession, errors,
-    only_selects,
+    BatchAdmission, BatchLevel, BatchMemory, BatchResults, BatchRunner, DedicatedSession,
+    StreamSession, errors, only_selects,
 };
 pub use borrowed_transaction::BorrowedTransaction;
 pub use changes::{
@@ -63,3 +71,7 @@ pub use session::{InterruptHandle, Session};
 pub use shard_client::{BackupStream, ShardClient};
 pub use transaction::Transaction;
 pub use workers::Mode;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

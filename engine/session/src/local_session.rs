@@ -1,15 +1,16 @@
-//! A session on this node's shard. Every request from another thread reaches a shard through it.
+//! A session on this node's shard. Any thread can send its requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ringlite_node::shard::Shard;
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::shard::pending_requests::{Asker, SessionNotes, SharedAnswer};
-use ringlite_node::sql::borrowed_connection::Lent;
+use ringlite_node::shard::pending_requests::{Requester, SessionNotes, SharedReply};
 use ringlite_replica::request::{
-    Reply, Request, RequestId, SessionId, SessionOptions, Work, WriteTag,
+    Reply, Request, RequestId, SessionId, SessionOptions, TransactionState, Work, WriteTag,
 };
 use ringlite_replica::{Error, Result};
+use ringlite_sql::borrowed_connection::BorrowedConnection;
 
 use crate::shard_client::ShardClient;
 
@@ -43,12 +44,12 @@ pub(crate) fn sql_request(work: Work, tag: Option<WriteTag>) -> Request {
 
 /// A connection that has been requested. If this is dropped, the shard takes it back.
 pub(crate) struct PendingConnection {
-    connection: flume::Receiver<Lent>,
+    connection: flume::Receiver<BorrowedConnection>,
     reply: PendingReply,
 }
 
 impl PendingConnection {
-    pub(crate) async fn wait(self) -> Result<(Lent, PendingReply)> {
+    pub(crate) async fn wait(self) -> Result<(BorrowedConnection, PendingReply)> {
         match self.connection.recv_async().await {
             Ok(connection) => Ok((connection, self.reply)),
             Err(_) => Err(self.reply.wait().await.err().unwrap_or(Error::Stopped)),
@@ -85,9 +86,29 @@ impl LocalSession {
 
     /// Sends a request whose reply updates the notes.
     pub(crate) fn send_tracked(&self, id: RequestId, request: Request) -> PendingReply {
-        self.submit(id, request, |asker| {
-            asker.session = Some(Arc::clone(&self.notes));
+        self.submit(id, request, |requester| {
+            requester.session = Some(Arc::clone(&self.notes));
         })
+    }
+
+    /// Runs a request, and records whether it leaves a transaction open. `here` is the session's
+    /// shard if the caller runs on its executor: the request then crosses no thread.
+    pub(crate) async fn call(&self, here: Option<&Shard>, request: Request) -> Result<Reply> {
+        let id = self.new_request_id();
+        let Some(shard) = here else {
+            return self.send_tracked(id, request).wait().await;
+        };
+        let pending = shard.submit_with_id(id, self.options, request);
+        let reply = pending.reply().await;
+        // These errors end the session, and the caller needs to know what was open in it.
+        if !matches!(
+            reply,
+            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
+        ) {
+            let is_open = pending.transaction() != TransactionState::None;
+            self.notes.in_transaction.store(is_open, Ordering::Relaxed);
+        }
+        reply
     }
 
     pub(crate) fn open(&self, database: &str, create: bool) -> PendingReply {
@@ -98,12 +119,12 @@ impl LocalSession {
     /// Borrows the session's SQLite connection for the calling thread. The reply comes when the
     /// connection is back and its commits are durable, or instead of the connection. `shared` gets
     /// a copy of it.
-    pub(crate) fn borrow_connection(&self, shared: Option<Arc<SharedAnswer>>) -> PendingConnection {
+    pub(crate) fn borrow_connection(&self, shared: Option<Arc<SharedReply>>) -> PendingConnection {
         let (borrower, connection) = flume::bounded(1);
-        let request = Request::Sql(Work::Lend);
-        let reply = self.submit(self.new_request_id(), request, |asker| {
-            (asker.borrower, asker.shared) = (Some(borrower), shared);
-            asker.session = Some(Arc::clone(&self.notes));
+        let request = Request::Sql(Work::Borrow);
+        let reply = self.submit(self.new_request_id(), request, |requester| {
+            (requester.borrower, requester.shared) = (Some(borrower), shared);
+            requester.session = Some(Arc::clone(&self.notes));
         });
         PendingConnection { connection, reply }
     }
@@ -112,16 +133,16 @@ impl LocalSession {
         &self,
         id: RequestId,
         request: Request,
-        adapt: impl FnOnce(&mut Asker),
+        adapt: impl FnOnce(&mut Requester),
     ) -> PendingReply {
         let (reply, pending) = flume::bounded(1);
-        let mut asker = Asker::of(reply);
-        adapt(&mut asker);
-        self.shard.notify(ShardCommand::Ask {
+        let mut requester = Requester::of(reply);
+        adapt(&mut requester);
+        self.shard.notify(ShardCommand::Request {
             id,
             options: self.options,
             request,
-            asker,
+            requester,
         });
         PendingReply(pending)
     }

@@ -9,20 +9,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringlite_node::client::interrupter::Interrupter;
-use ringlite_node::client::{Client, ClientError, ClientOptions};
-use ringlite_node::sql::is_cancelled;
-use ringlite_node::sql::settings::Settings;
-use ringlite_node::tls::{Tls, TlsFiles, TlsPolicy};
-use ringlite_node::wire::Trailer;
-use ringlite_node::wire::position::Position;
+use ringlite_client::interrupter::Interrupter;
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_protocol::Trailer;
+use ringlite_protocol::position::Position;
 use ringlite_replica::request::{Reply, SessionOptions, Work};
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_sql::is_cancelled;
+use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::is_single_select;
 use rusqlite::ffi;
 
+use crate::client_session::PooledConnection;
 use crate::client_session::{ClientSession, RequestFailure};
-use crate::connection_pool::{PooledConnection, lock};
+use crate::lock;
 use crate::route::LEADER_TIMEOUT;
 use crate::scope::{Scope, sql_of};
 

@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use futures_lite::future::block_on;
-use ringlite_node::sql::direct::only_reads;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_replica::{Error, Result};
+use ringlite_sql::direct::only_reads;
 
-use crate::connection_pool::lock;
+use crate::lock;
+use crate::session::Session;
 use crate::transaction::Transaction;
 use crate::workers::Mode;
 
@@ -43,6 +44,10 @@ impl ReadTransaction {
             has_timed_out: AtomicBool::new(false),
             open_query: Mutex::default(),
         }
+    }
+
+    pub(crate) fn session(&self) -> &Session {
+        self.transaction.session()
     }
 
     /// Whether a leader change has ended it, so that another attempt may succeed.

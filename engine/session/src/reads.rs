@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering;
 
 use futures_lite::future::block_on;
 use ringlite_node::shard::readers::ReadDatabase;
-use ringlite_node::sql::direct::Direct;
-use ringlite_node::sql::settings::Settings;
-use ringlite_node::wire::position::Position;
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_protocol::position::Position;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_raft::LogIndex;
 use ringlite_replica::Result;
 use ringlite_replica::request::{Reply, RowLimit, Source, Work};
 use ringlite_replica::rows::{RowBatch, Value};
+use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::starts_as_query;
 
+use crate::closures::Connection;
 use crate::session::Session;
 use crate::workers::Mode;
 
@@ -50,13 +50,13 @@ impl Session {
                 None => block_on(self.query_leader(sql, parameters, Mode::Blocking)),
             };
         }
-        let (readers, database) = (&self.shard().readers, self.local_copy(level)?);
+        let (readers, database) = (&self.shard().readers, block_on(self.local_copy(level))?);
         let id = self.local.id;
         let Some(settings) = self.read_settings(sql) else {
             return readers.query(id, level, &database, sql, &parameters, RESULT_BYTES_MAX);
         };
         // A transaction has the shared connection to itself, and can configure it.
-        readers.transact(id, level, &database, |direct| {
+        readers.transact(readers.new_read(id), level, &database, |direct| {
             direct.adopt_for_reads(&settings)?;
             direct.query_all(sql, &parameters, RESULT_BYTES_MAX)
         })
@@ -93,12 +93,17 @@ impl Session {
         }
         let (readers, sql) = (&self.shard().readers, sql.to_owned());
         if self.read_settings(&sql).is_some() {
-            let session = Arc::clone(self);
-            let read = move || session.query(level, &sql, parameters);
-            return readers.run_beside(read).await?;
+            let read = self.read_async(level, move |connection| match connection {
+                Connection::Direct(direct) => direct.query_all(&sql, &parameters, RESULT_BYTES_MAX),
+                // This node has just lost its leadership.
+                Connection::Read(read) => {
+                    (read.run(Work::query(&sql, parameters.clone()))).map(Reply::into_rows)
+                }
+                Connection::Write(_) => unreachable!("the transaction is read-only"),
+            });
+            return Box::pin(read).await;
         }
-        self.shard().handle.hasten(level);
-        let database = self.shard().local_copy(self.database()).await?;
+        let database = self.local_copy(level).await?;
         let reader = (self.local.id, None);
         (readers.query_async(reader, level, database, sql, parameters, RESULT_BYTES_MAX)).await
     }
@@ -113,20 +118,6 @@ impl Session {
             ReadLevel::Local { .. } => Need::AsItIs,
             ReadLevel::Leader if shard.leadership().is_serving() => Need::AsItIs,
             _ => Need::Current(None),
-        })
-    }
-
-    /// Runs `work` in a read transaction on this thread.
-    pub(crate) fn read_directly<T>(
-        &self,
-        level: ReadLevel,
-        database: &ReadDatabase,
-        mut work: impl FnMut(&Direct) -> Result<T>,
-    ) -> Result<T> {
-        let settings = self.scope.settings.get();
-        (self.shard().readers).transact(self.local.id, level, database, |direct| {
-            direct.adopt_for_reads(&settings)?;
-            work(direct)
         })
     }
 
@@ -202,9 +193,9 @@ impl Session {
     }
 
     /// This node's copy as it is, for a read at `level`.
-    pub(crate) fn local_copy(&self, level: ReadLevel) -> Result<Arc<ReadDatabase>> {
+    pub(crate) async fn local_copy(&self, level: ReadLevel) -> Result<Arc<ReadDatabase>> {
         self.shard().handle.hasten(level);
-        block_on(self.shard().local_copy(self.database()))
+        self.shard().local_copy(self.database()).await
     }
 
     /// The session's PRAGMAs, if they can change the result of this read.

@@ -9,7 +9,7 @@ use ringlite_replica::rows::Value;
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::{is_one_of, tokens, unquoted};
 
-use ringlite_node::sql::settings::{Setting, Settings};
+use ringlite_sql::settings::{Setting, Settings};
 
 /// The settings of a session, shared by the threads that use it.
 #[derive(Debug, Default)]

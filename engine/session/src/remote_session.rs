@@ -1,70 +1,39 @@
 //! A session on the leader, while that is another node.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 
-use ringlite_node::client::Client;
-use ringlite_node::client::interrupter::Interrupter;
-use ringlite_node::wire::Trailer;
+use ringlite_node::shard::link::{Forwarded, LinkFailure, LinkSession, Path, RunOptions};
+use ringlite_protocol::link::Patience;
+use ringlite_protocol::link::messages::Open;
+use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
 use ringlite_replica::Error;
-use ringlite_replica::request::{Reply, RequestId, Work, WriteTag};
+use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
+use ringlite_syntax::statement_text::may_commit;
 
-use crate::client_session::{ClientSession, RequestFailure};
-use crate::connection_pool::{Link, PooledConnection, lock};
 use crate::failure::{Attempted, Failure};
-use crate::scope::Scope;
+use crate::lock;
+use crate::released::PooledSession;
+use crate::remote_call::RemoteCall;
+use crate::scope::{Scope, is_read, sql_of};
 use crate::shard_client::ShardClient;
-use crate::workers::{JobQueue, Mode};
+use crate::workers::Mode;
 
-/// One attempt of a request.
-pub(crate) struct RemoteCall {
-    pub(crate) id: RequestId,
-    pub(crate) work: Work,
-    pub(crate) tag: Option<WriteTag>,
-    /// Whether only a leader that understands the tag may get the request.
-    pub(crate) needs_tag: bool,
-}
-
-/// Requests run one at a time, in the order of their submission.
+/// Requests run in the order of their submission. They do not wait for each other's responses.
 pub(crate) struct RemoteSession {
     shard: Arc<ShardClient>,
     scope: Arc<Scope>,
-    jobs: JobQueue,
-    /// Locked by the running job.
-    open: Mutex<Option<OpenSession>>,
-    /// Whether the last response left a transaction open.
-    in_transaction: AtomicBool,
-    /// Whether the session may differ from a new one, as of the last response.
-    has_state: AtomicBool,
-    running: Mutex<Running>,
+    linked: Mutex<Option<Arc<LinkSession>>>,
+    /// Counts the changes of `linked`.
+    generation: AtomicU64,
+    /// For a leader that has no links.
+    pooled: OnceLock<Arc<PooledSession>>,
 }
 
-/// How other threads reach the request in flight.
-#[derive(Default)]
-struct Running {
-    interrupter: Option<Arc<Interrupter>>,
-    is_cancelled: bool,
-}
-
-/// A session that exists on one leader. Dropping it closes it.
-struct OpenSession {
-    link: Arc<Link>,
-    number: u64,
-    /// Kept between requests only during a transaction, or if the leader knows no pools.
-    connection: Option<PooledConnection>,
-    state: ClientSession,
-    /// The request that began the open transaction.
-    begun_by: Option<RequestId>,
-}
-
-impl Drop for OpenSession {
-    fn drop(&mut self) {
-        self.link.close_session(self.number);
-        if let Some(connection) = self.connection.take() {
-            self.link.put_back(connection);
-        }
-    }
+/// The session that gets the next request.
+enum Target<'a> {
+    Linked(Arc<LinkSession>),
+    Pooled(&'a Arc<PooledSession>),
 }
 
 impl RemoteSession {
@@ -72,217 +41,235 @@ impl RemoteSession {
         Arc::new(Self {
             shard: Arc::clone(shard),
             scope: Arc::clone(scope),
-            jobs: JobQueue::default(),
-            open: Mutex::default(),
-            in_transaction: AtomicBool::new(false),
-            has_state: AtomicBool::new(false),
-            running: Mutex::default(),
+            linked: Mutex::default(),
+            generation: AtomicU64::new(0),
+            pooled: OnceLock::new(),
         })
     }
 
+    /// A session for one transaction counts as in it while it exists.
+    fn is_in_transaction(&self, session: &LinkSession) -> bool {
+        self.scope.options.is_transaction || session.transaction() != TransactionState::None
+    }
+
+    /// Whether the last response left a transaction open.
     pub(crate) fn in_transaction(&self) -> bool {
-        self.in_transaction.load(Ordering::Relaxed)
+        (lock(&self.linked).as_ref()).is_some_and(|at| self.is_in_transaction(at))
+            || self.pooled.get().is_some_and(|at| at.in_transaction())
     }
 
+    /// Whether the session may differ from a new one, as of the last response.
     pub(crate) fn has_state(&self) -> bool {
-        self.has_state.load(Ordering::Relaxed)
-    }
-
-    /// Opens the database on the leader.
-    pub(crate) async fn open(self: &Arc<Self>, create: bool, mode: Mode) -> Attempted<()> {
-        self.with_session(mode, move |this, open| this.prepare(open, create).map(drop))
-            .await
-    }
-
-    pub(crate) async fn run(self: &Arc<Self>, call: RemoteCall, mode: Mode) -> Attempted<Reply> {
-        self.with_session(mode, move |this, open| this.attempt(open, &call))
-            .await
-    }
-
-    /// Sleeps in the queue of requests, so that all waiting callers share one thread.
-    pub(crate) async fn sleep(&self, time: Duration, mode: Mode) -> Result<(), Error> {
-        let end = Instant::now() + time;
-        let sleep = move || std::thread::sleep(end.saturating_duration_since(Instant::now()));
-        self.jobs.run(mode, sleep).await
-    }
-
-    /// Rolls back the transaction that `request` began, because its caller has left.
-    pub(crate) fn abandon(self: &Arc<Self>, request: RequestId) {
-        let this = Arc::clone(self);
-        self.jobs.submit(Mode::Async, move || {
-            let mut open = lock(&this.open);
-            let is_abandoned = |open: &mut OpenSession| open.begun_by == Some(request);
-            if open.take_if(is_abandoned).is_some() {
-                this.in_transaction.store(false, Ordering::Relaxed);
-            }
-        });
-    }
-
-    pub(crate) fn interrupt(&self) {
-        // Under the lock, since the connection serves another session afterwards.
-        if let Some(interrupter) = &lock(&self.running).interrupter {
-            interrupter.interrupt();
+        match &*lock(&self.linked) {
+            Some(linked) => linked.has_state(),
+            None => self.pooled.get().is_some_and(|at| at.has_state()),
         }
     }
 
-    /// Ends the request in flight, and prevents later ones.
-    pub(crate) fn cancel(&self) {
-        let mut running = lock(&self.running);
-        running.is_cancelled = true;
-        if let Some(interrupter) = &running.interrupter {
-            interrupter.disconnect();
-        }
+    /// Chooses the session for the next request. The result changes with that session.
+    pub(crate) fn destination(&self) -> u64 {
+        drop(self.target(false));
+        self.generation.load(Ordering::Relaxed)
     }
 
-    async fn with_session<T: Send + 'static>(
-        self: &Arc<Self>,
-        mode: Mode,
-        job: impl FnOnce(&Self, &mut Option<OpenSession>) -> Attempted<T> + Send + 'static,
-    ) -> Attempted<T> {
-        let this = Arc::clone(self);
-        let job = move || {
-            let _logs = this.shard.cores.logs();
-            let mut open = lock(&this.open);
-            let attempted = job(&this, &mut open);
-            let in_transaction = open.as_ref().is_some_and(|at| at.state.in_transaction());
-            this.in_transaction.store(in_transaction, Ordering::Relaxed);
-            if let Some(open) = open.as_mut().filter(|open| open.link.pool.is_some())
-                && let Some(connection) = open.connection.take_if(|_| !in_transaction)
-            {
-                open.link.put_back(connection);
-            }
-            attempted
-        };
-        self.jobs.run(mode, job).await.map_err(Failure::Final)?
-    }
-
-    /// Returns the session on the current leader, with a connection. Opens one if necessary.
-    fn prepare<'a>(
-        &self,
-        slot: &'a mut Option<OpenSession>,
-        create: bool,
-    ) -> Attempted<&'a mut OpenSession> {
+    /// The session of the open transaction, or else one on the current leader.
+    fn target(&self, create: bool) -> Attempted<Target<'_>> {
         if self.shard.leadership().is_stopped() {
             return Err(Failure::Final(Error::Stopped));
         }
-        if !slot.as_ref().is_some_and(|at| at.state.in_transaction()) {
-            let link = self.shard.pool.link()?;
-            slot.take_if(|open| !Arc::ptr_eq(&open.link, &link));
-            match slot {
-                Some(open) => drop(self.connect(open)?),
-                None => *slot = Some(self.open_session(link, create)?),
-            }
+        let mut linked = lock(&self.linked);
+        if let Some(session) = linked.as_ref().filter(|at| self.is_in_transaction(at)) {
+            return Ok(Target::Linked(Arc::clone(session)));
         }
-        slot.as_mut().ok_or(Failure::NotExecuted)
-    }
-
-    fn connect<'a>(&self, open: &'a mut OpenSession) -> Attempted<&'a mut Client> {
-        let connection = match open.connection.take() {
-            Some(connection) => connection,
-            None => self.shard.pool.take(&open.link)?,
+        if let Some(pooled) = self.pooled.get().filter(|at| at.in_transaction()) {
+            return Ok(Target::Pooled(pooled));
+        }
+        let connection = match self.shard.handle.link.path() {
+            Path::Link(connection) => connection,
+            Path::None => return Err(Failure::NotExecuted),
+            Path::Released => {
+                if linked.take().is_some() {
+                    self.generation.fetch_add(1, Ordering::Relaxed);
+                }
+                let new = || PooledSession::new(&self.shard, &self.scope);
+                return Ok(Target::Pooled(self.pooled.get_or_init(new)));
+            }
         };
-        let client = &mut open.connection.insert(connection).client;
-        if let Some(pool) = open.link.pool {
-            client.use_pooled_session(pool, open.number, self.scope.options, &self.scope.database);
-        }
-        Ok(client)
+        linked.take_if(|session| !session.is_open_on(&connection));
+        let session = linked.get_or_insert_with(|| {
+            self.generation.fetch_add(1, Ordering::Relaxed);
+            let open = Open {
+                principal: Principal::Node,
+                database: self.scope.database.clone(),
+                flags: flags_of(self.scope.options) | if create { 0 } else { OPEN_EXISTING },
+                setup: self.scope.setup(),
+            };
+            let positions = Arc::clone(&self.shard.handle.positions);
+            Arc::new(LinkSession::new(connection, positions, open))
+        });
+        Ok(Target::Linked(Arc::clone(session)))
     }
 
-    fn open_session(&self, link: Arc<Link>, create: bool) -> Attempted<OpenSession> {
-        let mut open = OpenSession {
-            link,
-            number: self.shard.new_session_id().0,
-            connection: None,
-            state: ClientSession::new(Arc::clone(&self.scope)),
-            begun_by: None,
+    /// Opens the database on the leader. Unless that may create it, a link's session opens with its
+    /// first request, which saves a round trip.
+    pub(crate) async fn open(&self, create: bool, mode: Mode) -> Attempted<()> {
+        let session = match self.target(create)? {
+            Target::Pooled(pooled) => return pooled.open(create, mode).await,
+            Target::Linked(_) if !create => return Ok(()),
+            Target::Linked(session) => session,
         };
-        let mut state = std::mem::take(&mut open.state);
-        let client = self.connect(&mut open)?;
-        let (options, database) = (self.scope.options, &self.scope.database);
-        let opened = client.uninterrupted(|client| client.open_for(options, database, create));
-        match opened.and_then(|()| state.set_up(client)) {
-            Ok(()) => open.state = state,
-            Err(error) if error.ends_session() => {
-                client.disconnect();
-                return Err(Failure::NotExecuted);
+        let sent = session.send(None, RunOptions::default());
+        let error = match async { sent?.reply(&self.shard.cores).await }.await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) | Err(LinkFailure::OpenFailed(error) | LinkFailure::Invalid(error)) => {
+                Some(error).filter(|error| !error.ends_session())
             }
-            Err(error) => return Err(Failure::OpenFailed(client.typed_error(error))),
-        }
-        Ok(open)
+            Err(LinkFailure::Unsent | LinkFailure::Lost) => None,
+        };
+        self.forget(&session);
+        Err(error.map_or(Failure::NotExecuted, Failure::OpenFailed))
     }
 
-    fn attempt(&self, slot: &mut Option<OpenSession>, call: &RemoteCall) -> Attempted<Reply> {
-        let rolled_back = || Failure::Final(self.shard.leadership().not_leader());
-        if self.scope.options.is_transaction && slot.is_none() {
-            return Err(rolled_back());
+    /// Sends the request when it is first polled. `None`: it has reached no session.
+    pub(crate) async fn run(&self, call: RemoteCall<'_>, mode: Mode) -> Attempted<Option<Reply>> {
+        if self.scope.options.is_transaction && !self.in_transaction() {
+            return Err(Failure::Final(self.shard.leadership().not_leader()));
         }
-        let open = self.prepare(slot, false)?;
-        let has_ids = open.link.pool.is_some();
-        if call.needs_tag && !has_ids {
-            return Err(Failure::Final(Error::OutcomeUnknown));
-        }
-        let in_transaction = open.state.in_transaction();
-        let failure = match self.send(open, call) {
-            Ok(Ok(reply)) => return Ok(reply),
-            // The caller takes its transaction to be over, but the leader still has it open.
-            Ok(Err(Error::OutcomeUnknown)) if open.state.in_transaction() => {
-                Failure::Final(Error::OutcomeUnknown)
-            }
-            // After some rows, these have another code on the wire.
-            Ok(Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)) if in_transaction => {
-                rolled_back()
-            }
-            Ok(Err(Error::NotLeader { .. } | Error::NoDatabaseOpened))
-            | Err(RequestFailure::NotExecuted(_)) => Failure::NotExecuted,
-            Ok(Err(error)) => return Err(Failure::Final(error)),
-            Err(RequestFailure::Unknown(error)) => {
-                debug!("no response from the leader: {error}");
-                match has_ids {
-                    true => Failure::Unknown { in_transaction },
-                    false => Failure::Final(Error::OutcomeUnknown),
+        let session = match self.target(false) {
+            Ok(Target::Linked(session)) => session,
+            Ok(Target::Pooled(pooled)) => return Box::pin(pooled.run(call, mode)).await.map(Some),
+            Err(Failure::NotExecuted) => return Ok(None),
+            Err(failure) => return Err(failure),
+        };
+        let result = self.exchange(&session, call.work, call.tag).await;
+        let (sql, settings) = (sql_of(call.work), &self.scope.settings);
+        match &result {
+            Ok(None | Some(Reply::NotCommitted | Reply::Expired)) => {}
+            Ok(_) => settings.note_success(sql),
+            // The next session gets the settings from before the request.
+            Err(Failure::Final(Error::NotLeader { .. } | Error::DatabaseGone { .. })) => {}
+            Err(Failure::Final(_)) => {
+                if let Some(probe) = settings.note_failure(sql) {
+                    let query = Work::query(&probe.sql, Vec::new());
+                    let probed = Box::pin(self.exchange(&session, &query, None)).await;
+                    if let Ok(Some(Reply::Rows(batch))) = probed {
+                        settings.note_probed(&probe, &batch.rows);
+                    }
                 }
             }
-            Err(RequestFailure::RolledBack(_) | RequestFailure::Failed(_)) => rolled_back(),
-        };
-        *slot = None;
-        Err(failure)
-    }
-
-    fn note_trailer(&self, trailer: Option<Trailer>, has_succeeded: bool) {
-        // Without a trailer, a failure may also be a rejection or a lost connection.
-        if trailer.is_some() || has_succeeded {
-            let index = trailer.map(|trailer| trailer.position.index());
-            self.shard.positions().acknowledge(index);
-            let has_state = trailer.is_none_or(|trailer| trailer.has_state);
-            self.has_state.store(has_state, Ordering::Relaxed);
+            Err(_) => {}
         }
+        result
     }
 
-    /// Runs the call on the session's connection. The outer error ends the session.
-    fn send(
+    async fn exchange(
         &self,
-        open: &mut OpenSession,
-        call: &RemoteCall,
-    ) -> Result<Result<Reply, Error>, RequestFailure> {
-        let Some(connection) = &mut open.connection else {
-            unreachable!("a prepared session has a connection");
+        session: &Arc<LinkSession>,
+        work: &Work,
+        tag: Option<WriteTag>,
+    ) -> Attempted<Option<Reply>> {
+        let options = RunOptions {
+            tag,
+            is_read: is_read(work),
+            patience: match tag.is_some() && !self.shard.records_write_ids() {
+                true => Patience::Unrepeatable,
+                false => Patience::Retryable,
+            },
         };
-        {
-            let mut running = lock(&self.running);
-            if running.is_cancelled {
-                return Ok(Err(Error::interrupted()));
+        // In this order, so that the transaction cannot have changed if the request is alone.
+        let mut is_alone = session.is_idle();
+        let was_in_transaction = self.is_in_transaction(session);
+        let reply = async {
+            let forwarded = session.send(Some(work), options)?;
+            is_alone &= forwarded.is_alone;
+            let may_begin = !options.is_read && !self.scope.options.is_transaction;
+            Awaited::reply(session, forwarded, may_begin, &self.shard).await
+        };
+        let may_have_run = match reply.await {
+            Ok(Ok(reply)) => return Ok(Some(reply)),
+            Ok(Err(Error::OutcomeUnknown)) | Err(LinkFailure::Lost) => true,
+            Ok(Err(error)) | Err(LinkFailure::OpenFailed(error)) if error.ends_session() => false,
+            Err(LinkFailure::Unsent) if !was_in_transaction && !self.is_in_transaction(session) => {
+                return Ok(None);
             }
-            running.interrupter = Some(Arc::clone(&connection.interrupter));
-        }
-        let note = |trailer, has_succeeded| self.note_trailer(trailer, has_succeeded);
-        let ended = open.state.run_work(connection, &call.work, call.tag, note);
-        lock(&self.running).interrupter = None;
-        if open.state.has_just_begun() {
-            open.begun_by = Some(call.id);
-        }
-        ended
+            Err(LinkFailure::Unsent) => false,
+            Ok(Err(error)) | Err(LinkFailure::Invalid(error)) => return Err(Failure::Final(error)),
+            Err(LinkFailure::OpenFailed(error)) => {
+                self.forget(session);
+                return Err(Failure::OpenFailed(error));
+            }
+        };
+        // An earlier request may have begun a transaction, or ended it, while this one was in
+        // flight.
+        let in_transaction = was_in_transaction || self.is_in_transaction(session);
+        let commits = |in_transaction| may_commit(sql_of(work), in_transaction);
+        let may_have_committed = commits(in_transaction) || !is_alone && commits(!in_transaction);
+        self.forget(session);
+        Err(if may_have_run && may_have_committed {
+            Failure::Unknown { in_transaction }
+        } else if in_transaction {
+            // Elsewhere, the rest of the transaction would autocommit.
+            Failure::Final(self.shard.leadership().not_leader())
+        } else {
+            Failure::NotExecuted
+        })
+    }
+
+    /// The next request gets a new session.
+    fn forget(&self, ended: &Arc<LinkSession>) {
+        lock(&self.linked).take_if(|session| Arc::ptr_eq(session, ended));
+    }
+
+    pub(crate) fn interrupt(&self) {
+        lock(&self.linked).iter().for_each(|at| at.interrupt());
+        self.pooled.get().into_iter().for_each(|at| at.interrupt());
+    }
+
+    /// Ends the session, which cancels its statement and rolls back its transaction.
+    pub(crate) fn close(&self) {
+        let linked = lock(&self.linked).take();
+        // The last owner closes it anyway.
+        let shared = linked.filter(|session| Arc::strong_count(session) > 1);
+        shared.into_iter().for_each(|session| session.close());
+        self.pooled.get().into_iter().for_each(|at| at.cancel());
     }
 }
 
-#[cfg(test)]
-mod tests;
+/// Rolls back the transaction that a request began if its future is dropped. Other users of the
+/// session would continue in that transaction, and none of them would commit it.
+struct Awaited<'a> {
+    session: &'a LinkSession,
+    forwarded: Option<Forwarded>,
+    may_begin: bool,
+}
+
+impl<'a> Awaited<'a> {
+    async fn reply(
+        session: &'a LinkSession,
+        forwarded: Forwarded,
+        may_begin: bool,
+        shard: &ShardClient,
+    ) -> Result<Result<Reply, Error>, LinkFailure> {
+        let mut awaited = Self {
+            session,
+            forwarded: None,
+            may_begin,
+        };
+        let reply = awaited
+            .forwarded
+            .insert(forwarded)
+            .reply(&shard.cores)
+            .await;
+        awaited.forwarded = None;
+        reply
+    }
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        let serial = self.forwarded.take().map(|forwarded| forwarded.serial);
+        if let Some(serial) = serial.filter(|_| self.may_begin) {
+            self.session.abandon(serial);
+        }
+    }
+}

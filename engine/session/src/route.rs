@@ -16,7 +16,11 @@ use crate::shard_client::ShardClient;
 
 /// How long a call of the embedding API waits for a leader.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// The pause between attempts grows to a fraction of the time without progress. A change of
+/// leadership ends it, and starts the backoff again.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(250);
+const PAUSE_DIVISOR: u32 = 8;
 
 /// How the attempts of a request are recognised as one write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +54,7 @@ pub enum Step {
     Local,
     /// Try it on the leader, if that is another node.
     Leader,
-    /// Sleep for this long.
+    /// Wait for this long, with [`ShardClient::pause`] if there is a shard.
     Wait(Duration),
 }
 
@@ -84,6 +88,11 @@ impl Route {
         self.attempt != Attempt::First
     }
 
+    /// Whether the next attempt may run the request, and not only look up its write id.
+    pub(crate) fn may_run(&self) -> bool {
+        self.attempt != Attempt::ResumeOnly
+    }
+
     /// The next step. `shard` is `None` until the node's cluster has formed.
     ///
     /// # Errors
@@ -98,17 +107,27 @@ impl Route {
         Ok(step)
     }
 
+    /// Makes [`Step::Local`] the next step.
+    pub(crate) fn restart(&mut self) {
+        self.previous = None;
+    }
+
     /// The time to wait before another attempt.
     pub(crate) fn pause(&mut self, shard: Option<&ShardClient>) -> Result<Duration> {
         let leadership = shard.map(ShardClient::leadership);
         let now = Instant::now();
+        let left = (self.deadline.get_or_insert(now + self.timeout)).saturating_duration_since(now);
         let error = if leadership.is_some_and(|leadership| leadership.is_stopped()) {
             Error::Stopped
-        } else if now >= *self.deadline.get_or_insert(now + self.timeout) {
+        } else if left.is_zero() {
             let leader = leadership.and_then(|leadership| leadership.leader());
             Error::NotLeader { leader }
         } else {
-            return Ok(RETRY_INTERVAL);
+            let stable_for = leadership.map_or(Duration::ZERO, |at| at.stable_for());
+            let waited = self.timeout.saturating_sub(left).min(stable_for);
+            return Ok((waited / PAUSE_DIVISOR)
+                .min(left)
+                .clamp(PAUSE_MIN, PAUSE_MAX));
         };
         Err(match self.is_in_doubt() {
             true => Error::OutcomeUnknown,
@@ -178,7 +197,7 @@ mod tests {
     fn a_request_is_tried_locally_and_on_the_leader_until_its_timeout() {
         let mut route = Route::new(Duration::from_secs(3_600), WriteId::None);
         let steps = [(); 4].map(|()| route.next(None).unwrap());
-        let wait = Step::Wait(RETRY_INTERVAL);
+        let wait = Step::Wait(PAUSE_MIN);
         assert_eq!(steps, [Step::Local, Step::Leader, wait, Step::Local]);
         let mut route = Route::new(Duration::ZERO, WriteId::None);
         assert_eq!(route.pause(None), Err(Error::NotLeader { leader: None }));

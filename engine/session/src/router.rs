@@ -4,17 +4,16 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use futures_lite::future::block_on;
-use ringlite_node::client::{Client, ClientError};
+use ringlite_client::{Client, ClientError};
 use ringlite_node::startup::NodeHandle;
-use ringlite_node::whole_file::WholeFile;
-use ringlite_node::wire::backup_head::BackupHead;
+use ringlite_protocol::backup_head::BackupHead;
 use ringlite_replica::request::{Admin, Request, SessionOptions};
 use ringlite_replica::{Error, Result, shard_of};
+use ringlite_runtime::whole_file::WholeFile;
 use ringlite_vfs::PageSize;
 use rusqlite::ffi;
 
 use crate::client_session::RequestFailure;
-use crate::connection_pool::ConnectionPool;
 use crate::failure::{Attempted, Failure};
 use crate::local_session::LocalSession;
 use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
@@ -49,10 +48,10 @@ impl Router {
         };
         self.shards.get_or_init(|| {
             let clients = handles.iter().zip(0..).map(|(handle, number)| {
-                let (node, readers) = (&self.node, Arc::clone(&handle.readers));
-                let pool = ConnectionPool::new(readers, number, node.tls.clone());
+                let node = &self.node;
+                let peer = (number, node.tls.clone());
                 let (cores, session_ids) = (node.cores.clone(), Arc::clone(&node.sessions));
-                Arc::new(ShardClient::new(handle.clone(), pool, cores, session_ids))
+                Arc::new(ShardClient::new(handle.clone(), peer, cores, session_ids))
             });
             clients.collect()
         })
@@ -174,7 +173,7 @@ pub(crate) fn on_leader<T>(
     remote: impl Fn(&mut Client) -> std::result::Result<T, ClientError>,
 ) -> Result<T> {
     let remote = || -> Attempted<T> {
-        let mut leader = shard.pool.dedicated()?;
+        let mut leader = shard.dialer.connect()?;
         remote(&mut leader).map_err(|error| match RequestFailure::of(error, may_commit) {
             RequestFailure::NotExecuted(_) => Failure::NotExecuted,
             RequestFailure::Unknown(_) => Error::OutcomeUnknown.into(),
@@ -189,7 +188,7 @@ pub(crate) fn on_leader<T>(
             Step::Local => local().map_err(Failure::from),
             Step::Leader => remote(),
             Step::Wait(time) => {
-                std::thread::sleep(time);
+                block_on(shard.pause(time));
                 continue;
             }
         };

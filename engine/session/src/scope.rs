@@ -1,8 +1,9 @@
 //! The state of a session that is restored wherever it is opened.
 
-use ringlite_node::sql::settings::Settings;
 use ringlite_replica::request::{SessionOptions, Source, Work};
+use ringlite_sql::settings::Settings;
 use ringlite_syntax::literal::quoted;
+use ringlite_syntax::statement_text::is_single_read;
 
 use crate::recorded_settings::RecordedSettings;
 
@@ -47,4 +48,9 @@ pub(crate) fn sql_of(work: &Work) -> &str {
         Work::Continue | Work::Interrupt => "",
         other => unreachable!("a session runs SQL text, not {other:?}"),
     }
+}
+
+/// Whether work only reads, so that it is cancelled when its caller leaves.
+pub(crate) fn is_read(work: &Work) -> bool {
+    matches!(work, Work::Query { .. }) && is_single_read(sql_of(work))
 }

@@ -2,24 +2,36 @@
 //! on the leader's.
 
 use std::fmt;
-use std::sync::atomic::Ordering;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 
+use async_lock::Semaphore;
+use futures_lite::FutureExt as _;
+use futures_lite::future::poll_once;
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::sql::settings::Settings;
 use ringlite_replica::request::{Reply, RequestId, SessionOptions, Work, WriteTag};
 use ringlite_replica::{Error, Result};
-use ringlite_syntax::statement_text::may_commit;
+use ringlite_sql::settings::Settings;
+use ringlite_syntax::statement_text::{
+    commits_open_transaction, may_commit, may_leave_transaction_open,
+};
+use rusqlite::ffi;
 
 use crate::changes::WatchedDatabase;
 use crate::failure::{Attempted, Failure};
 use crate::local_session::{LocalSession, PendingReply, sql_request};
-use crate::remote_session::{RemoteCall, RemoteSession};
-use crate::route::{LEADER_TIMEOUT, Route, Step, WriteId};
-use crate::scope::{Scope, sql_of};
-use crate::shard_client::ShardClient;
+use crate::order::{CallOrder, Destination, Place};
+use crate::remote_call::RemoteCall;
+use crate::remote_session::RemoteSession;
+use crate::route::{LEADER_TIMEOUT, PAUSE_MAX, Route, Step, WriteId};
+use crate::scope::{Scope, is_read, sql_of};
+use crate::shard_client::{READ_CLOSURES_MAX, ShardClient};
 use crate::workers::Mode;
 use crate::write_queue::WriteQueue;
+
+/// One has the write lock, and the others wait for it on the leader.
+const FORWARDED_WRITERS_MAX: usize = 4;
 
 /// A session on one database. Any number of threads may use it concurrently.
 pub struct Session {
@@ -29,6 +41,16 @@ pub struct Session {
     pub(crate) writers: Arc<WriteQueue>,
     /// Keeps requests of other threads from coming between a local open and its setup.
     opening: RwLock<()>,
+    /// Counts the local sessions that were found to have ended.
+    opens: AtomicU64,
+    order: CallOrder,
+    /// Counts the requests that commit a transaction which an earlier request has begun.
+    commits: AtomicU64,
+    /// Counts the transactions that have ended with their leader.
+    lost_transactions: AtomicU64,
+    /// Bound the closures of asynchronous callers that have a session on the leader.
+    pub(crate) forwarded_writers: Semaphore,
+    pub(crate) current_readers: Semaphore,
 }
 
 /// Cancels the running statement of a `Database` or a transaction, from any thread.
@@ -82,6 +104,12 @@ impl Session {
             remote: RemoteSession::new(shard, &scope),
             writers: WriteQueue::new(shard, &scope),
             opening: RwLock::default(),
+            opens: AtomicU64::new(0),
+            order: CallOrder::default(),
+            commits: AtomicU64::new(0),
+            lost_transactions: AtomicU64::new(0),
+            forwarded_writers: Semaphore::new(FORWARDED_WRITERS_MAX),
+            current_readers: Semaphore::new(READ_CLOSURES_MAX),
             scope,
         }
     }
@@ -170,7 +198,16 @@ impl Session {
         }
     }
 
-    /// Runs SQL text on the leader, exactly once.
+    /// A function that ends the session, from any thread.
+    pub(crate) fn closer(&self) -> impl FnOnce() + Send + use<> {
+        let (local, remote) = (Arc::clone(&self.local), Arc::clone(&self.remote));
+        move || {
+            local.close();
+            remote.close();
+        }
+    }
+
+    /// Runs SQL text on the leader, exactly once. Dropping the future cancels a read.
     ///
     /// # Errors
     /// SQLite's, and those of [`Route::next`].
@@ -197,10 +234,48 @@ impl Session {
 
     /// Makes attempts along `route` until the request has a result.
     pub(crate) async fn follow(&self, work: &Work, route: &mut Route, mode: Mode) -> Result<Reply> {
+        // A blocking caller has one call at a time, but must not run in a transaction that may
+        // still be abandoned.
+        if mode == Mode::Blocking && !self.order.has_begin() {
+            return self.make_attempts(work, route, mode, None).await;
+        }
+        let begins = !self.scope.options.is_transaction && may_leave_transaction_open(sql_of(work));
+        let place = self.order.append(begins);
+        let reply = self.make_attempts(work, route, mode, Some(&place)).await;
+        if reply.is_ok() {
+            place.finish();
+        }
+        reply
+    }
+
+    async fn make_attempts(
+        &self,
+        work: &Work,
+        route: &mut Route,
+        mode: Mode,
+        place: Option<&Place<'_>>,
+    ) -> Result<Reply> {
+        let earlier_losses = self.lost_transactions.load(Ordering::Relaxed);
         loop {
-            let attempted = match self.next_step(route, mode).await? {
-                Step::Local => self.attempt_locally(work, route, mode).await,
-                _ => self.attempt_remotely(work, route, mode).await,
+            let step = self.next_step(route).await?;
+            let is_lookup =
+                step == Step::Local && route.is_in_doubt() && !self.local.in_transaction();
+            // To the retry of a committed write, the shard reports a missing session as unknown.
+            let opened = match is_lookup {
+                true => self.open_locally(false).await.map_err(Failure::of_open),
+                false => Ok(()),
+            };
+            // It may have been meant for that transaction, and would now autocommit.
+            let is_orphaned = self.lost_transactions.load(Ordering::Relaxed) != earlier_losses;
+            let attempted = match (opened, place) {
+                _ if is_orphaned && route.may_run() => {
+                    Err(Failure::Final(self.shard().leadership().not_leader()))
+                }
+                (Err(failure), _) => Err(failure),
+                (Ok(()), None) => self.attempt(step, work, route, mode).await,
+                (Ok(()), Some(place)) => {
+                    self.attempt_in_order(place, step, work, route, mode).await
+                }
             };
             match route.settle(attempted) {
                 Some(Ok(Reply::NotCommitted)) => {
@@ -213,32 +288,131 @@ impl Session {
         }
     }
 
+    /// Makes an attempt after those of the earlier calls, or waits for them.
+    async fn attempt_in_order(
+        &self,
+        place: &Place<'_>,
+        step: Step,
+        work: &Work,
+        route: &mut Route,
+        mode: Mode,
+    ) -> Attempted<Reply> {
+        let destination = match step {
+            Step::Local => Destination::Local(self.opens.load(Ordering::Relaxed)),
+            _ => Destination::Remote(self.remote.destination()),
+        };
+        if route.is_in_doubt() {
+            place.mark_retry();
+        }
+        let may_send = place.may_send(destination);
+        // Afterwards, because the end of its predecessor both releases and cancels it.
+        if place.is_cancelled() {
+            let what = "the statement was not run, because an earlier BEGIN or SAVEPOINT on this \
+                        handle has failed, or its future was dropped";
+            return Err(Failure::Final(Error::misuse(ffi::SQLITE_ABORT, what)));
+        }
+        if !may_send {
+            let time = match place.waits_for_reply() && !self.shard().leadership().is_stopped() {
+                true if place.has_timed_out() => Err(Error::write_lock_held()),
+                true => Ok(PAUSE_MAX),
+                false => route.pause(Some(self.shard())),
+            };
+            let time = time.map_err(Failure::Final)?;
+            let moved = place.predecessor_moved(destination);
+            moved.or(self.shard().pause(time)).await;
+            route.restart();
+            return Err(Failure::NotExecuted);
+        }
+        let mut attempt = pin!(self.attempt(step, work, route, mode));
+        // The first poll sends the request.
+        if let Some(attempted) = poll_once(&mut attempt).await {
+            return attempted;
+        }
+        place.set_sent_to(Some(destination));
+        let attempted = attempt.await;
+        if attempted.is_err() {
+            place.set_sent_to(None);
+        }
+        attempted
+    }
+
+    async fn attempt(
+        &self,
+        step: Step,
+        work: &Work,
+        route: &mut Route,
+        mode: Mode,
+    ) -> Attempted<Reply> {
+        let commits = commits_open_transaction(sql_of(work));
+        let earlier_commits = match commits {
+            true => self.commits.fetch_add(1, Ordering::Relaxed) + 1,
+            false => self.commits.load(Ordering::Relaxed),
+        };
+        let attempted = match step {
+            Step::Local => self.attempt_locally(work, route, mode).await,
+            _ => self.attempt_remotely(work, route, mode).await,
+        };
+        let is_followed_by_commit = self.commits.load(Ordering::Relaxed) != earlier_commits;
+        let attempted = match attempted {
+            Err(Failure::Unknown { .. }) if commits => Err(Failure::Unknown {
+                in_transaction: true,
+            }),
+            // It may be part of a transaction that this COMMIT has committed. The write id is that
+            // of the COMMIT, so a retry would run it a second time.
+            Err(
+                Failure::NotExecuted
+                | Failure::Unknown { .. }
+                | Failure::Final(Error::NotLeader { .. }),
+            ) if is_followed_by_commit && !commits && !is_read(work) => {
+                Err(Failure::Final(Error::OutcomeUnknown))
+            }
+            attempted => attempted.and_then(|reply| reply.ok_or(Failure::NotExecuted)),
+        };
+        let has_lost_transaction = match &attempted {
+            Err(Failure::Unknown { in_transaction }) => *in_transaction,
+            Err(Failure::Final(Error::NotLeader { .. })) => true,
+            Err(Failure::Final(Error::OutcomeUnknown)) => is_followed_by_commit,
+            _ => false,
+        };
+        if has_lost_transaction && !route.is_in_doubt() {
+            self.lost_transactions.fetch_add(1, Ordering::Relaxed);
+        }
+        attempted
+    }
+
     /// Opens the database on the leader.
     pub(crate) async fn open(&self, create: bool, route: &mut Route, mode: Mode) -> Result<()> {
         loop {
-            let attempted = match self.next_step(route, mode).await? {
-                Step::Local => self.open_locally(create).await.map_err(Failure::of_open),
-                _ => self.remote.open(create, mode).await,
-            };
-            if let Some(opened) = route.settle(attempted) {
+            let step = self.next_step(route).await?;
+            if let Some(opened) = route.settle(self.open_at(step, create, mode).await) {
                 return opened;
             }
         }
     }
 
-    /// Waits for the next step that can reach the session. An open transaction stays where it is.
-    async fn next_step(&self, route: &mut Route, mode: Mode) -> Result<Step> {
+    pub(crate) async fn open_at(&self, step: Step, create: bool, mode: Mode) -> Attempted<()> {
+        match step {
+            Step::Local => self.open_locally(create).await.map_err(Failure::of_open),
+            _ => self.remote.open(create, mode).await,
+        }
+    }
+
+    /// The step that can reach the session now. An open transaction stays where it is.
+    pub(crate) fn current_step(&self) -> Option<Step> {
+        let leadership = self.shard().leadership();
+        let is_local = self.local.in_transaction() || leadership.is_serving();
+        if !self.remote.in_transaction() && (is_local || leadership.is_stopped()) {
+            return Some(Step::Local);
+        }
+        (self.remote.in_transaction() || leadership.leader_id().is_some()).then_some(Step::Leader)
+    }
+
+    /// Waits for the next step that can reach the session.
+    async fn next_step(&self, route: &mut Route) -> Result<Step> {
         loop {
-            let step = route.next(Some(self.shard()))?;
-            let leadership = self.shard().leadership();
-            let is_remote = self.remote.in_transaction()
-                || !self.local.in_transaction()
-                    && !leadership.is_serving()
-                    && !leadership.is_stopped()
-                    && leadership.leader().is_some();
-            match step {
-                Step::Wait(time) => self.remote.sleep(time, mode).await?,
-                step if is_remote == (step == Step::Leader) => return Ok(step),
+            match route.next(Some(self.shard()))? {
+                Step::Wait(time) => self.shard().pause(time).await,
+                step if Some(step) == self.current_step() => return Ok(step),
                 _ => {}
             }
         }
@@ -266,45 +440,43 @@ impl Session {
         Ok(())
     }
 
+    /// `None`: the request has reached no session.
     pub(crate) async fn attempt_locally(
         &self,
         work: &Work,
         route: &mut Route,
         mode: Mode,
-    ) -> Attempted<Reply> {
+    ) -> Attempted<Option<Reply>> {
         let is_transaction = self.scope.options.is_transaction;
         let in_transaction = is_transaction || self.local.in_transaction();
-        if route.is_in_doubt() && !in_transaction {
-            // To the retry of a committed write, the shard reports a missing session as unknown.
-            self.open_locally(false).await.map_err(Failure::of_open)?;
-        }
-        loop {
-            let tag = route.tag(self.shard());
-            let reply = self.send_locally(work.clone(), tag, mode).await;
-            match reply {
-                // Elsewhere, the rest of the transaction would autocommit.
-                Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
-                    if (self.local.notes.in_transaction).swap(false, Ordering::Relaxed)
-                        || is_transaction =>
-                {
-                    return Err(Failure::Final(self.shard().leadership().not_leader()));
-                }
-                // The session is new, or this node has lost and regained leadership.
-                Err(Error::NoDatabaseOpened) => {
-                    self.open_locally(false).await.map_err(Failure::of_open)?;
-                }
-                Err(Error::OutcomeUnknown) => return Err(Failure::Unknown { in_transaction }),
-                reply => {
-                    self.record_settings(sql_of(work), &reply, mode).await;
-                    return Ok(reply?);
-                }
+        let opens = self.opens.load(Ordering::Relaxed);
+        let tag = route.tag(self.shard());
+        match self.send_locally(work.clone(), tag, mode).await {
+            // Elsewhere, the rest of the transaction would autocommit.
+            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
+                if (self.local.notes.in_transaction).swap(false, Ordering::Relaxed)
+                    || in_transaction =>
+            {
+                Err(Failure::Final(self.shard().leadership().not_leader()))
+            }
+            // The session is new, or this node has lost and regained leadership.
+            Err(Error::NoDatabaseOpened) => {
+                self.opens.fetch_max(opens + 1, Ordering::Relaxed);
+                self.open_locally(false).await.map_err(Failure::of_open)?;
+                route.restart();
+                Ok(None)
+            }
+            Err(Error::OutcomeUnknown) => Err(Failure::Unknown { in_transaction }),
+            reply => {
+                self.record_settings(sql_of(work), &reply, mode).await;
+                Ok(Some(reply?))
             }
         }
     }
 
     async fn send_locally(&self, work: Work, tag: Option<WriteTag>, mode: Mode) -> Result<Reply> {
         let id = self.local.new_request_id();
-        let guard = AbandonGuard::new(self, id, Step::Local, mode);
+        let guard = AbandonGuard::new(self, id, &work, mode);
         let reply = {
             let _shared = self.opening.read().unwrap_or_else(PoisonError::into_inner);
             self.local.send_tracked(id, sql_request(work, tag))
@@ -333,63 +505,62 @@ impl Session {
         }
     }
 
+    /// `None`: the request has reached no session.
     pub(crate) async fn attempt_remotely(
         &self,
         work: &Work,
         route: &mut Route,
         mode: Mode,
-    ) -> Attempted<Reply> {
+    ) -> Attempted<Option<Reply>> {
         let call = RemoteCall {
             id: self.local.new_request_id(),
-            work: work.clone(),
+            work,
             tag: route.tag(self.shard()),
             needs_tag: route.is_in_doubt(),
         };
-        let guard = AbandonGuard::new(self, call.id, Step::Leader, mode);
-        let attempted = self.remote.run(call, mode).await;
-        guard.disarm();
-        attempted
+        self.remote.run(call, mode).await
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.remote.cancel();
+        self.remote.close();
     }
 }
 
-/// Rolls back the transaction that a request began if its future is dropped. Other users of the
-/// session would continue in that transaction, and none of them would commit it.
+/// If the future of a local request is dropped, cancels a read, or rolls back the transaction that
+/// the request began. Other users of the session would continue in that transaction, and none of
+/// them would commit it.
 struct AbandonGuard<'a> {
-    session: Option<&'a Session>,
+    shard: Option<&'a ShardClient>,
     request: RequestId,
-    place: Step,
+    is_read: bool,
 }
 
 impl<'a> AbandonGuard<'a> {
-    fn new(session: &'a Session, request: RequestId, place: Step, mode: Mode) -> Self {
+    fn new(session: &'a Session, request: RequestId, work: &Work, mode: Mode) -> Self {
+        let is_read = mode == Mode::Async && is_read(work);
         // The session of a transaction has no other users.
-        let is_needed = mode == Mode::Async && !session.scope.options.is_transaction;
+        let is_needed = is_read || mode == Mode::Async && !session.scope.options.is_transaction;
         Self {
-            session: is_needed.then_some(session),
+            shard: is_needed.then_some(session.shard()),
             request,
-            place,
+            is_read,
         }
     }
 
     fn disarm(mut self) {
-        self.session = None;
+        self.shard = None;
     }
 }
 
 impl Drop for AbandonGuard<'_> {
     fn drop(&mut self) {
-        match (self.session, self.place) {
-            (None, _) => {}
-            (Some(session), Step::Local) => {
-                session.shard().notify(ShardCommand::Unheard(self.request));
-            }
-            (Some(session), _) => session.remote.abandon(self.request),
+        if let Some(shard) = self.shard {
+            shard.notify(match self.is_read {
+                true => ShardCommand::CancelRead(self.request),
+                false => ShardCommand::Abandoned(self.request),
+            });
         }
     }
 }

@@ -2,28 +2,37 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use ringlite_node::machine::cores::WorkerCores;
-use ringlite_node::shard::commands::{BackupPiece, ShardCommand, query};
+use async_lock::Semaphore;
+use ringlite_node::shard::commands::{BackupChunk, ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::shard::leadership::Leadership;
+use ringlite_node::shard::link::Path;
 use ringlite_node::shard::positions::Positions;
 use ringlite_node::shard::readers::{ReadDatabase, Readers};
-use ringlite_node::wire::backup_head::BackupHead;
+use ringlite_protocol::backup_head::BackupHead;
 use ringlite_raft::LogIndex;
 use ringlite_replica::request::SessionId;
 use ringlite_replica::{Error, Result, Status};
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::tls::Tls;
 
-use crate::connection_pool::ConnectionPool;
+use crate::leader_connection::LeaderDialer;
+use crate::released::ConnectionPool;
 
 /// Chunks of a backup between the shard and their consumer.
 const CHUNKS_IN_FLIGHT: usize = 2;
+pub(crate) const READ_CLOSURES_MAX: usize = 32;
 
 /// One shard, as any thread of the process reaches it.
 pub struct ShardClient {
     pub(crate) handle: ShardHandle,
     pub(crate) readers: Arc<Readers>,
+    pub(crate) dialer: LeaderDialer,
     pub(crate) pool: ConnectionPool,
+    /// Bounds the threads that run read-only closures of asynchronous callers.
+    pub(crate) read_closures: Arc<Semaphore>,
     /// Has the span of the node's log lines.
     pub(crate) cores: WorkerCores,
     /// Shared by all shards of the node.
@@ -33,14 +42,18 @@ pub struct ShardClient {
 impl ShardClient {
     pub(crate) fn new(
         handle: ShardHandle,
-        pool: ConnectionPool,
+        (number, tls): (u32, Option<Arc<Tls>>),
         cores: WorkerCores,
         session_ids: Arc<AtomicU64>,
     ) -> Self {
+        let readers = Arc::clone(&handle.readers);
+        let dialer = LeaderDialer { readers, tls };
         Self {
             readers: Arc::clone(&handle.readers),
             handle,
-            pool,
+            pool: ConnectionPool::new(dialer.clone(), number),
+            dialer,
+            read_closures: Arc::new(Semaphore::new(READ_CLOSURES_MAX)),
             cores,
             session_ids,
         }
@@ -49,6 +62,16 @@ impl ShardClient {
     /// What this node knows about the shard's leader.
     pub fn leadership(&self) -> &Leadership {
         self.readers.leadership()
+    }
+
+    /// How a request gets to the leader.
+    pub fn path(&self) -> Path {
+        self.handle.link.path()
+    }
+
+    /// Waits for `time`, or until leadership changes.
+    pub async fn pause(&self, time: Duration) {
+        self.handle.link.pause(time).await;
     }
 
     /// The position of the writes that this node has acknowledged.
@@ -115,13 +138,19 @@ impl ShardClient {
     /// # Errors
     /// The database does not exist, or this node would have to be the leader.
     pub async fn backup(&self, database: &str, is_local: bool) -> Result<BackupStream> {
-        let (database, (pieces, chunks)) = (database.to_owned(), flume::bounded(CHUNKS_IN_FLIGHT));
+        let (database, (sender, chunks)) = (database.to_owned(), flume::bounded(CHUNKS_IN_FLIGHT));
         self.notify(match is_local {
-            true => ShardCommand::LocalBackup { database, pieces },
-            false => ShardCommand::Backup { database, pieces },
+            true => ShardCommand::LocalBackup {
+                database,
+                chunks: sender,
+            },
+            false => ShardCommand::Backup {
+                database,
+                chunks: sender,
+            },
         });
         let first = chunks.recv_async().await.map_err(|_| Error::Stopped)?;
-        let BackupPiece::Head(head) = first? else {
+        let BackupChunk::Head(head) = first? else {
             unreachable!("a backup starts with its head");
         };
         Ok(BackupStream {
@@ -138,7 +167,7 @@ pub struct BackupStream {
     pub head: BackupHead,
     /// How much of the file has been returned.
     pub received_bytes: u64,
-    chunks: flume::Receiver<Result<BackupPiece>>,
+    chunks: flume::Receiver<Result<BackupChunk>>,
 }
 
 impl BackupStream {
@@ -150,8 +179,8 @@ impl BackupStream {
         if self.received_bytes >= self.head.bytes() {
             return Ok(None);
         }
-        let piece = self.chunks.recv_async().await.map_err(|_| Error::Stopped)?;
-        let BackupPiece::Pages(chunk) = piece? else {
+        let next = self.chunks.recv_async().await.map_err(|_| Error::Stopped)?;
+        let BackupChunk::Pages(chunk) = next? else {
             unreachable!("a backup has one head");
         };
         self.received_bytes += chunk.len() as u64;

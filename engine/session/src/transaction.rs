@@ -4,14 +4,14 @@ use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringlite_node::sql::borrowed_connection::Lent;
-use ringlite_node::sql::settings::Settings;
 use ringlite_replica::request::{Outcome, Reply, SessionOptions, Work};
 use ringlite_replica::{Error, Result};
+use ringlite_sql::borrowed_connection::BorrowedConnection;
+use ringlite_sql::settings::Settings;
 
-use crate::connection_pool::lock;
 use crate::failure::{Attempted, Failure};
 use crate::local_session::PendingReply;
+use crate::lock;
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::scope::Scope;
 use crate::session::Session;
@@ -24,7 +24,7 @@ const BEGIN_READ: &str = "PRAGMA query_only = ON; BEGIN";
 pub struct Transaction {
     /// The SQLite connection, while statements run on the caller's thread. It is returned before
     /// the session closes.
-    borrowed: Mutex<Option<(Lent, PendingReply)>>,
+    borrowed: Mutex<Option<(BorrowedConnection, PendingReply)>>,
     session: Session,
     /// Whether a leader change has rolled it back.
     is_lost: AtomicBool,
@@ -58,34 +58,46 @@ impl Session {
         others: &[&str],
         mode: Mode,
     ) -> Result<Transaction> {
-        self.begin_with(BEGIN_WRITE, settings, others, mode).await
+        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
+        loop {
+            let attempted = self.try_begin(BEGIN_WRITE, settings, others, mode).await;
+            if let Some(begun) = route.settle(attempted) {
+                return begun;
+            }
+            self.shard().pause(route.pause(Some(self.shard()))?).await;
+        }
     }
 
-    /// Starts a read-only transaction on the leader.
-    pub(crate) async fn begin_read(&self) -> Result<Transaction> {
+    /// One attempt to start the transaction of an asynchronous closure.
+    pub(crate) async fn try_begin_write(&self, settings: Settings) -> Attempted<Transaction> {
+        (self.try_begin(BEGIN_WRITE, settings, &[], Mode::Async)).await
+    }
+
+    /// One attempt to start a read-only transaction on the leader.
+    pub(crate) async fn try_begin_read(&self, mode: Mode) -> Attempted<Transaction> {
         let settings = self.scope.settings.get().for_reads();
-        (self.begin_with(BEGIN_READ, settings, &[], Mode::Blocking)).await
+        self.try_begin(BEGIN_READ, settings, &[], mode).await
     }
 
-    async fn begin_with(
+    async fn try_begin(
         &self,
         sql: &str,
         settings: Settings,
         others: &[&str],
         mode: Mode,
-    ) -> Result<Transaction> {
-        let mut route = Route::new(LEADER_TIMEOUT, WriteId::None);
-        loop {
-            let transaction = Transaction {
-                borrowed: Mutex::default(),
-                session: self.derive(SessionOptions::TRANSACTION, settings, others),
-                is_lost: AtomicBool::new(false),
-            };
-            transaction.session.open(false, &mut route, mode).await?;
-            match transaction.start(sql, mode).await {
-                Err(Error::NotLeader { .. } | Error::NoDatabaseOpened) => {}
-                started => return started.map(|()| transaction),
-            }
+    ) -> Attempted<Transaction> {
+        let transaction = Transaction {
+            borrowed: Mutex::default(),
+            session: self.derive(SessionOptions::TRANSACTION, settings, others),
+            is_lost: AtomicBool::new(false),
+        };
+        let step = transaction.session.current_step();
+        let step = step.ok_or(Failure::NotExecuted)?;
+        transaction.session.open_at(step, false, mode).await?;
+        match transaction.start(sql, mode).await {
+            Ok(()) => Ok(transaction),
+            Err(Error::NotLeader { .. } | Error::NoDatabaseOpened) => Err(Failure::NotExecuted),
+            Err(error) => Err(Failure::Final(error)),
         }
     }
 
@@ -172,19 +184,20 @@ impl Transaction {
         let attempted = if session.remote.in_transaction() {
             session.attempt_remotely(&work, route, mode).await
         } else if let Some(attempted) = self.attempt_on_this_thread(&work, route, mode) {
-            attempted
+            attempted.map(Some)
         } else {
             session.attempt_locally(&work, route, mode).await
         };
         match attempted {
-            Err(Failure::NotExecuted | Failure::Final(Error::NotLeader { .. })) => {
+            Ok(Some(reply)) => Ok(reply),
+            Ok(None) | Err(Failure::NotExecuted | Failure::Final(Error::NotLeader { .. })) => {
                 self.is_lost.store(true, Ordering::Relaxed);
                 Err(Failure::Final(session.shard().leadership().not_leader()))
             }
             Err(Failure::Unknown { .. }) => Err(Failure::Unknown {
                 in_transaction: true,
             }),
-            attempted => attempted,
+            Err(failure) => Err(failure),
         }
     }
 

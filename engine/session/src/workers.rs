@@ -1,6 +1,7 @@
-//! Runs blocking network calls: on the caller's thread if it may block, and otherwise on a worker.
+//! Runs blocking work: on the caller's thread if it may block, and otherwise on a worker.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,14 +22,14 @@ pub enum Mode {
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs a job on an idle worker, or on a new one. Their number is not bounded, since a job may wait
-/// for a write lock that a later job releases. Each session has at most one.
+/// for a write lock that a later job releases. Callers bound their jobs instead.
 fn spawn(job: Job) -> std::io::Result<()> {
     static IDLE: LazyLock<(flume::Sender<Job>, flume::Receiver<Job>)> =
         LazyLock::new(|| flume::bounded(0));
     let Err(unsent) = IDLE.0.try_send(job) else {
         return Ok(());
     };
-    let thread = std::thread::Builder::new().name("ringlite-forward".into());
+    let thread = std::thread::Builder::new().name("ringlite-call".into());
     let spawned = thread.spawn(move || {
         unsent.into_inner()();
         while let Ok(job) = IDLE.1.recv_timeout(IDLE_TIME_MAX) {
@@ -36,6 +37,24 @@ fn spawn(job: Job) -> std::io::Result<()> {
         }
     });
     spawned.map(drop)
+}
+
+/// Runs `job` on a worker. It is skipped if the future is dropped before it starts.
+pub(crate) async fn run<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    let (reply, result) = flume::bounded(1);
+    // If this fails, the job and its sender are dropped.
+    drop(spawn(Box::new(move || {
+        if !reply.is_disconnected() {
+            drop(reply.send(catch_unwind(AssertUnwindSafe(job))));
+        }
+    })));
+    let result = result.recv_async().await.map_err(|_| no_thread())?;
+    Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
+}
+
+fn no_thread() -> Error {
+    let message = "cannot start a thread for this call: raise the process's limit of threads";
+    Error::misuse(rusqlite::ffi::SQLITE_NOMEM, message)
 }
 
 /// Runs the jobs of one session in the order of their submission. It has no thread while it is
@@ -56,10 +75,7 @@ impl JobQueue {
                 drop(reply.send(job()));
             }
         });
-        result.recv_async().await.map_err(|_| {
-            let message = "cannot start a thread to forward the request to the leader";
-            Error::misuse(rusqlite::ffi::SQLITE_NOMEM, message)
-        })
+        result.recv_async().await.map_err(|_| no_thread())
     }
 
     /// Runs `job` after the earlier ones, without waiting for it.

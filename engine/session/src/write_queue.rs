@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use ringlite_node::shard::pending_requests::SharedAnswer;
-use ringlite_node::sql::borrowed_connection::Lent;
+use ringlite_node::shard::pending_requests::SharedReply;
 use ringlite_replica::request::SessionOptions;
 use ringlite_replica::{Error, Result};
+use ringlite_sql::borrowed_connection::BorrowedConnection;
 
-use crate::connection_pool::lock;
 use crate::local_session::{LocalSession, PendingConnection, PendingReply};
+use crate::lock;
 use crate::scope::Scope;
 use crate::shard_client::ShardClient;
 
@@ -40,15 +40,15 @@ struct State {
 }
 
 struct Borrowed {
-    connection: Lent,
-    reply: Arc<SharedAnswer>,
+    connection: BorrowedConnection,
+    reply: Arc<SharedReply>,
     since: Instant,
 }
 
 /// A request for a connection.
 struct Requested {
     connection: PendingConnection,
-    reply: Arc<SharedAnswer>,
+    reply: Arc<SharedReply>,
 }
 
 /// The permit in transit. Its receiver requests a connection, unless that has been done.
@@ -75,13 +75,25 @@ struct Ticket {
 
 impl WritePermit {
     /// The connection, and the reply which says that all it has read and written is committed.
-    pub(crate) fn connection(&self) -> (&Lent, PendingReply) {
+    pub(crate) fn connection(&self) -> (&BorrowedConnection, PendingReply) {
         let Some(borrowed) = &self.borrowed else {
             unreachable!("an acquired permit has a connection");
         };
         let (reply, pending) = flume::bounded(1);
-        borrowed.reply.tell(reply);
+        borrowed.reply.subscribe(reply);
         (&borrowed.connection, PendingReply(pending))
+    }
+
+    /// A function that has the shard take the connection back, from any thread. That rolls back the
+    /// open transaction; those that have committed on the connection still get their reply.
+    pub(crate) fn revoker(&self) -> impl FnOnce() + Send + use<> {
+        let (queue, generation) = (Arc::clone(&self.queue), self.generation);
+        move || {
+            let mut state = lock(&queue.state);
+            let is_current = state.generation == generation;
+            let session = state.session.take_if(|_| is_current);
+            session.into_iter().for_each(|session| session.close());
+        }
     }
 }
 
@@ -197,7 +209,7 @@ impl WriteQueue {
     fn request(self: &Arc<Self>, session: &LocalSession, generation: u64) -> Requested {
         // A reply while a thread has the permit means that the shard has taken the connection back.
         let queue = Arc::downgrade(self);
-        let reply = Arc::new(SharedAnswer::and_then(move || {
+        let reply = Arc::new(SharedReply::and_then(move || {
             if let Some(queue) = queue.upgrade() {
                 queue.pass_on(Handoff {
                     generation,
@@ -215,8 +227,12 @@ impl WriteQueue {
             borrowed.since.elapsed() >= BORROW_TIME_MAX
                 || borrowed.connection.direct().was_exposed()
         };
-        let old = handoff.borrowed.take_if(is_old);
+        let mut old = handoff.borrowed.take_if(is_old);
         let mut state = lock(&self.state);
+        if state.session.is_none() {
+            // The connection has been revoked.
+            old = old.or(handoff.borrowed.take());
+        }
         if state.generation == handoff.generation {
             state.generation +=
                 u64::from(handoff.borrowed.is_none() && handoff.requested.is_none());

@@ -4,6 +4,8 @@
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 
+#![forbid(unsafe_code)]
+
 mod activity;
 mod directory;
 mod encryption;
@@ -28,7 +30,7 @@ pub use store::Store;
 ///
 /// # Panics
 /// If a parser panics, or a location differs from the result of parsing its text.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub fn fuzz(bytes: &[u8]) {
     let text = text_file::decode(bytes);
     for text in [text.clone(), format!("s3://bucket{text}")] {

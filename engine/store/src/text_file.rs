@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use ringlite_node::typed_input::{read_file, to_utf8};
+use ringlite_runtime::typed_input::{read_file, to_utf8};
 
 const FILE_MIB_MAX: u64 = 4;
 

@@ -242,7 +242,7 @@ fn unmarked(text: &str) -> Vec<u8> {
 }
 
 /// Asserts that it makes no difference in which pieces a script arrives, and returns what it has.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub fn assert_pieces_do_not_matter(bytes: &[u8]) -> Vec<Piece> {
     let read = |piece_bytes| {
         let input = io::BufReader::with_capacity(piece_bytes, bytes);

@@ -26,6 +26,23 @@ pub fn may_change_transaction(sql: &str) -> bool {
     statement_starts(sql).any(controls_transaction)
 }
 
+/// Whether these statements may begin a transaction and leave it open.
+pub fn may_leave_transaction_open(sql: &str) -> bool {
+    // The transaction, and the savepoints. RELEASE can end several, so this is an upper bound.
+    let mut depth = 0_usize;
+    for start in statement_starts(sql) {
+        let keyword = first_keyword(start);
+        if is_one_of(keyword, &["BEGIN", "SAVEPOINT"]) {
+            depth += 1;
+        } else if is_one_of(keyword, &["RELEASE"]) {
+            depth = depth.saturating_sub(1);
+        } else if starts_with_end(start) {
+            depth = 0;
+        }
+    }
+    depth > 0
+}
+
 /// Whether the first statement begins or ends a transaction or savepoint.
 pub fn controls_transaction(sql: &str) -> bool {
     let keywords = ["BEGIN", "SAVEPOINT", "ROLLBACK", "COMMIT", "END", "RELEASE"];
@@ -34,12 +51,14 @@ pub fn controls_transaction(sql: &str) -> bool {
 
 /// Whether one of these statements is a `COMMIT`, or a `ROLLBACK` of the whole transaction.
 pub fn ends_transaction(sql: &str) -> bool {
-    statement_starts(sql).any(|start| {
-        let mut tokens = tokens(start).take_while(|token| *token != ";");
-        let keyword = tokens.next().unwrap_or_default();
-        is_one_of(keyword, &["COMMIT", "END"])
-            || is_one_of(keyword, &["ROLLBACK"]) && !tokens.any(|token| is_one_of(token, &["TO"]))
-    })
+    statement_starts(sql).any(starts_with_end)
+}
+
+fn starts_with_end(sql: &str) -> bool {
+    let mut tokens = tokens(sql).take_while(|token| *token != ";");
+    let keyword = tokens.next().unwrap_or_default();
+    is_one_of(keyword, &["COMMIT", "END"])
+        || is_one_of(keyword, &["ROLLBACK"]) && !tokens.any(|token| is_one_of(token, &["TO"]))
 }
 
 /// Whether the text has a `RETURNING` clause, so that a statement that returns rows may also write.
@@ -62,6 +81,27 @@ pub fn starts_as_query(sql: &str) -> bool {
 /// Whether the text is one statement that [starts as a query](starts_as_query).
 pub fn is_single_query(sql: &str) -> bool {
     starts_as_query(sql) && !is_script(sql)
+}
+
+/// Whether the text is one statement that cannot write.
+pub fn is_single_read(sql: &str) -> bool {
+    let may_write = || tokens(sql).any(|at| is_one_of(at, &["INSERT", "UPDATE", "DELETE", "INTO"]));
+    is_single_query(sql) && !(is_one_of(first_keyword(sql), &["WITH"]) && may_write())
+}
+
+/// Whether these statements may commit a transaction that has begun before them.
+pub fn commits_open_transaction(sql: &str) -> bool {
+    let mut savepoints = 0_usize;
+    for keyword in statement_starts(sql).map(first_keyword) {
+        let is = |keywords: &[&str]| is_one_of(keyword, keywords);
+        if is(&["BEGIN"]) {
+            return false;
+        } else if is(&["COMMIT", "END"]) || is(&["RELEASE"]) && savepoints == 0 {
+            return true;
+        }
+        savepoints = savepoints + usize::from(is(&["SAVEPOINT"])) - usize::from(is(&["RELEASE"]));
+    }
+    false
 }
 
 /// Whether the text is one statement that begins with `SELECT`.
@@ -138,6 +178,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reads_and_commits_of_an_earlier_transaction_are_recognised() {
+        for (sql, is_read, commits) in [
+            ("SELECT replace(a, 'update', '') FROM t", true, false),
+            ("WITH n AS (SELECT 1) SELECT replace(1, 2, 3)", true, false),
+            ("WITH n AS (SELECT 1) REPLACE INTO t SELECT 1", false, false),
+            ("SELECT 1; end", false, true),
+            ("BEGIN; DELETE FROM t; COMMIT", false, false),
+            ("SAVEPOINT s; RELEASE s", false, false),
+            ("SAVEPOINT s; RELEASE s; COMMIT", false, true),
+            ("RELEASE s", false, true),
+        ] {
+            let found = (is_single_read(sql), commits_open_transaction(sql));
+            assert_eq!(found, (is_read, commits), "{sql}");
+        }
+    }
+
+    #[test]
     fn reads_and_open_transactions_commit_nothing() {
         let cases = [
             // Alone, and in a transaction that was open before.
@@ -185,6 +242,21 @@ mod tests {
             "CREATE TRIGGER a AFTER INSERT ON t BEGIN DELETE FROM t; END",
         ] {
             assert!(!may_change_transaction(sql), "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_script_that_commits_leaves_no_transaction_open() {
+        for (sql, expected) in [
+            ("begin", true),
+            ("COMMIT; SAVEPOINT a; DELETE FROM t", true),
+            ("BEGIN; DELETE FROM t; END", false),
+            ("BEGIN; SAVEPOINT a; ROLLBACK TO a; RELEASE a", true),
+            ("SAVEPOINT a; DELETE FROM t; RELEASE a", false),
+            ("BEGIN; ROLLBACK", false),
+            ("SELECT 'BEGIN'", false),
+        ] {
+            assert_eq!(may_leave_transaction_open(sql), expected, "{sql}");
         }
     }
 

@@ -161,7 +161,7 @@ fn is_space(byte: &u8) -> bool {
 
 /// Asserts that SQLite finds the same tokens. No token but a semicolon may follow `SAVEPOINT a`, so
 /// SQLite quotes the first one of any text in its error message.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub fn assert_as_sqlite(connection: &rusqlite::Connection, sql: &str) {
     use rusqlite::Error::{SqlInputError, SqliteFailure};
 

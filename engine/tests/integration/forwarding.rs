@@ -551,7 +551,7 @@ fn a_read_streams_its_rows_from_the_leader() {
 }
 
 /// The sockets that are connected to `address`.
-fn connections_to(address: std::net::SocketAddr) -> usize {
+pub(crate) fn connections_to(address: std::net::SocketAddr) -> usize {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let peer = format!(":{:04X}", address.port());
     let is_connected = |line: &&str| {

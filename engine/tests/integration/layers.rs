@@ -1,38 +1,91 @@
-//! Import rules: the node's modules form layers, and no crate has long import cycles.
+//! The structure of the code: crates and the node's modules form layers, and no crate is too large
+//! or has long import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+/// The packages of the workspace, lowest first. Each may depend on those before it.
+const CRATES: &[&str] = &[
+    "ringlite-raft",
+    "ringlite-vfs",
+    "ringlite-syntax",
+    "ringlite-functions",
+    "ringlite-replica",
+    "ringlite-runtime",
+    "ringlite-store",
+    "ringlite-log",
+    "ringlite-protocol",
+    "ringlite-sql",
+    "ringlite-client",
+    "ringlite-node",
+    "ringlite-session",
+    "ringlite-archive",
+    "ringlite-api",
+    "ringlite-http",
+    "ringlite-cli",
+    "ringlite",
+    "ringlite-bindings",
+    "ringlite-c",
+    "ringlite-python",
+    "ringlite-tests",
+    "ringlite-bench",
+    "ringlite-fuzz",
+];
+/// With comments, but without tests.
+const CRATE_LINES_MAX: usize = 20_000;
 
 /// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
-const LAYERS: &[&str] = &[
-    "printable",
-    "log",
-    "boot_clock",
-    "deadline",
-    "stages",
-    "status",
-    "typed_input",
-    "whole_file",
-    "machine",
-    "executor",
-    "tls",
-    "storage",
-    "wire",
-    "users",
-    "changes",
-    "sql",
-    "client",
-    "peers",
-    "shard",
-    "server",
-    "startup",
-    "local_cluster",
-];
+const LAYERS: &[&str] = &["peers", "shard", "server", "startup", "local_cluster"];
 
 /// The path of a module or item, such as `["sql", "session"]`.
 type Module = Vec<String>;
 /// The code of each module of a crate, without comments and tests.
 type Sources = BTreeMap<Module, String>;
+
+/// This includes dev-dependencies, so that a crate's tests build only the crates below it.
+#[test]
+fn each_crate_depends_only_on_those_below_it() {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .current_dir(workspace())
+        .output()
+        .expect("cargo starts");
+    assert!(output.status.success(), "{output:?}");
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let layer_of = |name: &Value| {
+        let layer = CRATES.iter().position(|known| name == known);
+        layer.unwrap_or_else(|| panic!("{name} is new: add it to the CRATES of this test"))
+    };
+    let mut upward = Vec::new();
+    for package in metadata["packages"].as_array().expect("packages") {
+        let (name, layer) = (&package["name"], layer_of(&package["name"]));
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            if dependency["path"].is_string() && layer_of(&dependency["name"]) > layer {
+                upward.push(format!("{name} on {}", dependency["name"]));
+            }
+        }
+    }
+    assert!(
+        upward.is_empty(),
+        "dependencies on a higher crate: {}. Move the code or test that needs it there",
+        upward.join(", ")
+    );
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    for name in product_crates() {
+        let files = sources(&name).into_values();
+        let lines: usize = files.map(|code| code.split('\n').count()).sum();
+        assert!(
+            lines <= CRATE_LINES_MAX,
+            "{name} has {lines} lines without its tests, over {CRATE_LINES_MAX}: split it"
+        );
+    }
+}
 
 #[test]
 fn each_module_imports_only_those_below_it() {
@@ -63,15 +116,9 @@ fn each_module_imports_only_those_below_it() {
 /// without all the others.
 #[test]
 fn no_import_cycle_has_more_than_two_files() {
-    let manifest = std::fs::read_to_string(workspace().join("Cargo.toml")).expect("a manifest");
-    let (_, members) = manifest.split_once("members = [").expect("a workspace");
-    let members = members.split(']').next().unwrap_or_default().split('"');
-    let is_product = |name: &&str| ["raft", "vfs"].contains(name) || name.starts_with("engine");
-    let crates: Vec<&str> = members.filter(is_product).collect();
-    assert!(crates.len() >= 12, "found only the crates {crates:?}");
     let mut found = Vec::new();
-    for name in crates {
-        let cycles = long_cycles(&sources(name)).into_iter();
+    for name in product_crates() {
+        let cycles = long_cycles(&sources(&name)).into_iter();
         found.extend(cycles.map(|cycle| format!("{name}/src/{cycle}")));
     }
     assert!(
@@ -167,6 +214,17 @@ fn reached_from(files: &BTreeMap<String, BTreeSet<String>>, start: &str) -> BTre
 
 fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// The directories of the product's crates.
+fn product_crates() -> Vec<String> {
+    let manifest = std::fs::read_to_string(workspace().join("Cargo.toml")).expect("a manifest");
+    let (_, members) = manifest.split_once("members = [").expect("a workspace");
+    let members = members.split(']').next().unwrap_or_default().split('"');
+    let is_product = |name: &&str| ["raft", "vfs"].contains(name) || name.starts_with("engine");
+    let crates: Vec<_> = members.filter(is_product).map(str::to_owned).collect();
+    assert!(crates.len() >= 17, "found only the crates {crates:?}");
+    crates
 }
 
 /// The modules of the crate in a directory of the workspace.

@@ -201,6 +201,8 @@ fn request() -> impl Strategy<Value = Request> {
             index_min
         }),
         Just(Request::Status),
+        Just(Request::StatusWithTotals),
+        any::<u64>().prop_map(|id| Request::StopStatement { id }),
     ];
     prop_oneof![sql_request(), admin, database_request()]
 }

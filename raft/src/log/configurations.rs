@@ -3,12 +3,12 @@
 use crate::membership::Configuration;
 use crate::types::{LogIndex, NodeId};
 
-/// Never empty: the configuration as of the base is always known, be it one without members.
+/// Never empty: the configuration as of the base is always known, even if it has no members.
 #[derive(Clone, Debug)]
 pub(crate) struct Configurations {
-    /// Indexes strictly grow; the first is at or below the base of the log.
+    /// Indexes strictly increase. The first is at or below the base of the log.
     known: Vec<(LogIndex, Configuration)>,
-    /// Grows whenever the newest one becomes another.
+    /// Increases whenever the newest configuration changes.
     version: u64,
 }
 
@@ -28,7 +28,7 @@ impl Configurations {
         }
     }
 
-    /// The one that counts at an index from the base on.
+    /// The configuration in effect at an index, which must not be below the base.
     pub(crate) fn at(&self, index: LogIndex) -> &Configuration {
         let after = self.known.partition_point(|(first, _)| *first <= index);
         let found = after.checked_sub(1).and_then(|at| self.known.get(at));
@@ -38,7 +38,7 @@ impl Configurations {
         )
     }
 
-    /// Those of entries in this range, ascending.
+    /// The configurations of the entries in this range, in ascending order.
     pub(crate) fn between(
         &self,
         above: LogIndex,
@@ -56,14 +56,14 @@ impl Configurations {
         self.version += 1;
     }
 
-    /// Everything from `from` on is void.
+    /// Removes the configurations from `from` onwards.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
         let before = self.known.len();
         self.known.retain(|(index, _)| *index < from);
         self.version += u64::from(self.known.len() < before);
     }
 
-    /// A snapshot took the place of everything.
+    /// Replaces all configurations with that of a snapshot.
     pub(crate) fn replace(&mut self, base: LogIndex, configuration: Configuration) {
         self.known = vec![(base, configuration)];
         self.version += 1;
@@ -79,8 +79,8 @@ impl Configurations {
         self.version
     }
 
-    /// Forgets what counts no longer anywhere from `base` on.
-    pub(crate) fn cut(&mut self, base: LogIndex) {
+    /// Drops the configurations that were superseded at or before `base`.
+    pub(crate) fn compact(&mut self, base: LogIndex) {
         let after = self.known.partition_point(|(first, _)| *first <= base);
         self.known.drain(..after.saturating_sub(1));
     }

@@ -4,15 +4,15 @@ use crate::config::ConfigError;
 use crate::entry::TermRun;
 use crate::types::{EntryId, LogIndex, Term};
 
-/// Runs with growing first indexes and growing terms. The first one starts with the base of the
-/// log, whose term is known although its entry is gone; so there always is one.
+/// Runs with increasing first indexes and terms. The first run starts at the base of the log, whose
+/// term is known although its entry is compacted, so there is always at least one.
 #[derive(Clone, Debug)]
 pub(crate) struct TermRuns {
     runs: Vec<TermRun>,
 }
 
 impl TermRuns {
-    /// The runs of a log behind `base` that ends at `last`.
+    /// The runs of a log that starts after `base` and ends at `last`.
     pub(crate) fn restore(
         base: EntryId,
         found: Vec<TermRun>,
@@ -75,7 +75,7 @@ impl TermRuns {
                 index: from,
             };
         }
-        // Terms grow with the index, so the first run above `term` starts just behind the answer.
+        // Terms increase with the index, so the result is just before the first run above `term`.
         let above = self.runs.partition_point(|run| run.term <= term);
         let index = match self.runs.get(above) {
             Some(run) if above > 0 => run.first.prev(),
@@ -88,28 +88,31 @@ impl TermRuns {
     }
 
     pub(crate) fn push(&mut self, index: LogIndex, term: Term) {
-        assert!(term >= self.last_term(), "terms shrink at {index}");
+        assert!(term >= self.last_term(), "terms decrease at {index}");
         if term > self.last_term() {
             self.runs.push(TermRun { first: index, term });
         }
     }
 
-    /// An empty log behind `base`.
-    pub(crate) fn behind(base: EntryId) -> TermRuns {
+    /// An empty log that starts after `base`.
+    pub(crate) fn with_base(base: EntryId) -> TermRuns {
         let EntryId { index: first, term } = base;
         TermRuns {
             runs: vec![TermRun { first, term }],
         }
     }
 
-    /// Everything from `from` on is void.
+    /// Removes the terms from `from` onwards.
     pub(crate) fn truncate(&mut self, from: LogIndex) {
-        assert!(from > self.base(), "{from} was cut and cannot be truncated");
+        assert!(
+            from > self.base(),
+            "{from} was compacted and cannot be truncated"
+        );
         self.runs.retain(|run| run.first < from);
     }
 
-    /// Forgets everything before `base`, which keeps its term.
-    pub(crate) fn cut(&mut self, base: LogIndex) {
+    /// Drops everything before `base`, and keeps the term of `base`.
+    pub(crate) fn compact(&mut self, base: LogIndex) {
         if base <= self.base() {
             return;
         }

@@ -37,11 +37,11 @@ fn entry(index: u64, term: u64) -> Entry {
 
 /// A log whose entry i + 1 has the i-th term.
 fn log(terms: &[u64], commit: u64) -> Log {
-    log_behind(0, terms, commit)
+    log_with_base(0, terms, commit)
 }
 
-/// The same log, restored behind the entry of index `base`.
-fn log_behind(base: u64, terms: &[u64], commit: u64) -> Log {
+/// The same log, restored with the entry at index `base` as its base.
+fn log_with_base(base: u64, terms: &[u64], commit: u64) -> Log {
     let mut tail: Vec<Entry> = (1..)
         .zip(terms)
         .map(|(index, &term)| entry(index, term))
@@ -79,36 +79,39 @@ fn offer(log: &mut Log, prev: (u64, u64), terms: &[u64]) -> Offer {
     offer
 }
 
-fn taken(truncate: Option<u64>, new: &[(u64, u64)]) -> Offer {
+fn accepted(truncate: Option<u64>, new: &[(u64, u64)]) -> Offer {
     let new = new
         .iter()
         .map(|&(index, term)| entry(index, term))
         .collect();
-    Offer::Taken {
+    Offer::Accepted {
         truncate: truncate.map(LogIndex),
         new,
     }
 }
 
 #[test]
-fn entries_that_follow_on_are_appended() {
+fn contiguous_entries_are_appended() {
     assert_eq!(
         offer(&mut log(&[1, 1], 1), (2, 1), &[2, 2]),
-        taken(None, &[(3, 2), (4, 2)])
+        accepted(None, &[(3, 2), (4, 2)])
     );
 }
 
 #[test]
-fn a_repeated_message_leaves_the_matching_suffix_alone() {
+fn a_duplicate_message_keeps_the_matching_suffix() {
     let mut log = log(&[1, 1, 2, 2], 1);
-    assert_eq!(offer(&mut log, (1, 1), &[1, 2]), taken(None, &[]));
+    assert_eq!(offer(&mut log, (1, 1), &[1, 2]), accepted(None, &[]));
     assert_eq!(log.last(), LogIndex(4));
 }
 
 #[test]
-fn only_from_the_first_conflicting_entry_on_is_the_log_cut() {
+fn the_log_is_truncated_at_the_first_conflicting_entry() {
     let mut log = log(&[1, 1, 2, 2], 1);
-    assert_eq!(offer(&mut log, (1, 1), &[1, 3]), taken(Some(3), &[(3, 3)]));
+    assert_eq!(
+        offer(&mut log, (1, 1), &[1, 3]),
+        accepted(Some(3), &[(3, 3)])
+    );
     assert_eq!((log.last(), log.end().term), (LogIndex(3), Term(3)));
 }
 
@@ -116,11 +119,11 @@ fn only_from_the_first_conflicting_entry_on_is_the_log_cut() {
 fn a_committed_entry_is_never_contradicted() {
     assert_eq!(
         offer(&mut log(&[1, 1, 2], 3), (1, 1), &[1, 3]),
-        Offer::AgainstCommit
+        Offer::ContradictsCommitted
     );
     assert_eq!(
         offer(&mut log(&[1, 1, 2], 3), (3, 3), &[3]),
-        Offer::AgainstCommit
+        Offer::ContradictsCommitted
     );
 }
 
@@ -146,15 +149,15 @@ fn a_conflict_names_the_term_and_its_first_index() {
 
 #[test]
 fn backing_up_takes_one_round_per_term_and_never_skips_a_match() {
-    // For all pairs of small logs: repeat the hint game and count rounds.
+    // For all pairs of small logs: follow the conflict hints, and count the rounds.
     let logs: Vec<Vec<u64>> = small_logs();
     for leader_terms in &logs {
         for follower_terms in &logs {
             let matched = common_prefix(leader_terms, follower_terms);
-            // What both have may be cut on either side, up to different places.
+            // Either side may have compacted the common prefix, each up to a different index.
             for (leader_base, follower_base) in [(0, 0), (matched / 2, matched), (matched, 0)] {
-                let leader = log_behind(leader_base, leader_terms, 0);
-                let mut follower = log_behind(follower_base, follower_terms, 0);
+                let leader = log_with_base(leader_base, leader_terms, 0);
+                let mut follower = log_with_base(follower_base, follower_terms, 0);
                 let rounds = find_match(&leader, &mut follower, matched);
                 let terms = follower_terms.iter().collect::<BTreeSet<_>>().len();
                 assert!(rounds <= terms + 1, "{rounds} rounds for {terms} terms");
@@ -163,8 +166,8 @@ fn backing_up_takes_one_round_per_term_and_never_skips_a_match() {
     }
 }
 
-/// Plays the leader, whose probes never go below what all members hold: the higher of the bases.
-/// Returns the number of hints.
+/// Acts as the leader, which never probes below the higher of the two bases, since all members have
+/// those entries. Returns the number of hints.
 fn find_match(leader: &Log, follower: &mut Log, matched: u64) -> usize {
     let held_by_all = leader.base().max(follower.base());
     let mut prev = leader.last();
@@ -179,7 +182,7 @@ fn find_match(leader: &Log, follower: &mut Log, matched: u64) -> usize {
                 prev = next;
             }
             other => {
-                assert_eq!(other, taken(None, &[]));
+                assert_eq!(other, accepted(None, &[]));
                 return rounds;
             }
         }
@@ -205,8 +208,8 @@ fn small_logs() -> Vec<Vec<u64>> {
     logs
 }
 
-/// Where two logs of real leaders agree: below the last index with equal terms. (Logs made up at
-/// random may agree again above a difference; the protocol rules that out, the hint need not care.)
+/// The length of the prefix in which two logs agree. Arbitrary logs may agree again after a
+/// difference, but the protocol rules that out, so the hint need not handle it.
 fn common_prefix(left: &[u64], right: &[u64]) -> u64 {
     left.iter()
         .zip(right)
@@ -244,7 +247,7 @@ fn a_slice_holds_at_least_one_entry_and_at_most_its_bytes() {
 }
 
 #[test]
-fn what_cannot_be_a_log_is_refused() {
+fn an_invalid_restored_log_is_rejected() {
     let check = |change: fn(&mut RestoredLog), text: &str| {
         let tail = vec![entry(1, 1), entry(2, 2), entry(3, 2)];
         let commit = LogIndex(1);
@@ -268,7 +271,7 @@ fn what_cannot_be_a_log_is_refused() {
     check(|found| found.tail[1].term = Term(1), "breaks at i2");
     check(|found| found.tail.truncate(2), "breaks at i3");
     let check_base = |index, term, change: fn(&mut RestoredLog), text: &str| {
-        check_behind(index, term, change, text);
+        check_with_base(index, term, change, text);
     };
     check_base(1, 1, |_| (), "breaks at i1");
     check_base(1, 1, |found| drop(found.tail.remove(0)), "");
@@ -285,9 +288,9 @@ fn what_cannot_be_a_log_is_refused() {
     check_base(1, 1, |found| found.runs.clear(), "are invalid");
 }
 
-/// A log of three entries behind a base, with the first one committed; `text` is what is said of
-/// it, empty if it is good.
-fn check_behind(index: u64, term: u64, change: fn(&mut RestoredLog), text: &str) {
+/// Restores a log of three entries with the given base, and the first entry committed. `text` is
+/// the expected error, or empty if the log is valid.
+fn check_with_base(index: u64, term: u64, change: fn(&mut RestoredLog), text: &str) {
     let tail = vec![entry(1, 1), entry(2, 2), entry(3, 2)];
     let mut found = RestoredLog {
         base: id(index, term),
@@ -312,7 +315,7 @@ fn check_behind(index: u64, term: u64, change: fn(&mut RestoredLog), text: &str)
 }
 
 #[test]
-fn a_cut_log_is_the_log_that_is_restored_behind_the_same_base() {
+fn a_compacted_log_equals_one_restored_with_the_same_base() {
     let offers: [((u64, u64), &[u64]); 9] = [
         ((0, 0), &[1, 1, 2, 2]),
         ((0, 0), &[1]),
@@ -326,21 +329,25 @@ fn a_cut_log_is_the_log_that_is_restored_behind_the_same_base() {
     ];
     for base in 1..=4 {
         for (prev, terms) in offers {
-            let mut cut = log(&[1, 1, 2, 2, 2], 4);
-            cut.applied(LogIndex(4));
-            cut.cut(LogIndex(base));
-            cut.check_invariants();
-            let mut restored = log_behind(base, &[1, 1, 2, 2, 2], 4);
+            let mut compacted = log(&[1, 1, 2, 2, 2], 4);
+            compacted.applied(LogIndex(4));
+            compacted.compact(LogIndex(base));
+            compacted.check_invariants();
+            let mut restored = log_with_base(base, &[1, 1, 2, 2, 2], 4);
             for index in 0..8 {
                 let index = LogIndex(index);
                 let expected = log(&[1, 1, 2, 2, 2], 4).id(index);
                 let expected = expected.filter(|_| index.0 >= base);
-                assert_eq!((cut.id(index), restored.id(index)), (expected, expected));
-                assert_eq!(cut.entry(index), restored.entry(index));
+                assert_eq!(
+                    (compacted.id(index), restored.id(index)),
+                    (expected, expected)
+                );
+                assert_eq!(compacted.entry(index), restored.entry(index));
             }
-            let outcome = offer(&mut cut, prev, terms);
+            let outcome = offer(&mut compacted, prev, terms);
             assert_eq!(outcome, offer(&mut restored, prev, terms));
-            // And it is what the whole log says, apart from how far back a hint can look.
+            // The uncompacted log gives the same outcome, except that its hint can reach further
+            // back.
             match (outcome, offer(&mut log(&[1, 1, 2, 2, 2], 4), prev, terms)) {
                 (Offer::Conflict(hint), Offer::Conflict(whole)) => {
                     assert_eq!((hint.index, hint.term), (whole.index, whole.term));
@@ -348,30 +355,39 @@ fn a_cut_log_is_the_log_that_is_restored_behind_the_same_base() {
                 }
                 (outcome, whole) => assert_eq!(outcome, whole),
             }
-            assert_eq!(cut.end(), restored.end());
+            assert_eq!(compacted.end(), restored.end());
         }
     }
 }
 
 #[test]
 fn a_message_from_before_the_base_is_compared_from_the_base_on() {
-    let cut = || log_behind(3, &[1, 1, 2, 2], 3);
-    assert_eq!(offer(&mut cut(), (1, 1), &[1]), taken(None, &[]));
-    assert_eq!(offer(&mut cut(), (1, 1), &[1, 2]), taken(None, &[]));
+    let compacted = || log_with_base(3, &[1, 1, 2, 2], 3);
+    assert_eq!(offer(&mut compacted(), (1, 1), &[1]), accepted(None, &[]));
     assert_eq!(
-        offer(&mut cut(), (1, 1), &[1, 2, 3, 3]),
-        taken(Some(4), &[(4, 3), (5, 3)])
+        offer(&mut compacted(), (1, 1), &[1, 2]),
+        accepted(None, &[])
     );
-    // At the base the terms must agree: everybody has that entry.
-    assert_eq!(offer(&mut cut(), (1, 1), &[1, 3, 3]), Offer::AgainstCommit);
-    assert_eq!(offer(&mut cut(), (3, 3), &[3]), Offer::AgainstCommit);
+    assert_eq!(
+        offer(&mut compacted(), (1, 1), &[1, 2, 3, 3]),
+        accepted(Some(4), &[(4, 3), (5, 3)])
+    );
+    // The terms must agree at the base, because that entry is committed.
+    assert_eq!(
+        offer(&mut compacted(), (1, 1), &[1, 3, 3]),
+        Offer::ContradictsCommitted
+    );
+    assert_eq!(
+        offer(&mut compacted(), (3, 3), &[3]),
+        Offer::ContradictsCommitted
+    );
 }
 
 #[test]
-fn what_everybody_holds_leaves_the_cache_at_once() {
+fn entries_that_all_members_have_are_evicted_immediately() {
     let mut log = log(&[1, 1, 1, 1], 4);
     log.applied(LogIndex(3));
-    // 250 bytes hold two entries of 100 bytes; more is kept only for those who may lack it.
+    // 250 bytes hold two entries of 100 bytes. Entries are kept only for peers that may lack them.
     log.evict(LogIndex(4), LogIndex(1));
     assert_eq!(log.cache_first(), LogIndex(3));
     log.evict(LogIndex(2), LogIndex(4));
@@ -386,14 +402,14 @@ fn what_everybody_holds_leaves_the_cache_at_once() {
 
 #[test]
 #[should_panic(expected = "only i1 is applied")]
-fn what_is_not_applied_cannot_be_cut() {
+fn unapplied_entries_cannot_be_compacted() {
     let mut log = log(&[1, 1, 1], 3);
     log.applied(LogIndex(1));
-    log.cut(LogIndex(2));
+    log.compact(LogIndex(2));
 }
 
 #[test]
-fn contiguity_is_checked_before_anything_is_believed() {
+fn gaps_and_invalid_terms_are_not_contiguous() {
     let good = [entry(3, 2), entry(4, 3)];
     assert!(is_contiguous(id(2, 1), Term(3), &good));
     assert!(!is_contiguous(id(1, 1), Term(3), &good));

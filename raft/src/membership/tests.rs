@@ -51,9 +51,9 @@ fn members_are_in_order_and_found_by_id() {
     assert_eq!(three.voters().collect::<Vec<_>>(), [NodeId(1)]);
 }
 
-/// Who went on with today's log under the first released version could not read it otherwise.
+/// Otherwise the first released version could not read a log that this version wrote at level 0.
 #[test]
-fn level_0_is_written_as_before_there_were_levels_and_a_change_keeps_the_level() {
+fn level_0_uses_the_first_encoding_and_a_change_keeps_the_level() {
     assert_eq!(three().encode()[..8], [1, 0, 3, 0, 0, 0, 0, 0]);
     let raised = three().with_format_level(FormatLevel(1));
     assert_eq!(raised.encode()[..8], [2, 0, 3, 0, 1, 0, 0, 0]);
@@ -106,7 +106,7 @@ fn changes_lead_from_one_configuration_to_the_next() {
 }
 
 #[test]
-fn each_rule_refuses_its_breach() {
+fn each_violated_rule_is_reported() {
     let check = |change: MembershipChange, text: &str| {
         let error = three().changed(&change).expect_err(text);
         assert_eq!(error.to_string(), text);
@@ -170,16 +170,17 @@ fn any_members() -> impl Strategy<Value = Vec<Member>> {
 
 proptest! {
     #[test]
-    fn a_configuration_survives_its_bytes(members in any_members(), level in 0..3_u16) {
+    fn a_configuration_round_trips(members in any_members(), level in 0..3_u16) {
         if let Ok(configuration) = Configuration::new(members) {
             let configuration = configuration.with_format_level(FormatLevel(level));
             prop_assert_eq!(Configuration::decode(configuration.encode()), Ok(configuration));
         }
     }
 
-    /// What is read has exactly one encoding, so that equal entries are equal configurations.
+    /// Each configuration has exactly one encoding, so entries are equal exactly if their
+    /// configurations are.
     #[test]
-    fn whatever_can_be_read_is_what_would_be_written(
+    fn only_the_canonical_encoding_is_decoded(
         members in any_members(),
         level in 0..6_u16,
         at in any::<prop::sample::Index>(),

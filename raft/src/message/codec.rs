@@ -10,11 +10,11 @@ use crate::entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX};
 use crate::types::{EntryId, LogIndex, Term};
 use bytes::{Buf, Bytes};
 
-/// The version of the frame format. A frame of any other version is refused.
+/// The version of the frame format. Frames of any other version are rejected.
 pub const FRAME_VERSION: u16 = 3;
 /// The length of a frame header, in bytes.
 pub const FRAME_HEADER_BYTES: usize = SHARD_AT + size_of::<u32>();
-/// The longest body of a frame, in bytes.
+/// The maximum length of a frame body, in bytes.
 pub const FRAME_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const BODY_BYTES_AT: usize = 0;
@@ -32,7 +32,7 @@ const _: () = assert!(
 );
 const _: () = assert!(
     PAYLOAD_BYTES_MAX + PAYLOAD_BYTES_MAX / 2 < FRAME_BODY_BYTES_MAX,
-    "a frame has room for the largest entry, and for a full append with its entry headers"
+    "a frame fits the largest entry, and a full append with its entry headers"
 );
 
 const PRE_VOTE: u8 = 1;
@@ -53,8 +53,8 @@ const ACCEPTED: u8 = 1;
 const REJECTED: u8 = 2;
 const DAMAGED: u8 = 3;
 
-/// Why bytes are no frame. The connection that they came from must be closed, because nothing
-/// after them can be trusted either.
+/// Why a frame is invalid. Its connection must be closed, because the bytes after it cannot be
+/// trusted either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
@@ -64,7 +64,7 @@ pub enum DecodeError {
         /// The announced length, in bytes.
         body_bytes: u32,
     },
-    /// The body has another length than the header announced.
+    /// The length of the body differs from the one in the header.
     #[error("the frame announces a body of {expected} bytes, but has {found}")]
     BodyLength {
         /// The announced length, in bytes.
@@ -75,18 +75,18 @@ pub enum DecodeError {
     /// The checksum does not match.
     #[error("frame checksum mismatch: stored {found:#010x}, computed {expected:#010x}")]
     Checksum {
-        /// What the bytes give.
+        /// The computed checksum.
         expected: u32,
-        /// What the header says.
+        /// The checksum stored in the header.
         found: u32,
     },
-    /// The format version is not ours.
+    /// The format version is not supported.
     #[error("the frame has version {found}, but this node supports version {FRAME_VERSION}")]
     Version {
         /// The version of the frame.
         found: u16,
     },
-    /// There is no such message.
+    /// The message type is unknown.
     #[error("the frame has the unknown message type {found}")]
     Type {
         /// The type byte.
@@ -98,7 +98,7 @@ pub enum DecodeError {
         /// The type byte.
         message_type: u8,
     },
-    /// The body goes on after the message.
+    /// The body has trailing bytes after the message.
     #[error("the body of message type {message_type} has {extra_bytes} trailing bytes")]
     TooLong {
         /// The type byte.
@@ -121,8 +121,8 @@ pub enum DecodeError {
 /// Appends a frame with this message to `out`.
 ///
 /// # Panics
-/// If the message is longer than [`FRAME_BODY_BYTES_MAX`], which no configuration that passed
-/// [`Config::validate`](crate::Config::validate) leads to.
+/// If the message is longer than [`FRAME_BODY_BYTES_MAX`]. That cannot happen with a configuration
+/// that passed [`Config::validate`](crate::Config::validate).
 pub fn encode(shard: u32, message: &Message, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
@@ -142,7 +142,7 @@ pub fn encode(shard: u32, message: &Message, out: &mut Vec<u8>) {
     out[start + CRC_AT..start + VERSION_AT].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Everything behind the term; returns the type byte.
+/// Writes the fields after the term, and returns the type byte.
 fn put_body(message: &Message, out: &mut Vec<u8>) -> u8 {
     match message {
         Message::PreVote { last, .. } => {
@@ -252,10 +252,10 @@ fn put<const N: usize>(numbers: [u64; N], message_type: u8, out: &mut Vec<u8>) -
     message_type
 }
 
-/// How long the body is that follows this header, in bytes.
+/// The length of the body that follows this header, in bytes.
 ///
 /// # Errors
-/// The length is above [`FRAME_BODY_BYTES_MAX`]: do not read on.
+/// Fails if the length exceeds [`FRAME_BODY_BYTES_MAX`]. Stop reading from the connection then.
 pub fn frame_body_len(header: &[u8; FRAME_HEADER_BYTES]) -> Result<usize, DecodeError> {
     let body_bytes = header_u32(header, BODY_BYTES_AT);
     if body_bytes as usize > FRAME_BODY_BYTES_MAX {
@@ -264,10 +264,10 @@ pub fn frame_body_len(header: &[u8; FRAME_HEADER_BYTES]) -> Result<usize, Decode
     Ok(body_bytes as usize)
 }
 
-/// Reads a frame: the shard that it is for, and the message. Payloads share the memory of `body`.
+/// Decodes a frame into its shard and its message. Payloads share the memory of `body`.
 ///
 /// # Errors
-/// The bytes are not exactly one correct frame.
+/// Fails unless the bytes are exactly one valid frame.
 pub fn decode(
     header: &[u8; FRAME_HEADER_BYTES],
     body: Bytes,
@@ -312,7 +312,7 @@ struct Reader {
 
 impl Reader {
     fn message(&mut self) -> Result<Message, DecodeError> {
-        // Every body begins with the term, so that an unknown type is found out first.
+        // Every body starts with the term, but an unknown type is reported before a bad term.
         if !(PRE_VOTE..=READ_INDEX_REPLY).contains(&self.message_type) {
             return Err(DecodeError::Type {
                 found: self.message_type,
@@ -379,7 +379,7 @@ impl Reader {
         let commit = self.index()?;
         let matched_by_all = self.index()?;
         let count = self.number()?;
-        // Each entry takes at least its header, so the bytes at hand bound the count.
+        // Each entry has at least a header, so the remaining bytes bound the count.
         if count > (self.body.len() / ENTRY_HEADER_BYTES) as u64 {
             return Err(self.field("entry count", count));
         }
@@ -439,14 +439,14 @@ impl Reader {
                 match_index: self.index()?,
             });
         }
-        let is_damaged = verdict == u64::from(DAMAGED);
-        if !is_damaged {
+        let is_corrupt = verdict == u64::from(DAMAGED);
+        if !is_corrupt {
             self.require("verdict", verdict, u64::from(REJECTED))?;
         }
         let prev_index = self.index()?;
         let (index, term, first) = (self.index()?, self.term()?, self.index()?);
         let conflict = Conflict { index, term, first };
-        Ok(if is_damaged {
+        Ok(if is_corrupt {
             AppendResult::Damaged {
                 prev_index,
                 conflict,
@@ -459,7 +459,7 @@ impl Reader {
         })
     }
 
-    /// An index that can be counted up from.
+    /// Reads an index that can be incremented without overflow.
     fn index(&mut self) -> Result<LogIndex, DecodeError> {
         let number = self.number()?;
         let index = LogIndex(number);
@@ -470,7 +470,7 @@ impl Reader {
         }
     }
 
-    /// A term that can be counted up from.
+    /// Reads a term that can be incremented without overflow.
     fn term(&mut self) -> Result<Term, DecodeError> {
         let number = self.number()?;
         let term = Term(number);

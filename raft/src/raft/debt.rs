@@ -1,38 +1,43 @@
 //! Voting restrictions for a node that has lost acknowledged entries to log corruption.
 //!
-//! A member of a cluster that finds a durable entry damaged goes on with the log cut below it. It
-//! may have acknowledged that entry and the ones behind it, and leaders may have counted it when
-//! they committed them. The debt is the end of the log as it was, or a bound above it. While the
-//! log ends below it the node does not campaign and votes for nobody whose log ends below it. Why
-//! nothing that was acknowledged can be lost by that, as long as a minority is damaged:
+//! A cluster member that finds a durable entry corrupt truncates its log before that entry and
+//! continues. It may have acknowledged that entry and later ones, and leaders may have counted
+//! those acknowledgements to commit them. Its *debt* is the former end of its log, or an upper
+//! bound of it. While its log ends below the debt, the node does not campaign, and does not vote
+//! for a candidate whose log ends below the debt.
 //!
-//! 1. The node grants no vote that it would have refused with its whole log: the rule compares a
-//!    candidate with the end of that log, or with something above it. So every majority of voters
-//!    that had a committed entry still refuses each candidate that lacks it, damaged or not, and
-//!    a leader that counts an acknowledgement given before the damage commits nothing that a later
-//!    election could undo.
-//! 2. A node with a debt is no candidate. So whoever is elected has a whole log, and by the
+//! No acknowledged entry can be lost, as long as only a minority of the logs is corrupt:
+//!
+//! 1. The node grants no vote that it would have rejected with its intact log, because it compares
+//!    the candidate's log with the end of that log, or with a higher bound. So every quorum of
+//!    voters that had a committed entry still rejects each candidate that lacks it, whether or not
+//!    their logs are corrupt. A leader that counts an acknowledgement from before the corruption
+//!    therefore commits nothing that a later election could undo.
+//! 2. A node with a debt is not a candidate. So every elected leader has an intact log, and by the
 //!    argument of the Raft paper (5.4.3) it has every committed entry.
-//! 3. Of the majority that had an entry, at least one is not damaged. So the entry exists, and can
-//!    be elected and copied.
-//! 4. Once the node's own durable log ends at or above the debt, the rule for whole logs says the
-//!    same as the debt did, for good: a log that is truncated later ends in a higher term.
+//! 3. Of the quorum that had an entry, at least one node is not corrupt. So the entry still exists,
+//!    and a node that has it can be elected and replicate it.
+//! 4. Once the node's own durable log ends at or above the debt, the normal voting rule is at least
+//!    as strict as the debt, and remains so: if the log is truncated later, it then ends in a
+//!    higher term.
 //!
-//! Valid entries behind the damaged one are cut too. That changes none of this, because the debt
-//! speaks of the end of the log and not of the damaged entry. If more than a minority is damaged,
-//! those that owe refuse, and nobody is elected until an operator decides (`ringlite recover`).
+//! Valid entries after the corrupt one are truncated too. That does not affect the proof, because
+//! the debt refers to the end of the log, not to the corrupt entry. If more than a minority is
+//! corrupt, the nodes with a debt reject the candidates, and no leader is elected until an operator
+//! intervenes (`ringlite recover`).
 
 use super::Raft;
 use crate::types::EntryId;
 
 impl Raft {
-    /// Whether this node may have acknowledged entries beyond the end of a log that ends there.
-    pub(super) fn owes_beyond(&self, end: EntryId) -> bool {
+    /// Whether this node may have acknowledged entries after `end`, the last entry of some log.
+    pub(super) fn has_debt_beyond(&self, end: EntryId) -> bool {
         Some(end) < self.debt && !mutation!(DebtorVotes)
     }
 
-    /// The durable log says by itself what the debt says, once it ends there or above.
-    pub(super) fn forget_settled_debt(&mut self) {
+    /// Clears the debt once the durable log ends at or above it. The normal voting rule then
+    /// suffices.
+    pub(super) fn clear_settled_debt(&mut self) {
         if self.log.id(self.io.durable()) >= self.debt {
             self.debt = None;
         }

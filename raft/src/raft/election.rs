@@ -11,29 +11,30 @@ use crate::status::Role;
 use crate::types::{EntryId, NodeId, Term};
 use bytes::Bytes;
 
-/// Between two pre-votes of a follower whose leader's connection was reset, in ticks.
+/// The range of ticks between two pre-votes of a follower whose connection to the leader was reset.
 const LOST_RETRY_TICKS: (u32, u32) = (2, 4);
-/// How long such a candidate waits for votes before it tries again, in ticks: votes need a durable
-/// write, pre-votes do not.
+/// The range of ticks for which such a candidate waits for votes before it retries. It is longer,
+/// because votes need a durable write and pre-votes do not.
 const LOST_CANDIDACY_TICKS: (u32, u32) = (5, 10);
 
-/// So often a node asks for votes with little time in between.
-const HASTY_ATTEMPTS_MAX: u32 = 8;
+/// The number of consecutive election attempts that use short timeouts.
+const FAST_ATTEMPTS_MAX: u32 = 8;
 
 /// Counters of ticks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Timers {
     /// Since the election timer was last restarted.
     pub(crate) election: u32,
-    /// When it fires.
+    /// The value of `election` at which the timer fires.
     pub(crate) election_timeout: u32,
-    /// Since a message of the leader; the stickiness of a follower ends by it.
+    /// Since the last message from the leader. It determines when leader stickiness ends.
     pub(crate) leader_silent: u32,
-    /// How long this node goes on with short timeouts, because its leader's connection was reset.
+    /// The remaining time for which this node uses short timeouts, because its connection to the
+    /// leader was reset.
     pub(crate) lost_leader: u32,
     /// Since a leader's last heartbeat.
     pub(crate) heartbeat: u32,
-    /// How often in a row this node has asked for votes in vain.
+    /// The number of consecutive election attempts without a result.
     pub(crate) attempts: u32,
 }
 
@@ -50,58 +51,59 @@ impl Raft {
         if self.timers.election < self.timers.election_timeout {
             return;
         }
-        if !self.may_stand() {
+        if !self.may_campaign() {
             self.become_follower(self.hard_state.term, None);
             self.restart_election_timer();
             if !self.is_electable() && !self.is_removed() {
-                self.ask_whether_member();
+                self.probe_membership();
             }
         } else if self.is_sole_voter() && self.role == Role::Candidate {
-            // It waits for its own disk only.
+            // It is only waiting for its own disk.
             self.restart_election_timer();
         } else {
             self.pre_campaign();
         }
     }
 
-    /// Whether this node could lead if it were elected. Not with a log that it cannot prove, nor
-    /// for a moment only.
-    pub(super) fn may_stand(&self) -> bool {
+    /// Whether this node could lead if it were elected. It could not if its log may be incomplete,
+    /// or if it would have to step down again soon.
+    pub(super) fn may_campaign(&self) -> bool {
         self.is_electable()
             && !self.is_removed()
-            && !self.retires
+            && !self.is_retiring
             && self.installing.is_none()
             && !self.stalls_others()
             && (self.debt.is_none() || mutation!(DebtorStands))
     }
 
     pub(super) fn retire(&mut self) {
-        self.retires = true;
+        self.is_retiring = true;
         if matches!(self.role, Role::PreCandidate | Role::Candidate) {
             self.become_follower(self.hard_state.term, None);
         }
     }
 
-    /// Whether a disk operation has been under way for too long.
+    /// Whether a disk operation has been in flight for too long.
     pub(super) fn disk_stalled(&self) -> bool {
         let limit = u64::from(self.config.disk_stall_ticks);
         limit > 0 && self.io.oldest_age_ticks() >= limit
     }
 
-    /// Whether others should go on without this node, because its disk hangs (hashicorp/raft #503:
-    /// a leader that heartbeats and cannot write freezes its cluster for ever). A sole voter waits.
+    /// Whether the others should continue without this node, because its disk is stalled
+    /// (hashicorp/raft #503: a leader that sends heartbeats but cannot write blocks its cluster
+    /// forever). A sole voter just waits.
     pub(super) fn stalls_others(&self) -> bool {
         self.disk_stalled() && !self.is_sole_voter()
     }
 
-    /// Draws a new timeout and starts counting from zero.
+    /// Chooses a new random timeout and restarts the timer.
     pub(super) fn restart_election_timer(&mut self) {
         let (min, max) = match (self.timers.lost_leader, self.role) {
             (0, role) => self.election_timeouts(role),
             (_, Role::Candidate) => LOST_CANDIDACY_TICKS,
             _ => LOST_RETRY_TICKS,
         };
-        // A node that stood because its leader told it to may still have a promise to keep.
+        // A node that campaigned in a leadership transfer may still be bound by the leader's lease.
         let promised = match self.has_leases() {
             true => self.config.election_timeout_ticks_min,
             false => 0,
@@ -111,34 +113,36 @@ impl Raft {
         self.timers.election_timeout = self.random.between(min, max).max(promised);
     }
 
-    /// Between which times a timeout is drawn, so that two nodes that can talk have a leader within
-    /// twice the shortest silence that counts.
+    /// The range from which a timeout is chosen. It lets two connected nodes elect a leader within
+    /// twice the shortest election timeout.
     fn election_timeouts(&self, role: Role) -> (u32, u32) {
         let min = self.config.election_timeout_ticks_min;
         let max = self.config.election_timeout_ticks_max;
         match role {
             Role::Follower | Role::Leader => (min, min + (max - min) / 2),
-            // There may be no majority, or votes take long here, for the way or the disk.
-            _ if self.timers.attempts > HASTY_ATTEMPTS_MAX => (min, max),
-            // The others have most likely heard the leader a moment later, and refuse until then.
+            // There may be no quorum, or votes are slow because of the network or the disk.
+            _ if self.timers.attempts > FAST_ATTEMPTS_MAX => (min, max),
+            // The others most likely received the leader's last message slightly later, and reject
+            // pre-votes until their own timeouts expire.
             Role::PreCandidate => ((min / 8).max(1), (min / 4).max(2)),
-            // Two stood at the same time.
+            // Two nodes campaigned at the same time.
             Role::Candidate => ((min / 4).max(1), (min / 2).max(2)),
         }
     }
 
-    /// Whether this node stands by its leader and helps nobody against it (thesis, 4.2.3).
+    /// Leader stickiness: whether this node has a current leader, and rejects other candidates
+    /// (thesis, 4.2.3).
     ///
-    /// With leases that is a promise which outlives what the node knows of its leader: a node that
-    /// has just started may have made it before.
+    /// With leases this is a promise, which holds even if the node no longer knows its leader. A
+    /// node that has just started may have made it before the restart.
     fn is_sticky(&self) -> bool {
-        let heard_lately = self.timers.leader_silent < self.config.election_timeout_ticks_min;
+        let has_recent_leader = self.timers.leader_silent < self.config.election_timeout_ticks_min;
         let promised = self.leader.is_some() || self.has_leases();
-        self.role == Role::Leader || (promised && heard_lately)
+        self.role == Role::Leader || (promised && has_recent_leader)
     }
 
-    /// Whether this node, which has just started, may have to keep a promise to a leader that it
-    /// has voted with until it became the only voter.
+    /// Whether this node, which has just started as the sole voter, may still be bound by the lease
+    /// of a leader that was a voter in the previous configuration.
     pub(super) fn may_have_promised(&self) -> bool {
         let (since, _) = self.log.configuration();
         self.has_leases() && since > self.log.commit()
@@ -148,18 +152,19 @@ impl Raft {
         self.config.lease_ticks > 0
     }
 
-    /// Whether a log that ends there may lead: not below this one (Raft paper, 5.4.1), and not
-    /// below what this one was before it was damaged.
+    /// Whether a candidate whose log ends at `end` may get this node's vote. Its log must be at
+    /// least as up to date as this one (Raft paper, 5.4.1), and as this one was before any
+    /// corruption.
     fn may_lead(&self, end: EntryId) -> bool {
-        self.log.is_up_to_date(end) && !self.owes_beyond(end)
+        self.log.is_up_to_date(end) && !self.has_debt_beyond(end)
     }
 
-    /// The connection with a peer was reset: its process is most likely gone.
+    /// Handles a reset of the connection to a peer, whose process has most likely ended.
     ///
-    /// A follower of it need not wait for the timeout. The ranks keep the survivors from standing
-    /// against each other; short retries follow for one election timeout, because the others may
-    /// learn of the loss a little later and refuse until then. With leases a follower keeps its
-    /// promise instead.
+    /// If the peer was the leader, a follower need not wait for its timeout. The remaining voters
+    /// campaign in order of rank, to avoid split votes. They retry quickly for one election
+    /// timeout, because the others may detect the loss slightly later and reject pre-votes until
+    /// then. With leases, a follower waits for the lease to expire instead.
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         if let Some(progress) = self.peers.get_mut(&peer) {
             progress.lost();
@@ -177,7 +182,7 @@ impl Raft {
         self.announce();
     }
 
-    /// Asks whether an election would be won. Changes neither term nor vote.
+    /// Starts a pre-vote, which changes neither the term nor the vote.
     fn pre_campaign(&mut self) {
         self.role = Role::PreCandidate;
         self.leader = None;
@@ -190,16 +195,16 @@ impl Raft {
         for voter in self.other_voters() {
             self.send(voter, Message::PreVote { term, last });
         }
-        if self.has_the_votes() {
+        if self.has_vote_quorum() {
             self.campaign(false);
         }
     }
 
-    /// Stands for election in a new term; `by_transfer`: because the leader told it to.
+    /// Starts an election in a new term. `by_transfer` is set if the leader requested it.
     ///
-    /// The requests wait for the candidate's own vote to be durable. If they did not, a crash could
-    /// take the vote and the end of the log; the node would stand again in the same term, and votes
-    /// for its longer log would elect the shorter one.
+    /// The requests wait until the candidate's own vote is durable. Otherwise a crash could lose
+    /// the vote and the end of the log. The node would campaign again in the same term, and votes
+    /// for its longer log would elect it with the shorter one.
     pub(super) fn campaign(&mut self, by_transfer: bool) {
         assert!(self.is_electable(), "this node cannot lead");
         assert!(
@@ -229,7 +234,7 @@ impl Raft {
         }
     }
 
-    /// Follows whoever leads `term`, or waits for somebody to.
+    /// Becomes a follower in `term`, whose leader may not be known yet.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(
             term >= self.hard_state.term,
@@ -259,7 +264,8 @@ impl Raft {
         self.end_transfer(TransferOutcome::SteppedDown);
     }
 
-    /// Leads the current term, beginning with a no-op that will commit all earlier terms.
+    /// Becomes the leader of the current term, and appends a no-op whose commit also commits the
+    /// entries of earlier terms.
     fn become_leader(&mut self) {
         assert_eq!(
             self.role,
@@ -279,21 +285,21 @@ impl Raft {
         self.lease = Lease::new(self.config.lease_ticks);
         self.configuration_may_have_changed();
         self.announce();
-        // The followers learn of the leader by the append of the no-op, in this same turn.
+        // The followers learn of the leader from the append of the no-op, in this same iteration.
         self.noop = self.append_own(EntryKind::Noop, Bytes::new());
     }
 
-    pub(super) fn pre_vote_asked(&mut self, from: NodeId, term: Term, last: EntryId) {
+    pub(super) fn pre_vote_requested(&mut self, from: NodeId, term: Term, last: EntryId) {
         let granted = !self.is_sticky()
             && !self.stalls_others()
             && term > self.hard_state.term
             && self.may_lead(last);
         if granted && self.timers.lost_leader > 0 && self.role == Role::Follower {
-            // Let the one who asked first go on, instead of standing against it.
+            // Let the node that started first proceed, instead of competing with it.
             self.restart_election_timer();
         } else if granted && self.role == Role::PreCandidate && from < self.config.id {
-            // Both ask at the same time. One goes on, and this one tries again if that leads to
-            // nothing.
+            // Both started a pre-vote at the same time. The lower id proceeds, and this node
+            // retries if no leader is elected.
             let (min, max) = self.election_timeouts(Role::Candidate);
             self.role = Role::Follower;
             self.votes.clear();
@@ -301,7 +307,8 @@ impl Raft {
             self.timers.election_timeout = self.random.between(min, max);
             self.announce();
         }
-        // The refusal names our term, so that a node that fell behind can catch up and be heard.
+        // A rejection carries our term, so that a node with a stale term can catch up and be
+        // elected.
         let term = if granted { term } else { self.hard_state.term };
         let term = if mutation!(RefusalWithoutTerm) {
             Term(0)
@@ -320,13 +327,13 @@ impl Raft {
         }
         if self.role == Role::PreCandidate && term == self.hard_state.term.next() {
             self.votes.insert(from);
-            if self.has_the_votes() {
+            if self.has_vote_quorum() {
                 self.campaign(false);
             }
         }
     }
 
-    pub(super) fn vote_asked(
+    pub(super) fn vote_requested(
         &mut self,
         from: NodeId,
         term: Term,
@@ -334,16 +341,16 @@ impl Raft {
         by_transfer: bool,
     ) {
         if self.stalls_others() {
-            // A vote could not be saved, and a new term would only come in the way of others.
+            // A vote could not be saved, and a new term would only disrupt the others.
             return;
         }
-        // With leases the promise to a leader also holds in a newer term, which this node may have
-        // learned from the refusal of a pre-vote since, without a vote in it.
-        let is_news = term > self.hard_state.term
+        // With leases, the promise to a leader also holds in a newer term in which this node has
+        // not voted. It may have adopted that term from a rejected pre-vote.
+        let is_new_election = term > self.hard_state.term
             || self.has_leases() && term == self.hard_state.term && self.hard_state.vote.is_none();
-        if is_news && self.is_sticky() && !by_transfer {
-            // No answer and no new term: a node that lost touch must not depose a leader that the
-            // others hear (thesis, 4.2.3).
+        if is_new_election && self.is_sticky() && !by_transfer {
+            // Neither respond nor adopt the term: a disconnected node must not depose a leader that
+            // still reaches the others (thesis, 4.2.3).
             return;
         }
         if term > self.hard_state.term {
@@ -382,15 +389,15 @@ impl Raft {
         }
     }
 
-    /// Leads if a majority voted for this candidate and its own vote is durable.
+    /// Becomes the leader if a quorum voted for this candidate and its own vote is durable.
     pub(super) fn count_votes(&mut self) {
-        if self.has_the_votes() && self.io.after_hard_state().is_none() {
+        if self.has_vote_quorum() && self.io.after_hard_state().is_none() {
             self.become_leader();
         }
     }
 
-    /// Whether a majority of the voters, by this candidate's log, is for it.
-    fn has_the_votes(&self) -> bool {
+    /// Whether a quorum of the voters in this candidate's configuration voted for it.
+    fn has_vote_quorum(&self) -> bool {
         let configuration = self.configuration();
         let votes = configuration
             .voters()

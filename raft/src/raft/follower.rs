@@ -11,11 +11,11 @@ use crate::types::{EntryId, LogIndex, NodeId, Term};
 impl Raft {
     /// Follows the sender of an append or heartbeat, if it leads the current or a newer term.
     ///
-    /// A deposed leader is told of the newer term; else it would go on for as long as its other
-    /// followers are silent. The answer names round 0, for which no read waits. An echo of the
-    /// deposed leader's round under the newer term would be dangerous: if that node restarts,
-    /// counts rounds from zero again and wins the newer term, the late echo would confirm a round
-    /// of the new leadership before anybody has heard of it, and a stale read could be answered.
+    /// A deposed leader is sent the newer term. Otherwise it would continue for as long as its
+    /// other followers are silent. The response has round 0, for which no read waits. Echoing the
+    /// deposed leader's round under the newer term would be unsafe: if that node restarts, counts
+    /// rounds from zero again and wins the newer term, the late echo would confirm a round that no
+    /// follower has received, and a stale read could be served.
     pub(super) fn follow(&mut self, from: NodeId, term: Term) -> bool {
         let current = self.hard_state.term;
         if term < current {
@@ -24,7 +24,7 @@ impl Raft {
         }
         let other = self.leader.filter(|&leader| leader != from);
         if term == current && other.is_some() {
-            // Two leaders of one term cannot be: this is no message of a correct peer.
+            // A term cannot have two leaders, so no correct peer sent this message.
             self.dropped += 1;
             return false;
         }
@@ -47,24 +47,24 @@ impl Raft {
         let mut configurations = entries
             .iter()
             .filter(|entry| entry.kind == EntryKind::Configuration);
-        // Behind one of a higher format level there may be anything.
-        let is_understood = |entry: &Entry| {
+        // The entries after a configuration of a higher format level may use unknown features.
+        let is_supported = |entry: &Entry| {
             let read = Configuration::decode(entry.payload.clone());
             read.is_ok_and(|read| read.format_level() <= self.config.format_level_max)
         };
-        if !configurations.all(is_understood) {
+        if !configurations.all(is_supported) {
             self.dropped += 1;
             return;
         }
         let mut verified = entries.last().map_or(prev.index, |entry| entry.index);
         match self.log.offer(prev, entries) {
-            Offer::Taken { truncate, new } => {
+            Offer::Accepted { truncate, new } => {
                 self.io.append(truncate, new);
                 if mutation!(UnverifiedCommits) {
                     verified = self.log.last();
                 }
                 self.configuration_may_have_changed();
-                // What lies behind the verified part may still be another leader's.
+                // Entries after the verified ones may still be from another leader.
                 self.commit_to(commit.min(verified));
                 self.commit_read_index();
                 self.send_acceptance(from, verified);
@@ -85,27 +85,28 @@ impl Raft {
                 };
                 self.send_after_hard_state(from, Message::AppendReply { term, result });
             }
-            Offer::AgainstCommit => self.dropped += 1,
+            Offer::ContradictsCommitted => self.dropped += 1,
         }
     }
 
-    /// The leader tells what all voters and standbys hold durably.
-    pub(super) fn matched_by_all_heard(&mut self, index: LogIndex) {
-        // This node may be none of them, or not know yet what is committed.
+    /// Records the index up to which, according to the leader, all voters and standbys have a
+    /// durable log.
+    pub(super) fn matched_by_all_received(&mut self, index: LogIndex) {
+        // This node may be neither a voter nor a standby, or its commit index may lag.
         self.matched_by_all = index.min(self.log.commit()).min(self.io.durable());
         self.evict();
     }
 
-    pub(super) fn heartbeat_heard(&mut self, from: NodeId, commit: LogIndex, round: u64) {
+    pub(super) fn heartbeat_received(&mut self, from: NodeId, commit: LogIndex, round: u64) {
         assert_eq!(self.role, Role::Follower);
-        // The leader sends no more than what this node acknowledged in this term, so the log
-        // matches up to there; a leader that says more is not believed beyond the end of the log.
+        // The leader sends no higher index than this node acknowledged in this term, so the log
+        // matches up to it. Even so, the index is limited to the end of the log.
         if self.installing.is_none() {
             self.commit_to(commit.min(self.log.last()));
         }
         if self.stalls_others() {
-            // The answer would be right, but this node would count as present, and be a voter for
-            // ever that can neither acknowledge nor vote.
+            // A response would be safe, but this node would count as available, and remain a voter
+            // although it can neither acknowledge nor vote.
             return;
         }
         self.send_heartbeat_reply(from, round);

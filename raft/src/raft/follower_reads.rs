@@ -8,6 +8,7 @@ use super::Raft;
 use crate::effect::Effect;
 use crate::membership::MemberRole;
 use crate::message::Message;
+use crate::progress::Progress;
 use crate::quorum;
 use crate::random::SplitMix64;
 use crate::reads::Reader;
@@ -48,18 +49,28 @@ impl Raft {
         Some(request)
     }
 
-    pub(super) fn read_index_requested(&mut self, from: NodeId, term: Term, request: u64) {
-        // Only a leader has peers.
-        let peer = self.peers.get(&from);
-        let Some(peer) = peer.filter(|_| term == self.hard_state.term) else {
-            return;
+    /// Whether a message that `from` sent in `term` confirms this node's leadership for all calls
+    /// that began before it was sent, so that they need no round of heartbeats.
+    pub fn is_confirmed_by(&self, from: NodeId, term: Term) -> bool {
+        let Some(peer) = self.peer_in_term(from, term) else {
+            return false;
         };
         let votes = usize::from(self.is_voter()) + usize::from(peer.role == MemberRole::Voter);
         let is_quorum = votes >= quorum::majority(self.configuration().voter_count());
+        self.is_serving() && (is_quorum || mutation!(ReadIndexWithoutQuorum))
+    }
+
+    /// Only a leader has peers.
+    fn peer_in_term(&self, id: NodeId, term: Term) -> Option<&Progress> {
+        self.peers.get(&id).filter(|_| term == self.hard_state.term)
+    }
+
+    pub(super) fn read_index_requested(&mut self, from: NodeId, term: Term, request: u64) {
         let reader = Reader::Follower { from, request };
-        match self.is_serving() && (is_quorum || mutation!(ReadIndexWithoutQuorum)) {
-            true => self.answer_read(reader, self.log.commit()),
-            false => self.reads.push(reader),
+        if self.is_confirmed_by(from, term) {
+            self.release_read(reader, self.log.commit());
+        } else if self.peer_in_term(from, term).is_some() {
+            self.reads.push(reader);
         }
     }
 

@@ -20,7 +20,7 @@ impl Raft {
         assert_eq!(
             leading,
             self.leader == Some(self.config.id),
-            "who leads knows it"
+            "a leader knows itself as the leader"
         );
         let members = self.configuration().members().iter();
         let others = members.filter(|member| leading && member.id != self.config.id);
@@ -32,7 +32,7 @@ impl Raft {
         );
         assert!(
             leading || (self.transfer.is_none() && !self.lease.is_valid()),
-            "only a leader hands over or has a lease"
+            "only a leader has a transfer or a lease"
         );
         assert!(
             self.installing.is_none() || self.role == Role::Follower,

@@ -16,7 +16,7 @@ impl Raft {
     /// Whether a follower's reply is for this leader in its current term. A newer term ends it.
     pub(super) fn is_reply_to_this_leader(&mut self, from: NodeId, term: Term) -> bool {
         if self.role == Role::Leader && !self.peers.contains_key(&from) {
-            // It left, and what it knows of terms is nobody's business any more.
+            // The sender is no longer a member, so its term is ignored.
             return false;
         }
         if term > self.hard_state.term {
@@ -44,15 +44,16 @@ impl Raft {
                 let grew = match_index > progress.match_index;
                 progress.accepted(match_index);
                 if grew {
-                    self.commit_what_a_majority_holds();
+                    self.advance_commit();
                 }
             }
             AppendResult::Rejected {
                 prev_index,
                 conflict,
             } => {
-                // One below the match is late. One at the match is, too, or the peer has lost what
-                // it had acknowledged last, and its restart has taken that for an unfinished write.
+                // A rejection below the match index is late. One at the match index is either late,
+                // or the peer has lost the last entry that it acknowledged, and its recovery took
+                // that for a torn write.
                 if prev_index == progress.match_index {
                     progress.forget_match_above(conflict.index.min(prev_index.prev()));
                 }
@@ -64,20 +65,20 @@ impl Raft {
                 prev_index,
                 conflict,
             } => {
-                // What it acknowledged before may be gone. A late message of this kind costs a
-                // probe.
+                // It may have lost entries that it acknowledged. If this message is late, it only
+                // costs a probe.
                 progress.forget_match_above(conflict.index.min(prev_index.prev()));
                 self.log_differs(from, prev_index, conflict);
             }
         }
     }
 
-    /// The peer has another entry, or none, where the last message would follow on.
+    /// Handles a rejection: the peer has a different entry at `prev_index`, or none.
     fn log_differs(&mut self, from: NodeId, prev_index: LogIndex, conflict: Conflict) {
         let Some(progress) = self.peers.get_mut(&from) else {
             return;
         };
-        // The rejection of a probe that is not the current one is late.
+        // A rejection of any probe but the current one is late.
         let late = match progress.mode {
             Mode::Probe => prev_index != progress.next.prev(),
             Mode::Replicate => false,
@@ -102,11 +103,12 @@ impl Raft {
             progress.round = progress.round.max(round);
             progress.room_bytes = room_bytes;
         }
-        self.answer_confirmed_reads();
+        self.release_confirmed_reads();
     }
 
-    /// Answers the reads whose round a majority has echoed. The leader itself is at the newest one.
-    pub(super) fn answer_confirmed_reads(&mut self) {
+    /// Releases the reads whose round a quorum has echoed. The leader itself counts as being at the
+    /// newest round.
+    pub(super) fn release_confirmed_reads(&mut self) {
         if self.reads.is_empty() && self.config.lease_ticks == 0 {
             return;
         }
@@ -119,11 +121,11 @@ impl Raft {
         let confirmed = quorum::reached_by_majority(&mut rounds);
         self.lease.confirmed(confirmed);
         for (reader, index) in self.reads.confirm(confirmed) {
-            self.answer_read(reader, index);
+            self.release_read(reader, index);
         }
     }
 
-    pub(super) fn answer_read(&mut self, reader: Reader, index: LogIndex) {
+    pub(super) fn release_read(&mut self, reader: Reader, index: LogIndex) {
         match reader {
             Reader::Own(id) => self.events.push(Effect::ReadReady { id, index }),
             Reader::Follower { from, request } => {
@@ -137,10 +139,10 @@ impl Raft {
         }
     }
 
-    /// Commits up to the highest index that a majority of the voters holds durably, this node
-    /// counting like any other, if the entry there is of the current term (Raft paper, 5.4.2 and
-    /// figure 8). The newest configuration counts, also for entries from before it.
-    pub(super) fn commit_what_a_majority_holds(&mut self) {
+    /// Commits up to the highest index that is durable on a quorum, if that entry is from the
+    /// current term (Raft paper, 5.4.2 and figure 8). This node counts like any other voter. The
+    /// newest configuration applies, also to earlier entries.
+    pub(super) fn advance_commit(&mut self) {
         assert_eq!(self.role, Role::Leader);
         let own = self.is_voter().then_some(self.io.durable().0);
         let voters = self
@@ -158,13 +160,14 @@ impl Raft {
         if self.log.holds(of_this_term) || mutation!(OldTermsCountedAsCommitted) {
             self.commit_to(held);
         }
-        self.note_matched_by_all();
+        self.update_matched_by_all();
         if self.log.commit() > before {
             self.configurations_committed(before);
         }
     }
 
-    /// The same from the definition, and from the configuration instead of the progress of peers.
+    /// The same index, computed from the definition, and with the voters of the configuration
+    /// instead of the roles in `peers`.
     fn held_by_majority_naive(&self) -> LogIndex {
         let configuration = self.configuration();
         let held_by = |voter: NodeId| {
@@ -184,8 +187,8 @@ impl Raft {
             .unwrap_or_default()
     }
 
-    /// Notes what all those hold that get the log.
-    pub(super) fn note_matched_by_all(&mut self) {
+    /// Updates the index up to which all voters and standbys have the log.
+    pub(super) fn update_matched_by_all(&mut self) {
         let peers = self.peers.values().filter(|peer| peer.role.replicates());
         let own = self.io.durable().min(self.log.commit());
         let least = match mutation!(CutBeyondTheSlowest) {
@@ -219,25 +222,26 @@ impl Raft {
         if self.timers.heartbeat >= self.config.heartbeat_ticks {
             self.timers.heartbeat = 0;
             self.heartbeat_due = true;
-            self.look_for_losses();
+            self.detect_lost_messages();
         }
-        self.tell_commit();
+        self.send_commit_index();
     }
 
-    /// Check-quorum (thesis, 6.2): a leader that no majority hears must not keep its clients.
+    /// Check-quorum (thesis, 6.2): a leader that reaches no quorum must step down, so that its
+    /// clients move on.
     fn lost_its_quorum(&self) -> bool {
         let max = self.config.election_timeout_ticks_max;
-        let heard = self
+        let reachable = self
             .peers
             .values()
             .filter(|peer| peer.role == MemberRole::Voter && peer.silent_ticks < max)
             .count();
         let own = usize::from(self.is_voter());
-        heard + own < quorum::majority(self.configuration().voter_count())
+        reachable + own < quorum::majority(self.configuration().voter_count())
     }
 
-    /// Storage has read entries for a peer. They are believed only if they are what the log says
-    /// they must be: the answer may be late, from before this node lost and regained leadership.
+    /// Handles entries that storage has read for a peer. They are used only if they match the log,
+    /// because the response may be from before this node lost and regained leadership.
     pub(super) fn entries_read(&mut self, peer: NodeId, entries: Vec<Entry>) {
         let term = self.hard_state.term;
         let Some(progress) = self
@@ -248,7 +252,7 @@ impl Raft {
             return;
         };
         if entries.is_empty() {
-            if progress.read_in_vain() && progress.mode != Mode::Snapshot {
+            if progress.record_failed_read() && progress.mode != Mode::Snapshot {
                 progress.await_snapshot(progress.next);
             }
             return;

@@ -1,33 +1,33 @@
 //! Leader leases, during which a leader serves reads without a heartbeat round (thesis, 6.4.1).
 //!
-//! A voter that answered a heartbeat refuses to elect another leader until it has heard nothing for
-//! the shortest election timeout. So from when the heartbeats of a round were *sent* no other
-//! leader can be elected for that long, if a majority answered that round. What is assumed of
-//! clocks is at [`Config::lease_ticks`](crate::Config::lease_ticks).
+//! A voter that responded to a heartbeat rejects other candidates until its leader has been silent
+//! for the shortest election timeout. So if a quorum responded to a round, no other leader can be
+//! elected for that long after the round was *sent*.
+//! [`Config::lease_ticks`](crate::Config::lease_ticks) states the assumptions about clocks.
 //!
-//! The argument stands while members change. A candidate knows its configuration from this leader,
-//! directly or over others, so that it had heard from this leader after that configuration was
-//! made, and waited out a whole timeout of its own since then; and a round that was sent later was
-//! answered by a majority of that configuration or of one that has a voter in common with each of
-//! its majorities.
+//! The argument also holds during membership changes. A candidate has its configuration from this
+//! leader, directly or through other nodes. So it had a message from this leader after that
+//! configuration was created, and has waited for a whole timeout of its own since then. A round
+//! that was sent later was acknowledged by a quorum of that configuration, or of one whose quorums
+//! overlap each of its quorums.
 
 use std::collections::VecDeque;
 
-/// Rounds that are remembered until they are answered; of more, the newest count.
+/// The maximum number of unconfirmed rounds that are tracked. Older ones are dropped.
 const ROUNDS_MAX: usize = 64;
 
 /// The lease of one leader in one term.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lease {
-    /// The length, in ticks; 0: there are no leases.
+    /// The duration in ticks; 0 if leases are disabled.
     ticks: u64,
     /// Ticks since this leader was elected.
     now: u64,
-    /// Rounds that no majority has answered yet, each with when it was sent.
+    /// The rounds that no quorum has confirmed yet, each with the tick at which it was sent.
     sent: VecDeque<(u64, u64)>,
-    /// When the newest round was sent that a majority has answered.
+    /// The tick at which the newest confirmed round was sent.
     confirmed: Option<u64>,
-    /// There is no lease any more in this term.
+    /// The lease is revoked for the rest of this term.
     ended: bool,
 }
 
@@ -43,7 +43,7 @@ impl Lease {
         self.now += 1;
     }
 
-    /// A round of heartbeats goes out now.
+    /// Records that a round of heartbeats is sent now.
     pub(super) fn sent(&mut self, round: u64) {
         if self.ticks == 0 {
             return;
@@ -54,7 +54,7 @@ impl Lease {
         self.sent.push_back((round, self.now));
     }
 
-    /// A majority has answered all rounds up to this one.
+    /// Records that a quorum has confirmed all rounds up to this one.
     pub(super) fn confirmed(&mut self, round: u64) {
         while let Some((_, sent)) = self.sent.front().filter(|(first, _)| *first <= round) {
             self.confirmed = Some(*sent);
@@ -70,7 +70,7 @@ impl Lease {
         self.ticks_left() > 0
     }
 
-    /// It is over after so many ticks.
+    /// The number of ticks until the lease expires.
     pub(super) fn ticks_left(&self) -> u64 {
         match self.confirmed {
             Some(sent) if !self.ended => (sent + self.ticks).saturating_sub(self.now),
@@ -90,7 +90,7 @@ mod tests {
         lease.tick();
         lease.tick();
         lease.sent(2);
-        assert!(!lease.is_valid(), "nobody has answered");
+        assert!(!lease.is_valid(), "no quorum has responded");
         lease.confirmed(1);
         assert_eq!(lease.ticks_left(), 1);
         lease.tick();

@@ -2,28 +2,28 @@
 
 use super::Raft;
 use crate::entry::EntryKind;
+use crate::error::{ChangeError, NotLeader, Unfit};
 use crate::membership::{Configuration, FormatLevel, MemberRole, MembershipChange};
 use crate::message::Message;
 use crate::progress::Progress;
-use crate::refusal::{ChangeError, NotLeader, Unfit};
 use crate::status::{Membership, PeerStatus, Role};
 use crate::types::{EntryId, LogIndex, NodeId};
 use bytes::Bytes;
 
 impl Raft {
-    /// The newest configuration in this node's log, committed or not: the one that counts.
+    /// The configuration in effect: the newest one in this node's log, committed or not.
     pub fn configuration(&self) -> &Configuration {
         self.log.configuration().1
     }
 
-    /// The configuration as of an entry; what a manifest stores for a base, or a snapshot brings.
-    /// `None` below the base and beyond the end of the log.
+    /// The configuration as of an entry, which a manifest stores for its base and a snapshot
+    /// carries. `None` below the base and beyond the end of the log.
     pub fn configuration_at(&self, index: LogIndex) -> Option<&Configuration> {
         self.log.configuration_at(index)
     }
 
-    /// What this leader knows about the other members, in order of their ids; nothing if it does
-    /// not lead.
+    /// This leader's view of the other members, in order of their ids. Empty if it is not the
+    /// leader.
     pub fn peers(&self) -> impl Iterator<Item = PeerStatus> + '_ {
         self.peers.iter().map(|(&id, progress)| PeerStatus {
             id,
@@ -35,15 +35,15 @@ impl Raft {
         })
     }
 
-    /// Appends an entry by which the members change, and returns its index. The change counts at
-    /// once; it lasts if [`Effect::Committed`](crate::Effect::Committed) reaches the index while
-    /// the term is still the same.
+    /// Appends a membership change, and returns its index. The change takes effect immediately. It
+    /// is permanent if [`Effect::Committed`](crate::Effect::Committed) reaches the index within the
+    /// same term.
     ///
-    /// A leader that removes or demotes itself leads until the change is committed, and then hands
-    /// over to another voter.
+    /// A leader that removes or demotes itself leads until the change is committed, and then
+    /// transfers leadership to another voter.
     ///
     /// # Errors
-    /// The change is impossible, or not possible now. Nothing was appended.
+    /// Fails if the change is invalid, or not possible now. Nothing is appended.
     pub fn change_membership(
         &mut self,
         change: &MembershipChange,
@@ -52,19 +52,19 @@ impl Raft {
         let changed = configuration.changed(change)?;
         let id = change.member();
         if changed.is_voter(id) && !configuration.is_voter(id) {
-            self.check_fit(id)?;
+            self.check_eligible(id)?;
         }
         Ok(self.append_own(EntryKind::Configuration, changed.encode()))
     }
 
-    /// Appends an entry behind which the log may hold more than before, and returns its index. It
-    /// counts as a change of the members does. The same entry stores `settings`.
+    /// Appends an entry that raises the format level and stores `settings`, and returns its index.
+    /// It takes effect like a membership change.
     ///
     /// # Errors
-    /// It is not possible now. Nothing was appended.
+    /// Fails if the configuration cannot be changed now. Nothing is appended.
     ///
     /// # Panics
-    /// If the level is no higher than before, or higher than this node understands; and as
+    /// If the level is not higher than the current one, or higher than this node supports; and as
     /// [`Configuration::with_settings`].
     pub fn raise_format_level(
         &mut self,
@@ -84,11 +84,11 @@ impl Raft {
         ))
     }
 
-    /// Appends an entry with other [settings](Configuration::settings), and returns its index. It
-    /// counts as a change of the members does.
+    /// Appends an entry with new [settings](Configuration::settings), and returns its index. It
+    /// takes effect like a membership change.
     ///
     /// # Errors
-    /// It is not possible now. Nothing was appended.
+    /// Fails if the configuration cannot be changed now. Nothing is appended.
     ///
     /// # Panics
     /// As [`Configuration::with_settings`].
@@ -97,7 +97,7 @@ impl Raft {
         Ok(self.append_own(EntryKind::Configuration, changed.encode()))
     }
 
-    /// The newest configuration, if this leader may let another one follow now.
+    /// The newest configuration, if this leader may append another one now.
     fn changeable(&self) -> Result<&Configuration, ChangeError> {
         if self.role != Role::Leader {
             let leader = self.leader;
@@ -116,10 +116,10 @@ impl Raft {
         Ok(configuration)
     }
 
-    /// Whether a member is in touch and has nearly all of the log, so that nothing stops for long
-    /// when it becomes a voter or the leader. One that has accepted nothing from this leader may
-    /// not be there at all.
-    pub(super) fn check_fit(&self, id: NodeId) -> Result<(), Unfit> {
+    /// Checks that a member is reachable and has nearly all of the log, so that the cluster does
+    /// not stall when it becomes a voter or the leader. A member that has accepted nothing from
+    /// this leader may not be running at all.
+    pub(super) fn check_eligible(&self, id: NodeId) -> Result<(), Unfit> {
         let last = self.log.last();
         let progress = self.peers.get(&id);
         let matched = progress.map_or(LogIndex::ZERO, |progress| progress.match_index);
@@ -138,9 +138,10 @@ impl Raft {
         self.configuration().is_voter(self.config.id)
     }
 
-    /// Whether this node may lead as far as its role goes: it votes, or did so until a change that
-    /// is not committed yet. If nobody else holds that change, nobody else can be elected (thesis,
-    /// 4.2.2 and figure 4.6). Its own vote counts only if it votes by the newest configuration.
+    /// Whether this node's role allows it to lead: it is a voter, or was one before a change that
+    /// is not committed yet. If no other node has that change, no other node can be elected
+    /// (thesis, 4.2.2 and figure 4.6). Its own vote counts only if it is a voter in the newest
+    /// configuration.
     pub(super) fn is_electable(&self) -> bool {
         let committed = self.log.configuration_at(self.log.commit());
         self.is_voter() || committed.is_some_and(|known| known.is_voter(self.config.id))
@@ -166,21 +167,21 @@ impl Raft {
         }
     }
 
-    /// Whether this node was a member and is known to be none any more, for good.
+    /// Whether this node was a member, and its removal is known to be committed.
     pub(super) fn is_removed(&self) -> bool {
         let (index, configuration) = self.log.configuration();
         let left = index <= self.log.commit() && configuration.role(self.config.id).is_none();
-        // Of two committed entries the later one has the greater id. A configuration of this
-        // node's own that is older than where it is no member is history, and one that is not
-        // committed and of an older term is void.
+        // Of two committed entries, the later one has the greater id. If this node's configuration
+        // has a lower id than the reported removal, it is either superseded, or uncommitted and of
+        // an older term, so that it can never be committed.
         let at = index.max(self.log.base());
         let known = self.log.id(at);
-        let told = self.told_removed.is_some() && self.told_removed >= known;
-        self.was_member && (left || told)
+        let reported = self.reported_removal.is_some() && self.reported_removal >= known;
+        self.was_member && (left || reported)
     }
 
-    /// The newest configuration may be another one now: a leader has progress for each member, and
-    /// everybody remembers whether it was one.
+    /// Updates the state that depends on the newest configuration: whether this node has been a
+    /// member, and a leader's progress for each member.
     pub(super) fn configuration_may_have_changed(&mut self) {
         let (_, configuration) = self.log.configuration();
         self.was_member |= configuration.role(self.config.id).is_some();
@@ -197,11 +198,11 @@ impl Raft {
             let progress = progress.or_insert_with(|| Progress::new(member.role, last));
             progress.role = member.role;
         }
-        self.note_matched_by_all();
+        self.update_matched_by_all();
     }
 
-    /// A leader's commit index went from `before` to what it is now: those that left are told, and
-    /// it hands over if it votes no longer itself.
+    /// Called after a leader's commit index has advanced from `before`. Notifies removed members,
+    /// and transfers leadership if this node is no longer a voter.
     pub(super) fn configurations_committed(&mut self, before: LogIndex) {
         let up_to = self.log.commit();
         let mut left: Vec<NodeId> = Vec::new();
@@ -213,7 +214,7 @@ impl Raft {
         }
         for id in left {
             if id != self.config.id {
-                self.tell_removed(id);
+                self.send_removed(id);
             }
         }
         let (index, configuration) = self.log.configuration();
@@ -222,20 +223,21 @@ impl Raft {
         }
     }
 
-    /// A node that is no member as far as the log is committed learns it, whatever it asked for: it
-    /// may have been down when it was removed.
-    pub(super) fn answer_stranger(&mut self, from: NodeId) {
+    /// Notifies the sender of a message if it is not in the committed configuration. It may have
+    /// been down when it was removed.
+    pub(super) fn notify_if_removed(&mut self, from: NodeId) {
         let commit = self.log.commit();
         let configuration = self.log.configuration_at(commit);
-        // A node without members was not added anywhere itself and can tell nobody anything.
-        let is_stranger = configuration
+        // A node with an empty configuration has not joined a cluster, and knows nothing about its
+        // members.
+        let is_non_member = configuration
             .is_some_and(|known| !known.members().is_empty() && known.role(from).is_none());
-        if is_stranger && from != self.config.id {
-            self.tell_removed(from);
+        if is_non_member && from != self.config.id {
+            self.send_removed(from);
         }
     }
 
-    fn tell_removed(&mut self, to: NodeId) {
+    fn send_removed(&mut self, to: NodeId) {
         if let Some(commit) = self.log.id(self.log.commit()) {
             let term = self.hard_state.term;
             let message = Message::Removed { term, commit };
@@ -243,16 +245,17 @@ impl Raft {
         }
     }
 
-    pub(super) fn removal_heard(&mut self, commit: EntryId) {
-        self.told_removed = self.told_removed.max(Some(commit));
+    pub(super) fn removal_received(&mut self, commit: EntryId) {
+        self.reported_removal = self.reported_removal.max(Some(commit));
         if self.is_removed() && matches!(self.role, Role::PreCandidate | Role::Candidate) {
             self.become_follower(self.hard_state.term, None);
         }
     }
 
-    /// A standby or spare that hears no leader asks the members whether it is one still; it has no
-    /// vote to ask for. Nobody answers a member.
-    pub(super) fn ask_whether_member(&mut self) {
+    /// Checks whether this node is still a member. A standby or spare without a leader does this,
+    /// because it sends no vote requests that would reveal its removal. Only a removed node gets a
+    /// response.
+    pub(super) fn probe_membership(&mut self) {
         let members = self.configuration().members().iter();
         let others: Vec<NodeId> = members
             .filter(|member| member.id != self.config.id && member.role != MemberRole::Spare)

@@ -1,13 +1,14 @@
 //! Model checking of elections and membership changes with `stateright`: every order of events in a
 //! small cluster of real replicas, within stated bounds.
 //!
-//! What is simplified makes more possible than there is, or leaves out what other tests cover:
-//! - a node may stand for election at any moment, as if its leader had told it to, so that neither
-//!   timers nor pre-votes hold it back;
+//! Each simplification either allows more behaviour than a real cluster, or omits what other tests
+//! cover:
+//! - a node may campaign at any moment, as in a leadership transfer, so that neither timers nor
+//!   pre-votes restrict it;
 //! - messages arrive in any order or never; none arrives twice;
-//! - a disk operation is complete at the end of the step that asked for it (torn and late writes
-//!   are the simulators' matter);
-//! - a node may crash and restart between any two steps; it does not know then what is committed.
+//! - a disk operation completes at the end of the step that issued it (the simulators cover torn
+//!   and late writes);
+//! - a node may crash and restart between any two steps, and then loses its commit index.
 
 use super::Raft;
 use crate::config::{Config, HardState, RestoredLog};
@@ -22,14 +23,14 @@ use stateright::{Checker, Model, Property};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// The property that nothing is broken.
-const SAFE: &str = "nothing is broken";
+/// The name of the safety property.
+const SAFE: &str = "no safety property is violated";
 
-/// How much is explored.
+/// The limits of the explored state space.
 #[derive(Clone, Copy, Debug)]
 struct Bounds {
     nodes: u64,
-    /// The first so many vote from the start; the others are standbys.
+    /// The number of initial voters. The other nodes are standbys.
     voters: u64,
     terms: u64,
     /// Proposals of all leaders together.
@@ -55,7 +56,7 @@ struct World {
     proposals: u8,
     changes: u8,
     crashes: u8,
-    /// What has happened so far, as the properties need it.
+    /// The history that the properties need.
     leaders: BTreeMap<Term, NodeId>,
     /// Each with the term of the leader that committed it.
     committed: Vec<(Entry, Term)>,
@@ -66,7 +67,8 @@ impl Hash for World {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         for node in &self.nodes {
             let raft = &node.raft;
-            // Timers and randomness play no part here, the ids of completed writes none anywhere.
+            // Timers and randomness do not affect the model, and the ids of completed writes never
+            // matter.
             raft.role.hash(hasher);
             raft.leader.hash(hasher);
             raft.votes.hash(hasher);
@@ -74,7 +76,7 @@ impl Hash for World {
             raft.noop.hash(hasher);
             raft.matched_by_all.hash(hasher);
             raft.was_member.hash(hasher);
-            raft.told_removed.hash(hasher);
+            raft.reported_removal.hash(hasher);
             raft.transfer.hash(hasher);
             raft.log.commit().hash(hasher);
             node.hard_state.hash(hasher);
@@ -118,8 +120,8 @@ fn decoded(frame: &[u8]) -> Message {
     codec::decode(header, body).expect("a frame of ours").1
 }
 
-/// Whether a message can still change its receiver, or what that one says to others. The rest is
-/// left out, as if it were lost.
+/// Whether a message can still affect its receiver, or the messages that the receiver sends. Other
+/// messages are omitted, as if they were lost.
 fn may_matter(receiver: &Raft, from: NodeId, message: &Message) -> bool {
     let HardState { term, vote } = receiver.hard_state;
     let current = message.term() == term;
@@ -136,8 +138,8 @@ fn may_matter(receiver: &Raft, from: NodeId, message: &Message) -> bool {
 }
 
 impl World {
-    /// States that differ in nothing else are one then.
-    fn forget_moot_messages(&mut self) {
+    /// Drops messages without effect, so that states that differ only in them are equal.
+    fn drop_irrelevant_messages(&mut self) {
         let Self { nodes, network, .. } = self;
         network.retain(|(from, to, frame)| {
             let node = nodes.get(to.0 as usize - 1);
@@ -158,12 +160,12 @@ impl Cluster {
             bootstrap = bootstrap.changed(&standby).expect("a role of a member");
         }
         config.bootstrap = bootstrap;
-        // So that lagging members may be promoted, which is worse than what may happen.
+        // Allow lagging members to be promoted, which is more than a real cluster permits.
         config.lag_entries_max = 100;
         config
     }
 
-    /// The node takes its effects; what they ask of the disk is done.
+    /// Takes the node's effects, and completes its disk operations.
     fn settle(&self, world: &mut World, at: NodeId) {
         loop {
             let node = &mut world.nodes[at.0 as usize - 1];
@@ -230,7 +232,7 @@ impl Cluster {
                 node.raft.step(Input::Persisted { io });
             }
         }
-        world.forget_moot_messages();
+        world.drop_irrelevant_messages();
     }
 
     fn restart(&self, world: &mut World, at: NodeId) {
@@ -254,8 +256,8 @@ impl Cluster {
 
     fn replica(&self, id: NodeId, hard_state: HardState, log: RestoredLog) -> Raft {
         let raft = Raft::new(self.config(id), hard_state, log);
-        let mut raft = raft.expect("what was saved belongs together");
-        // Nobody holds anybody back for having heard of a leader lately.
+        let mut raft = raft.expect("the saved state is consistent");
+        // Disable leader stickiness.
         raft.timers.leader_silent = u32::MAX / 2;
         raft
     }
@@ -290,7 +292,7 @@ impl Model for Cluster {
             let raft = &node.raft;
             let leads = raft.role == Role::Leader;
             let term = raft.hard_state.term.0;
-            if !leads && term < self.bounds.terms && raft.may_stand() {
+            if !leads && term < self.bounds.terms && raft.may_campaign() {
                 actions.push(Action::Stand(id));
             }
             if leads && world.proposals < self.bounds.proposals {
@@ -371,8 +373,8 @@ impl Model for Cluster {
     }
 }
 
-/// Explores everything within the bounds, and demands that it is as much as it was when the test
-/// was written: fewer states would mean that something cannot happen any more.
+/// Explores all states within the bounds, and checks that there are as many as when the test was
+/// written. Fewer states would mean that some behaviour has become unreachable.
 fn explore(bounds: Bounds, states_min: usize) {
     let cluster = Cluster { bounds };
     let checker = cluster.checker().threads(2).spawn_bfs().join();

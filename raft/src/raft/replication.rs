@@ -15,14 +15,14 @@ use crate::progress::{Mode, Progress};
 use crate::types::{LogIndex, NodeId};
 
 impl Raft {
-    /// A round of heartbeats, with a number of its own, if a tick or a read asks for one.
+    /// Starts a new round of heartbeats, if a tick or a read needs one.
     pub(super) fn start_round_if_due(&mut self) {
         if self.is_serving() && self.lease.is_valid() {
             for reader in self.reads.take_arrivals() {
-                self.answer_read(reader, self.log.commit());
+                self.release_read(reader, self.log.commit());
             }
         }
-        // Before its no-op is committed a leader does not know what earlier leaders committed, so
+        // Until its no-op is committed, a leader does not know what earlier leaders committed, so
         // the reads wait (thesis, 6.4).
         let reads_wait = self.is_serving() && self.reads.has_arrivals();
         let is_heartbeat = std::mem::take(&mut self.heartbeat_due);
@@ -42,8 +42,8 @@ impl Raft {
         for peer in peers.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.send_heartbeat(peer);
         }
-        // A sole voter needs nobody's echo.
-        self.answer_confirmed_reads();
+        // A sole voter needs no echo.
+        self.release_confirmed_reads();
     }
 
     pub(super) fn send_heartbeat(&mut self, to: NodeId) {
@@ -53,7 +53,7 @@ impl Raft {
             return;
         };
         let commit = self.log.commit().min(progress.match_index);
-        progress.told_commit = progress.told_commit.max(commit);
+        progress.sent_commit = progress.sent_commit.max(commit);
         // A peer that gets no entries learns from 0 that its data is not current.
         let commit = match progress.role.replicates() && progress.mode != Mode::Snapshot {
             true => commit,
@@ -71,17 +71,18 @@ impl Raft {
         );
     }
 
-    /// Tells the commit index to peers that no append has told it since the last tick.
-    pub(super) fn tell_commit(&mut self) {
+    /// Sends the commit index to the peers that no append has carried it to since the last tick.
+    pub(super) fn send_commit_index(&mut self) {
         if self.heartbeat_due {
             return;
         }
         let commit = self.log.commit();
-        let untold = |progress: &Progress| commit.min(progress.match_index) > progress.told_commit;
+        let is_behind =
+            |progress: &Progress| commit.min(progress.match_index) > progress.sent_commit;
         let peers: Vec<NodeId> = self
             .peers
             .iter()
-            .filter(|(_, peer)| untold(peer))
+            .filter(|(_, peer)| is_behind(peer))
             .map(|(&id, _)| id)
             .collect();
         for peer in peers {
@@ -89,11 +90,11 @@ impl Raft {
         }
     }
 
-    /// At each heartbeat: a peer that should have answered and did not may have missed a message.
+    /// Detects lost messages. It runs at each heartbeat, for peers whose response is overdue.
     ///
-    /// A probe is repeated, without entries. In replicate mode an empty append behind everything
-    /// that was sent is either accepted (the peer is just slow) or rejected (something is missing).
-    pub(super) fn look_for_losses(&mut self) {
+    /// A probe is retried without entries. In replicate mode, an empty append after all sent
+    /// entries is either accepted (the peer is just slow) or rejected (a message was lost).
+    pub(super) fn detect_lost_messages(&mut self) {
         let last = self.log.last();
         for progress in self.peers.values_mut() {
             let stalled = match progress.mode {
@@ -109,9 +110,9 @@ impl Raft {
         }
     }
 
-    /// Sends to each peer what it lacks, as far as its mode and window allow.
+    /// Sends each peer the entries that it lacks, as far as its mode and window allow.
     pub(super) fn replicate(&mut self) {
-        // Taken out, so that messages can be formed beside it.
+        // The map is moved out, so that `self` can be borrowed to build messages.
         let mut peers = std::mem::take(&mut self.peers);
         for (&peer, progress) in &mut peers {
             if !progress.role.replicates() || self.needs_snapshot(peer, progress) {
@@ -130,7 +131,7 @@ impl Raft {
         if progress.probe_sent {
             return;
         }
-        // The first probe brings entries along, because most of the time it finds agreement.
+        // The first probe carries entries, because the logs usually agree.
         let entries = if progress.nudge {
             Vec::new()
         } else {
@@ -144,10 +145,12 @@ impl Raft {
     fn fill_window(&mut self, peer: NodeId, progress: &mut Progress) {
         let nudge = std::mem::take(&mut progress.nudge);
         let mut sent = false;
-        while progress.next <= self.log.last() && progress.has_room(self.config.window_bytes_max) {
+        while progress.next <= self.log.last()
+            && progress.has_capacity(self.config.window_bytes_max)
+        {
             let entries = self.entries_for(progress);
             let Some(last) = entries.last().map(|entry| entry.index) else {
-                self.ask_storage(peer, progress);
+                self.request_entries(peer, progress);
                 break;
             };
             let bytes = entries.iter().map(entry_bytes).sum();
@@ -160,7 +163,8 @@ impl Raft {
         }
     }
 
-    /// The next message's entries: what storage has read for the peer, else from the cache.
+    /// The entries for the next message: those that storage has read for the peer, or else from the
+    /// cache.
     fn entries_for(&self, progress: &mut Progress) -> Vec<Entry> {
         let bytes_max = self.config.append_bytes_max;
         let staged = progress.take_staged(bytes_max);
@@ -171,8 +175,8 @@ impl Raft {
         }
     }
 
-    /// The peer needs entries that the cache has dropped.
-    fn ask_storage(&mut self, peer: NodeId, progress: &mut Progress) {
+    /// Requests entries for a peer that are no longer in the cache.
+    fn request_entries(&mut self, peer: NodeId, progress: &mut Progress) {
         assert!(
             progress.next < self.log.cache_first(),
             "the cache has what it claims to lack"
@@ -199,10 +203,10 @@ impl Raft {
         let commit = self.log.commit();
         let verified = entries.last().map_or(prev.index, |entry| entry.index);
         if progress.mode == Mode::Replicate {
-            progress.told_commit = progress.told_commit.max(commit.min(verified));
+            progress.sent_commit = progress.sent_commit.max(commit.min(verified));
         }
         let term = self.hard_state.term;
-        // Not held back for the leader's own disk: it writes at the same time (thesis, 10.2.1).
+        // This does not wait for the leader's own disk, which writes concurrently (thesis, 10.2.1).
         self.send(
             to,
             Message::Append {

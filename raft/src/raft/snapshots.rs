@@ -2,23 +2,23 @@
 
 use super::Raft;
 use crate::effect::{Effect, SnapshotResult};
+use crate::error::InstallError;
 use crate::membership::Configuration;
 use crate::progress::{Mode, Progress};
-use crate::refusal::InstallError;
 use crate::status::Role;
 use crate::types::{EntryId, LogIndex, NodeId};
 
 impl Raft {
-    /// Asks whether a snapshot that ends at `base` may take the place of everything here. If so,
-    /// this node takes no entries and does not stand for election until
-    /// [`Input::Installed`](crate::Input::Installed): begin with this when the files are complete
-    /// and only the switch is left to do. A switch that fails cannot be taken back; stop the node.
+    /// Starts the installation of a snapshot that ends at `base`. If it succeeds, this node accepts
+    /// no entries and does not campaign until [`Input::Installed`](crate::Input::Installed). Call
+    /// it when the files are complete and only the switch to them remains. A failed switch cannot
+    /// be undone: stop the node.
     ///
-    /// Losing the log that is there is safe: a log that does not hold the entry at `base`, which is
-    /// committed, holds nothing behind that place that can ever be committed.
+    /// Discarding the existing log is safe. The entry at `base` is committed, so a log that lacks
+    /// it has no later entry that can ever be committed.
     ///
     /// # Errors
-    /// The snapshot is not needed, or this is not the moment. Nothing has changed.
+    /// Fails if the snapshot is not needed, or cannot be installed now. Nothing changes.
     pub fn begin_install(&mut self, base: EntryId) -> Result<(), InstallError> {
         if let Some(EntryId { index: base, .. }) = self.installing {
             return Err(InstallError::Installing { base });
@@ -52,27 +52,29 @@ impl Raft {
             "a snapshot without members"
         );
         self.log.replace(base, configuration);
+        // Pending appends, and acknowledgements that wait for them, refer to the discarded log.
         self.io.replaced(base.index);
         self.matched_by_all = LogIndex::ZERO;
-        self.forget_settled_debt();
-        // An acknowledgement that waits for the disk speaks of the log that is gone.
+        self.clear_settled_debt();
         self.configuration_may_have_changed();
     }
 
-    /// Whether what is next for the peer lies below the log; then a snapshot is asked for.
+    /// Whether the peer needs entries from before the start of the log. If so, requests a snapshot.
     pub(super) fn needs_snapshot(&mut self, peer: NodeId, progress: &mut Progress) -> bool {
         if progress.mode != Mode::Snapshot && progress.next <= self.log.base() {
             progress.await_snapshot(self.log.base());
         }
-        if progress.mode == Mode::Snapshot && !progress.snapshot_asked && self.is_in_touch(progress)
+        if progress.mode == Mode::Snapshot
+            && !progress.snapshot_requested
+            && self.is_reachable(progress)
         {
-            progress.snapshot_asked = true;
+            progress.snapshot_requested = true;
             self.events.push(Effect::SendSnapshot { peer });
         }
         progress.mode == Mode::Snapshot
     }
 
-    fn is_in_touch(&self, progress: &Progress) -> bool {
+    fn is_reachable(&self, progress: &Progress) -> bool {
         progress.silent_ticks < self.config.heartbeat_ticks.saturating_mul(2)
     }
 
@@ -82,12 +84,12 @@ impl Raft {
             return;
         };
         match result {
-            // What the peer holds is for its own acknowledgement to say.
+            // Only the peer's own acknowledgement advances its match index.
             SnapshotResult::Installed { base } => {
                 let next = base.min(self.log.last()).next();
                 progress.probe_from(next);
             }
-            // What the peer needs is found out anew, by a probe that goes with the next heartbeat.
+            // A probe with the next heartbeat determines again what the peer needs.
             SnapshotResult::Failed => {
                 progress.probe_from(self.log.last().next());
                 progress.probe_sent = true;

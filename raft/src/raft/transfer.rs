@@ -2,29 +2,30 @@
 
 use super::Raft;
 use crate::effect::{Effect, TransferOutcome};
+use crate::error::{NotLeader, TransferError};
 use crate::message::Message;
-use crate::refusal::{NotLeader, TransferError};
 use crate::status::Role;
 use crate::types::{LogIndex, NodeId, Term};
 
-/// A transfer under way (thesis, 3.10).
+/// A leadership transfer in progress (thesis, 3.10).
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Transfer {
     to: NodeId,
     /// Ticks since it began.
     ticks: u32,
-    /// The target has everything and was told to stand.
-    told: bool,
+    /// The target has all entries, and was sent `TimeoutNow`.
+    timeout_now_sent: bool,
 }
 
 impl Raft {
-    /// Begins to hand leadership over to a voter, or with `None` to the one that is furthest. From
-    /// now on proposals are refused. The target is brought up to date, and then told to stand for
-    /// election at once. [`Effect::TransferEnded`] tells the end of it, within one election
+    /// Starts a leadership transfer to a voter, or with `None` to the most up-to-date one.
+    /// Proposals are rejected from now on. The target is brought up to date, and then instructed to
+    /// campaign immediately. [`Effect::TransferEnded`] reports the outcome within one election
     /// timeout.
     ///
     /// # Errors
-    /// The target is no other voter, is not in touch, or lacks too much. Nothing has changed.
+    /// Fails if the target is not another voter, is unreachable, or lags too far behind. Nothing
+    /// changes.
     pub fn transfer(&mut self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         if self.role != Role::Leader {
             let leader = self.leader;
@@ -34,19 +35,19 @@ impl Raft {
             return Err(TransferError::Transferring { to });
         }
         let to = match to {
-            None => self.furthest_voter().ok_or(TransferError::Nobody)?,
+            None => self.most_up_to_date_voter().ok_or(TransferError::Nobody)?,
             Some(to) => {
                 if to == self.config.id || !self.configuration().is_voter(to) {
                     return Err(TransferError::NotAVoter { to });
                 }
-                self.check_fit(to)?;
+                self.check_eligible(to)?;
                 to
             }
         };
         self.transfer = Some(Transfer {
             to,
             ticks: 0,
-            told: false,
+            timeout_now_sent: false,
         });
         Ok(to)
     }
@@ -55,14 +56,14 @@ impl Raft {
         self.transfer.map(|transfer| transfer.to)
     }
 
-    /// The fit voter with the most of the log; of equal ones the one with the lowest id.
-    fn furthest_voter(&self) -> Option<NodeId> {
+    /// The eligible voter with the highest match index. The lowest id wins a tie.
+    fn most_up_to_date_voter(&self) -> Option<NodeId> {
         let voters = self.other_voters();
-        let fit = voters
+        let eligible = voters
             .iter()
-            .filter(|&&voter| self.check_fit(voter).is_ok());
+            .filter(|&&voter| self.check_eligible(voter).is_ok());
         let matched = |id: &NodeId| self.peers.get(id).map(|progress| progress.match_index);
-        fit.copied().reduce(|best, other| {
+        eligible.copied().reduce(|best, other| {
             if matched(&other) > matched(&best) {
                 other
             } else {
@@ -71,23 +72,23 @@ impl Raft {
         })
     }
 
-    /// At the end of each turn: the target is told to stand as soon as it has everything.
+    /// Sends `TimeoutNow` as soon as the target has all entries. Runs at the end of each iteration.
     pub(super) fn drive_transfer(&mut self) {
-        let Some(transfer) = self.transfer.filter(|transfer| !transfer.told) else {
+        let Some(transfer) = self.transfer.filter(|transfer| !transfer.timeout_now_sent) else {
             return;
         };
         let matched = self.peers.get(&transfer.to);
         let matched = matched.map_or(LogIndex::ZERO, |progress| progress.match_index);
         if matched == self.log.last() {
-            self.tell_to_stand(transfer.to);
+            self.send_timeout_now(transfer.to);
             self.transfer = Some(Transfer {
-                told: true,
+                timeout_now_sent: true,
                 ..transfer
             });
         }
     }
 
-    /// A transfer that takes too long is given up, and also one whose target lost its vote.
+    /// Abandons a transfer that takes too long, or whose target is no longer a voter.
     pub(super) fn tick_transfer(&mut self) {
         let Some(transfer) = &mut self.transfer else {
             return;
@@ -105,32 +106,32 @@ impl Raft {
         }
     }
 
-    /// Stops leading on its own account, and has the best voter stand at once, so that the others
+    /// Steps down, and makes the most up-to-date voter campaign immediately, so that the others
     /// need not wait for their timeouts.
     pub(super) fn resign(&mut self) {
         assert_eq!(self.role, Role::Leader);
-        // So that the others learn of what is committed, first of all of a change of members.
+        // Send the commit index first, so that the others learn of a committed membership change.
         for peer in self.peers.keys().copied().collect::<Vec<_>>() {
             self.send_heartbeat(peer);
         }
-        if let Some(successor) = self.furthest_voter() {
-            self.tell_to_stand(successor);
+        if let Some(successor) = self.most_up_to_date_voter() {
+            self.send_timeout_now(successor);
         }
         self.become_follower(self.hard_state.term, None);
     }
 
-    /// From here on no lease of this term is valid: the message may arrive at any time, and those
-    /// who vote then do not wait for this leader's lease to end.
-    fn tell_to_stand(&mut self, to: NodeId) {
+    /// This revokes the lease for the rest of the term: the message may arrive at any time, and
+    /// voters in that election do not wait for the lease to expire.
+    fn send_timeout_now(&mut self, to: NodeId) {
         self.lease.end();
         let term = self.hard_state.term;
         self.send(to, Message::TimeoutNow { term });
     }
 
-    /// The leader wants this node to take over.
-    pub(super) fn told_to_stand(&mut self, from: NodeId, term: Term) {
+    /// Campaigns if the current leader requested it.
+    pub(super) fn timeout_now_received(&mut self, from: NodeId, term: Term) {
         let is_leader = term == self.hard_state.term && self.leader == Some(from);
-        if is_leader && self.may_stand() {
+        if is_leader && self.may_campaign() {
             self.campaign(true);
         }
     }

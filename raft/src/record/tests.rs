@@ -126,7 +126,7 @@ fn a_record_takes_whole_blocks() {
 }
 
 #[test]
-fn a_record_says_what_was_written() {
+fn a_record_decodes_to_the_written_fields() {
     let mut record = vec![0xee; 4096];
     let crc = encode_record(&place(), &entry(b"payload"), &mut record);
     let (header, payload) = decode_record(&record).expect("a record");
@@ -144,14 +144,14 @@ fn a_record_says_what_was_written() {
 fn every_flipped_bit_is_found() {
     for record in [encoded(b"payload"), encoded_v3(&[7; 5_000])] {
         for bit in 0..record.len() * 8 {
-            let mut damaged = record.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode_record(&damaged).is_err(), "bit {bit}");
+            let mut corrupt = record.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode_record(&corrupt).is_err(), "bit {bit}");
         }
     }
 }
 
-/// Repairs the header checksum, so that what lies behind it is tested.
+/// Fixes the header checksum, so that the later checks are tested.
 fn sealed(mut record: Vec<u8>) -> Vec<u8> {
     let crc = crc32fast::hash(&record[..HEADER_CRC_AT]);
     record[HEADER_CRC_AT..RECORD_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
@@ -159,7 +159,7 @@ fn sealed(mut record: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn what_this_version_never_writes_is_named() {
+fn invalid_records_are_reported_with_their_cause() {
     let check = |change: fn(&mut Vec<u8>), text: &str| {
         let mut record = encoded(b"payload");
         change(&mut record);
@@ -204,7 +204,7 @@ fn what_this_version_never_writes_is_named() {
 
 proptest! {
     #[test]
-    fn records_survive(
+    fn records_round_trip(
         payload in prop::collection::vec(any::<u8>(), 0..9000),
         index in 0x51u64..1 << 60, term in 0x61u64..1 << 60,
         durable: u64, commit: u64, crc: u32, kind in 1u8..4,
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn compressed_records_survive(
+    fn compressed_records_round_trip(
         runs in prop::collection::vec(
             (prop::collection::vec(any::<u8>(), 1..900), 1..20usize), 0..9,
         ),
@@ -261,7 +261,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_no_record_and_no_panic(
+    fn random_bytes_are_rejected_without_a_panic(
         mut bytes in prop::collection::vec(any::<u8>(), 0..5000), seal: bool, kind in 0u8..5,
         version in 2u16..4,
     ) {

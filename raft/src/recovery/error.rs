@@ -3,43 +3,43 @@
 use crate::record::RecordIdentity;
 use crate::types::{EntryId, LogIndex, Term};
 
-/// What proves that a damaged or missing record was durable once.
+/// The proof that a corrupt or missing record was once durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Evidence {
-    /// A record that was written later says so.
+    /// A later record reports it as durable.
     #[error("the record {index} in segment {segment} was written when {durable_upto} was durable")]
     LaterRecord {
         /// The segment of the later record.
         segment: u64,
         /// The index of the later record.
         index: LogIndex,
-        /// What was durable when it was written.
+        /// The durable index when it was written.
         durable_upto: LogIndex,
     },
-    /// The hard state says so.
+    /// The hard state reports it as durable.
     #[error("the hard state records that {index} of epoch {epoch} was durable")]
     DurableMark {
-        /// What was durable.
+        /// The durable index.
         index: LogIndex,
         /// The epoch of the mark; 0 if unknown.
         epoch: u64,
     },
-    /// The log was cut behind it, so that it was durable.
+    /// The log was compacted up to or beyond it, so it was durable.
     #[error("the log starts after {index}, whose record is kept")]
     Base {
         /// The index of the base.
         index: LogIndex,
     },
-    /// A record that was written later, or this one itself, lies in its place.
+    /// This record or a later one was written here, but belongs to another segment.
     #[error("the record {index} of segment {segment} is stored here")]
     Misplaced {
-        /// The segment that the record names.
+        /// The segment in the record's header.
         segment: u64,
         /// The index of the record.
         index: LogIndex,
     },
-    /// A later segment of the same epoch goes on behind it.
+    /// A later segment of the same epoch continues after it.
     #[error("segment {segment} continues with {index}")]
     LaterSegment {
         /// The later segment.
@@ -47,7 +47,7 @@ pub enum Evidence {
         /// Its first index.
         index: LogIndex,
     },
-    /// A later epoch starts behind it.
+    /// A later epoch starts after it.
     #[error("the epoch {epoch} in segment {segment} starts at {first}")]
     LaterEpoch {
         /// A segment of the later epoch.
@@ -57,8 +57,8 @@ pub enum Evidence {
         /// Its first index.
         first: LogIndex,
     },
-    /// A later epoch follows on another entry than the one that is left: the epoch that held it is
-    /// gone.
+    /// A later epoch follows a different entry than the one that was found, so the epoch that held
+    /// the right entry is missing.
     #[error(
         "the epoch {epoch} in segment {segment} follows {index} of {term}, which is missing, and \
          not that of {found}"
@@ -72,17 +72,16 @@ pub enum Evidence {
         index: LogIndex,
         /// The term of that entry.
         term: Term,
-        /// The term of the entry that is left there.
+        /// The term of the entry that was found at that index.
         found: Term,
     },
 }
 
-/// A place where the log was durable, and is damaged or missing now.
+/// A position at which the log was durable, and is now corrupt or missing.
 ///
-/// The log that was recovered ends before it; long before, where only what is known to be committed
-/// is sure to be no void record. A node that is alone must not go on with that: what it
-/// acknowledged would be lost in silence. A member of a cluster may, if it makes its
-/// [debt](Fault::debt) durable first.
+/// The recovered log ends before it, and much earlier if only the committed records are certain to
+/// be valid. A single node must not continue with that log, because it would silently lose
+/// acknowledged entries. A cluster member may, if it first makes its [debt](Fault::debt) durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the record {index} at offset {offset} of segment {segment} was durable, but is now corrupt or \
@@ -95,30 +94,30 @@ pub struct Fault {
     pub offset: u64,
     /// Its index.
     pub index: LogIndex,
-    /// What proves that it was durable.
+    /// The proof that it was durable.
     pub evidence: Evidence,
-    /// The end of the log as the headers tell it that are left.
+    /// The end of the log according to the remaining headers.
     pub(super) end: EntryId,
-    /// The newest configuration of which a header tells; 0 if there is none.
+    /// The index of the newest configuration in any header; 0 if there is none.
     pub(super) configuration: LogIndex,
-    /// The highest index of which the evidence speaks.
+    /// The highest index that the durable mark proves durable.
     pub(super) proven: LogIndex,
-    /// Nothing is left of the newest epoch, so that it is not known which terms it held.
-    pub(super) newest_is_gone: bool,
-    /// There was an epoch behind the one with the damage. Another one, of which nothing is left,
-    /// may have been between them, and have voided what is before the damage.
-    pub(super) voided_from_is_unknown: bool,
+    /// The newest epoch is missing entirely, so its terms are unknown.
+    pub(super) newest_is_missing: bool,
+    /// There was an epoch after the corrupt one. A missing epoch between the two may have
+    /// invalidated records before the corruption.
+    pub(super) invalidated_from_is_unknown: bool,
 }
 
 impl Fault {
-    /// What this node may have acknowledged before the damage. `term` is that of its hard state,
-    /// which no entry exceeds.
+    /// The last entry that this node may have acknowledged before the corruption, or an upper bound
+    /// of it. `term` is the term of its hard state, which no entry exceeds.
     pub fn debt(&self, term: Term) -> EntryId {
         let bound = EntryId {
             term,
             index: self.proven,
         };
-        if self.newest_is_gone {
+        if self.newest_is_missing {
             return bound.max(self.end);
         }
         if self.proven <= self.end.index {
@@ -128,12 +127,12 @@ impl Fault {
     }
 }
 
-/// Why a log cannot be recovered. Nothing may be written to it, and this node may not vote as if
-/// it had forgotten.
+/// Why a log cannot be recovered. Nothing may be written to it, and this node must not vote as if
+/// its log were empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
-    /// A record of another cluster, shard or life of the data directory.
+    /// A record of another cluster, shard or incarnation of the data directory.
     #[error(
         "the record at offset {offset} of segment {segment} belongs to cluster \
          {:032x}, shard {}, incarnation {:016x}, but this log to cluster {:032x}, shard {}, \
@@ -145,12 +144,12 @@ pub enum RecoveryError {
         segment: u64,
         /// Where the record is, in bytes.
         offset: u64,
-        /// Whose record it is.
+        /// The identity in the record.
         found: RecordIdentity,
-        /// Whose log this is.
+        /// The identity of this log.
         expected: RecordIdentity,
     },
-    /// A record that another version of this program wrote.
+    /// A record that another version of Ringlite wrote.
     #[error(
         "the record at offset {offset} of segment {segment} has format version {found}, which this \
          version cannot read: start the newer version that wrote it"
@@ -163,7 +162,7 @@ pub enum RecoveryError {
         /// Its format version.
         found: u16,
     },
-    /// Whole records that contradict each other. No crash or damage does that; a bug did.
+    /// Intact records contradict each other. Only a bug can cause that, not a crash or corruption.
     #[error("the record at offset {offset} of segment {segment} violates the rule that {rule}")]
     Inconsistent {
         /// The segment.

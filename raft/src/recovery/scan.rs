@@ -8,22 +8,21 @@ use crate::record::{
 use crate::types::{EntryId, LogIndex, Term};
 use std::fmt;
 
-/// Why a segment does not go on, where something is there.
+/// Why the records of a segment stop although more was written to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// There is no whole record.
+    /// There is no intact record.
     Record(RecordError),
-    /// There is a whole record, but not the one that was written after the one before it.
+    /// There is an intact record, but it was not written after the preceding one.
     Chain,
-    /// There is nothing of this life of the segment, but whole headers of it follow.
+    /// This block was not written in the current use of the file, but intact headers follow.
     Hole,
-    /// There is a whole record that was written for a later segment: a write went to the wrong
-    /// place.
+    /// There is an intact record of a later segment: a misdirected write.
     Misplaced {
-        /// The number of the segment that the record names.
+        /// The segment number in the record's header.
         named: u64,
     },
-    /// There is a whole record of another log.
+    /// There is an intact record of another log.
     Foreign,
 }
 
@@ -41,32 +40,32 @@ impl fmt::Display for Damage {
     }
 }
 
-/// What one segment holds.
+/// The contents of one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentScan {
     /// The number of the segment.
     pub segment: u64,
-    /// Whole records from the start on, each with its offset in bytes.
+    /// The consecutive intact records from the start of the segment, each with its byte offset.
     pub(super) records: Vec<(u64, RecordHeader)>,
-    /// Where they end, in bytes.
+    /// The byte offset at which they end.
     pub(super) end_offset: u64,
-    /// What is wrong there; `None` for the end of the segment, or if nothing was written from there
-    /// on.
+    /// The defect at that offset; `None` at the end of the segment, or if nothing was written after
+    /// it.
     pub(super) damage: Option<Damage>,
-    /// Whole headers at or after `end_offset`. Their payloads may be damaged.
+    /// Intact headers at or after `end_offset`. Their payloads may be corrupt.
     pub(super) after: Vec<RecordHeader>,
-    /// Whole headers there that name a later segment of this log.
+    /// Intact headers at or after `end_offset` that belong to a later segment of this log.
     pub(super) strays: Vec<RecordHeader>,
 }
 
 impl SegmentScan {
-    /// The whole records from the start on, each with its offset in bytes.
+    /// The consecutive intact records from the start of the segment, each with its byte offset.
     pub fn records(&self) -> &[(u64, RecordHeader)] {
         &self.records
     }
 
-    /// Where they end, in bytes, and what is wrong there; `None` if nothing was written from there
-    /// on.
+    /// The byte offset at which the records end, and the defect there; `None` if nothing was
+    /// written after them.
     pub fn end(&self) -> (u64, Option<Damage>) {
         (self.end_offset, self.damage)
     }
@@ -76,8 +75,8 @@ impl SegmentScan {
         Some(self.any_header()?.place.epoch)
     }
 
-    /// The entry before the first one of that epoch. Its term is 0 if it is not known, or there is
-    /// none.
+    /// The entry before the first one of that epoch. Its term is 0 if it is unknown or does not
+    /// exist.
     pub fn follows_on(&self) -> Option<EntryId> {
         let place = self.any_header()?.place;
         Some(EntryId {
@@ -86,12 +85,12 @@ impl SegmentScan {
         })
     }
 
-    /// How many whole headers are behind the place where the records end.
+    /// The number of intact headers after the end of the records.
     pub fn headers_behind(&self) -> usize {
         self.after.len()
     }
 
-    /// All whole headers, in order of offset.
+    /// All intact headers, in order of offset.
     pub(super) fn headers(&self) -> impl Iterator<Item = &RecordHeader> {
         self.records
             .iter()
@@ -104,17 +103,17 @@ impl SegmentScan {
         self.headers().next()
     }
 
-    /// Whether nothing was written to it in this life.
+    /// Whether nothing was written in the current use of the file.
     pub(super) fn is_unused(&self) -> bool {
         self.records.is_empty() && self.damage.is_none()
     }
 }
 
-/// Reads one segment. Damage is not an error here: [`recover`](crate::recover) judges it.
+/// Scans one segment. Corruption is not an error here: [`recover`](crate::recover) classifies it.
 ///
 /// # Errors
-/// Nothing of this log is there, but something of another one: the file got here by mistake. Or
-/// whole records contradict each other, or are of another version.
+/// Fails if the file has records of another log and none of this one, so it was put here by
+/// mistake. Also fails if intact records contradict each other or have an unknown version.
 pub fn scan_segment(
     bytes: &[u8],
     segment: u64,
@@ -140,7 +139,8 @@ pub fn scan_segment(
 }
 
 impl SegmentScan {
-    /// Records from the start on; returns what ends them, if it is damage.
+    /// Collects the records from the start of the segment, and returns the defect that ends them,
+    /// if any.
     fn walk(
         &mut self,
         bytes: &[u8],
@@ -163,7 +163,7 @@ impl SegmentScan {
                         found,
                     });
                 }
-                Err(_) if self.is_of_earlier_life(block, identity) => return Ok(None),
+                Err(_) if self.is_from_earlier_use(block, identity) => return Ok(None),
                 Err(error) => return Ok(Some(Damage::Record(error))),
             };
             if header.place.identity != *identity {
@@ -188,9 +188,9 @@ impl SegmentScan {
         }
     }
 
-    /// Whether a block without a whole record is as it was before this life of the segment: zeros,
-    /// the inside of an old record, or the header of one whose payload is partly overwritten.
-    fn is_of_earlier_life(&self, block: &[u8], identity: &RecordIdentity) -> bool {
+    /// Whether a block without an intact record is left from an earlier use of the file: zeros, the
+    /// inside of an old record, or the header of an old record whose payload is partly overwritten.
+    fn is_from_earlier_use(&self, block: &[u8], identity: &RecordIdentity) -> bool {
         match decode_header(block) {
             Ok(RecordHeader { place, .. }) => {
                 place.identity == *identity && place.segment < self.segment
@@ -202,7 +202,7 @@ impl SegmentScan {
         }
     }
 
-    /// Whose log the record is from that the segment begins with.
+    /// The error for a segment that starts with a record of another log.
     fn wrong_identity(&self, bytes: &[u8], expected: &RecordIdentity) -> RecoveryError {
         let found = decode_header(bytes).map_or(*expected, |header| header.place.identity);
         RecoveryError::WrongIdentity {
@@ -235,8 +235,8 @@ impl SegmentScan {
         })
     }
 
-    /// Every later block that starts with a whole header of this log and segment. Returns whether
-    /// any is of this log, in whatever life of the segment it was written.
+    /// Collects the intact headers of this log and segment in the remaining blocks. Returns whether
+    /// any header belongs to this log, including those from earlier uses of the file.
     fn gather_evidence(
         &mut self,
         bytes: &[u8],
@@ -244,7 +244,7 @@ impl SegmentScan {
     ) -> Result<bool, RecoveryError> {
         let mut offset = self.end_offset as usize;
         let mut is_ours = false;
-        // Where the next record belongs, and what it names.
+        // The expected offset of the next record, and its expected `previous_header_crc`.
         let mut due = (
             offset,
             self.records.last().map_or(0, |(_, last)| last.header_crc),
@@ -255,18 +255,19 @@ impl SegmentScan {
             {
                 is_ours = true;
                 if header.place.segment < self.segment {
-                    // Nothing newer is in a whole record, whatever its payload looks like.
+                    // An intact old record contains no newer one, whatever its payload looks like.
                     let whole = decode_record(&bytes[offset..]).is_ok();
                     let payload_bytes = if whole { header.payload_bytes } else { 0 };
                     offset += record_bytes(payload_bytes as usize);
                     continue;
                 }
                 let at = offset as u64;
-                // Its payload is a client's, and nothing else was written there since: unless a
-                // write has gone to the wrong place, where others were then to go.
+                // Skip the payload, which is client data and has not been overwritten since. The
+                // exception is a misdirected write, whose blocks later records were still written
+                // to.
                 let extent = record_bytes(header.payload_bytes as usize);
-                let is_its_place = (offset, header.place.previous_header_crc) == due;
-                if is_its_place || decode_record(&bytes[offset..]).is_ok() {
+                let is_expected = (offset, header.place.previous_header_crc) == due;
+                if is_expected || decode_record(&bytes[offset..]).is_ok() {
                     due = (offset + extent, header.header_crc);
                     offset += extent;
                 } else {
@@ -294,7 +295,7 @@ impl SegmentScan {
     }
 }
 
-/// Which epoch it is, and what it follows on.
+/// The epoch, its first index, and the term of the preceding entry.
 fn epoch_of(place: &RecordPlace) -> (u64, LogIndex, Term) {
     (place.epoch, place.epoch_first, place.epoch_previous_term)
 }

@@ -1,8 +1,8 @@
 //! One test for each row of the decision table, and properties of random logs.
 
-mod behind_a_base;
-mod faulty;
-mod gone;
+mod compacted;
+mod corruption;
+mod missing_segments;
 
 use super::*;
 use crate::entry::Entry;
@@ -31,7 +31,7 @@ struct Writer {
     next: u64,
     durable: u64,
     kind: EntryKind,
-    /// What any record names as committed.
+    /// The highest commit index in any record.
     commit: u64,
     term: u64,
     /// The terms of the entries, from index 1 on.
@@ -56,7 +56,7 @@ impl Writer {
         }
     }
 
-    /// One write of `count` records of a block each; it completes.
+    /// Performs one complete write of `count` records of one block each.
     fn write(mut self, count: u64) -> Writer {
         self.commit = self.commit.max(self.durable / 2);
         for _ in 0..count {
@@ -96,8 +96,8 @@ impl Writer {
         log
     }
 
-    /// The same epoch goes on in a fresh segment: a file that holds what the first one does, of
-    /// whose second record only the inside is left.
+    /// Continues the epoch in a fresh segment. Its file is reused: a copy of the first segment, in
+    /// which the second block looks like the inside of a record.
     fn segment(mut self) -> Writer {
         let mut file = self.segments[0].clone();
         file[RECORD_ALIGN..2 * RECORD_ALIGN].fill(b'p');
@@ -116,7 +116,7 @@ impl Writer {
         self.segment()
     }
 
-    fn damage(mut self, segment: usize, block: usize) -> Writer {
+    fn corrupt(mut self, segment: usize, block: usize) -> Writer {
         self.segments[segment - 1][block * RECORD_ALIGN + 150] ^= 1;
         self
     }
@@ -136,7 +136,7 @@ impl Writer {
         self.recover_from(1, NO_BASE, mark)
     }
 
-    /// The log behind `base`, from the segments from `first` on.
+    /// Recovers the log after `base`, starting with segment `first`.
     fn recover_from(
         &self,
         first: u64,
@@ -147,52 +147,54 @@ impl Writer {
         let scans = numbered
             .filter(|(number, _)| *number >= first)
             .map(|(number, bytes)| scan_segment(bytes, number, &IDENTITY));
-        judged(recover(
-            scans.collect::<Result<_, _>>().map_err(Failure::Refused)?,
+        classified(recover(
+            scans.collect::<Result<_, _>>().map_err(Failure::Rejected)?,
             mark,
             base,
         ))
     }
 }
 
-/// Why a log is not whole.
+/// Why a log was not recovered completely.
 #[derive(Clone, Debug)]
 enum Failure {
-    /// It is corrupt, and was recovered up to the damage.
-    Faulty(Box<RecoveredLog>, Fault),
-    /// It is no log.
-    Refused(RecoveryError),
+    /// It is corrupt, and was recovered up to the corruption.
+    Corrupt(Box<RecoveredLog>, Fault),
+    /// It is not a valid log.
+    Rejected(RecoveryError),
 }
 
 impl Failure {
-    fn refusal(&self) -> RecoveryError {
+    fn rejection(&self) -> RecoveryError {
         match self {
-            Failure::Refused(error) => *error,
-            Failure::Faulty(_, fault) => panic!("called corrupt and not refused: {fault}"),
+            Failure::Rejected(error) => *error,
+            Failure::Corrupt(_, fault) => {
+                panic!("reported as corrupt instead of rejected: {fault}")
+            }
         }
     }
 }
 
-fn judged(outcome: Result<RecoveredLog, RecoveryError>) -> Result<RecoveredLog, Failure> {
-    let found = outcome.map_err(Failure::Refused)?;
+fn classified(outcome: Result<RecoveredLog, RecoveryError>) -> Result<RecoveredLog, Failure> {
+    let found = outcome.map_err(Failure::Rejected)?;
     match found.fault {
-        Some(fault) => Err(Failure::Faulty(Box::new(found), fault)),
+        Some(fault) => Err(Failure::Corrupt(Box::new(found), fault)),
         None => Ok(found),
     }
 }
 
-fn faulty(outcome: Result<RecoveredLog, Failure>) -> (Box<RecoveredLog>, Fault) {
+fn expect_corrupt(outcome: Result<RecoveredLog, Failure>) -> (Box<RecoveredLog>, Fault) {
     match outcome {
-        Err(Failure::Faulty(found, fault)) => (found, fault),
-        other => panic!("not called corrupt: {other:?}"),
+        Err(Failure::Corrupt(found, fault)) => (found, fault),
+        other => panic!("not reported as corrupt: {other:?}"),
     }
 }
 
 fn evidence(outcome: Result<RecoveredLog, Failure>, wanted: u64) -> Evidence {
-    let (found, fault) = faulty(outcome);
+    let (found, fault) = expect_corrupt(outcome);
     assert_eq!(fault.index.0, wanted, "{fault}");
     // It ends before the fault, but never before its base.
-    let kept = match fault.voided_from_is_unknown {
+    let kept = match fault.invalidated_from_is_unknown {
         true => found.commit,
         false => fault.index.prev(),
     };
@@ -208,9 +210,9 @@ fn check_log(outcome: Result<RecoveredLog, Failure>, last: u64, cut: Option<u64>
     assert_eq!(indexes, (1..=last).collect::<Vec<_>>());
 }
 
-/// The place of the damage that the operator is told.
+/// The position of the corruption that is reported to the operator.
 fn place_of(outcome: Result<RecoveredLog, Failure>) -> (u64, u64) {
-    let (_, fault) = faulty(outcome);
+    let (_, fault) = expect_corrupt(outcome);
     (fault.segment, fault.offset)
 }
 
@@ -225,15 +227,15 @@ const fn id(term: u64, index: u64) -> EntryId {
 }
 
 #[test]
-fn row_1_superseded_a_torn_tail_that_a_later_epoch_replaced_is_history() {
+fn row_1_superseded_a_torn_tail_that_a_later_epoch_replaced_is_ignored() {
     let log = Writer::new()
         .write(2)
         .write(2)
-        .damage(1, 2)
+        .corrupt(1, 2)
         .epoch(3)
         .write(2);
     check_log(log.recover(NO_MARK), 4, None);
-    // Also when the old tail is whole: a truncation.
+    // The same holds for a truncation, where the old tail is intact.
     let log = Writer::new().write(4).epoch(3).write(1);
     let found = log.recover(NO_MARK).expect("a log");
     assert_eq!(
@@ -256,24 +258,24 @@ fn row_1_superseded_a_torn_tail_that_a_later_epoch_replaced_is_history() {
 }
 
 #[test]
-fn row_2_continued_a_segment_that_was_full_goes_on_in_the_next() {
+fn row_2_continued_a_full_segment_continues_in_the_next() {
     let log = Writer::new().write(3).segment().write(3);
     check_log(log.recover(NO_MARK), 6, None);
-    // Damage in the unused rest of the first segment hurts nobody.
-    check_log(log.damage(1, 5).recover(NO_MARK), 6, None);
+    // Corruption in the unused rest of the first segment is harmless.
+    check_log(log.corrupt(1, 5).recover(NO_MARK), 6, None);
 }
 
 #[test]
-fn row_3_corrupt_a_later_record_says_that_it_was_durable() {
+fn row_3_corrupt_a_later_record_proves_that_it_was_durable() {
     let log = Writer::new().write(1).write(1).write(1);
-    let found = evidence(log.damage(1, 1).recover(NO_MARK), 2);
-    let said = Evidence::LaterRecord {
+    let found = evidence(log.corrupt(1, 1).recover(NO_MARK), 2);
+    let proof = Evidence::LaterRecord {
         segment: 1,
         index: LogIndex(3),
         durable_upto: LogIndex(2),
     };
-    assert_eq!(found, said);
-    // From a later segment, with the damaged header unreadable.
+    assert_eq!(found, proof);
+    // The evidence is in a later segment, and the corrupt header is unreadable.
     let log = Writer::new()
         .write(2)
         .segment()
@@ -281,27 +283,27 @@ fn row_3_corrupt_a_later_record_says_that_it_was_durable() {
         .write(1)
         .break_header(2, 0);
     evidence(log.recover(NO_MARK), 3);
-    // Zeros instead of the record are no better.
+    // Zeros in place of the record are corruption too.
     let log = Writer::new().write(1).write(1).write(1).zero(1, 1);
     evidence(log.recover(NO_MARK), 2);
 }
 
 #[test]
-fn a_change_of_the_members_behind_a_fault_is_noticed() {
-    let log = |log: Writer| faulty(log.recover(NO_MARK)).0;
+fn a_membership_change_after_a_fault_is_detected() {
+    let log = |log: Writer| expect_corrupt(log.recover(NO_MARK)).0;
     let before = Writer::new().change_members().write(1).write(1).write(1);
-    assert!(!log(before.damage(1, 1)).lacks_members());
-    let behind = || Writer::new().write(1).write(1).change_members().write(1);
-    assert!(log(behind().damage(1, 1)).lacks_members());
-    assert!(log(behind().damage(1, 1).damage(1, 2)).lacks_members());
-    // A later epoch has voided it.
-    let voided = behind().epoch(3).write(1).write(1);
-    assert!(!log(voided.damage(1, 1)).lacks_members());
+    assert!(!log(before.corrupt(1, 1)).lacks_members());
+    let after_fault = || Writer::new().write(1).write(1).change_members().write(1);
+    assert!(log(after_fault().corrupt(1, 1)).lacks_members());
+    assert!(log(after_fault().corrupt(1, 1).corrupt(1, 2)).lacks_members());
+    // A later epoch has invalidated it.
+    let invalidated = after_fault().epoch(3).write(1).write(1);
+    assert!(!log(invalidated.corrupt(1, 1)).lacks_members());
 }
 
 #[test]
-fn row_3_the_damaged_first_record_of_an_epoch_is_known_by_the_headers_after_it() {
-    // 1..6, truncated from 3; the first record of the new epoch is damaged after it was durable.
+fn row_3_later_headers_reveal_a_corrupt_first_record_of_an_epoch() {
+    // 1..6, truncated from 3. The first record of the new epoch is corrupted after it was durable.
     let log = Writer::new()
         .write(6)
         .epoch(3)
@@ -312,14 +314,14 @@ fn row_3_the_damaged_first_record_of_an_epoch_is_known_by_the_headers_after_it()
 }
 
 #[test]
-fn row_4_corrupt_the_durable_mark_says_so() {
-    let log = Writer::new().write(2).write(1).damage(1, 2);
+fn row_4_corrupt_the_durable_mark_covers_it() {
+    let log = Writer::new().write(2).write(1).corrupt(1, 2);
     check_log(log.recover(LogIndex(2)), 2, Some(3));
-    let said = Evidence::DurableMark {
+    let proof = Evidence::DurableMark {
         index: LogIndex(3),
         epoch: 0,
     };
-    assert_eq!(evidence(log.recover(LogIndex(3)), 3), said);
+    assert_eq!(evidence(log.recover(LogIndex(3)), 3), proof);
     // Zeros, or no segments at all, where the mark promises records.
     evidence(
         Writer::new()
@@ -329,18 +331,18 @@ fn row_4_corrupt_the_durable_mark_says_so() {
             .recover(LogIndex(3)),
         3,
     );
-    evidence(judged(recover(Vec::new(), LogIndex(1), NO_BASE)), 1);
+    evidence(classified(recover(Vec::new(), LogIndex(1), NO_BASE)), 1);
     evidence(Writer::new().recover(LogIndex(1)), 1);
 }
 
 #[test]
-fn row_4_a_mark_of_an_older_epoch_says_nothing_about_a_newer_one() {
+fn row_4_a_mark_of_an_older_epoch_does_not_cover_a_newer_one() {
     let log = Writer::new()
         .write(6)
         .epoch(3)
         .write(1)
         .write(2)
-        .damage(2, 1);
+        .corrupt(2, 1);
     let mark = |epoch, index| DurableMark {
         epoch,
         index: LogIndex(index),
@@ -350,15 +352,15 @@ fn row_4_a_mark_of_an_older_epoch_says_nothing_about_a_newer_one() {
 }
 
 #[test]
-fn row_4_an_epoch_that_the_mark_knows_and_nobody_else_was_lost() {
-    // 1..6, truncated from 3; the only record of the new epoch is damaged beyond recognition.
+fn row_4_the_mark_reveals_a_missing_epoch() {
+    // 1..6, truncated from 3. The only record of the new epoch has a corrupt header.
     let log = Writer::new().write(6).epoch(3).write(1).break_header(2, 0);
     let mark = DurableMark {
         epoch: 2,
         index: LogIndex(3),
     };
-    let (found, fault) = faulty(log.recover(mark));
-    // What the lost epoch has voided is not known, and nothing is known to be committed.
+    let (found, fault) = expect_corrupt(log.recover(mark));
+    // It is unknown which records the lost epoch invalidated, and none is known to be committed.
     assert_eq!((fault.index, found.last), (LogIndex(7), LogIndex(0)));
     // Without the mark it is the torn first write of the epoch, and nothing was lost.
     check_log(
@@ -375,20 +377,20 @@ fn row_4_an_epoch_that_the_mark_knows_and_nobody_else_was_lost() {
 fn row_6_corrupt_a_later_segment_of_the_epoch_starts_beyond() {
     let log = Writer::new().write(2).segment().write(1).segment().write(1);
     let lost = log.zero(2, 0);
-    let said = evidence(lost.recover(NO_MARK), 3);
+    let proof = evidence(lost.recover(NO_MARK), 3);
     assert!(
-        matches!(said, Evidence::LaterRecord { .. }),
-        "row 3 sees it first: {said:?}"
+        matches!(proof, Evidence::LaterRecord { .. }),
+        "row 3 sees it first: {proof:?}"
     );
-    // Row 6 alone: records that say nothing about durability.
+    // Row 6 alone: records that prove nothing about durability.
     let mut log = Writer::new().write(2).segment();
     (log.next, log.durable) = (4, 0);
     let log = log.write(1);
-    // The damage is where the record is missing, not where the log goes on.
+    // The fault is reported where the record is missing, not where the log continues.
     assert_eq!(place_of(log.recover(NO_MARK)), (1, 2 * RECORD_ALIGN as u64));
-    let said = evidence(log.recover(NO_MARK), 3);
+    let proof = evidence(log.recover(NO_MARK), 3);
     assert_eq!(
-        said,
+        proof,
         Evidence::LaterSegment {
             segment: 2,
             index: LogIndex(4)
@@ -398,13 +400,13 @@ fn row_6_corrupt_a_later_segment_of_the_epoch_starts_beyond() {
 
 #[test]
 fn row_7_corrupt_a_later_epoch_starts_beyond() {
-    let mut log = Writer::new().write(2).write(1).damage(1, 2).epoch(4);
+    let mut log = Writer::new().write(2).write(1).corrupt(1, 2).epoch(4);
     log.durable = 0;
     let log = log.write(1);
     assert_eq!(place_of(log.recover(NO_MARK)), (1, 2 * RECORD_ALIGN as u64));
-    let said = evidence(log.recover(NO_MARK), 3);
+    let proof = evidence(log.recover(NO_MARK), 3);
     assert_eq!(
-        said,
+        proof,
         Evidence::LaterEpoch {
             segment: 2,
             epoch: 2,
@@ -418,13 +420,13 @@ fn row_7_corrupt_a_later_epoch_starts_beyond() {
 }
 
 #[test]
-fn row_8_torn_an_unfinished_write_is_cut_with_all_its_records() {
+fn row_8_torn_an_unfinished_write_is_truncated_with_all_its_records() {
     let log = Writer::new().write(2).write(3);
-    check_log(log.damage(1, 2).recover(NO_MARK), 2, Some(3));
+    check_log(log.corrupt(1, 2).recover(NO_MARK), 2, Some(3));
     // A hole: the first record of the write never reached the disk, the others did (etcd #6378).
     let log = Writer::new().write(2).write(3).zero(1, 2);
     let found = log.recover(NO_MARK).expect("a log");
-    let cut = found.cut.expect("a cut");
+    let cut = found.cut.expect("a truncation");
     assert_eq!(
         (cut.index, cut.headers_after, cut.reason),
         (LogIndex(3), 2, Damage::Hole)
@@ -440,19 +442,19 @@ fn row_8_torn_an_unfinished_write_is_cut_with_all_its_records() {
 }
 
 #[test]
-fn row_8_a_torn_truncation_has_still_cut_the_old_tail() {
-    // 1..6, then a write from 3 on in a new epoch: its first record is torn, its second is whole.
+fn row_8_a_torn_truncation_still_invalidates_the_old_tail() {
+    // 1..6, then a write from 3 in a new epoch. Its first record is torn, and its second is intact.
     let log = Writer::new().write(6).epoch(3).write(2).break_header(2, 0);
     let found = log.recover(NO_MARK).expect("a log");
     assert_eq!((found.last, found.epoch), (LogIndex(2), 2));
-    // The next epoch starts where this one would have; all agrees with itself.
+    // The next epoch starts at the same index as this one, and the log is consistent.
     check_log(log.epoch(3).write(2).recover(NO_MARK), 4, None);
 }
 
 #[test]
-fn row_9_the_end_is_the_end() {
+fn row_9_an_intact_log_ends_normally() {
     check_log(Writer::new().recover(NO_MARK), 0, None);
-    check_log(judged(recover(Vec::new(), NO_MARK, NO_BASE)), 0, None);
+    check_log(classified(recover(Vec::new(), NO_MARK, NO_BASE)), 0, None);
     let log = Writer::new().write(8);
     check_log(log.recover(LogIndex(8)), 8, None);
     let found = Writer::new()
@@ -469,7 +471,7 @@ fn row_9_the_end_is_the_end() {
 }
 
 #[test]
-fn the_commit_index_is_never_above_what_is_left() {
+fn the_commit_index_is_never_above_the_last_index() {
     let mut log = Writer::new().write(2);
     log.durable = 40;
     let log = log.write(1);
@@ -478,7 +480,7 @@ fn the_commit_index_is_never_above_what_is_left() {
 }
 
 #[test]
-fn another_log_is_told_from_ours() {
+fn a_segment_of_another_log_is_rejected() {
     let log = Writer::new().write(1);
     let bytes = &log.segments[0];
     let text = |number, identity: RecordIdentity| {
@@ -519,7 +521,7 @@ fn another_log_is_told_from_ours() {
 }
 
 #[test]
-fn an_unknown_version_is_not_taken_for_damage() {
+fn an_unknown_version_is_not_reported_as_corruption() {
     let mut log = Writer::new().write(1);
     let header = &mut log.segments[0][..144];
     header[8] = 1;
@@ -527,7 +529,7 @@ fn an_unknown_version_is_not_taken_for_damage() {
     header[140..].copy_from_slice(&crc.to_le_bytes());
     let error = log.recover(NO_MARK).expect_err("an unknown version");
     assert_eq!(
-        error.refusal(),
+        error.rejection(),
         RecoveryError::UnknownVersion {
             segment: 1,
             offset: 0,
@@ -537,11 +539,11 @@ fn an_unknown_version_is_not_taken_for_damage() {
 }
 
 #[test]
-fn whole_records_that_contradict_each_other_are_a_bug_not_damage() {
+fn intact_records_that_contradict_each_other_are_inconsistent() {
     let check = |change: fn(&mut Writer), text: &str| {
         let mut log = Writer::new().write(3);
         change(&mut log);
-        let error = log.write(1).recover(NO_MARK).expect_err(text).refusal();
+        let error = log.write(1).recover(NO_MARK).expect_err(text).rejection();
         assert!(error.to_string().contains(text), "{error}");
     };
     check(|log| log.epoch = 2, "one epoch");
@@ -573,14 +575,14 @@ fn whole_records_that_contradict_each_other_are_a_bug_not_damage() {
 }
 
 #[test]
-fn a_record_that_does_not_follow_the_one_before_it_is_damage() {
+fn a_record_that_breaks_the_checksum_chain_is_truncated() {
     let mut log = Writer::new().write(2);
     log.crc ^= 1;
     let found = log.write(1).recover(NO_MARK).expect("a log");
     assert_eq!(found.cut.map(|cut| cut.reason), Some(Damage::Chain));
 }
 
-/// What a random log did: a write of some records, a fresh segment, or the next epoch.
+/// One step of a random log: a write of some records, a fresh segment, or the next epoch.
 #[derive(Clone, Debug)]
 enum Act {
     Write(u64),
@@ -614,52 +616,52 @@ fn perform(acts: &[Act]) -> Writer {
 
 proptest! {
     #[test]
-    fn a_whole_log_is_found_whole(acts in any_acts()) {
+    fn an_intact_log_is_recovered_completely(acts in any_acts()) {
         let log = perform(&acts);
         let found = log.recover(NO_MARK).expect("a log");
-        // An epoch of which nothing was written has voided nothing.
-        let voids = acts.iter().rposition(|act| matches!(act, Act::Epoch(_)));
-        let silent = voids.is_some_and(|at| {
+        // An epoch without records has invalidated nothing.
+        let last_epoch = acts.iter().rposition(|act| matches!(act, Act::Epoch(_)));
+        let silent = last_epoch.is_some_and(|at| {
             !acts[at..].iter().any(|act| matches!(act, Act::Write(_)))
         });
         prop_assert!(silent || found.last.0 == log.next - 1);
         prop_assert_eq!(found.cut, None);
     }
 
-    /// The promise: whatever was durable before the last write is found, or missed aloud.
+    /// Every record that was durable before the last write is either recovered or reported as lost.
     #[test]
-    fn damage_is_never_silent_about_what_later_records_prove(
+    fn corruption_that_later_records_prove_is_always_reported(
         acts in any_acts(), segment: u8, block in 0..BLOCKS, kind in 0..3,
     ) {
         let log = perform(&acts);
-        let whole = log.recover(NO_MARK).expect("a log");
+        let intact = log.recover(NO_MARK).expect("a log");
         let segment = segment as usize % log.segments.len() + 1;
         let log = match kind {
-            0 => log.damage(segment, block),
+            0 => log.corrupt(segment, block),
             1 => log.zero(segment, block),
             _ => log.break_header(segment, block),
         };
         let Ok(found) = log.recover(NO_MARK) else {
             return Ok(());
         };
-        // Everything before the last write survives; at most that write was taken for torn.
+        // Everything before the last write survives. At most that write was classified as torn.
         let last_write = acts.iter().rev().find_map(|act| match act {
             Act::Write(count) => Some(*count),
             _ => None,
         });
-        let lost = whole.last.0.saturating_sub(found.last.0);
+        let lost = intact.last.0.saturating_sub(found.last.0);
         prop_assert!(lost <= last_write.unwrap_or(0), "{lost} records vanished");
-        prop_assert!(lost == 0 || kind == 1 || found.cut.is_some(), "cut without a word");
-        // With a mark from the hard state not even that is lost.
-        let epoch = whole.epoch;
+        prop_assert!(lost == 0 || kind == 1 || found.cut.is_some(), "truncated without a report");
+        // With a mark from the hard state, even that loss is detected.
+        let epoch = intact.epoch;
         if lost > 0 {
-            let mark = DurableMark { epoch, index: whole.last };
+            let mark = DurableMark { epoch, index: intact.last };
             prop_assert!(log.recover(mark).is_err());
         }
     }
 
     #[test]
-    fn random_blocks_are_judged_without_a_panic(
+    fn random_blocks_are_classified_without_a_panic(
         blocks in prop::collection::vec((any::<u8>(), 0usize..4096), 0..6), mark in 0u64..3,
     ) {
         let mut bytes = Vec::new();
@@ -668,8 +670,8 @@ proptest! {
             block[from..].fill(fill);
             bytes.extend(block);
         }
-        let scan = scan_segment(&bytes, 1, &IDENTITY).expect("nothing of anybody");
+        let scan = scan_segment(&bytes, 1, &IDENTITY).expect("no record of any log");
         let outcome = recover(vec![scan], LogIndex(mark), NO_BASE);
-        prop_assert_eq!(judged(outcome).is_err(), mark > 0);
+        prop_assert_eq!(classified(outcome).is_err(), mark > 0);
     }
 }

@@ -5,25 +5,25 @@
 //!
 //! | row | condition | verdict |
 //! |---|---|---|
-//! | 1 | a later epoch starts at or below i | superseded: cut or truncated before, void |
+//! | 1 | a later epoch starts at or below i | superseded: truncated earlier |
 //! | 2 | a later segment of the same epoch starts with i | continued: the segment was full |
 //! | 3 | a later record was written when i was durable | corrupt |
-//! | 4 | the durable mark covers i, or an epoch that is lost, or the base of the log | corrupt |
+//! | 4 | the durable mark covers i or refers to a missing epoch, or the base covers i | corrupt |
 //! | 5 | a record of i or beyond lies here, but was written for a later segment | corrupt |
 //! | 6 | a later segment of the same epoch starts beyond i | corrupt |
 //! | 7 | a later epoch starts beyond i | corrupt |
-//! | 8 | a damaged or foreign record is there, or headers of the segment follow | torn: cut at i |
-//! | 9 | nothing of all that | the end of the log |
+//! | 8 | a bad or foreign record is here, or headers of the segment follow | torn: truncate at i |
+//! | 9 | none of the above | the end of the log |
 //!
-//! What a verdict of *corrupt* leads to is for the caller, who knows whether there is anybody to
-//! repair the log from; see [`Fault`](super::Fault).
+//! The caller decides how to handle a *corrupt* log, because it knows whether another node can
+//! repair it; see [`Fault`](super::Fault).
 
 use super::error::Evidence;
 use super::{DurableMark, SegmentScan};
 use crate::record::RecordHeader;
 use crate::types::{EntryId, LogIndex};
 
-/// A place where the records of a segment end.
+/// The position at which the records of a segment end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct End {
     pub(super) segment: u64,
@@ -32,26 +32,26 @@ pub(super) struct End {
     pub(super) index: LogIndex,
     /// The newest epoch up to here.
     pub(super) epoch: u64,
-    /// A damaged record is there, or one that belongs elsewhere, or headers of the segment follow.
-    pub(super) damaged: bool,
+    /// There is a bad or misplaced record here, or headers of the segment follow.
+    pub(super) has_defect: bool,
 }
 
-/// What the end of a segment means.
+/// The classification of the end of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// What is missing here was replaced by a later epoch.
+    /// A later epoch has replaced the missing entries.
     Superseded,
-    /// The log goes on in the next segment.
+    /// The log continues in the next segment.
     Continued,
-    /// A durable record is damaged or missing.
+    /// A durable record is corrupt or missing.
     Corrupt(Evidence),
-    /// The end of an unfinished write: cut.
+    /// An unfinished write, which is truncated.
     Torn,
     /// The log ends here.
     End,
 }
 
-/// Everything that the conditions look at.
+/// The inputs of the conditions.
 struct Case<'a> {
     end: &'a End,
     scan: &'a SegmentScan,
@@ -77,8 +77,8 @@ const TABLE: [Row; 9] = [
     |case| case.end(),
 ];
 
-/// Decides by the first row that holds.
-pub(super) fn judge(
+/// Returns the verdict of the first matching row.
+pub(super) fn classify(
     end: &End,
     scan: &SegmentScan,
     later: &[SegmentScan],
@@ -123,8 +123,8 @@ impl Case<'_> {
             .then_some(Verdict::Continued)
     }
 
-    /// Row 1 has excluded that a later epoch replaced i. So what a later record says is about
-    /// this i, and it stays true even if that record itself is void by now.
+    /// Row 1 has ruled out that a later epoch replaced i. So a later record's durable index refers
+    /// to this i, and remains true even if that record has since been invalidated.
     fn later_record_durable(&self) -> Option<Verdict> {
         let here = self
             .scan
@@ -149,15 +149,15 @@ impl Case<'_> {
     fn marked_durable(&self) -> Option<Verdict> {
         let DurableMark { epoch, index } = self.mark;
         let covers = index >= self.end.index && (epoch == 0 || epoch == self.end.epoch);
-        let epoch_is_gone = epoch > self.epoch_max;
-        if covers || epoch_is_gone {
+        let epoch_is_missing = epoch > self.epoch_max;
+        if covers || epoch_is_missing {
             return Some(Verdict::Corrupt(Evidence::DurableMark { index, epoch }));
         }
         let index = self.base.index;
         (index >= self.end.index).then_some(Verdict::Corrupt(Evidence::Base { index }))
     }
 
-    /// A write that went to the wrong place was acknowledged like any other.
+    /// A misdirected write was acknowledged like any other.
     fn misplaced(&self) -> Option<Verdict> {
         let mut strays = self.scan.strays.iter();
         let stray = strays.find(|stray| stray.index >= self.end.index)?;
@@ -194,15 +194,15 @@ impl Case<'_> {
     }
 
     fn torn(&self) -> Option<Verdict> {
-        self.end.damaged.then_some(Verdict::Torn)
+        self.end.has_defect.then_some(Verdict::Torn)
     }
 
     fn end(&self) -> Option<Verdict> {
         Some(Verdict::End)
     }
 
-    /// The records at the very start of later segments of the same epoch. A segment whose start is
-    /// itself damaged says nothing here: what is missing may be in it, and its own end is judged.
+    /// The first records of later segments of the same epoch. A segment whose first record is bad
+    /// is skipped: the missing record may be in it, and its own end is classified separately.
     fn later_firsts(&self) -> impl Iterator<Item = (u64, &RecordHeader)> {
         let firsts = self.later.iter().filter_map(|scan| {
             scan.records

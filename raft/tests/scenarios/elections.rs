@@ -1,8 +1,8 @@
 //! Terms, votes, pre-votes, stickiness, and lost leaders.
 
 use crate::script::{
-    A, B, C, accept, append, committed, elect, entry, id, messages, receive, restarted,
-    started_with, tick_until, turn,
+    A, B, C, accept, append, committed, elect, entry, id, iterate, messages, receive, restarted,
+    started_with, tick_until,
 };
 use ringlite_raft::{
     Config, Effect, Entry, EntryKind, HardState, Input, IoId, LogIndex, Message, NodeId, Raft,
@@ -10,10 +10,14 @@ use ringlite_raft::{
 };
 
 #[test]
-fn a_sole_voter_leads_and_commits_when_its_own_disk_says_so() {
+fn a_sole_voter_leads_and_commits_once_its_own_writes_are_durable() {
     let mut sole = started_with(Config::new(A, vec![A], 5), &[], 0);
     let effects = sole.take_effects();
-    assert_eq!(sole.status().role, Role::Candidate, "it campaigns at once");
+    assert_eq!(
+        sole.status().role,
+        Role::Candidate,
+        "it campaigns immediately"
+    );
     let Some(Effect::SaveHardState { io, hard_state }) = effects.first() else {
         panic!("no hard state in {effects:?}");
     };
@@ -37,12 +41,12 @@ fn a_sole_voter_leads_and_commits_when_its_own_disk_says_so() {
 fn a_vote_waits_for_the_hard_state_and_is_given_once_per_term() {
     let mut a = restarted(A, &[1], 1);
     a.take_effects();
-    let ask = Message::Vote {
+    let request = Message::Vote {
         term: Term(2),
         last: id(1, 1),
         by_transfer: false,
     };
-    receive(&mut a, B, ask.clone());
+    receive(&mut a, B, request.clone());
     let effects = a.take_effects();
     let saved = HardState {
         term: Term(2),
@@ -61,10 +65,10 @@ fn a_vote_waits_for_the_hard_state_and_is_given_once_per_term() {
         message: yes.clone(),
         after: Some(IoId(1))
     }));
-    // One vote per term; asking again gets the same answer, another candidate does not.
+    // One vote per term: a retry gets the same response, and another candidate is rejected.
     a.step(Input::Persisted { io: IoId(1) });
-    receive(&mut a, B, ask.clone());
-    receive(&mut a, C, ask);
+    receive(&mut a, B, request.clone());
+    receive(&mut a, C, request);
     let effects = a.take_effects();
     assert_eq!(messages(&effects, B), [yes]);
     assert_eq!(
@@ -77,7 +81,7 @@ fn a_vote_waits_for_the_hard_state_and_is_given_once_per_term() {
 }
 
 #[test]
-fn a_candidate_asks_for_votes_and_leads_only_when_its_own_vote_is_durable() {
+fn a_candidate_requests_votes_and_leads_only_when_its_own_vote_is_durable() {
     let mut c = restarted(C, &[1], 1);
     c.take_effects();
     for _ in 0..50 {
@@ -128,38 +132,38 @@ fn a_candidate_asks_for_votes_and_leads_only_when_its_own_vote_is_durable() {
 #[test]
 fn a_log_that_is_behind_gets_no_vote() {
     let mut a = restarted(A, &[1, 2, 2], 0);
-    let ask = |term, last_index, last_term| Message::Vote {
+    let request = |term, last_index, last_term| Message::Vote {
         term: Term(term),
         last: id(last_term, last_index),
         by_transfer: false,
     };
     let granted = |a: &mut Raft, message| {
         receive(a, B, message);
-        let effects = turn(a);
+        let effects = iterate(a);
         matches!(
             messages(&effects, B).as_slice(),
             [Message::VoteReply { granted: true, .. }]
         )
     };
-    assert!(!granted(&mut a, ask(3, 2, 2)), "shorter");
+    assert!(!granted(&mut a, request(3, 2, 2)), "shorter");
     assert!(
-        !granted(&mut a, ask(4, 9, 1)),
+        !granted(&mut a, request(4, 9, 1)),
         "longer, but of an older term"
     );
-    assert!(granted(&mut a, ask(5, 3, 2)), "equal");
-    assert!(granted(&mut a, ask(6, 1, 3)), "of a newer term");
+    assert!(granted(&mut a, request(5, 3, 2)), "equal");
+    assert!(granted(&mut a, request(6, 1, 3)), "of a newer term");
 }
 
 #[test]
-fn a_node_that_hears_its_leader_helps_nobody_against_it() {
-    // Partial mesh: A leads and reaches B; C reaches B, but not A. Without pre-vote and stickiness
-    // C would raise the term for ever (Cloudflare, 2020).
+fn a_node_with_a_live_leader_rejects_other_candidates() {
+    // Partial mesh: A leads and reaches B; C reaches B, but not A. Without pre-vote and stickiness,
+    // C would raise the term forever (Cloudflare, 2020).
     let mut b = restarted(B, &[1], 1);
-    let ask_pre = Message::PreVote {
+    let pre_vote = Message::PreVote {
         term: Term(3),
         last: id(1, 1),
     };
-    let ask = Message::Vote {
+    let request = Message::Vote {
         term: Term(9),
         last: id(1, 1),
         by_transfer: false,
@@ -175,8 +179,8 @@ fn a_node_that_hears_its_leader_helps_nobody_against_it() {
         for _ in 0..20 {
             b.step(Input::Tick);
         }
-        receive(&mut b, C, ask_pre.clone());
-        let effects = turn(&mut b);
+        receive(&mut b, C, pre_vote.clone());
+        let effects = iterate(&mut b);
         let no = Message::PreVoteReply {
             term: Term(2),
             granted: false,
@@ -184,30 +188,34 @@ fn a_node_that_hears_its_leader_helps_nobody_against_it() {
         assert_eq!(
             messages(&effects, C),
             [no],
-            "the refusal names the term, for C to learn"
+            "the rejection carries the term, so that C learns it"
         );
-        receive(&mut b, C, ask.clone());
+        receive(&mut b, C, request.clone());
         assert!(
-            messages(&turn(&mut b), C).is_empty(),
-            "not even the term is taken"
+            messages(&iterate(&mut b), C).is_empty(),
+            "not even the term is adopted"
         );
         assert_eq!((b.status().term, b.status().leader), (Term(2), Some(A)));
     }
-    // Once A has been silent for the shortest timeout, B helps.
+    // Once A has been silent for the shortest timeout, B grants the pre-vote.
     for _ in 0..5 {
         b.step(Input::Tick);
     }
-    receive(&mut b, C, ask_pre);
+    receive(&mut b, C, pre_vote);
     let yes = Message::PreVoteReply {
         term: Term(3),
         granted: true,
     };
-    assert_eq!(messages(&turn(&mut b), C), [yes]);
-    assert_eq!(b.status().term, Term(2), "a pre-vote moves no term");
+    assert_eq!(messages(&iterate(&mut b), C), [yes]);
+    assert_eq!(
+        b.status().term,
+        Term(2),
+        "a pre-vote does not advance the term"
+    );
 }
 
 #[test]
-fn a_node_that_fell_behind_learns_the_term_from_a_refusal() {
+fn a_node_that_fell_behind_learns_the_term_from_a_rejection() {
     let mut c = restarted(C, &[1], 1);
     tick_until(&mut c, Role::PreCandidate);
     receive(
@@ -225,7 +233,7 @@ fn a_node_that_fell_behind_learns_the_term_from_a_refusal() {
 }
 
 #[test]
-fn a_deposed_leader_is_told_and_the_answer_proves_nothing() {
+fn a_deposed_leader_is_notified_without_an_echo_of_its_round() {
     let mut b = restarted(B, &[1, 5], 1);
     receive(
         &mut b,
@@ -237,19 +245,19 @@ fn a_deposed_leader_is_told_and_the_answer_proves_nothing() {
             round: 40,
         },
     );
-    let told = Message::HeartbeatReply {
+    let expected = Message::HeartbeatReply {
         term: Term(5),
         round: 0,
         room_bytes: u64::MAX,
     };
     assert_eq!(
-        messages(&turn(&mut b), A),
-        std::slice::from_ref(&told),
+        messages(&iterate(&mut b), A),
+        std::slice::from_ref(&expected),
         "round 40 must not be echoed"
     );
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
-    receive(&mut a, B, told);
+    receive(&mut a, B, expected);
     assert_eq!(
         (a.status().role, a.status().term),
         (Role::Follower, Term(5))
@@ -280,7 +288,7 @@ fn a_killed_leader_is_replaced_within_a_few_ticks() {
     let mut c = restarted(C, &[1], 1);
     for follower in [&mut b, &mut c] {
         receive(follower, A, append(2, (1, 1), 1, &[2]));
-        turn(follower);
+        iterate(follower);
         follower.step(Input::PeerLost { peer: A });
         assert_eq!(follower.status().leader, None);
     }
@@ -293,12 +301,12 @@ fn a_killed_leader_is_replaced_within_a_few_ticks() {
         c.step(Input::Tick);
         loop {
             post.extend(
-                messages(&turn(&mut b), C)
+                messages(&iterate(&mut b), C)
                     .into_iter()
                     .map(|message| (C, message)),
             );
             post.extend(
-                messages(&turn(&mut c), B)
+                messages(&iterate(&mut c), B)
                     .into_iter()
                     .map(|message| (B, message)),
             );
@@ -317,53 +325,53 @@ fn a_killed_leader_is_replaced_within_a_few_ticks() {
 }
 
 #[test]
-fn a_survivor_that_is_about_to_stop_votes_and_does_not_stand() {
+fn a_survivor_that_is_about_to_stop_votes_but_does_not_campaign() {
     let mut b = restarted(B, &[1], 1);
     receive(&mut b, A, append(2, (1, 1), 1, &[2]));
-    turn(&mut b);
+    iterate(&mut b);
     b.step(Input::Retire);
     b.step(Input::PeerLost { peer: A });
     for _ in 0..150 {
         b.step(Input::Tick);
-        assert_eq!(messages(&turn(&mut b), C), []);
+        assert_eq!(messages(&iterate(&mut b), C), []);
     }
-    let ask = Message::Vote {
+    let request = Message::Vote {
         term: Term(3),
         last: id(2, 2),
         by_transfer: false,
     };
-    receive(&mut b, C, ask);
+    receive(&mut b, C, request);
     let yes = Message::VoteReply {
         term: Term(3),
         granted: true,
     };
-    assert_eq!(messages(&turn(&mut b), C), [yes]);
+    assert_eq!(messages(&iterate(&mut b), C), [yes]);
 }
 
 #[test]
-fn a_survivor_that_is_refused_tries_again_within_ticks_and_gives_up_its_haste_later() {
+fn a_rejected_survivor_retries_quickly_and_later_at_the_normal_rate() {
     let mut b = restarted(B, &[1], 1);
     receive(&mut b, A, append(2, (1, 1), 1, &[2]));
-    turn(&mut b);
+    iterate(&mut b);
     b.step(Input::PeerLost { peer: A });
-    let mut asked_at = Vec::new();
+    let mut requested_at = Vec::new();
     for tick in 1..=150 {
         b.step(Input::Tick);
-        if !messages(&turn(&mut b), C).is_empty() {
-            asked_at.push(tick);
+        if !messages(&iterate(&mut b), C).is_empty() {
+            requested_at.push(tick);
         }
     }
-    let hasty = asked_at.iter().filter(|&&tick| tick <= 50).count();
+    let early = requested_at.iter().filter(|&&tick| tick <= 50).count();
     assert!(
-        (12..=26).contains(&hasty),
-        "asked {hasty} times in the first election timeout"
+        (12..=26).contains(&early),
+        "requested {early} times in the first election timeout"
     );
-    let late: Vec<i32> = asked_at.into_iter().filter(|&tick| tick > 60).collect();
+    let late: Vec<i32> = requested_at.into_iter().filter(|&tick| tick > 60).collect();
     assert!(
         (1..=4).contains(&late.len()),
         "ordinary timeouts after that: {late:?}"
     );
-    // The leader was not dead after all: its next message ends the search.
+    // The leader was alive after all: its next message ends the election attempts.
     receive(
         &mut b,
         A,
@@ -380,8 +388,8 @@ fn a_survivor_that_is_refused_tries_again_within_ticks_and_gives_up_its_haste_la
     );
 }
 
-/// A promise to a leader holds whatever term its node has heard of since: the leader may answer
-/// reads by it for as long as the promise lasts.
+/// A promise to a leader holds even if the node has since seen a newer term, because the leader may
+/// serve reads under its lease for as long as the promise lasts.
 #[test]
 fn a_promise_outlives_the_term_of_its_leader() {
     let mut config = Config::new(A, vec![A, B, C], 5);
@@ -396,20 +404,20 @@ fn a_promise_outlives_the_term_of_its_leader() {
         round: 1,
     };
     receive(&mut a, B, beat);
-    // Somebody has answered, late, to what it asked before it heard that leader.
-    let refusal = Message::PreVoteReply {
+    // A late rejection of the pre-vote that it started before that leader's heartbeat.
+    let rejection = Message::PreVoteReply {
         term: Term(2),
         granted: false,
     };
-    receive(&mut a, C, refusal);
+    receive(&mut a, C, rejection);
     a.take_effects();
     assert_eq!(a.status().term, Term(2));
-    let ask = Message::Vote {
+    let request = Message::Vote {
         term: Term(2),
         last: id(1, 1),
         by_transfer: false,
     };
-    receive(&mut a, C, ask);
+    receive(&mut a, C, request);
     let effects = a.take_effects();
     assert!(
         !effects
@@ -419,8 +427,8 @@ fn a_promise_outlives_the_term_of_its_leader() {
     );
 }
 
-/// It may have told the leader that removed the others, and is not committed here yet, that it
-/// elects nobody.
+/// The change that removed the other voters is not committed here yet, and this node may have
+/// promised the leader of that change not to elect another.
 #[test]
 fn a_node_that_has_become_the_only_voter_keeps_its_promise_over_a_restart() {
     for (lease_ticks, commit, leads) in [(0, 1, true), (1, 2, true), (1, 1, false)] {
@@ -449,8 +457,8 @@ fn a_node_that_has_become_the_only_voter_keeps_its_promise_over_a_restart() {
             term: Term(1),
             vote: None,
         };
-        let mut a = Raft::new(config, hard_state, log).expect("a good start");
-        turn(&mut a);
+        let mut a = Raft::new(config, hard_state, log).expect("a valid initial state");
+        iterate(&mut a);
         assert_eq!(
             a.status().role == Role::Leader,
             leads,
@@ -461,22 +469,22 @@ fn a_node_that_has_become_the_only_voter_keeps_its_promise_over_a_restart() {
 }
 
 #[test]
-fn a_node_that_has_never_heard_of_a_leader_stands_when_it_was_told_to() {
-    for (terms, stands_at) in [(&[][..], Some(3)), (&[1], None)] {
+fn a_node_that_has_never_seen_a_leader_uses_the_first_timeout() {
+    for (terms, campaigns_at) in [(&[][..], Some(3)), (&[1], None)] {
         let mut config = Config::new(A, vec![A, B, C], 5);
         config.first_timeout_ticks = Some(3);
         let mut a = started_with(config, terms, 0);
-        let asks = (1..=10).find(|_| {
+        let requested_at = (1..=10).find(|_| {
             a.step(Input::Tick);
-            !messages(&turn(&mut a), B).is_empty()
+            !messages(&iterate(&mut a), B).is_empty()
         });
-        assert_eq!(asks, stands_at);
+        assert_eq!(requested_at, campaigns_at);
     }
 }
 
-/// The silent leader may stand still, or its messages may get lost on the way.
+/// The silent leader may be stalled, or its messages may be lost.
 #[test]
-fn two_nodes_that_can_talk_have_a_leader_within_twice_the_shortest_timeout() {
+fn two_connected_nodes_have_a_leader_within_twice_the_shortest_timeout() {
     for seed in 0..2_000 {
         let config = |id, seed| Config::new(id, vec![A, B, C], seed);
         let timeout = config(B, 0).election_timeout_ticks_min;
@@ -489,9 +497,9 @@ fn two_nodes_that_can_talk_have_a_leader_within_twice_the_shortest_timeout() {
                 round: 1,
             };
             receive(node, A, heartbeat);
-            turn(node);
+            iterate(node);
         }
-        // One has heard the leader a moment later.
+        // One node received the leader's last message slightly later.
         nodes[seed as usize % 2].step(Input::Tick);
         let mut ticks = 0;
         while nodes.iter().all(|node| node.status().role != Role::Leader) {
@@ -501,8 +509,8 @@ fn two_nodes_that_can_talk_have_a_leader_within_twice_the_shortest_timeout() {
             for node in [&mut *b, &mut *c] {
                 node.step(Input::Tick);
             }
-            // What was said in one tick arrives in the next.
-            let (of_b, of_c) = (messages(&turn(b), C), messages(&turn(c), B));
+            // Messages that are sent in one tick arrive in the next.
+            let (of_b, of_c) = (messages(&iterate(b), C), messages(&iterate(c), B));
             of_b.into_iter().for_each(|message| receive(c, B, message));
             of_c.into_iter().for_each(|message| receive(b, C, message));
         }

@@ -1,14 +1,15 @@
-//! The protocol's known traps, each as a short script against replicas without any disk or network.
+//! The protocol's known pitfalls, each as a short script against replicas without a disk or
+//! network.
 //!
-//! Messages are handed over by hand, so that each test says exactly what arrives when.
-//! `RINGLITE_MUTATION` switches a known bug on, in a build with the feature `mutations`: then a
-//! test must fail.
+//! Each test delivers its messages explicitly, and so controls exactly what arrives when. In a
+//! build with the feature `mutations`, `RINGLITE_MUTATION` enables a known bug, and a test must
+//! then fail.
 
-mod cutting;
-mod damage;
+mod compaction;
+mod corruption;
 mod elections;
 mod membership;
 mod reads;
 mod replication;
 mod script;
-mod trust;
+mod validation;

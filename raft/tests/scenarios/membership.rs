@@ -1,8 +1,8 @@
-//! Members that come, go and change their roles.
+//! Adding and removing members, and changing their roles.
 
 use crate::script::{
-    A, B, C, accept, append, committed, elect, id, messages, receive, restarted, started_with,
-    tick_until, turn,
+    A, B, C, accept, append, committed, elect, id, iterate, messages, receive, restarted,
+    started_with, tick_until,
 };
 use bytes::Bytes;
 use ringlite_raft::{
@@ -29,7 +29,7 @@ fn serving() -> Raft {
     elect(&mut a, B);
     accept(&mut a, B, 2);
     accept(&mut a, C, 2);
-    turn(&mut a);
+    iterate(&mut a);
     assert!(a.status().serving);
     a
 }
@@ -59,9 +59,9 @@ fn a_standby_gets_the_log_and_counts_for_nothing_until_it_is_promoted() {
     let mut a = serving();
     let index = a.change_membership(&add(D, MemberRole::Standby));
     assert_eq!(index, Ok(LogIndex(3)));
-    let effects = turn(&mut a);
+    let effects = iterate(&mut a);
     let changed = Effect::ConfigurationChanged { index: LogIndex(3) };
-    assert!(effects.contains(&changed), "it counts at once");
+    assert!(effects.contains(&changed), "it takes effect immediately");
     assert!(!messages(&effects, D).is_empty(), "the log is sent to it");
     let again = a.change_membership(&promote(D));
     let in_progress = ChangeError::InProgress { index: LogIndex(3) };
@@ -71,7 +71,7 @@ fn a_standby_gets_the_log_and_counts_for_nothing_until_it_is_promoted() {
     accept(&mut a, B, 3);
     assert_eq!(a.status().commit, LogIndex(3));
     assert_eq!(a.change_membership(&promote(D)), Ok(LogIndex(4)));
-    turn(&mut a);
+    iterate(&mut a);
     // Four voters: a majority has three members.
     accept(&mut a, D, 4);
     assert_eq!(a.status().commit, LogIndex(3));
@@ -84,40 +84,40 @@ fn a_standby_gets_the_log_and_counts_for_nothing_until_it_is_promoted() {
 }
 
 #[test]
-fn a_spare_hears_heartbeats_and_gets_no_log() {
+fn a_spare_receives_heartbeats_but_no_log() {
     let mut a = serving();
     a.change_membership(&add(D, MemberRole::Spare))
-        .expect("room");
-    assert!(messages(&turn(&mut a), D).is_empty());
+        .expect("a valid change");
+    assert!(messages(&iterate(&mut a), D).is_empty());
     accept(&mut a, B, 3);
     for _ in 0..5 {
         a.step(Input::Tick);
     }
-    let heard = messages(&turn(&mut a), D);
+    let received = messages(&iterate(&mut a), D);
     assert!(
         matches!(
-            heard.as_slice(),
+            received.as_slice(),
             [Message::Heartbeat {
                 commit: LogIndex(0),
                 ..
             }]
         ),
-        "{heard:?}"
+        "{received:?}"
     );
     let role = MemberRole::Standby;
     a.change_membership(&MembershipChange::SetRole { id: D, role })
         .expect("another role");
-    let heard = messages(&turn(&mut a), D);
+    let received = messages(&iterate(&mut a), D);
     assert!(
-        matches!(heard.as_slice(), [Message::Append { .. }]),
-        "{heard:?}"
+        matches!(received.as_slice(), [Message::Append { .. }]),
+        "{received:?}"
     );
 }
 
 #[test]
-fn nothing_changes_before_an_entry_of_the_own_term_is_committed() {
-    // Ongaro, raft-dev 2015: without this rule two leaders may each commit a change with a majority
-    // of its own.
+fn a_leader_makes_no_change_before_an_entry_of_its_term_is_committed() {
+    // Ongaro, raft-dev 2015: without this rule, two leaders may each commit a change with disjoint
+    // quorums.
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
     let change = add(D, MemberRole::Standby);
@@ -125,8 +125,8 @@ fn nothing_changes_before_an_entry_of_the_own_term_is_committed() {
     accept(&mut a, B, 2);
     assert_eq!(a.change_membership(&change), Ok(LogIndex(3)));
     let mut b = restarted(B, &[1], 1);
-    let refused = b.change_membership(&change).expect_err("a follower");
-    assert_eq!(refused.to_string(), "this node is not the leader");
+    let rejected = b.change_membership(&change).expect_err("a follower");
+    assert_eq!(rejected.to_string(), "this node is not the leader");
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn a_member_that_lags_or_is_silent_is_not_promoted() {
     elect(&mut a, B);
     accept(&mut a, B, 2);
     a.change_membership(&add(D, MemberRole::Standby))
-        .expect("room");
-    turn(&mut a);
+        .expect("a valid change");
+    iterate(&mut a);
     accept(&mut a, B, 3);
     let lagging = a
         .change_membership(&promote(D))
@@ -159,14 +159,14 @@ fn a_member_that_lags_or_is_silent_is_not_promoted() {
     assert_eq!(a.change_membership(&promote(D)), Ok(LogIndex(4)));
 }
 
-/// The majority of two is both: without it, nothing would be committed any more, also not what it
-/// may wait for itself.
+/// A quorum of two voters needs both. Without the new one nothing could be committed, including an
+/// entry that it may itself be waiting for.
 #[test]
-fn a_member_that_has_never_spoken_is_not_promoted() {
+fn a_member_that_has_never_responded_is_not_promoted() {
     let mut a = serving();
     a.change_membership(&add(D, MemberRole::Standby))
-        .expect("room");
-    turn(&mut a);
+        .expect("a valid change");
+    iterate(&mut a);
     accept(&mut a, B, 3);
     assert!(matches!(
         a.change_membership(&promote(D)),
@@ -177,7 +177,7 @@ fn a_member_that_has_never_spoken_is_not_promoted() {
 }
 
 #[test]
-fn a_truncated_change_goes_back() {
+fn a_truncated_change_is_reverted() {
     use MemberRole::{Standby, Voter};
     let mut b = restarted(B, &[1], 1);
     let mut message = append(2, (1, 1), 1, &[2, 2]);
@@ -186,18 +186,18 @@ fn a_truncated_change_goes_back() {
         entries[1] = configuration_entry(3, 2, &added);
     }
     receive(&mut b, A, message);
-    let effects = turn(&mut b);
+    let effects = iterate(&mut b);
     assert!(effects.contains(&Effect::ConfigurationChanged { index: LogIndex(3) }));
     assert_eq!(roles(&b), added);
-    // C leads term 3 and knows nothing of it.
+    // C leads term 3 and does not have the change.
     receive(&mut b, C, append(3, (2, 2), 2, &[3]));
-    let effects = turn(&mut b);
+    let effects = iterate(&mut b);
     assert!(effects.contains(&Effect::ConfigurationChanged { index: LogIndex(0) }));
     assert_eq!(roles(&b), added[..3]);
 }
 
 #[test]
-fn bytes_that_are_no_configuration_are_dropped_before_they_reach_the_log() {
+fn an_invalid_configuration_is_dropped_before_it_reaches_the_log() {
     let mut b = restarted(B, &[1], 1);
     let mut message = append(2, (1, 1), 1, &[2, 2]);
     if let Message::Append { entries, .. } = &mut message {
@@ -208,28 +208,28 @@ fn bytes_that_are_no_configuration_are_dropped_before_they_reach_the_log() {
 }
 
 #[test]
-fn a_leader_that_removes_itself_leads_until_that_is_committed_and_hands_over() {
+fn a_leader_that_removes_itself_transfers_leadership_after_the_commit() {
     let mut a = serving();
     a.change_membership(&MembershipChange::Remove { id: A })
         .expect("two others stay");
-    turn(&mut a);
-    // Of two voters both are needed, and the leader is none of them (thesis, 4.2.2).
+    iterate(&mut a);
+    // Both remaining voters are needed, and the leader is not one of them (thesis, 4.2.2).
     accept(&mut a, B, 3);
     assert_eq!(
         (a.status().commit, a.status().role),
         (LogIndex(2), Role::Leader)
     );
     accept(&mut a, C, 3);
-    let effects = turn(&mut a);
+    let effects = iterate(&mut a);
     assert_eq!(committed(&effects), Some(3));
     assert_eq!(
         (a.status().role, a.status().membership),
         (Role::Follower, Membership::Removed)
     );
-    let told = messages(&effects, B);
+    let sent = messages(&effects, B);
     assert!(
         matches!(
-            told.as_slice(),
+            sent.as_slice(),
             [
                 Message::Heartbeat {
                     commit: LogIndex(3),
@@ -238,7 +238,7 @@ fn a_leader_that_removes_itself_leads_until_that_is_committed_and_hands_over() {
                 Message::TimeoutNow { term: Term(2) }
             ]
         ),
-        "{told:?}"
+        "{sent:?}"
     );
     for _ in 0..500 {
         a.step(Input::Tick);
@@ -250,23 +250,23 @@ fn a_leader_that_removes_itself_leads_until_that_is_committed_and_hands_over() {
 }
 
 #[test]
-fn a_removed_node_is_told_and_stops_campaigning() {
+fn a_removed_node_is_notified_and_stops_campaigning() {
     // C was down when it was removed.
     let mut a = serving();
     a.change_membership(&MembershipChange::Remove { id: C })
         .expect("two others stay");
-    turn(&mut a);
+    iterate(&mut a);
     accept(&mut a, B, 3);
-    let told = messages(&turn(&mut a), C);
+    let sent = messages(&iterate(&mut a), C);
     assert!(
-        matches!(told.as_slice(), [Message::Removed { .. }]),
-        "told at once: {told:?}"
+        matches!(sent.as_slice(), [Message::Removed { .. }]),
+        "notified immediately: {sent:?}"
     );
     let mut c = restarted(C, &[1], 1);
-    let asked = messages(&tick_until(&mut c, Role::PreCandidate), A);
-    receive(&mut a, C, asked[0].clone());
-    for answer in messages(&turn(&mut a), C) {
-        receive(&mut c, A, answer);
+    let requested = messages(&tick_until(&mut c, Role::PreCandidate), A);
+    receive(&mut a, C, requested[0].clone());
+    for response in messages(&iterate(&mut a), C) {
+        receive(&mut c, A, response);
     }
     assert_eq!(
         (c.status().membership, c.status().role),
@@ -275,13 +275,13 @@ fn a_removed_node_is_told_and_stops_campaigning() {
     for _ in 0..500 {
         c.step(Input::Tick);
     }
-    let effects = turn(&mut c);
+    let effects = iterate(&mut c);
     assert!(messages(&effects, A).is_empty() && messages(&effects, B).is_empty());
     assert_eq!(a.status().role, Role::Leader);
 }
 
 #[test]
-fn a_member_does_not_believe_somebody_who_is_behind() {
+fn a_member_ignores_a_stale_removal_notice() {
     use MemberRole::{Standby, Voter};
     let mut d = Config::new(D, Vec::new(), 5);
     d.bootstrap = Configuration::default();
@@ -291,27 +291,27 @@ fn a_member_does_not_believe_somebody_who_is_behind() {
         d.step(Input::Tick);
     }
     assert_eq!(d.status().role, Role::Follower, "it waits to be added");
-    assert!(turn(&mut d).is_empty());
+    assert!(iterate(&mut d).is_empty());
     let mut message = append(2, (0, 0), 0, &[1, 2, 2]);
     let added = [(1, Voter), (2, Voter), (3, Voter), (4, Standby)];
     if let Message::Append { entries, .. } = &mut message {
         entries[2] = configuration_entry(3, 2, &added);
     }
     receive(&mut d, A, message);
-    turn(&mut d);
+    iterate(&mut d);
     assert_eq!(d.status().membership, Membership::Member(Standby));
-    let told = |commit, term| Message::Removed {
+    let removed = |commit, term| Message::Removed {
         term: Term(2),
         commit: id(term, commit),
     };
-    receive(&mut d, B, told(2, 2));
+    receive(&mut d, B, removed(2, 2));
     assert_eq!(d.status().membership, Membership::Member(Standby));
-    // A standby asks, when it hears no leader, and is answered if it is none any more.
+    // A standby without a leader probes the members, and gets a response if it was removed.
     for _ in 0..200 {
         d.step(Input::Tick);
     }
-    assert!(!messages(&turn(&mut d), B).is_empty());
-    receive(&mut d, B, told(9, 2));
+    assert!(!messages(&iterate(&mut d), B).is_empty());
+    receive(&mut d, B, removed(9, 2));
     assert_eq!(d.status().membership, Membership::Removed);
 }
 
@@ -337,7 +337,7 @@ fn a_restart_knows_its_members_from_the_base_and_the_log() {
         vote: None,
     };
     let config = || Config::new(A, vec![A, B, C], 5);
-    let a = Raft::new(config(), hard_state, log()).expect("a good start");
+    let a = Raft::new(config(), hard_state, log()).expect("a valid initial state");
     assert_eq!(roles(&a), [(1, Voter), (2, Voter), (3, Standby)]);
     assert_eq!(a.configuration_at(LogIndex(3)), Some(&at_base));
     assert_eq!(a.status().configuration_index, LogIndex(4));
@@ -368,18 +368,18 @@ fn raised_entry(index: u64, level: u16) -> Entry {
 }
 
 #[test]
-fn the_format_level_is_raised_like_the_members_are_changed() {
+fn raising_the_format_level_works_like_a_membership_change() {
     let mut a = serving();
     let newest = FormatLevel::NEWEST;
     assert_eq!(
         a.raise_format_level(newest, bytes::Bytes::new()),
         Ok(LogIndex(3))
     );
-    turn(&mut a);
+    iterate(&mut a);
     assert_eq!(
         a.configuration().format_level(),
         newest,
-        "it counts at once"
+        "it takes effect immediately"
     );
     let change = add(D, MemberRole::Spare);
     let in_progress = ChangeError::InProgress { index: LogIndex(3) };
@@ -391,9 +391,9 @@ fn the_format_level_is_raised_like_the_members_are_changed() {
     assert_eq!(before.format_level(), FormatLevel(0));
 }
 
-/// It is the entry behind which there may be others that this node cannot read.
+/// This node might be unable to read the entries after such a configuration.
 #[test]
-fn a_log_of_a_higher_format_level_is_not_taken() {
+fn a_log_of_a_higher_format_level_is_rejected() {
     let mut config = Config::new(B, vec![A, B, C], 5);
     config.format_level_max = FormatLevel(1);
     let mut b = started_with(config.clone(), &[1], 1);
@@ -405,10 +405,10 @@ fn a_log_of_a_higher_format_level_is_not_taken() {
         message
     };
     receive(&mut b, A, raise(2));
-    assert!(messages(&turn(&mut b), A).is_empty());
+    assert!(messages(&iterate(&mut b), A).is_empty());
     assert_eq!(b.status().last, LogIndex(1));
     receive(&mut b, A, raise(1));
-    turn(&mut b);
+    iterate(&mut b);
     assert_eq!(b.status().last, LogIndex(3));
     assert_eq!(b.configuration().format_level(), FormatLevel(1));
     let hard_state = ringlite_raft::HardState {
@@ -428,30 +428,30 @@ fn a_log_of_a_higher_format_level_is_not_taken() {
         Raft::new(config.clone(), hard_state, log)
     };
     assert!(restart(1).is_ok());
-    let refusal = restart(2).expect_err("a newer log").to_string();
+    let rejection = restart(2).expect_err("a newer log").to_string();
     assert!(
-        refusal.contains("the log is at format level 2"),
-        "{refusal}"
+        rejection.contains("the log is at format level 2"),
+        "{rejection}"
     );
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_the_log() {
+fn a_snapshot_replaces_the_log() {
     let mut b = restarted(B, &[1, 1, 2], 1);
     let base = |index, term| id(term, index);
-    let refused = |b: &mut Raft, base: EntryId| {
-        let error = b.begin_install(base).expect_err("a refusal");
+    let rejected = |b: &mut Raft, base: EntryId| {
+        let error = b.begin_install(base).expect_err("a rejection");
         error.to_string()
     };
     assert_eq!(
-        refused(&mut b, base(3, 2)),
+        rejected(&mut b, base(3, 2)),
         "this node already has the log up to i3"
     );
     assert_eq!(
-        refused(&mut b, base(1, 1)),
+        rejected(&mut b, base(1, 1)),
         "this node already has the log up to i1"
     );
-    assert!(refused(&mut b, base(9, 5)).contains("not yet durable"));
+    assert!(rejected(&mut b, base(9, 5)).contains("not yet durable"));
     let heartbeat = Message::Heartbeat {
         term: Term(5),
         commit: LogIndex(0),
@@ -460,14 +460,14 @@ fn a_snapshot_takes_the_place_of_the_log() {
     };
     receive(&mut b, A, heartbeat);
     assert!(
-        refused(&mut b, base(9, 5)).contains("not yet durable"),
+        rejected(&mut b, base(9, 5)).contains("not yet durable"),
         "not written yet"
     );
-    turn(&mut b);
+    iterate(&mut b);
     assert_eq!(b.begin_install(base(9, 5)), Ok(()));
-    // Nothing is acknowledged that is about to vanish.
+    // Entries that are about to be discarded are not acknowledged.
     receive(&mut b, A, append(5, (3, 2), 1, &[5]));
-    assert!(messages(&turn(&mut b), A).is_empty());
+    assert!(messages(&iterate(&mut b), A).is_empty());
     let configuration = Configuration::of_voters([A, B, D]).expect("three voters");
     b.step(Input::Installed {
         base: base(9, 5),
@@ -481,10 +481,10 @@ fn a_snapshot_takes_the_place_of_the_log() {
     );
     assert_eq!((status.durable, status.term), (LogIndex(9), Term(5)));
     assert_eq!(b.configuration(), &configuration);
-    let effects = turn(&mut b);
+    let effects = iterate(&mut b);
     assert!(effects.contains(&Effect::ConfigurationChanged { index: LogIndex(9) }));
     receive(&mut b, A, append(5, (9, 5), 10, &[5]));
-    assert_eq!(committed(&turn(&mut b)), Some(10));
+    assert_eq!(committed(&iterate(&mut b)), Some(10));
 }
 
 #[test]
@@ -496,10 +496,10 @@ fn a_peer_whose_entries_cannot_be_read_gets_a_snapshot() {
     elect(&mut a, B);
     accept(&mut a, C, 1);
     let mut reads = 0;
-    let mut asked = false;
+    let mut requested = false;
     for _ in 0..100 {
-        let effects = turn(&mut a);
-        asked |= effects.contains(&Effect::SendSnapshot { peer: C });
+        let effects = iterate(&mut a);
+        requested |= effects.contains(&Effect::SendSnapshot { peer: C });
         for effect in effects {
             if let Effect::ReadEntries { peer, .. } = effect {
                 reads += 1;
@@ -510,16 +510,17 @@ fn a_peer_whose_entries_cannot_be_read_gets_a_snapshot() {
         accept(&mut a, C, 1);
         a.step(Input::Tick);
     }
-    assert_eq!((reads, asked), (20, true));
+    assert_eq!((reads, requested), (20, true));
     let mode = a.peers().find(|peer| peer.id == C).map(|peer| peer.mode);
     assert_eq!(mode, Some(Mode::Snapshot));
 }
 
 #[test]
 fn a_leader_whose_own_demotion_is_not_committed_can_be_elected_again() {
-    // The simulator found it: A and B vote, A demotes itself and crashes before B has the entry.
-    // B's log is shorter, so that A does not vote for it; and A, by its own log, votes no longer.
-    // If it did not stand either, nobody would ever lead again (thesis, figure 4.6).
+    // The simulator found this case: A and B are voters, and A demotes itself and crashes before B
+    // has the entry. B's log is shorter, so A does not vote for it, and A is no longer a voter
+    // according to its own log. If A did not campaign either, there would never be a leader again
+    // (thesis, figure 4.6).
     use MemberRole::{Standby, Voter};
     let mut a = Raft::new(
         Config::new(A, vec![A, B], 5),
@@ -538,12 +539,12 @@ fn a_leader_whose_own_demotion_is_not_committed_can_be_elected_again() {
             ..RestoredLog::default()
         },
     )
-    .expect("a good start");
+    .expect("a valid initial state");
     tick_until(&mut a, Role::PreCandidate);
     let granted = true;
     let term = Term(2);
     receive(&mut a, B, Message::PreVoteReply { term, granted });
-    turn(&mut a);
+    iterate(&mut a);
     assert_eq!(
         a.status().role,
         Role::Candidate,
@@ -551,9 +552,9 @@ fn a_leader_whose_own_demotion_is_not_committed_can_be_elected_again() {
     );
     receive(&mut a, B, Message::VoteReply { term, granted });
     assert_eq!(a.status().role, Role::Leader);
-    turn(&mut a);
+    iterate(&mut a);
     accept(&mut a, B, 3);
-    let effects = turn(&mut a);
+    let effects = iterate(&mut a);
     assert_eq!(
         (a.status().commit, a.status().role),
         (LogIndex(3), Role::Follower)

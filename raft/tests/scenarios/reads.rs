@@ -1,7 +1,7 @@
 //! Linearizable reads.
 
 use crate::script::{
-    A, B, C, accept, append, committed, elect, messages, receive, restarted, started_with, turn,
+    A, B, C, accept, append, committed, elect, iterate, messages, receive, restarted, started_with,
 };
 use bytes::Bytes;
 use ringlite_raft::{
@@ -14,11 +14,11 @@ fn a_read_waits_for_the_no_op_and_for_an_echo_of_its_own_round() {
     elect(&mut a, B);
     a.step(Input::ReadIndex { id: ReadId(7) });
     assert!(
-        turn(&mut a).is_empty(),
+        iterate(&mut a).is_empty(),
         "the no-op is not committed: no round yet"
     );
     accept(&mut a, B, 2);
-    let effects = turn(&mut a);
+    let effects = iterate(&mut a);
     let round_of = |effects: &[Effect]| {
         let rounds = messages(effects, B)
             .into_iter()
@@ -36,11 +36,11 @@ fn a_read_waits_for_the_no_op_and_for_an_echo_of_its_own_round() {
         });
         ready.collect()
     };
-    // A second read must not be answered by the first one's round. It gets its own with a tick.
+    // The first read's round must not confirm a second read, which gets its own round after a tick.
     a.step(Input::ReadIndex { id: ReadId(8) });
-    assert!(turn(&mut a).is_empty());
+    assert!(iterate(&mut a).is_empty());
     a.step(Input::Tick);
-    let second = round_of(&turn(&mut a));
+    let second = round_of(&iterate(&mut a));
     assert!(second > round);
     let echo = |round| Message::HeartbeatReply {
         term: Term(2),
@@ -48,14 +48,14 @@ fn a_read_waits_for_the_no_op_and_for_an_echo_of_its_own_round() {
         room_bytes: 0,
     };
     receive(&mut a, B, echo(round - 1));
-    assert_eq!(ready(&turn(&mut a)), []);
+    assert_eq!(ready(&iterate(&mut a)), []);
     receive(&mut a, B, echo(round));
-    assert_eq!(ready(&turn(&mut a)), [(7, 2)]);
-    // The echoes of the second round are lost: the heartbeat of a tick has a newer one.
+    assert_eq!(ready(&iterate(&mut a)), [(7, 2)]);
+    // The echoes of the second round are lost. The next periodic heartbeat has a newer round.
     let mut later = 0;
     while later == 0 {
         a.step(Input::Tick);
-        let effects = turn(&mut a);
+        let effects = iterate(&mut a);
         let beats = messages(&effects, B)
             .iter()
             .any(|m| matches!(m, Message::Heartbeat { .. }));
@@ -63,16 +63,16 @@ fn a_read_waits_for_the_no_op_and_for_an_echo_of_its_own_round() {
     }
     assert!(later > second);
     receive(&mut a, C, echo(later));
-    assert_eq!(ready(&turn(&mut a)), [(8, 2)]);
+    assert_eq!(ready(&iterate(&mut a)), [(8, 2)]);
 }
 
 #[test]
-fn a_sole_voter_answers_reads_at_once_and_a_follower_drops_them() {
+fn a_sole_voter_serves_reads_immediately_and_a_follower_drops_them() {
     let mut sole = started_with(Config::new(A, vec![A], 5), &[], 0);
-    turn(&mut sole);
+    iterate(&mut sole);
     sole.step(Input::ReadIndex { id: ReadId(1) });
     assert_eq!(
-        turn(&mut sole),
+        iterate(&mut sole),
         [Effect::ReadReady {
             id: ReadId(1),
             index: LogIndex(1)
@@ -80,11 +80,11 @@ fn a_sole_voter_answers_reads_at_once_and_a_follower_drops_them() {
     );
     let mut follower = restarted(B, &[1], 0);
     follower.step(Input::ReadIndex { id: ReadId(1) });
-    assert!(turn(&mut follower).is_empty());
-    let refused = follower
+    assert!(iterate(&mut follower).is_empty());
+    let rejected = follower
         .propose(EntryKind::Data, Bytes::new())
         .expect_err("no leader");
-    assert_eq!(refused, NotLeader { leader: None }.into());
+    assert_eq!(rejected, NotLeader { leader: None }.into());
 }
 
 fn request(term: u64) -> Message {
@@ -104,7 +104,7 @@ fn reply(request: u64, commit: u64) -> Message {
 
 fn leader_indexes(raft: &mut Raft) -> Vec<Effect> {
     let is_index = |effect: &Effect| matches!(effect, Effect::LeaderIndex { .. });
-    turn(raft).into_iter().filter(is_index).collect()
+    iterate(raft).into_iter().filter(is_index).collect()
 }
 
 #[test]
@@ -112,13 +112,13 @@ fn the_request_of_one_of_three_voters_needs_no_round() {
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
     receive(&mut a, B, request(2));
-    assert!(turn(&mut a).is_empty(), "the no-op is not committed");
+    assert!(iterate(&mut a).is_empty(), "the no-op is not committed");
     accept(&mut a, B, 2);
-    turn(&mut a);
+    iterate(&mut a);
     receive(&mut a, C, request(1));
-    assert!(turn(&mut a).is_empty(), "the request is of another term");
+    assert!(iterate(&mut a).is_empty(), "the request is of another term");
     receive(&mut a, C, request(2));
-    assert_eq!(messages(&turn(&mut a), C), [reply(9, 2)]);
+    assert_eq!(messages(&iterate(&mut a), C), [reply(9, 2)]);
 }
 
 #[test]
@@ -133,13 +133,13 @@ fn the_request_of_one_of_five_voters_waits_for_a_round() {
     ] {
         receive(&mut a, B, vote.clone());
         receive(&mut a, C, vote);
-        turn(&mut a);
+        iterate(&mut a);
     }
     accept(&mut a, B, 2);
     accept(&mut a, C, 2);
-    turn(&mut a);
+    iterate(&mut a);
     receive(&mut a, B, request(2));
-    let [Message::Heartbeat { round, .. }] = messages(&turn(&mut a), B)[..] else {
+    let [Message::Heartbeat { round, .. }] = messages(&iterate(&mut a), B)[..] else {
         panic!("a round begins");
     };
     let echo = Message::HeartbeatReply {
@@ -148,9 +148,9 @@ fn the_request_of_one_of_five_voters_waits_for_a_round() {
         room_bytes: 0,
     };
     receive(&mut a, B, echo.clone());
-    assert_eq!(messages(&turn(&mut a), B), []);
+    assert_eq!(messages(&iterate(&mut a), B), []);
     receive(&mut a, d, echo);
-    assert_eq!(messages(&turn(&mut a), B), [reply(9, 2)]);
+    assert_eq!(messages(&iterate(&mut a), B), [reply(9, 2)]);
 }
 
 #[test]
@@ -158,12 +158,16 @@ fn a_read_index_commits_only_the_leaders_own_entry() {
     let mut b = restarted(B, &[1, 1], 1);
     assert_eq!(b.request_read_index(), None);
     receive(&mut b, A, append(2, (1, 1), 1, &[]));
-    turn(&mut b);
+    iterate(&mut b);
     let request = b.request_read_index().unwrap();
     receive(&mut b, A, reply(request, 2));
-    assert_eq!(committed(&turn(&mut b)), None, "its entry 2 is of term 1");
+    assert_eq!(
+        committed(&iterate(&mut b)),
+        None,
+        "its entry 2 is of term 1"
+    );
     receive(&mut b, A, append(2, (1, 1), 1, &[2]));
-    assert_eq!(committed(&turn(&mut b)), Some(2));
+    assert_eq!(committed(&iterate(&mut b)), Some(2));
 }
 
 #[test]

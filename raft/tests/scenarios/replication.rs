@@ -1,8 +1,8 @@
 //! Appends, commits, and catching up.
 
 use crate::script::{
-    A, B, C, accept, append, committed, elect, entry, id, messages, receive, reject, restarted,
-    started_with, turn,
+    A, B, C, accept, append, committed, elect, entry, id, iterate, messages, receive, reject,
+    restarted, started_with,
 };
 use bytes::Bytes;
 use ringlite_raft::{
@@ -40,7 +40,7 @@ fn a_late_completion_of_a_truncated_append_counts_for_nothing() {
     assert_eq!(
         a.status().durable,
         LogIndex(1),
-        "the completion spoke of what is void"
+        "the completion covered truncated entries"
     );
     // The acknowledgement of the new entries waits for the new append.
     let waits = second.iter().find_map(|effect| match effect {
@@ -67,13 +67,17 @@ fn a_late_completion_of_a_truncated_append_counts_for_nothing() {
 }
 
 #[test]
-fn delayed_and_repeated_appends_neither_truncate_nor_commit_what_they_did_not_verify() {
+fn late_and_duplicate_appends_neither_truncate_nor_commit_unverified_entries() {
     let mut a = restarted(A, &[1], 1);
     receive(&mut a, B, append(2, (1, 1), 1, &[2, 2, 2]));
-    turn(&mut a);
+    iterate(&mut a);
     receive(&mut a, B, append(2, (1, 1), 4, &[2]));
-    let effects = turn(&mut a);
-    assert_eq!(a.status().last, LogIndex(4), "a matching suffix was cut");
+    let effects = iterate(&mut a);
+    assert_eq!(
+        a.status().last,
+        LogIndex(4),
+        "a matching suffix was truncated"
+    );
     assert_eq!(
         committed(&effects),
         Some(2),
@@ -92,11 +96,11 @@ fn delayed_and_repeated_appends_neither_truncate_nor_commit_what_they_did_not_ve
 }
 
 #[test]
-fn a_leader_sends_all_proposals_of_a_turn_in_one_message_before_its_own_disk_is_done() {
+fn a_leader_sends_an_iterations_proposals_in_one_message_before_its_own_write() {
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
     accept(&mut a, B, 2);
-    turn(&mut a);
+    iterate(&mut a);
     for _ in 0..3 {
         a.propose(EntryKind::Data, Bytes::from_static(b"x"))
             .expect("a leader");
@@ -116,7 +120,7 @@ fn a_leader_sends_all_proposals_of_a_turn_in_one_message_before_its_own_disk_is_
         .filter(|effect| matches!(effect, Effect::Append { .. }))
         .collect();
     assert_eq!(appends.len(), 1, "one disk operation");
-    // Both followers hold it, this node's disk still writes: a majority is a majority.
+    // Both followers have the entries while the leader's disk is still writing. That is a quorum.
     accept(&mut a, B, 5);
     assert_eq!(a.status().commit, LogIndex(2));
     accept(&mut a, C, 5);
@@ -145,7 +149,7 @@ fn evicted_entries_are_read_from_the_log() {
         matched_by_all: LogIndex(0),
         entries: vec![],
     };
-    assert_eq!(messages(&turn(&mut a), C), [probe]);
+    assert_eq!(messages(&iterate(&mut a), C), [probe]);
     accept(&mut a, C, 1);
     let wanted = Effect::ReadEntries {
         peer: C,
@@ -153,27 +157,27 @@ fn evicted_entries_are_read_from_the_log() {
         up_to: LogIndex(6),
         bytes_max: 200,
     };
-    assert!(turn(&mut a).contains(&wanted));
-    assert!(turn(&mut a).is_empty(), "one request at a time");
-    // Answers that are not what the log says are not believed.
+    assert!(iterate(&mut a).contains(&wanted));
+    assert!(iterate(&mut a).is_empty(), "one request at a time");
+    // Entries from storage that do not match the log are ignored.
     a.step(Input::EntriesRead {
         peer: C,
         entries: vec![entry(2, 2)],
     });
-    assert!(turn(&mut a).contains(&wanted), "asked again");
+    assert!(iterate(&mut a).contains(&wanted), "requested again");
     a.step(Input::EntriesRead {
         peer: C,
         entries: vec![],
     });
     assert!(
-        turn(&mut a).is_empty(),
+        iterate(&mut a).is_empty(),
         "nothing could be read: not before the next tick"
     );
     a.step(Input::Tick);
-    assert!(turn(&mut a).contains(&wanted));
+    assert!(iterate(&mut a).contains(&wanted));
     let entries = (2..=6).map(|index| entry(index, 1)).collect();
     a.step(Input::EntriesRead { peer: C, entries });
-    let sent: Vec<usize> = messages(&turn(&mut a), C)
+    let sent: Vec<usize> = messages(&iterate(&mut a), C)
         .into_iter()
         .map(|message| match message {
             Message::Append { entries, .. } => entries.len(),
@@ -188,29 +192,29 @@ fn evicted_entries_are_read_from_the_log() {
 }
 
 #[test]
-fn a_commit_is_told_by_the_next_tick_when_nothing_else_is_sent() {
+fn the_commit_index_is_sent_at_the_next_tick_when_nothing_else_is_sent() {
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
     accept(&mut a, B, 2);
     assert!(
-        messages(&turn(&mut a), B).is_empty(),
+        messages(&iterate(&mut a), B).is_empty(),
         "no message just for the commit"
     );
     a.step(Input::Tick);
-    let told = Message::Heartbeat {
+    let expected = Message::Heartbeat {
         term: Term(2),
         commit: LogIndex(2),
         matched_by_all: LogIndex(0),
         round: 0,
     };
-    let effects = turn(&mut a);
-    assert_eq!(messages(&effects, B), [told]);
+    let effects = iterate(&mut a);
+    assert_eq!(messages(&effects, B), [expected]);
     assert!(
         messages(&effects, C).is_empty(),
         "C has acknowledged nothing yet"
     );
     a.step(Input::Tick);
-    assert!(messages(&turn(&mut a), B).is_empty(), "once");
+    assert!(messages(&iterate(&mut a), B).is_empty(), "once");
 }
 
 #[test]
@@ -218,37 +222,37 @@ fn a_lost_append_is_found_by_the_next_heartbeat_and_sent_again() {
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
     accept(&mut a, B, 2);
-    turn(&mut a);
+    iterate(&mut a);
     a.propose(EntryKind::Data, Bytes::new()).expect("a leader");
-    turn(&mut a); // lost
+    iterate(&mut a); // lost
     let mut found = Vec::new();
     for _ in 0..10 {
         a.step(Input::Tick);
-        found.extend(messages(&turn(&mut a), B));
+        found.extend(messages(&iterate(&mut a), B));
     }
     assert!(found.iter().any(|message| matches!(message,
         Message::Append { prev, entries, .. }
             if prev.index == LogIndex(3) && entries.is_empty())));
     reject(&mut a, B, 3, (2, 2, 2));
-    let again = messages(&turn(&mut a), B);
+    let again = messages(&iterate(&mut a), B);
     assert!(matches!(again.as_slice(),
         [Message::Append { prev, entries, .. }]
             if prev.index == LogIndex(2) && entries.len() == 1));
 }
 
 #[test]
-fn what_is_under_way_to_a_peer_is_bounded_by_the_window() {
+fn the_window_limits_the_entries_in_flight_to_a_peer() {
     let mut config = Config::new(A, vec![A, B, C], 5);
     (config.append_bytes_max, config.window_bytes_max) = (200, 400);
     let mut a = started_with(config, &[1], 1);
     elect(&mut a, B);
     accept(&mut a, B, 2);
-    turn(&mut a);
+    iterate(&mut a);
     for _ in 0..20 {
         a.propose(EntryKind::Data, Bytes::from_static(&[0; 36]))
             .expect("a leader");
     }
-    // Each entry counts for 100 bytes: two in a message, four under way.
+    // Each entry counts as 100 bytes: two per message, and four in flight.
     let last_sent = |effects: &[Effect]| {
         let sent = messages(effects, B)
             .into_iter()
@@ -258,11 +262,11 @@ fn what_is_under_way_to_a_peer_is_bounded_by_the_window() {
             });
         sent.collect::<Vec<_>>()
     };
-    assert_eq!(last_sent(&turn(&mut a)), [4, 6]);
+    assert_eq!(last_sent(&iterate(&mut a)), [4, 6]);
     accept(&mut a, B, 4);
-    assert_eq!(last_sent(&turn(&mut a)), [8]);
+    assert_eq!(last_sent(&iterate(&mut a)), [8]);
     accept(&mut a, B, 8);
-    assert_eq!(last_sent(&turn(&mut a)), [10, 12]);
+    assert_eq!(last_sent(&iterate(&mut a)), [10, 12]);
 }
 
 #[test]
@@ -270,16 +274,16 @@ fn a_leader_whose_peer_is_gone_probes_it_without_entries() {
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
     accept(&mut a, C, 2);
-    turn(&mut a);
+    iterate(&mut a);
     a.step(Input::PeerLost { peer: C });
     for _ in 0..3 {
         a.propose(EntryKind::Data, Bytes::new()).expect("a leader");
     }
-    let probes = messages(&turn(&mut a), C);
+    let probes = messages(&iterate(&mut a), C);
     assert!(matches!(probes.as_slice(), [Message::Append { entries, .. }] if entries.is_empty()));
-    // It comes back, and its answer starts the stream again.
+    // The peer returns, and its response restarts the stream.
     accept(&mut a, C, 2);
-    assert!(matches!(messages(&turn(&mut a), C).as_slice(),
+    assert!(matches!(messages(&iterate(&mut a), C).as_slice(),
         [Message::Append { entries, .. }] if entries.len() == 3));
 }
 
@@ -288,19 +292,19 @@ fn a_late_rejection_does_not_interrupt_the_stream() {
     let mut a = restarted(A, &[1, 1, 1], 3);
     elect(&mut a, B);
     reject(&mut a, B, 3, (1, 1, 1));
-    turn(&mut a);
+    iterate(&mut a);
     accept(&mut a, B, 4);
-    turn(&mut a);
-    // The same rejection again, and one of something that was never sent.
+    iterate(&mut a);
+    // The same rejection again, and a rejection of an append that was never sent.
     reject(&mut a, B, 3, (1, 1, 1));
     reject(&mut a, B, 9, (1, 1, 1));
     assert!(
-        messages(&turn(&mut a), B).is_empty(),
+        messages(&iterate(&mut a), B).is_empty(),
         "a probe would have been sent"
     );
     a.propose(EntryKind::Data, Bytes::new()).expect("a leader");
     assert!(matches!(
-        messages(&turn(&mut a), B).as_slice(),
+        messages(&iterate(&mut a), B).as_slice(),
         [Message::Append {
             prev: EntryId {
                 index: LogIndex(4),
@@ -311,15 +315,15 @@ fn a_late_rejection_does_not_interrupt_the_stream() {
     ));
     // Also while probing: only the current probe's rejection counts.
     reject(&mut a, C, 3, (2, 1, 1));
-    assert_eq!(messages(&turn(&mut a), C).len(), 1);
+    assert_eq!(messages(&iterate(&mut a), C).len(), 1);
     reject(&mut a, C, 3, (1, 1, 1));
     reject(&mut a, C, 1, (0, 0, 0));
-    assert!(messages(&turn(&mut a), C).is_empty());
+    assert!(messages(&iterate(&mut a), C).is_empty());
 }
 
-/// Nobody writes, so that nothing but ticks and heartbeats drives the leader.
+/// There are no writes, so only ticks and heartbeats drive the leader.
 #[test]
-fn a_member_gets_a_snapshot_in_place_of_what_an_idle_leader_cannot_read() {
+fn a_member_gets_a_snapshot_if_an_idle_leader_cannot_read_its_entries() {
     let mut config = Config::new(A, vec![A, B, C], 5);
     config.log_cache_bytes_max = 0;
     let mut a = started_with(config, &[1, 1, 1, 1, 1, 1], 6);
@@ -328,9 +332,9 @@ fn a_member_gets_a_snapshot_in_place_of_what_an_idle_leader_cannot_read() {
     accept(&mut a, B, 7);
     a.applied(LogIndex(7));
     reject(&mut a, C, 6, (1, 1, 1));
-    turn(&mut a);
+    iterate(&mut a);
     accept(&mut a, C, 1);
-    let mut effects = turn(&mut a);
+    let mut effects = iterate(&mut a);
     let mut reads = 0;
     for _ in 0..200 {
         if effects.contains(&Effect::SendSnapshot { peer: C }) {
@@ -368,23 +372,23 @@ fn a_member_gets_a_snapshot_in_place_of_what_an_idle_leader_cannot_read() {
             }
         }
         a.step(Input::Tick);
-        effects = turn(&mut a);
+        effects = iterate(&mut a);
     }
-    panic!("it waits for ever after {reads} reads");
+    panic!("it waits forever after {reads} reads");
 }
 
-/// A restart cuts the last record if nothing proves that it was durable, whatever it had
+/// A restart truncates a bad last record if nothing proves that it was durable, even if it was
 /// acknowledged.
 #[test]
-fn what_a_peer_has_acknowledged_and_lost_is_sent_again() {
+fn entries_that_a_peer_has_acknowledged_and_lost_are_sent_again() {
     let mut a = restarted(A, &[1, 1, 1], 3);
     elect(&mut a, B);
     accept(&mut a, B, 4);
-    turn(&mut a);
+    iterate(&mut a);
     a.propose(EntryKind::Data, Bytes::new()).expect("a leader");
-    turn(&mut a);
+    iterate(&mut a);
     reject(&mut a, B, 4, (3, 1, 1));
-    let sent = messages(&turn(&mut a), B);
+    let sent = messages(&iterate(&mut a), B);
     assert!(
         sent.iter().any(|message| matches!(
             message,
@@ -395,13 +399,13 @@ fn what_a_peer_has_acknowledged_and_lost_is_sent_again() {
     );
 }
 
-/// It would count as present for ever, although it can neither acknowledge nor vote.
+/// Otherwise it would count as available forever, although it can neither acknowledge nor vote.
 #[test]
-fn a_follower_whose_disk_hangs_answers_no_heartbeats() {
+fn a_follower_with_a_stalled_disk_does_not_respond_to_heartbeats() {
     let mut b = restarted(B, &[1], 1);
     receive(&mut b, A, append(1, (1, 1), 1, &[1]));
     b.take_effects();
-    let answers = |b: &mut Raft| {
+    let responses = |b: &mut Raft| {
         let heartbeat = Message::Heartbeat {
             term: Term(1),
             commit: LogIndex(1),
@@ -413,20 +417,20 @@ fn a_follower_whose_disk_hangs_answers_no_heartbeats() {
     };
     for _ in 1..Config::new(B, vec![A, B, C], 5).disk_stall_ticks {
         b.step(Input::Tick);
-        assert_eq!(answers(&mut b), 1);
+        assert_eq!(responses(&mut b), 1);
     }
     b.step(Input::Tick);
-    assert_eq!(answers(&mut b), 0);
+    assert_eq!(responses(&mut b), 0);
     b.step(Input::Persisted { io: IoId(1) });
-    assert_eq!(answers(&mut b), 1);
+    assert_eq!(responses(&mut b), 1);
 }
 
 #[test]
-fn a_leader_is_told_how_much_room_the_others_have() {
+fn followers_report_their_free_space_to_the_leader() {
     let mut a = restarted(A, &[1], 1);
     elect(&mut a, B);
-    let rooms = |a: &Raft| -> Vec<_> { a.peers().map(|peer| peer.room_bytes).collect() };
-    assert_eq!(rooms(&a), [u64::MAX; 2]);
+    let free_bytes = |a: &Raft| -> Vec<_> { a.peers().map(|peer| peer.room_bytes).collect() };
+    assert_eq!(free_bytes(&a), [u64::MAX; 2]);
     let mut b = restarted(B, &[1], 1);
     b.step(Input::Room { bytes: 7 });
     let heartbeat = Message::Heartbeat {
@@ -436,8 +440,8 @@ fn a_leader_is_told_how_much_room_the_others_have() {
         round: 0,
     };
     receive(&mut b, A, heartbeat);
-    for reply in messages(&turn(&mut b), A) {
+    for reply in messages(&iterate(&mut b), A) {
         receive(&mut a, B, reply);
     }
-    assert_eq!(rooms(&a), [7, u64::MAX]);
+    assert_eq!(free_bytes(&a), [7, u64::MAX]);
 }

@@ -1,4 +1,4 @@
-//! Hands messages to replicas and looks at what comes out.
+//! Helpers that deliver messages to replicas and inspect their effects.
 
 use bytes::Bytes;
 use ringlite_raft::{
@@ -25,22 +25,22 @@ pub(crate) fn restarted(id: NodeId, terms: &[u64], commit: u64) -> Raft {
     started_with(Config::new(id, vec![A, B, C], 5), terms, commit)
 }
 
-/// The same, behind the entry of index `base`.
-pub(crate) fn restarted_behind(id: NodeId, base: u64, terms: &[u64], commit: u64) -> Raft {
-    started_behind(Config::new(id, vec![A, B, C], 5), base, terms, commit)
+/// The same, with the log compacted up to the entry at index `base`.
+pub(crate) fn restarted_with_base(id: NodeId, base: u64, terms: &[u64], commit: u64) -> Raft {
+    started_with_base(Config::new(id, vec![A, B, C], 5), base, terms, commit)
 }
 
 pub(crate) fn started_with(config: Config, terms: &[u64], commit: u64) -> Raft {
-    started_behind(config, 0, terms, commit)
+    started_with_base(config, 0, terms, commit)
 }
 
-fn started_behind(config: Config, base: u64, terms: &[u64], commit: u64) -> Raft {
-    started_owing(config, base, terms, commit, None).expect("a good start")
+fn started_with_base(config: Config, base: u64, terms: &[u64], commit: u64) -> Raft {
+    started_with_debt(config, base, terms, commit, None).expect("a valid initial state")
 }
 
-/// A node whose log was damaged: it ends with these terms, and may have been acknowledged up to
-/// `debt`.
-pub(crate) fn started_owing(
+/// A node whose log was corrupt: it has entries of these terms, and may have acknowledged entries
+/// up to `debt`.
+pub(crate) fn started_with_debt(
     config: Config,
     base: u64,
     terms: &[u64],
@@ -94,8 +94,8 @@ pub(crate) fn receive(raft: &mut Raft, from: NodeId, message: Message) {
     raft.check_invariants();
 }
 
-/// Ends the turn; everything it asks of the disk becomes durable at once.
-pub(crate) fn turn(raft: &mut Raft) -> Vec<Effect> {
+/// Ends the iteration, and completes all of its disk operations immediately.
+pub(crate) fn iterate(raft: &mut Raft) -> Vec<Effect> {
     let mut all = Vec::new();
     loop {
         let effects = raft.take_effects();
@@ -139,7 +139,7 @@ pub(crate) fn tick_until(raft: &mut Raft, role: Role) -> Vec<Effect> {
             return effects;
         }
         raft.step(Input::Tick);
-        effects.extend(turn(raft));
+        effects.extend(iterate(raft));
     }
     panic!("no {role} after 200 ticks");
 }
@@ -156,7 +156,7 @@ pub(crate) fn elect(raft: &mut Raft, voter: NodeId) -> Vec<Effect> {
             granted: true,
         },
     );
-    turn(raft);
+    iterate(raft);
     receive(
         raft,
         voter,
@@ -166,7 +166,7 @@ pub(crate) fn elect(raft: &mut Raft, voter: NodeId) -> Vec<Effect> {
         },
     );
     assert_eq!(raft.status().role, Role::Leader);
-    turn(raft)
+    iterate(raft)
 }
 
 pub(crate) fn accept(raft: &mut Raft, from: NodeId, index: u64) {
@@ -197,7 +197,7 @@ pub(crate) fn append(term: u64, prev: (u64, u64), commit: u64, terms: &[u64]) ->
     }
 }
 
-/// A follower's rejection of an append behind `prev`, with its hint (index, term, first index).
+/// A follower's rejection of an append after `prev`, with its hint (index, term, first index).
 pub(crate) fn reject(raft: &mut Raft, from: NodeId, prev: u64, hint: (u64, u64, u64)) {
     let (index, term, first) = (LogIndex(hint.0), Term(hint.1), LogIndex(hint.2));
     let conflict = Conflict { index, term, first };

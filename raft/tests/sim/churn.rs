@@ -1,5 +1,4 @@
-//! Members that come and go, leadership that moves, snapshots under way, and processes that stand
-//! still for a while.
+//! Membership changes, leadership transfers, snapshots in flight, and paused processes.
 
 use super::disk::Snapshot;
 use super::random::Random;
@@ -10,22 +9,22 @@ use ringlite_raft::{
 };
 use std::collections::BTreeSet;
 
-/// The chances of a run, per ten thousand units of time.
+/// The probabilities of a run's events, per ten thousand units of time.
 pub(crate) struct Churn {
     change: u64,
     transfer: u64,
     pause: u64,
-    /// Who was ever proposed for removal: no id is used twice.
+    /// The nodes whose removal was ever proposed. No id is used twice.
     left: BTreeSet<NodeId>,
-    /// Snapshots on their way.
+    /// Snapshots in flight.
     streams: Vec<Stream>,
 }
 
 struct Stream {
     due: u64,
     from: usize,
-    /// Which life of the sender it belongs to.
-    life: u64,
+    /// The sender's start count when it began the stream.
+    starts: u64,
     to: usize,
     snapshot: Snapshot,
 }
@@ -42,8 +41,8 @@ impl Churn {
     }
 }
 
-/// Perhaps somebody asks for a change now, or a process stands still.
-pub(super) fn strike(cluster: &mut Cluster) {
+/// Randomly requests a membership change or a leadership transfer, or pauses a process.
+pub(super) fn inject(cluster: &mut Cluster) {
     let at = cluster.random.below(cluster.nodes.len() as u64) as usize;
     let chance = |cluster: &mut Cluster, chance: u64| cluster.random.below(10_000) < chance;
     if chance(cluster, cluster.churn.change) {
@@ -53,17 +52,17 @@ pub(super) fn strike(cluster: &mut Cluster) {
         let to = NodeId(cluster.random.between(1, cluster.nodes.len() as u64));
         let to = cluster.random.per_mille(600).then_some(to);
         if let Some(raft) = &mut cluster.nodes[at].raft {
-            // A refusal is fine.
+            // The request may be rejected.
             let _ = raft.transfer(to);
         }
     }
     if chance(cluster, cluster.churn.pause) && cluster.nodes[at].raft.is_some() {
-        cluster.faults.struck.pauses += 1;
+        cluster.faults.injected.pauses += 1;
         cluster.nodes[at].paused_until = cluster.now + cluster.random.between(1, 60 * TICK);
     }
 }
 
-/// The snapshots that have arrived by now.
+/// Delivers the snapshots that are due.
 pub(super) fn deliver_snapshots(cluster: &mut Cluster) {
     let now = cluster.now;
     let streams = std::mem::take(&mut cluster.churn.streams);
@@ -73,7 +72,7 @@ pub(super) fn deliver_snapshots(cluster: &mut Cluster) {
             continue;
         }
         let sender = &cluster.nodes[stream.from];
-        if sender.raft.is_none() || sender.life != stream.life {
+        if sender.raft.is_none() || sender.starts != stream.starts {
             continue;
         }
         let result = cluster.arrive(&stream);
@@ -102,7 +101,7 @@ impl Cluster {
         let random = &mut self.random;
         let is_first_level = raft.configuration().format_level() < FormatLevel::NEWEST;
         if is_first_level && random.per_mille(50) {
-            // As with any change, a refusal is fine.
+            // Like any change, this may be rejected.
             let _ = raft.raise_format_level(FormatLevel::NEWEST, "settings".into());
             return;
         }
@@ -127,18 +126,18 @@ impl Cluster {
         }
     }
 
-    /// A leader begins to stream what it has applied.
+    /// A leader begins to stream its applied state.
     pub(super) fn send_snapshot(&mut self, at: usize, peer: NodeId) {
         let node = &self.nodes[at];
         let raft = node.raft.as_ref().expect("a running node");
-        let (index, life) = (node.applied, node.life);
+        let (index, starts) = (node.applied, node.starts);
         let configuration = raft.configuration_at(index).expect("in the log").clone();
         let entries = self.invariants.committed.entries[..index.0 as usize].to_vec();
         let due = self.now + self.random.between(2, 30 * TICK);
         self.churn.streams.push(Stream {
             due,
             from: at,
-            life,
+            starts,
             to: peer.0 as usize - 1,
             snapshot: Snapshot {
                 entries,
@@ -147,11 +146,11 @@ impl Cluster {
         });
     }
 
-    /// A snapshot is complete at the receiver, or fails. `None`: it is still being installed.
+    /// Completes or fails a snapshot at the receiver. Returns `None` while it is being installed.
     fn arrive(&mut self, stream: &Stream) -> Option<SnapshotResult> {
         let base = stream.snapshot.base();
-        let cut = self.network.cut.contains(&(stream.from, stream.to));
-        let fails = cut || self.random.per_mille(100);
+        let is_down = self.network.down.contains(&(stream.from, stream.to));
+        let fails = is_down || self.random.per_mille(100);
         let done_at = self.now + self.random.between(1, 20);
         let node = &mut self.nodes[stream.to];
         let paused = self.now < node.paused_until;
@@ -170,16 +169,16 @@ impl Cluster {
         }
     }
 
-    /// The switch to a snapshot, if it is due.
+    /// Switches to a snapshot, if that is due.
     pub(super) fn complete_install(&mut self, at: usize) {
         let Some(snapshot) = self.nodes[at].disk.complete_install(self.now) else {
             return;
         };
-        self.faults.struck.installs += 1;
+        self.faults.injected.installs += 1;
         let base = snapshot.base();
         let node = &mut self.nodes[at];
         node.applied = base.index;
-        node.told = snapshot.entries.iter().map(|entry| entry.term).collect();
+        node.submitted_terms = snapshot.entries.iter().map(|entry| entry.term).collect();
         node.readings.clear();
         let configuration = snapshot.configuration;
         self.input(

@@ -1,7 +1,7 @@
-//! A disk with one write in flight. What has completed survives a crash; of the write in flight
-//! each sector may be new, old or garbage. The log lies in it as real records, and a restart
-//! recovers it with the real recovery. The base of the log is in a manifest beside it, which is
-//! durable before any segment that it makes obsolete is removed.
+//! A disk with one write in flight. Completed writes survive a crash, while each sector of the
+//! write in flight may be new, old or garbage. The log is stored as real records, and a restart
+//! runs the real recovery. The base of the log is in a manifest, which is durable before any
+//! segment that it makes obsolete is removed.
 
 use super::random::Random;
 use bytes::Bytes;
@@ -28,7 +28,8 @@ enum Operation {
 }
 
 struct InFlight {
-    /// What is complete with it; none for the first parts of an append over several segments.
+    /// The operation that this write completes. `None` for all but the last part of an append that
+    /// spans several segments.
     io: Option<IoId>,
     done_at: u64,
     write: Write,
@@ -49,7 +50,7 @@ struct Writer {
     epoch: u64,
     epoch_first: LogIndex,
     epoch_previous_term: Term,
-    /// The terms of the entries that were given to the disk.
+    /// The terms of the entries that were submitted to the disk.
     terms: Vec<Term>,
     /// The number of the segment. None: start a fresh one.
     segment: Option<u64>,
@@ -57,7 +58,7 @@ struct Writer {
     previous_crc: u32,
 }
 
-/// Where the log begins: behind the base, whose record is in the segment.
+/// The start of the log: its base, and the segment that has the base's record.
 #[derive(Clone, Default)]
 pub(super) struct Manifest {
     pub(super) base: EntryId,
@@ -66,7 +67,8 @@ pub(super) struct Manifest {
     segment: u64,
 }
 
-/// What a snapshot brings: the state up to the last of these entries, and the members there.
+/// The contents of a snapshot: the state up to the last of these entries, and the members as of
+/// that entry.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub(crate) entries: Vec<Entry>,
@@ -85,28 +87,28 @@ pub(crate) struct Disk {
     /// By number.
     pub(super) segments: BTreeMap<u64, Vec<u8>>,
     pub(super) manifest: Manifest,
-    /// A manifest on its way to the disk, and when it will be there.
+    /// A manifest that is being written, and the time at which it will be durable.
     manifest_in_flight: Option<(u64, Manifest)>,
     pub(super) hard_state: HardState,
     pub(super) mark: DurableMark,
     /// Saved with the hard state.
     pub(crate) debt: Option<EntryId>,
-    /// Something has rotted since the last start.
-    pub(super) is_damaged: bool,
+    /// The log was corrupted since the last start.
+    pub(super) is_corrupt: bool,
     writer: Writer,
-    /// The entries of completed writes, less what a truncation that was asked for takes away. Also
-    /// those that were cut off, for the checkers to look at.
+    /// The entries of completed writes, except those that a requested truncation removes. Compacted
+    /// entries are kept, for the checkers.
     pub(crate) durable: Vec<Entry>,
     /// The segment that holds each of them.
     pub(super) segment_of: Vec<u64>,
     /// The epoch in which the newest of them was written.
     durable_epoch: u64,
-    /// A snapshot that is about to take the place of everything, and when.
+    /// A snapshot that is about to replace the node's state, and the time at which it will.
     installing: Option<(u64, Snapshot)>,
     waiting: VecDeque<Operation>,
     in_flight: Option<InFlight>,
     pub(crate) torn: u64,
-    pub(crate) cuts: u64,
+    pub(crate) truncations: u64,
     pub(crate) removed: u64,
 }
 
@@ -124,7 +126,7 @@ impl Disk {
             hard_state: HardState::default(),
             mark: DurableMark::default(),
             debt: None,
-            is_damaged: false,
+            is_corrupt: false,
             writer: Writer {
                 epoch: 1,
                 epoch_first: LogIndex(1),
@@ -141,7 +143,7 @@ impl Disk {
             waiting: VecDeque::new(),
             in_flight: None,
             torn: 0,
-            cuts: 0,
+            truncations: 0,
             removed: 0,
         }
     }
@@ -152,7 +154,7 @@ impl Disk {
 
     pub(crate) fn append(&mut self, io: IoId, truncate: Option<LogIndex>, entries: Vec<Entry>) {
         if let Some(from) = truncate {
-            assert!(from > self.base(), "what was cut is truncated");
+            assert!(from > self.base(), "a compacted entry is truncated");
             self.durable.truncate(from.prev().0 as usize);
             self.segment_of.truncate(self.durable.len());
         }
@@ -211,7 +213,7 @@ impl Disk {
         };
     }
 
-    /// As many records as fit into one segment; the rest goes back to the head of the queue.
+    /// Encodes as many records as fit in one segment. The rest returns to the head of the queue.
     fn encode(
         &mut self,
         io: IoId,
@@ -274,7 +276,7 @@ impl Disk {
         )
     }
 
-    /// Completes the write in flight if it is due; returns what is durable with it.
+    /// Completes the write in flight if it is due, and returns the operation that is now durable.
     pub(crate) fn complete(&mut self, now: u64) -> Option<IoId> {
         let due = self
             .in_flight
@@ -296,13 +298,13 @@ impl Disk {
                 entries,
             } => {
                 self.write(segment, offset, &bytes);
-                // A truncation that was asked for since then may have made some of them void.
-                let void_from = self.waiting.iter().find_map(|operation| match operation {
+                // A truncation that was requested since then may have invalidated some of them.
+                let invalid_from = self.waiting.iter().find_map(|operation| match operation {
                     Operation::Append { truncate, .. } => *truncate,
                     Operation::Save { .. } => None,
                 });
                 for entry in entries {
-                    if void_from.is_none_or(|from| entry.index < from)
+                    if invalid_from.is_none_or(|from| entry.index < from)
                         && entry.index.0 == self.durable.len() as u64 + 1
                     {
                         self.durable.push(entry);
@@ -316,7 +318,10 @@ impl Disk {
     }
 
     fn write(&mut self, segment: u64, offset: usize, bytes: &[u8]) {
-        let target = self.segments.get_mut(&segment).expect("a segment that is");
+        let target = self
+            .segments
+            .get_mut(&segment)
+            .expect("an existing segment");
         target[offset..offset + bytes.len()].copy_from_slice(bytes);
     }
 
@@ -324,13 +329,13 @@ impl Disk {
         self.segments.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// The log begins behind this index.
+    /// The log starts after this index.
     pub(crate) fn base(&self) -> LogIndex {
         self.manifest.base.index
     }
 
-    /// Starts to write a manifest by which the log begins behind `up_to`.
-    pub(crate) fn start_cut(
+    /// Starts to write a manifest that compacts the log up to `up_to`.
+    pub(crate) fn start_compaction(
         &mut self,
         up_to: LogIndex,
         configuration: Configuration,
@@ -352,12 +357,17 @@ impl Disk {
         ));
     }
 
-    pub(crate) fn is_cutting(&self) -> bool {
+    pub(crate) fn is_compacting(&self) -> bool {
         self.manifest_in_flight.is_some() || self.installing.is_some()
     }
 
-    /// The manifest is durable if it is due: segments may vanish now. Returns the new base.
-    pub(crate) fn complete_cut(&mut self, now: u64, random: &mut Random) -> Option<LogIndex> {
+    /// Completes the manifest write if it is due, after which segments may be removed. Returns the
+    /// new base.
+    pub(crate) fn complete_compaction(
+        &mut self,
+        now: u64,
+        random: &mut Random,
+    ) -> Option<LogIndex> {
         let (_, manifest) = self
             .manifest_in_flight
             .take_if(|(done_at, _)| *done_at <= now)?;
@@ -372,7 +382,7 @@ impl Disk {
         self.installing = Some((done_at, snapshot));
     }
 
-    /// The switch to the snapshot, if it is due; not before earlier appends are done with.
+    /// Switches to the snapshot if that is due and all earlier appends have completed.
     pub(crate) fn complete_install(&mut self, now: u64) -> Option<Snapshot> {
         let appends = |operation: &Operation| matches!(operation, Operation::Append { .. });
         if self.in_flight.is_some() || self.waiting.iter().any(appends) {
@@ -383,7 +393,7 @@ impl Disk {
         Some(snapshot)
     }
 
-    /// A fresh segment, in an epoch of its own, with the record of the base; then the manifest.
+    /// Writes the base's record to a fresh segment in a new epoch, and then the manifest.
     fn install(&mut self, snapshot: &Snapshot) {
         let base = snapshot.base();
         self.durable.clone_from(&snapshot.entries);
@@ -414,7 +424,7 @@ impl Disk {
         self.segments = self.segments.split_off(&segment);
     }
 
-    /// Removes segments that are no part of the log any more, in any order; some stay for later.
+    /// Removes a random subset of the segments that are no longer part of the log.
     fn remove_some_obsolete(&mut self, random: &mut Random) {
         let first = self.manifest.segment;
         let before = self.segments.len();
@@ -423,11 +433,12 @@ impl Disk {
         self.removed += (before - self.segments.len()) as u64;
     }
 
-    /// The power fails: what waits is gone, the write in flight is torn.
+    /// Simulates a power loss: queued writes are lost, and the write in flight is torn.
     pub(crate) fn crash(&mut self, random: &mut Random) {
         self.waiting.clear();
         if let Some((_, snapshot)) = self.installing.take() {
-            // One record flips all: the old state is found or the new one.
+            // One record switches everything, so recovery finds either the old state or the new
+            // one.
             self.in_flight = None;
             if random.per_mille(500) {
                 self.install(&snapshot);
@@ -479,7 +490,7 @@ impl Disk {
         scans.collect()
     }
 
-    /// What the node finds when it starts again.
+    /// Recovers the state with which the node restarts.
     pub(crate) fn restart(&mut self) -> (HardState, RestoredLog, RecoveredLog) {
         let Manifest { base, segment, .. } = self.manifest;
         self.segments = self.segments.split_off(&segment);
@@ -488,7 +499,7 @@ impl Disk {
             self.repair(fault, found.last);
         }
         let kept = found.last.0 as usize;
-        assert!(kept >= self.durable.len(), "recovery lost what was durable");
+        assert!(kept >= self.durable.len(), "recovery lost a durable entry");
         let mut entries = self.durable[..base.index.0 as usize].to_vec();
         self.segment_of.truncate(entries.len());
         for record in &found.records {
@@ -504,17 +515,17 @@ impl Disk {
             self.segment_of.push(record.segment);
         }
         for (old, new) in self.durable.iter().zip(&entries) {
-            assert_eq!(old, new, "recovery changed what was durable");
+            assert_eq!(old, new, "recovery changed a durable entry");
         }
-        self.cuts += u64::from(found.cut.is_some());
+        self.truncations += u64::from(found.cut.is_some());
         self.durable_epoch = found.epoch;
         self.writer.terms = entries.iter().map(|entry| entry.term).collect();
-        // The mark may know an epoch of which nothing is left.
+        // The mark may refer to an epoch that has no remaining records.
         self.start_epoch(found.epoch.max(self.mark.epoch) + 1, found.last.next());
         assert!(found.highest_segment <= self.newest_segment());
         let tail = entries[found.commit.0 as usize..].to_vec();
-        let behind = entries[base.index.0 as usize..].iter();
-        let configurations = behind
+        let after_base = entries[base.index.0 as usize..].iter();
+        let configurations = after_base
             .filter(|entry| entry.kind == EntryKind::Configuration)
             .cloned()
             .collect();

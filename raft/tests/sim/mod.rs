@@ -2,7 +2,7 @@
 //! disks, clock and faults are simulated. A run is a function of its seed.
 
 mod churn;
-mod damage;
+mod corruption;
 mod disk;
 pub(crate) mod faults;
 pub(crate) mod invariants;
@@ -13,7 +13,7 @@ mod random;
 use bytes::Bytes;
 use faults::Faults;
 use invariants::{Invariants, durable_quorum, fresh_reads, leader_completeness};
-use network::{Network, Weather};
+use network::{Conditions, Network};
 use node::{Node, Reading};
 use random::Random;
 use ringlite_raft::{
@@ -39,18 +39,18 @@ pub(crate) struct Cluster {
     next_read: u64,
     cache_bytes_max: usize,
     slow_disk: u64,
-    /// How often a node cuts its log, per mille of its turns.
-    log_cut: u64,
-    /// It may cut what others lack.
-    cuts_beyond: bool,
-    hung_disk: u64,
+    /// How often a node compacts its log, per thousand iterations.
+    compaction_rate: u64,
+    /// Whether a node may compact entries that others lack.
+    compacts_beyond_slowest: bool,
+    stalled_disk: u64,
     disk_stall_ticks: u32,
     lease_ticks: u32,
     lag_entries_max: u64,
-    /// The first nodes begin as voters; the others wait to be added.
-    founders: usize,
+    /// The number of initial voters. The other nodes wait to be added.
+    initial_voters: usize,
     churn: churn::Churn,
-    pub(crate) reads_answered: u64,
+    pub(crate) reads_served: u64,
     pub(crate) storage_reads: u64,
     pub(crate) restarts: u64,
     /// A hash over everything that happened.
@@ -61,8 +61,9 @@ impl Cluster {
     pub(crate) fn new(seed: u64, size: usize) -> Cluster {
         let mut random = Random::new(seed);
         let faults = Faults::new(&mut random);
-        // Who may be damaged is a matter of who votes, and stays so.
-        let joiners = if faults.rot > 0 {
+        // Which nodes may be corrupted depends on the set of voters, so that set stays fixed in
+        // runs with corruption.
+        let joiners = if faults.corruption > 0 {
             0
         } else {
             [0, 3][random.below(2) as usize]
@@ -70,39 +71,39 @@ impl Cluster {
         let nodes = (1..=size as u64 + joiners)
             .map(|id| Node::new(id, random.below(TICK)))
             .collect();
-        let weather = Weather {
+        let conditions = Conditions {
             loss: [0, 20, 100, 200][random.below(4) as usize],
-            repeat: [0, 50, 200][random.below(3) as usize],
+            duplicate: [0, 50, 200][random.below(3) as usize],
             slow: [0, 20, 150][random.below(3) as usize],
             slow_time_max: random.between(10, 60 * TICK),
         };
         let mut cluster = Cluster {
             now: 0,
             nodes,
-            network: Network::new(weather),
+            network: Network::new(conditions),
             faults,
             cache_bytes_max: [0, 500, 1 << 20][random.below(3) as usize],
             slow_disk: [0, 30, 200][random.below(3) as usize],
-            log_cut: [0, 5, 50][random.below(3) as usize],
-            cuts_beyond: random.per_mille(500),
-            hung_disk: [0, 5][random.below(2) as usize],
+            compaction_rate: [0, 5, 50][random.below(3) as usize],
+            compacts_beyond_slowest: random.per_mille(500),
+            stalled_disk: [0, 5][random.below(2) as usize],
             disk_stall_ticks: [0, 12, 1000][random.below(3) as usize],
             lease_ticks: [0, 0, 4, 8][random.below(4) as usize],
             lag_entries_max: [0, 10, 1000][random.below(3) as usize],
-            founders: size,
+            initial_voters: size,
             churn: churn::Churn::new(&mut random, joiners > 0),
             random,
             invariants: Invariants::default(),
             commit_max: LogIndex::ZERO,
             next_payload: 0,
             next_read: 0,
-            reads_answered: 0,
+            reads_served: 0,
             storage_reads: 0,
             restarts: 0,
             trace: 0xcbf2_9ce4_8422_2325,
         };
-        if cluster.faults.rot > 0 {
-            cluster.log_cut = 0;
+        if cluster.faults.corruption > 0 {
+            cluster.compaction_rate = 0;
         }
         for node in 0..cluster.nodes.len() {
             cluster.start(node);
@@ -116,9 +117,9 @@ impl Cluster {
 
     /// Starts a node from what its disk holds.
     pub(crate) fn start(&mut self, at: usize) {
-        let voters = (1..=self.founders as u64).map(NodeId).collect();
+        let voters = (1..=self.initial_voters as u64).map(NodeId).collect();
         let mut config = Config::new(NodeId(at as u64 + 1), voters, self.random.number());
-        if at >= self.founders {
+        if at >= self.initial_voters {
             config.bootstrap = Configuration::default();
         }
         config.lag_entries_max = self.lag_entries_max;
@@ -132,24 +133,24 @@ impl Cluster {
         config.log_cache_bytes_max = self.cache_bytes_max;
         let (hard_state, log, found) = self.nodes[at].disk.restart();
         self.nodes[at].applied = log.base.index;
-        self.faults.struck.starts_behind_a_base += u64::from(log.base.index > LogIndex::ZERO);
+        self.faults.injected.starts_with_a_base += u64::from(log.base.index > LogIndex::ZERO);
         self.note(found.last.0 ^ (found.epoch << 32));
         self.invariants.seen.restarted(at, hard_state.term);
         assert!(
             found.commit <= self.commit_max,
             "a commit index from nowhere"
         );
-        let mut told: Vec<Term> = Vec::new();
+        let mut submitted_terms: Vec<Term> = Vec::new();
         for entry in &self.nodes[at].disk.durable {
             self.invariants
                 .entries
-                .appended(entry, told.last().copied().unwrap_or_default());
-            told.push(entry.term);
+                .appended(entry, submitted_terms.last().copied().unwrap_or_default());
+            submitted_terms.push(entry.term);
         }
-        self.nodes[at].told = told;
-        let raft = Raft::new(config, hard_state, log).expect("what was saved belongs together");
+        self.nodes[at].submitted_terms = submitted_terms;
+        let raft = Raft::new(config, hard_state, log).expect("the saved state is consistent");
         self.nodes[at].raft = Some(raft);
-        self.nodes[at].life += 1;
+        self.nodes[at].starts += 1;
         self.restarts += 1;
         self.flush(at);
     }
@@ -176,23 +177,23 @@ impl Cluster {
 
     /// One unit of time with faults and clients.
     pub(crate) fn step_with_faults(&mut self) {
-        faults::strike(self);
+        faults::inject(self);
         if self.random.per_mille(150) {
             self.propose_somewhere();
         }
         if self.random.per_mille(60) {
             self.read_somewhere();
         }
-        churn::strike(self);
+        churn::inject(self);
         self.step();
     }
 
-    /// Everything is repaired: all nodes run, all links work, nothing is lost any more.
+    /// Heals all faults: all nodes run, all links work, and no more messages are lost.
     pub(crate) fn heal(&mut self) {
-        self.network.cut.clear();
-        self.network.weather = Weather::CALM;
+        self.network.down.clear();
+        self.network.conditions = Conditions::PERFECT;
         self.slow_disk = 0;
-        self.hung_disk = 0;
+        self.stalled_disk = 0;
         self.nodes.iter_mut().for_each(|node| node.paused_until = 0);
         for at in 0..self.nodes.len() {
             if self.nodes[at].raft.is_none() {
@@ -218,7 +219,7 @@ impl Cluster {
         churn::deliver_snapshots(self);
     }
 
-    /// One node handles what has come in: in one turn, or in several.
+    /// Lets one node process its inputs, in one iteration or several.
     fn run(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         if let Some(io) = node.disk.complete(self.now) {
@@ -235,7 +236,7 @@ impl Cluster {
             let with = self.random.below(node.inbox.len() as u64) as usize;
             node.inbox.swap(0, with);
         }
-        // All ticks that have passed come before what came in.
+        // All elapsed ticks precede the other inputs.
         let ticks = std::mem::take(&mut node.missed_ticks) as usize;
         node.inbox
             .splice(0..0, std::iter::repeat_n(Input::Tick, ticks));
@@ -246,7 +247,7 @@ impl Cluster {
             }
         }
         self.flush(at);
-        let delay = if self.random.per_mille(self.hung_disk) {
+        let delay = if self.random.per_mille(self.stalled_disk) {
             self.random.between(61, 400)
         } else if self.random.per_mille(self.slow_disk) {
             self.random.between(1, 60)
@@ -259,35 +260,39 @@ impl Cluster {
             .as_ref()
             .map_or(LogIndex::ZERO, |raft| raft.status().commit);
         if node.disk.start(self.now, commit, delay) && delay > 60 {
-            self.faults.struck.hangs += 1;
+            self.faults.injected.stalls += 1;
         }
         self.complete_install(at);
-        self.cut_log(at);
+        self.compact_log(at);
     }
 
-    /// Perhaps the node cuts its log, as far as it may.
-    fn cut_log(&mut self, at: usize) {
+    /// Randomly compacts the node's log, within what is allowed.
+    fn compact_log(&mut self, at: usize) {
         let node = &mut self.nodes[at];
-        if let Some(up_to) = node.disk.complete_cut(self.now, &mut self.random) {
-            // Before anything else, which could ask for what is gone.
+        if let Some(up_to) = node.disk.complete_compaction(self.now, &mut self.random) {
+            // This comes first, because any other input could lead to a request for compacted
+            // entries.
             self.input(at, Input::Cut { up_to });
-            self.faults.struck.log_cuts += 1;
+            self.faults.injected.compactions += 1;
         }
         let node = &mut self.nodes[at];
         let Some(raft) = &node.raft else {
             return;
         };
         let status = raft.status();
-        let mut may_go = status.durable.min(node.applied);
-        if !self.cuts_beyond {
-            may_go = may_go.min(status.matched_by_all);
+        let mut compactable = status.durable.min(node.applied);
+        if !self.compacts_beyond_slowest {
+            compactable = compactable.min(status.matched_by_all);
         }
         let base = node.disk.base();
-        if may_go > base && !node.disk.is_cutting() && self.random.per_mille(self.log_cut) {
-            let up_to = LogIndex(self.random.between(base.0 + 1, may_go.0));
+        if compactable > base
+            && !node.disk.is_compacting()
+            && self.random.per_mille(self.compaction_rate)
+        {
+            let up_to = LogIndex(self.random.between(base.0 + 1, compactable.0));
             let done_at = self.now + self.random.between(1, 20);
             let configuration = raft.configuration_at(up_to).expect("in the log").clone();
-            node.disk.start_cut(up_to, configuration, done_at);
+            node.disk.start_compaction(up_to, configuration, done_at);
         }
     }
 
@@ -305,25 +310,25 @@ impl Cluster {
         let status = raft.status();
         assert_eq!(
             status.dropped, 0,
-            "a correct peer's message was called nonsense"
+            "a correct peer's message was dropped as invalid"
         );
         if let Some(io) = persisted {
             node.persisted = io;
         }
         if node.disk.debt.is_some() && status.debt.is_none() {
             node.disk.debt = None;
-            self.faults.struck.repaired += 1;
+            self.faults.injected.repaired += 1;
         }
         assert!(
             status.debt.is_none() || matches!(status.role, Role::Follower),
-            "a node stands for election with a log that it cannot prove"
+            "a node campaigns although it has a debt"
         );
         self.invariants.seen.step(at, &status);
         self.note(status.term.0 ^ (status.last.0 << 20) ^ (status.commit.0 << 40) ^ self.now);
         self.release(at);
     }
 
-    /// Sends what waited for the disk.
+    /// Sends the messages whose disk operations have completed.
     fn release(&mut self, at: usize) {
         let persisted = self.nodes[at].persisted;
         let held = std::mem::take(&mut self.nodes[at].held);
@@ -348,30 +353,31 @@ impl Cluster {
                 term,
                 result: AppendResult::Accepted { match_index },
             } => {
-                // It may speak for an earlier term, of entries gone since; else it is true.
+                // An acknowledgement from an earlier term may refer to entries that were since
+                // truncated. Any other must be true.
                 let raft = self.nodes[from].raft.as_ref().expect("a running node");
                 let durable = self.nodes[from].disk.durable.len() as u64;
                 let stale = raft.status().term > *term;
                 assert!(
                     stale || match_index.0 <= durable,
-                    "an acknowledgement before its time"
+                    "entries were acknowledged before they were durable"
                 );
             }
             _ => {}
         }
-        let says_own_term = !matches!(
+        let has_own_term = !matches!(
             message,
             Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. }
         );
-        if says_own_term {
-            self.invariants.seen.said(from, message.term());
+        if has_own_term {
+            self.invariants.seen.sent(from, message.term());
         }
         self.note(from as u64 ^ ((to as u64) << 8) ^ (message.term().0 << 16));
         self.network
             .send((from, to), message, self.now, &mut self.random);
     }
 
-    /// Ends a turn.
+    /// Ends an iteration.
     fn flush(&mut self, at: usize) {
         let Some(raft) = &mut self.nodes[at].raft else {
             return;
@@ -407,12 +413,12 @@ impl Cluster {
                 }
                 Effect::Committed { up_to } => self.apply(at, up_to),
                 Effect::LeaderIndex { .. } => unreachable!("no read index was requested"),
-                Effect::ReadReady { id, index } => self.answer_read(at, id, index),
+                Effect::ReadReady { id, index } => self.serve_read(at, id, index),
                 Effect::ReadEntries {
                     peer, from, up_to, ..
                 } => {
                     self.storage_reads += 1;
-                    assert!(from > self.nodes[at].disk.base(), "{from} was cut");
+                    assert!(from > self.nodes[at].disk.base(), "{from} was compacted");
                     let due = self.now + self.random.between(1, 4);
                     let peer = peer.0;
                     self.nodes[at].readings.push(Reading {
@@ -425,8 +431,8 @@ impl Cluster {
                 Effect::SendSnapshot { peer } => self.send_snapshot(at, peer),
                 Effect::ConfigurationChanged { index } => self.note(index.0 ^ (at as u64) << 50),
                 Effect::TransferEnded { outcome, .. } => match outcome {
-                    TransferOutcome::SteppedDown => self.faults.struck.transfers += 1,
-                    TransferOutcome::Abandoned => self.faults.struck.transfers_abandoned += 1,
+                    TransferOutcome::SteppedDown => self.faults.injected.transfers += 1,
+                    TransferOutcome::Abandoned => self.faults.injected.transfers_abandoned += 1,
                 },
                 Effect::RoleChanged { role, term, .. } => {
                     if role == Role::Leader {
@@ -441,13 +447,13 @@ impl Cluster {
         }
     }
 
-    fn answer_read(&mut self, at: usize, id: ReadId, index: LogIndex) {
+    fn serve_read(&mut self, at: usize, id: ReadId, index: LogIndex) {
         let node = &mut self.nodes[at];
         let floor = node.reads.remove(&id).expect("a read of this node");
         fresh_reads::check(id, index, floor);
-        self.reads_answered += 1;
+        self.reads_served += 1;
         let raft = node.raft.as_ref().expect("a running node");
-        self.faults.struck.lease_reads += u64::from(raft.status().lease);
+        self.faults.injected.lease_reads += u64::from(raft.status().lease);
     }
 
     fn append(
@@ -457,19 +463,19 @@ impl Cluster {
         truncate_from: Option<LogIndex>,
         entries: Vec<ringlite_raft::Entry>,
     ) {
-        let told = &mut self.nodes[at].told;
+        let submitted_terms = &mut self.nodes[at].submitted_terms;
         if let Some(from) = truncate_from {
-            told.truncate(from.prev().0 as usize);
+            submitted_terms.truncate(from.prev().0 as usize);
         }
         for entry in &entries {
             assert_eq!(
                 entry.index.0,
-                told.len() as u64 + 1,
+                submitted_terms.len() as u64 + 1,
                 "an append leaves a gap"
             );
-            let before = told.last().copied().unwrap_or_default();
+            let before = submitted_terms.last().copied().unwrap_or_default();
             self.invariants.entries.appended(entry, before);
-            told.push(entry.term);
+            submitted_terms.push(entry.term);
         }
         self.nodes[at].disk.append(io, truncate_from, entries);
     }
@@ -479,9 +485,9 @@ impl Cluster {
             let index = self.nodes[at].applied.next();
             let entry = self.nodes[at].entry(index);
             if self.invariants.committed.applied(&entry) {
-                self.faults.struck.changes += u64::from(entry.kind == EntryKind::Configuration);
+                self.faults.injected.changes += u64::from(entry.kind == EntryKind::Configuration);
                 let raft = self.nodes[at].raft.as_ref().expect("a running node");
-                // Others learn of it later, and may know of other members then.
+                // Followers learn of the commit later, and may have another configuration by then.
                 if raft.status().role == Role::Leader {
                     durable_quorum::check(&self.nodes, raft.configuration(), &entry);
                 }
@@ -494,7 +500,7 @@ impl Cluster {
         }
     }
 
-    /// A client proposes to any node that believes to lead.
+    /// A client proposes to a random node, which may believe that it is the leader.
     fn propose_somewhere(&mut self) {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         for _ in 0..self.random.between(1, 4) {
@@ -510,7 +516,7 @@ impl Cluster {
                 7,
             );
             if let Some(raft) = &mut self.nodes[at].raft {
-                // A refusal is fine: this node does not lead.
+                // The proposal is rejected if this node is not the leader.
                 let _ = raft.propose(EntryKind::Data, Bytes::from(payload));
             }
         }
@@ -539,23 +545,23 @@ impl Cluster {
         (0..self.nodes.len()).filter(serving).max_by_key(term)
     }
 
-    pub(crate) fn faults_struck(&self) -> faults::Struck {
+    pub(crate) fn faults_injected(&self) -> faults::FaultCounts {
         let disks = self.nodes.iter().map(|node| &node.disk);
-        faults::Struck {
+        faults::FaultCounts {
             lost: self.network.lost,
-            repeated: self.network.repeated,
+            duplicated: self.network.duplicated,
             torn: disks.clone().map(|disk| disk.torn).sum(),
-            cuts: disks.clone().map(|disk| disk.cuts).sum(),
+            truncations: disks.clone().map(|disk| disk.truncations).sum(),
             removed: disks.map(|disk| disk.removed).sum(),
-            ..self.faults.struck
+            ..self.faults.injected
         }
     }
 
-    /// After healing: a leader, a fresh commit, a read, and equal logs, in time.
+    /// Checks that, soon after healing, there is a leader, a new commit, a read, and equal logs.
     pub(crate) fn check_liveness(&mut self) {
         let deadline = self.now + 20 * u64::from(ELECTION_TICKS_MAX) * TICK;
         let mut wanted: Option<LogIndex> = None;
-        let answered = self.reads_answered;
+        let served = self.reads_served;
         loop {
             assert!(
                 self.now < deadline,
@@ -573,10 +579,10 @@ impl Cluster {
                     .propose(EntryKind::Data, Bytes::from_static(b"fresh"))
                     .ok();
             }
-            if self.reads_answered == answered {
+            if self.reads_served == served {
                 self.read_somewhere();
             }
-            if self.is_well(leader, wanted) && self.reads_answered > answered {
+            if self.has_converged(leader, wanted) && self.reads_served > served {
                 break;
             }
         }
@@ -587,8 +593,9 @@ impl Cluster {
         }
     }
 
-    /// All who get the log have applied it up to `wanted`, and nobody else stands for election.
-    fn is_well(&self, leader: usize, wanted: Option<LogIndex>) -> bool {
+    /// Whether all voters and standbys have applied the log up to `wanted`, and no other node is
+    /// campaigning.
+    fn has_converged(&self, leader: usize, wanted: Option<LogIndex>) -> bool {
         let raft = self.nodes[leader].raft.as_ref().expect("a running node");
         let configuration = raft.configuration();
         let (mut ids, mut nodes) = (1.., self.nodes.iter());

@@ -1,10 +1,10 @@
-//! One node: a replica, its disk, and what a runtime keeps between them.
+//! One node: a replica, its disk, and the runtime state between them.
 
 use super::disk::Disk;
 use ringlite_raft::{Entry, Input, IoId, LogIndex, Message, NodeId, Raft, ReadId, Term};
 use std::collections::BTreeMap;
 
-/// A request to read entries, under way.
+/// A request to read entries that is in flight.
 pub(crate) struct Reading {
     pub(crate) due: u64,
     pub(crate) peer: u64,
@@ -21,19 +21,19 @@ pub(crate) struct Node {
     pub(crate) persisted: IoId,
     pub(crate) inbox: Vec<Input>,
     pub(crate) readings: Vec<Reading>,
-    /// Applied up to here; starts over at each restart, from the base of the log.
+    /// The last applied index. A restart resets it to the base of the log.
     pub(crate) applied: LogIndex,
     /// Outstanding reads, each with the highest commit index of all nodes when it began.
     pub(crate) reads: BTreeMap<ReadId, LogIndex>,
     pub(crate) tick_phase: u64,
-    /// The process stands still until then.
+    /// The process is paused until this time.
     pub(crate) paused_until: u64,
-    /// Ticks that came while it stood still.
+    /// The ticks that elapsed during the pause.
     pub(crate) missed_ticks: u64,
     /// How often it was started.
-    pub(crate) life: u64,
-    /// The terms of the log that the disk holds once it has done all that it was told.
-    pub(crate) told: Vec<Term>,
+    pub(crate) starts: u64,
+    /// The terms of the log on disk once all submitted operations have completed.
+    pub(crate) submitted_terms: Vec<Term>,
 }
 
 impl Node {
@@ -50,12 +50,12 @@ impl Node {
             tick_phase,
             paused_until: 0,
             missed_ticks: 0,
-            life: 0,
-            told: Vec::new(),
+            starts: 0,
+            submitted_terms: Vec::new(),
         }
     }
 
-    /// Everything in memory is gone.
+    /// Discards all state in memory.
     pub(crate) fn forget(&mut self) {
         self.raft = None;
         self.held.clear();
@@ -75,7 +75,10 @@ impl Node {
             .as_ref()
             .and_then(|raft| raft.entry(index))
             .cloned();
-        assert!(index > self.disk.base(), "{index} is needed and was cut");
+        assert!(
+            index > self.disk.base(),
+            "{index} is needed and was compacted"
+        );
         cached.unwrap_or_else(|| self.disk.durable[index.0 as usize - 1].clone())
     }
 
@@ -94,7 +97,7 @@ impl Node {
             let end = (up_to.0 as usize)
                 .min(start + 3)
                 .min(self.disk.durable.len());
-            // What was cut since the request cannot be read any more.
+            // Entries that were compacted since the request can no longer be read.
             let entries = if from > self.disk.base() {
                 self.disk.durable.get(start..end).unwrap_or(&[]).to_vec()
             } else {

@@ -1,4 +1,4 @@
-//! The one source of chance of a simulation: equal seeds give equal runs.
+//! The only source of randomness in a simulation, so that the same seed gives the same run.
 
 /// SplitMix64.
 pub(crate) struct Random(u64);

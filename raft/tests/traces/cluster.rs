@@ -1,5 +1,5 @@
-//! The cluster that scripts command: replicas, disks that complete when they are told to, and a
-//! network that keeps messages until they are delivered or dropped.
+//! The cluster that scripts control: replicas, disks that complete operations on command, and a
+//! network that holds messages until they are delivered or dropped.
 
 use crate::show;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ struct Node {
     hard_state: HardState,
     base: EntryId,
     members_at_base: Configuration,
-    /// What is durable, from behind the base.
+    /// The durable entries after the base.
     log: Vec<Entry>,
     disk: VecDeque<Effect>,
     persisted: IoId,
@@ -56,7 +56,7 @@ fn role(word: Option<&&str>) -> Result<MemberRole, String> {
 }
 
 impl Cluster {
-    /// Runs one command and tells what came of it, a line each.
+    /// Runs one command and returns its output, one line per event.
     pub(crate) fn run(&mut self, line: &str) -> Result<String, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let (command, rest) = words.split_first().ok_or("an empty command")?;
@@ -101,9 +101,9 @@ impl Cluster {
                 let peer = id(rest.get(1))?;
                 self.step(id(rest.first())?, Input::PeerLost { peer })?;
             }
-            "cut" => {
+            "compact" => {
                 let (node, up_to) = (id(rest.first())?, LogIndex(number(rest.get(1))?));
-                self.cut(node, up_to)?;
+                self.compact(node, up_to)?;
             }
             "snapshot" => self.snapshot(id(rest.first())?, id(rest.get(1))?)?,
             "crash" => self.crash(id(rest.first())?)?,
@@ -153,7 +153,7 @@ impl Cluster {
         let (id, own) = (config.id, config.clone());
         let raft = Raft::new(own, HardState::default(), RestoredLog::default());
         let node = Node {
-            raft: Some(raft.expect("a good start")),
+            raft: Some(raft.expect("a valid initial state")),
             hard_state: HardState::default(),
             base: EntryId::default(),
             members_at_base: Configuration::default(),
@@ -175,8 +175,8 @@ impl Cluster {
 
     fn with(&mut self, node: NodeId, act: impl FnOnce(&mut Raft) -> Outcome) -> Outcome {
         let raft = self.node(node)?.raft.as_mut().ok_or("it is down")?;
-        if let Err(refusal) = act(raft) {
-            let _ = writeln!(self.out, "{node} refuses: {refusal}");
+        if let Err(error) = act(raft) {
+            let _ = writeln!(self.out, "{node} rejects: {error}");
         }
         self.flush(node)
     }
@@ -188,7 +188,7 @@ impl Cluster {
         })
     }
 
-    /// Ends a turn.
+    /// Ends an iteration.
     fn flush(&mut self, at: NodeId) -> Outcome {
         let node = self.node(at)?;
         let Some(raft) = &mut node.raft else {
@@ -227,29 +227,29 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ticks until the node asks for (pre-)votes.
+    /// Ticks until the node requests (pre-)votes.
     fn timeout(&mut self, node: NodeId) -> Outcome {
-        let asked = |cluster: &Cluster| {
+        let has_requested = |cluster: &Cluster| {
             let mut messages = cluster.network.iter();
             messages.any(|(from, _, message)| {
-                let asks = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
-                *from == node && asks
+                let is_request = matches!(message, Message::PreVote { .. } | Message::Vote { .. });
+                *from == node && is_request
             })
         };
-        if asked(self) {
-            return Err("it has asked already".to_owned());
+        if has_requested(self) {
+            return Err("it has already requested votes".to_owned());
         }
         for _ in 0..100 {
             self.step(node, Input::Tick)?;
-            if asked(self) {
+            if has_requested(self) {
                 return Ok(());
             }
         }
         Err("nothing happened within 100 ticks".to_owned())
     }
 
-    /// Completes disk operations: all, or those up to one. An operation that a later one voids may
-    /// be completed late like any other.
+    /// Completes all disk operations, or those up to `up_to`. An operation that a later one
+    /// invalidates may complete late like any other.
     fn persist(&mut self, at: NodeId, up_to: Option<u64>) -> Outcome {
         let node = self.node(at)?;
         let mut done = None;
@@ -290,7 +290,7 @@ impl Cluster {
         self.step(at, Input::Persisted { io })
     }
 
-    /// The places of messages on a link: `TO`, or `FROM->TO`.
+    /// The positions of the messages on a link: `TO`, or `FROM->TO`.
     fn on_link(&self, word: Option<&&str>) -> Result<Vec<usize>, String> {
         let word = word.ok_or("a link is missing")?;
         let (from, to) = match word.split_once("->") {
@@ -304,7 +304,7 @@ impl Cluster {
         Ok(found.map(|(at, _)| at).collect())
     }
 
-    /// Delivers what is under way on a link: all, or the first so many.
+    /// Delivers the messages in flight on a link: all, or the given number.
     fn deliver(&mut self, rest: &[&str]) -> Outcome {
         let places = self.on_link(rest.first())?;
         let count = rest
@@ -327,7 +327,7 @@ impl Cluster {
         self.step(to, Input::Receive { from, message })
     }
 
-    /// Doubles what is under way on a link: the copies arrive last.
+    /// Duplicates the messages in flight on a link. The copies arrive last.
     fn repeat(&mut self, rest: &[&str]) -> Outcome {
         for place in self.on_link(rest.first())? {
             let copy = self.network[place].clone();
@@ -343,8 +343,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Completes disk operations and delivers messages until nothing is left to do: of all nodes,
-    /// or of some, between whom and the others everything is lost.
+    /// Completes disk operations and delivers messages until the nodes are idle. If only some nodes
+    /// are listed, messages between them and the others are lost.
     fn settle(&mut self, rest: &[&str]) -> Outcome {
         let some: Vec<NodeId> = rest
             .iter()
@@ -360,9 +360,9 @@ impl Cluster {
                     self.persist(node, None)?;
                 }
             }
-            let under_way = std::mem::take(&mut self.network);
+            let in_flight = std::mem::take(&mut self.network);
             let mut idle = true;
-            for (from, to, message) in under_way {
+            for (from, to, message) in in_flight {
                 match (nodes.contains(&from), nodes.contains(&to)) {
                     (true, true) => {
                         idle = false;
@@ -403,7 +403,7 @@ impl Cluster {
         })
     }
 
-    fn cut(&mut self, at: NodeId, up_to: LogIndex) -> Outcome {
+    fn compact(&mut self, at: NodeId, up_to: LogIndex) -> Outcome {
         let node = self.node(at)?;
         let raft = node.raft.as_mut().ok_or("it is down")?;
         node.members_at_base = raft.configuration_at(up_to).ok_or("no such entry")?.clone();
@@ -412,7 +412,7 @@ impl Cluster {
         self.step(at, Input::Cut { up_to })
     }
 
-    /// A snapshot of what the sender has applied arrives, and is installed at once.
+    /// Delivers a snapshot of the sender's applied state, and installs it immediately.
     fn snapshot(&mut self, from: NodeId, to: NodeId) -> Outcome {
         let sender = self.node(from)?.raft.as_ref().ok_or("it is down")?;
         let index = sender.status().commit;
@@ -438,15 +438,15 @@ impl Cluster {
                 )?;
                 SnapshotResult::Installed { base: index }
             }
-            Err(refusal) => {
-                let _ = writeln!(self.out, "{to} refuses: {refusal}");
+            Err(error) => {
+                let _ = writeln!(self.out, "{to} rejects: {error}");
                 SnapshotResult::Failed
             }
         };
         self.step(from, Input::SnapshotSent { peer: to, result })
     }
 
-    /// What is not durable is gone.
+    /// Discards all state that is not durable.
     fn crash(&mut self, at: NodeId) -> Outcome {
         let node = self.node(at)?;
         node.raft = None;
@@ -501,7 +501,7 @@ impl Cluster {
             for (holds, text) in [
                 (status.serving, " serving"),
                 (status.lease, " lease"),
-                (status.disk_stalled, " disk hangs"),
+                (status.disk_stalled, " disk stalled"),
                 (status.dropped > 0, " dropped"),
             ] {
                 self.out += if holds { text } else { "" };

@@ -1,8 +1,8 @@
-//! Golden traces: scripts in `raft/testdata/traces` with everything that a cluster answers to them.
+//! Golden traces: the scripts in `raft/testdata/traces`, with a cluster's complete output for them.
 //!
-//! A script is a list of commands, each followed by `----` and what came of it, up to an empty
-//! line. Lines before a command that begin with `#` tell the story. `RAFT_WRITE_GOLDEN=1 cargo test
-//! -p ringlite-raft --test traces` writes the answers anew; read the difference before keeping it.
+//! A script is a list of commands, each followed by `----` and its output, up to an empty line.
+//! Lines that begin with `#` are comments. `RAFT_WRITE_GOLDEN=1 cargo test -p ringlite-raft --test
+//! traces` rewrites the output; review the diff before keeping it.
 
 mod cluster;
 mod show;
@@ -10,7 +10,7 @@ mod show;
 use cluster::Cluster;
 use std::path::Path;
 
-fn answers(script: &str) -> String {
+fn run_script(script: &str) -> String {
     let mut cluster = Cluster::default();
     let mut out = String::new();
     let mut lines = script.lines().peekable();
@@ -23,11 +23,11 @@ fn answers(script: &str) -> String {
         if lines.next_if(|line| *line == "----").is_some() {
             while lines.next_if(|line| !line.is_empty()).is_some() {}
         }
-        let answer = cluster
+        let output = cluster
             .run(line)
             .unwrap_or_else(|error| panic!("the command \"{line}\": {error}"));
         out += "----\n";
-        out += &answer;
+        out += &output;
     }
     out
 }
@@ -43,7 +43,7 @@ fn every_trace_is_as_written() {
         let script = std::fs::read_to_string(&path).expect("a readable file");
         let name = path.file_name().expect("a name").display().to_string();
         println!("{name}");
-        let found = answers(&script);
+        let found = run_script(&script);
         if std::env::var_os("RAFT_WRITE_GOLDEN").is_some() {
             std::fs::write(&path, found).expect("a writable file");
             continue;

@@ -66,7 +66,7 @@ pub(crate) fn message(message: &Message) -> String {
             entries: list,
             ..
         } => format!(
-            "Append {term} behind {} commit={commit} {}",
+            "Append {term} after {} commit={commit} {}",
             place(*prev),
             entries(list)
         ),
@@ -78,14 +78,14 @@ pub(crate) fn message(message: &Message) -> String {
                 prev_index,
                 conflict,
             } => format!(
-                "AppendReply {term} rejected behind {prev_index}, {}",
+                "AppendReply {term} rejected after {prev_index}, {}",
                 hint(*conflict)
             ),
             AppendResult::Damaged {
                 prev_index,
                 conflict,
             } => format!(
-                "AppendReply {term} damaged behind {prev_index}, {}",
+                "AppendReply {term} corrupt after {prev_index}, {}",
                 hint(*conflict)
             ),
         },
@@ -116,7 +116,7 @@ fn hint(conflict: Conflict) -> String {
 }
 
 fn verdict(granted: bool) -> &'static str {
-    if granted { "granted" } else { "refused" }
+    if granted { "granted" } else { "rejected" }
 }
 
 pub(crate) fn effect(effect: &Effect) -> String {
@@ -132,8 +132,9 @@ pub(crate) fn effect(effect: &Effect) -> String {
             truncate_from,
             entries: list,
         } => {
-            let cut = truncate_from.map_or(String::new(), |from| format!("truncate from {from}, "));
-            format!("{io}: {cut}append {}", entries(list))
+            let truncation =
+                truncate_from.map_or(String::new(), |from| format!("truncate from {from}, "));
+            format!("{io}: {truncation}append {}", entries(list))
         }
         Effect::Send {
             to,

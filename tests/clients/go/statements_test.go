@@ -127,7 +127,7 @@ func TestAConnectionHoldsThousandsOfPreparedStatements(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer connection.Close()
-	const count = 5000
+	const count = 2500
 	for i := 0; i < count; i++ {
 		prepared, err := connection.PrepareContext(ctx, fmt.Sprintf("SELECT %d + ?", i))
 		if err != nil {

@@ -47,7 +47,7 @@ enum Stage {
     /// Everything works.
     Peace,
     /// Nobody hears the first leader any more, or the victim alone does.
-    Unheard { first: usize, victim: usize },
+    Abandoned { first: usize, victim: usize },
     /// Nobody hears the second one, either.
     Replaced { first: usize, second: usize },
     /// The second leader is down, and another one is to come.
@@ -118,12 +118,12 @@ impl Cluster {
             Stage::Peace => {
                 let first = self.leader()?;
                 self.silence(first, None);
-                Some(Stage::Unheard {
+                Some(Stage::Abandoned {
                     first,
                     victim: first,
                 })
             }
-            Stage::Unheard { first, .. } => {
+            Stage::Abandoned { first, .. } => {
                 let second = self.leads_beside(first)?;
                 self.silence(second, None);
                 Some(Stage::Replaced { first, second })
@@ -173,9 +173,9 @@ impl Cluster {
                 self.silence(first, Some(victim));
                 self.deafen(first);
                 self.nodes[victim].stands_still_until = u64::MAX;
-                Some(Stage::Unheard { first, victim })
+                Some(Stage::Abandoned { first, victim })
             }
-            Stage::Unheard { first, victim } => {
+            Stage::Abandoned { first, victim } => {
                 let second = self.leads_beside(first)?;
                 let term = self.status(second)?.term;
                 // That its no-op is committed, and nothing beyond it.

@@ -347,7 +347,7 @@ impl Cluster {
                         Some(name) => self.nodes[at].take_in_thread((id, request), name, self.now),
                         None => Some(request),
                     };
-                    let asked = request.map(|request| Input::Asked {
+                    let asked = request.map(|request| Input::Request {
                         id,
                         options,
                         request,
@@ -370,7 +370,7 @@ impl Cluster {
         let id = RequestId { session, serial };
         if let Some(process) = &mut self.nodes[at].process {
             process.pending.insert(id);
-            process.inbox.push_back(Input::DigestAsked {
+            process.inbox.push_back(Input::DigestRequested {
                 id,
                 database,
                 index_min,
@@ -410,7 +410,7 @@ impl Cluster {
                 Some(_) => Pace::quick(),
             };
             let node = &mut self.nodes[at];
-            let goes_on = node.turn(now, &mut pace);
+            let continues = node.turn(now, &mut pace);
             let status = node.running().replica().consensus();
             self.invariants.seen.step(at, status.term.0, status.commit);
             let held = pace.held_us() / UNIT_MICROSECONDS;
@@ -418,7 +418,7 @@ impl Cluster {
                 self.tally.count(Kind::LongStep);
                 node.stands_still_until = node.stands_still_until.max(now + held);
             }
-            if !goes_on || held > 0 {
+            if !continues || held > 0 {
                 break;
             }
             self.look(at);

@@ -103,7 +103,7 @@ impl Counters {
 
     fn ask(&mut self, connection: &mut Connection, now: u64, serial: u64, request: Request) {
         let session = connection.session;
-        let asked = Input::Asked {
+        let asked = Input::Request {
             id: RequestId { session, serial },
             options: SessionOptions::HANDLE,
             request,
@@ -144,7 +144,7 @@ impl Cluster {
         let arrived = (self.counters.in_flight).extract_if(.., |(due, ..)| *due <= now);
         for (_, node, input) in arrived {
             if let Some(process) = &mut self.nodes[node].process {
-                if let Input::Asked { id, .. } = &input {
+                if let Input::Request { id, .. } = &input {
                     process.pending.insert(*id);
                 }
                 process.inbox.push_back(input);

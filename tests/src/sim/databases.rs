@@ -18,8 +18,6 @@ struct Filing {
     backfill: Option<Backfill>,
     /// It is to be tried again, as the disk was full.
     lacks_room: bool,
-    /// Whether the file is synced.
-    syncs: bool,
     /// Then it is done.
     due: u64,
 }
@@ -139,10 +137,10 @@ impl Databases {
                 Err(error) => panic!("a file that cannot be written: {error}"),
             }
         } else if filing.due <= now {
-            if let Some(name) = name.filter(|_| filing.syncs) {
+            if let Some(name) = name {
                 disk.files.note_safe(name);
             }
-            let done = Input::Backfilled {
+            let done = Input::Checkpointed {
                 database,
                 end: filing.end,
                 is_hindered: filing.lacks_room || self.sql.is_pinned(database),
@@ -156,7 +154,7 @@ impl Databases {
     pub(super) fn begin_backfill(
         &mut self,
         database: DatabaseId,
-        (ends, syncs): (&[(LogIndex, CommitPoint)], bool),
+        ends: &[(LogIndex, CommitPoint)],
         now: u64,
         (disk, tally): (&mut Disk, &mut Tally),
     ) {
@@ -166,7 +164,7 @@ impl Databases {
         );
         tally.add(Kind::BackfillAside, u64::from(self.is_filing()));
         disk.check_announced(database, ends);
-        let begun = self.sql.begin_backfill(database, ends);
+        let begun = self.sql.begin_checkpoint(database, ends);
         let (mut end, mut backfill) = begun.expect("known commits").unzip();
         let grows = backfill.as_ref().is_some_and(|backfill: &Backfill| {
             let name = self.names.get(&database);
@@ -190,7 +188,6 @@ impl Databases {
                 end,
                 backfill,
                 lacks_room,
-                syncs,
                 due: now + disk.delay(tally),
             },
         );
@@ -227,7 +224,9 @@ impl Databases {
             return Err(Trouble::Full);
         }
         let answer = self.sql.perform(effect).expect("files in order");
-        if let Some(Input::WalPruned { pruned, .. }) = &answer {
+        if let Some(Input::WalPruned { database, .. }) = &answer {
+            let wal = self.sql.database(*database).expect("an open database");
+            let pruned = wal.prune(&[]).expect("no commits");
             tally.add(Kind::WalPruned, u64::from(pruned.dropped > 0));
         }
         if let Some((id, name)) = made {
@@ -245,26 +244,17 @@ impl Databases {
         }
     }
 
-    pub(super) fn restart_wal(
-        &mut self,
-        database: DatabaseId,
-        ends: &[(LogIndex, CommitPoint)],
-        (disk, tally): (&mut Disk, &mut Tally),
-    ) -> Input {
-        disk.check_announced(database, ends);
-        if let Some(name) = self.names.get(&database) {
-            disk.files.writes(name);
+    pub(super) fn restart_wal(&self, database: DatabaseId, tally: &mut Tally) -> Input {
+        // Readers are on this thread, so waiting for them would not help.
+        let result = self.sql.restart_wal(database, false);
+        if let Input::WalRestarted {
+            is_restarted: true, ..
+        } = result
+        {
+            let wal = self.sql.database(database).expect("an open database");
+            tally.count(Kind::WalRestart);
+            tally.add(Kind::WalCarriedOver, u64::from(wal.wal_frames() > 0));
         }
-        let (end, commit_point) = self.sql.restart_wal(database, ends).expect("a restart");
-        if let Some(end) = end {
-            self.written.insert(database, end);
-        }
-        tally.add(Kind::WalRestart, u64::from(commit_point.is_some()));
-        Input::WalRestarted {
-            database,
-            end,
-            commit_point,
-            is_hindered: self.sql.is_pinned(database),
-        }
+        result
     }
 }

@@ -218,7 +218,7 @@ impl Start {
         self.nodes[at].kept = match what {
             Decision::Wait(_) => return,
             Decision::KeepPledge => Kept::Seeks(pledge),
-            Decision::Found(pledge) => Kept::Founded(pledge),
+            Decision::Bootstrap(pledge) => Kept::Founded(pledge),
             Decision::Join => Kept::Joined(heard.iter().find_map(cluster).expect("a member")),
         };
     }

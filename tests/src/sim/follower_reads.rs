@@ -37,7 +37,7 @@ impl Cluster {
             return Some(request);
         };
         assert!(process.pending.insert(id));
-        process.inbox.push_back(Input::Asked {
+        process.inbox.push_back(Input::Request {
             id,
             options: SessionOptions::default(),
             request: Request::CatchUp { index: None },
@@ -80,7 +80,7 @@ impl Cluster {
             .as_mut()
             .filter(|_| is_awaited)?;
         assert!(home.pending.insert(id));
-        home.inbox.push_back(Input::Asked {
+        home.inbox.push_back(Input::Request {
             id,
             options: waiting.options,
             request: waiting.request,

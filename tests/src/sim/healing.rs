@@ -179,7 +179,7 @@ impl Cluster {
         let id = RequestId { session, serial };
         let process = self.nodes[at].running();
         process.pending.insert(id);
-        process.inbox.push_back(Input::Asked {
+        process.inbox.push_back(Input::Request {
             id,
             options: SessionOptions::default(),
             request,
@@ -397,7 +397,7 @@ impl Cluster {
         };
         let process = self.nodes[at].running();
         process.pending.insert(id);
-        process.inbox.push_back(Input::DigestAsked {
+        process.inbox.push_back(Input::DigestRequested {
             id,
             database: name.to_owned(),
             index_min,

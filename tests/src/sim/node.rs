@@ -451,7 +451,7 @@ impl Node {
                     process.pending.remove(&id);
                     self.replies.push((id, Ok(reply)));
                 }
-                Read::Fails(id, request) => process.inbox.push_back(Input::Asked {
+                Read::Fails(id, request) => process.inbox.push_back(Input::Request {
                     id,
                     options: SessionOptions::default(),
                     request,
@@ -500,20 +500,20 @@ impl Node {
                 Step::Capture if self.threads.per_mille(300) => {}
                 Step::Capture => {
                     let process = self.running();
-                    let news = process.databases.sql.take_news();
+                    let news = process.databases.sql.take_events();
                     news.for_each(|input| process.driver.answer(input));
                 }
-                Step::End { goes_on, .. } => {
+                Step::End { continues, .. } => {
                     let process = self.process.as_mut().expect("a running node");
                     process
                         .program
                         .publish(process.driver.replica(), &self.clock);
                     self.resume_judged(now);
-                    if !goes_on {
+                    if !continues {
                         self.running().replica().check_invariants();
                     }
                     self.advance_disk(now);
-                    return goes_on;
+                    return continues;
                 }
             }
         }
@@ -588,7 +588,7 @@ impl Node {
             Effect::EndIdle { session, why, .. } => process.end_idle(session, why),
             // Nobody reads for long on other threads here.
             Effect::EndReads { .. } => {}
-            Effect::CutLog { up_to } => {
+            Effect::CompactLog { up_to } => {
                 self.tally.count(Kind::LogCut);
                 self.cut = Some(up_to);
                 self.disk.cut(up_to);
@@ -620,18 +620,12 @@ impl Node {
                 assert!(process.pending.remove(&request));
                 self.replies.push((request, digest));
             }
-            Effect::Backfill {
-                database,
-                ends,
-                syncs,
-            } => {
+            Effect::Checkpoint { database, ends } => {
                 let tools = (&mut self.disk, &mut self.tally);
-                let databases = &mut process.databases;
-                databases.begin_backfill(database, (&ends, syncs), now, tools);
+                (process.databases).begin_backfill(database, &ends, now, tools);
             }
-            Effect::RestartWal { database, ends } => {
-                let tools = (&mut self.disk, &mut self.tally);
-                let restarted = process.databases.restart_wal(database, &ends, tools);
+            Effect::RestartWal { database, .. } => {
+                let restarted = process.databases.restart_wal(database, &mut self.tally);
                 process.driver.answer(restarted);
             }
             Effect::RemoveDatabase { database } => {

@@ -90,7 +90,7 @@ impl Cluster {
             serial: self.operators.serial,
         };
         process.pending.insert(id);
-        process.inbox.push_back(Input::Asked {
+        process.inbox.push_back(Input::Request {
             id,
             options: SessionOptions::default(),
             request: Request::Members(wanted.clone()),
@@ -141,7 +141,7 @@ impl Cluster {
         if let Some(process) = &mut node.process
             && node.stopping.is_none()
         {
-            process.inbox.push_back(Input::HandOver);
+            process.inbox.push_back(Input::TransferLeadership);
             node.stopping = Some(Stopping::HandsOver);
         }
     }
@@ -158,7 +158,7 @@ impl Cluster {
                 _ if now < node.stands_still_until || !process.is_idle() => {}
                 // What they read has an end.
                 Stopping::Flushes { .. } if !process.has_idle_threads() => {}
-                Stopping::HandsOver if process.replica().is_handing_over() => {}
+                Stopping::HandsOver if process.replica().is_transferring_leadership() => {}
                 Stopping::HandsOver => {
                     process.inbox.push_back(Input::Flush);
                     let until = now + FLUSH_TIME_MAX;

@@ -54,8 +54,8 @@ pub(crate) struct Settings {
     /// What a transaction writes beyond this goes into a file.
     pub(crate) transaction_memory_bytes: usize,
     large_bytes: u64,
-    backfill_bytes: u64,
-    backfill_ticks_max: u64,
+    checkpoint_bytes: u64,
+    checkpoint_ticks_max: u64,
     wal_bytes_max: u64,
     pub(crate) log_window_bytes: u64,
     /// What the version understands that the nodes begin with.
@@ -129,8 +129,8 @@ impl Settings {
             part_bytes: random.one_of(&[5_000, 9_000, 60_000]),
             transaction_memory_bytes: random.one_of(&[8_192, 16_384, 16_384, 1 << 20]),
             large_bytes: random.one_of(&[12_000, 12_000, 1 << 20]),
-            backfill_bytes: random.one_of(&[1, 30_000, 1 << 20]),
-            backfill_ticks_max: random.one_of(&[5, 100]),
+            checkpoint_bytes: random.one_of(&[1, 30_000, 1 << 20]),
+            checkpoint_ticks_max: random.one_of(&[5, 100]),
             wal_bytes_max: random.one_of(&[1, 60_000, 1 << 20]),
             log_window_bytes: random.one_of(&[10_000, 60_000, 400_000, 1 << 40]),
             first_format_level_max: first_format_level_max(scheme, random),
@@ -178,11 +178,10 @@ impl Settings {
         config.uncommitted_bytes_max = self.uncommitted_bytes_max;
         config.part_bytes = self.part_bytes;
         config.large_bytes = self.large_bytes;
-        config.backfill_bytes = self.backfill_bytes;
-        config.backfill_ticks_max = self.backfill_ticks_max;
+        config.checkpoint_bytes = self.checkpoint_bytes;
+        config.checkpoint_ticks_max = self.checkpoint_ticks_max;
         config.wal_bytes_max = self.wal_bytes_max;
         config.wal_bytes_hard = 4 * self.wal_bytes_max.max(10_000);
-        config.restart_bytes_max = self.wal_bytes_max / 2;
         config.log_window_bytes = self.log_window_bytes;
         config
     }

@@ -212,7 +212,7 @@ impl Cluster {
             let answer = match self.take_outcome(to) {
                 None => return Verdict::Goes,
                 Some(SnapshotOutcome::Installed | SnapshotOutcome::NotNeeded) => Frame::Done,
-                Some(SnapshotOutcome::Refused) => {
+                Some(SnapshotOutcome::Rejected) => {
                     let reason = "it does not follow a leader now".into();
                     Frame::Refused { reason }
                 }
@@ -250,7 +250,7 @@ impl Cluster {
                     self.put(&mut connection.to_leader, frame);
                 }
             }
-            Progress::Whole(head) => {
+            Progress::Complete(head) => {
                 connection.member = Member::Installs;
                 let node = &mut self.nodes[to];
                 node.disk.staged.note_safe();
@@ -313,7 +313,7 @@ impl Cluster {
                     self.ask_for_digest(at, database, LogIndex(0));
                 }
             }
-            SnapshotOutcome::Refused => {}
+            SnapshotOutcome::Rejected => {}
         }
         Some(outcome)
     }

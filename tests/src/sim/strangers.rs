@@ -4,7 +4,7 @@
 //! Nobody writes into such a cluster here: the time until the call is what this is about. What the
 //! node does then is what every newcomer does.
 
-use ringlite_replica::{Caller, OwnCluster, gives_way};
+use ringlite_replica::{Caller, OwnCluster, is_duplicate};
 
 use super::cluster::Cluster;
 use super::tally::Kind;
@@ -66,7 +66,7 @@ impl Cluster {
                 cluster: CLUSTER,
                 means_member: place.is_some_and(|place| place.incarnation != 0),
             };
-            gives_way(&own, &caller, BEGUN)
+            is_duplicate(&own, &caller, BEGUN)
         })
     }
 }

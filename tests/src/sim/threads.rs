@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ringlite::internals::sql::{Back, Lent, Reader, Returned, RunLimits};
+use ringlite::internals::sql::{BorrowedConnection, Reader, Returned, RunLimits, WorkerEvent};
 use ringlite::{Result, RowBatch};
 use ringlite_replica::request::{
     Executed, Reply, Request, RequestId, RowLimit, Source, Work, WriteTag,
@@ -27,7 +27,7 @@ pub(super) struct Threads {
     tags: BTreeMap<RequestId, WriteTag>,
     /// What the program hears when the shard has answered.
     values: BTreeMap<RequestId, Result<Reply>>,
-    back: (flume::Sender<Back>, flume::Receiver<Back>),
+    back: (flume::Sender<WorkerEvent>, flume::Receiver<WorkerEvent>),
     /// Until when nobody else can lead.
     alone_until: u64,
 }
@@ -37,7 +37,7 @@ struct Writing {
     due: u64,
     id: RequestId,
     text: String,
-    lent: Lent,
+    lent: BorrowedConnection,
     /// Whether it has begun, and whether its statement has run.
     has_begun: bool,
     has_run: bool,
@@ -122,7 +122,7 @@ impl Threads {
         };
         if !text.starts_with("SELECT") {
             self.texts.insert(id, text);
-            return Some(Request::Sql(Work::Lend));
+            return Some(Request::Sql(Work::Borrow));
         }
         match database {
             Some(database) if self.is_alone(clock, now) => {
@@ -145,16 +145,16 @@ impl Threads {
     pub(super) fn lend_tagged(&mut self, id: RequestId, text: String, tag: WriteTag) -> Request {
         self.texts.insert(id, text);
         self.tags.insert(id, tag);
-        Request::Sql(Work::Lend)
+        Request::Sql(Work::Borrow)
     }
 
     /// Where the shard finds what comes back.
-    pub(super) fn give_back(&self) -> flume::Sender<Back> {
+    pub(super) fn give_back(&self) -> flume::Sender<WorkerEvent> {
         self.back.0.clone()
     }
 
     /// The turn of a request has come.
-    pub(super) fn lent(&mut self, id: RequestId, lent: Lent, due: u64) {
+    pub(super) fn lent(&mut self, id: RequestId, lent: BorrowedConnection, due: u64) {
         let text = self.texts.remove(&id).expect("what is to be written");
         self.writing.push(Writing {
             due,
@@ -206,7 +206,7 @@ impl Threads {
         }
         let back = self.back.1.try_iter();
         back.filter_map(|back| match back {
-            Back::Returned(returned) => Some(returned),
+            WorkerEvent::Returned(returned) => Some(returned),
             _ => None,
         })
         .collect()
@@ -237,7 +237,7 @@ pub(super) fn read(databases: &Databases, database: DatabaseId, text: &str) -> O
 }
 
 /// Runs one statement, and gives its rows if it has columns.
-fn run(lent: &Lent, text: &str) -> Result<Reply> {
+fn run(lent: &BorrowedConnection, text: &str) -> Result<Reply> {
     let mut running = lent.direct().query(text, |_| Ok(Vec::new()))?;
     let mut rows = Vec::new();
     while let Some(row) = running.next_row()? {

@@ -33,6 +33,8 @@ pub struct Setup {
     pub fine_retention: Duration,
     /// Whether so little log is kept that an absent node needs a snapshot.
     pub short_log: bool,
+    /// Whether checkpoints and WAL restarts happen all the time.
+    pub small_wal: bool,
 }
 
 /// One fault of an episode.
@@ -112,6 +114,7 @@ impl Setup {
             retention,
             fine_retention,
             short_log: random.bool(),
+            small_wal: seed % 4 == 1,
         }
     }
 }

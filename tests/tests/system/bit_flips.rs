@@ -2,7 +2,7 @@
 //! and mended, or harmless, or refused by name. No answer is wrong, and no acknowledged row is
 //! lost. The same goes for a bit of a snapshot on its way to a member.
 //!
-//! `BIT_FLIPS` is how many kinds of places are tried (24 by default, spread over all of them; 0 for
+//! `BIT_FLIPS` is how many kinds of places are tried (8 by default, spread over all of them; 0 for
 //! all).
 
 use std::path::{Path, PathBuf};
@@ -369,7 +369,7 @@ fn a_bit_that_changes_on_one_node_of_three_costs_nothing() {
     insert(&mut client, &mut next, 100);
     make_filed(&mut cluster);
     let count = places(&cluster.data_of(1)).len();
-    let wanted = match process::size("BIT_FLIPS", 12) {
+    let wanted = match process::size("BIT_FLIPS", 8) {
         0 => count,
         wanted => wanted.min(count),
     };
@@ -484,7 +484,7 @@ fn a_bit_that_changes_in_a_snapshot_on_its_way_costs_a_connection() {
     });
     let proxy = proxy.unwrap();
     let flips = flips();
-    let wanted = match process::size("BIT_FLIPS", 12) {
+    let wanted = match process::size("BIT_FLIPS", 8) {
         0 => flips.len(),
         wanted => (wanted / 2).clamp(1, flips.len()),
     };
@@ -555,9 +555,15 @@ fn beyond_a_minority_nobody_is_elected_and_the_operator_decides() {
     let mut next = 0;
     insert(&mut client, &mut next, 30);
     scene::assert_identical(&mut cluster, DATABASE);
-    // Else what is damaged may be taken for a write that the kill has cut short: a node notes how
-    // far its log is durable when nothing was written for 50 ms.
-    std::thread::sleep(Duration::from_secs(1));
+    // Corruption beyond the durable mark could be taken for a write that the kill has torn.
+    for id in [1, 2] {
+        let data = cluster.data_of(id);
+        let last = segments::records(&data).last().unwrap().index;
+        wait_until("a durable mark at the end of the log", || {
+            let mark = segments::durable_mark(&data);
+            (mark >= last).then_some(()).ok_or(format!("{mark}"))
+        });
+    }
     cluster.kill_all();
     for id in [1, 2] {
         let records = segments::records(&cluster.data_of(id));

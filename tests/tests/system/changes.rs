@@ -332,7 +332,7 @@ fn a_consumer_needs_the_permission_to_read_all_the_time() {
     assert!(
         run("client-app", &watch)
             .refusal()
-            .contains("lacks the right read")
+            .contains("lacks the permission read")
     );
     for (sql, right) in [
         ("capture_changes = OFF", "schema"),
@@ -342,7 +342,7 @@ fn a_consumer_needs_the_permission_to_read_all_the_time() {
         assert!(
             pragma
                 .refusal()
-                .contains(&format!("lacks the right {right}")),
+                .contains(&format!("lacks the permission {right}")),
             "{pragma:?}"
         );
     }

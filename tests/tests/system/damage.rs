@@ -143,6 +143,15 @@ fn repairs(cluster: &LocalCluster, id: usize, database: &str) -> usize {
     words.lines().filter(|line| line.contains(&said)).count()
 }
 
+/// Waits until checkpoints have written this many pages to a database file.
+fn wait_for_pages(data: &Path, database: &str, count: u64) {
+    let file = data.join("shard-0/databases").join(database);
+    wait_until(&format!("{count} pages in {database}"), || {
+        let found = file.metadata().map_or(0, |file| file.len() / PAGE_BYTES);
+        (found >= count).then_some(()).ok_or(format!("{found}"))
+    });
+}
+
 /// Writes nonsense into every page of a database file, and into some of their checksums.
 fn spoil(data: &Path, database: &str) {
     let directory = data.join("shard-0/databases");
@@ -234,8 +243,9 @@ fn a_node_of_a_cluster_gets_what_is_damaged_from_another_one() {
         let data = cluster.data_of(victim);
         let before = repairs(&cluster, victim, oracle::DATABASE);
         oracle.write_while(&addresses, 2, Duration::from_millis(2), || {
-            // What is old is in the file by then, and not in the WAL any more.
-            thread::sleep(Duration::from_millis(500));
+            // With so small a WAL, nearly all of these pages are read from the files.
+            wait_for_pages(&data, ROTTEN, 1_000);
+            wait_for_pages(&data, oracle::DATABASE, 8);
             spoil(&data, ROTTEN);
             refused += read_until_repaired(&cluster, victim, &expected);
             if victim != leader {

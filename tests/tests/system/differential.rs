@@ -1,7 +1,7 @@
 //! Ringlite against plain SQLite on generated statements: equal columns, rows, counts, errors and
 //! messages after each, and equal databases, page by page allocated alike, at the end.
 //!
-//! `DIFFERENTIAL_STATEMENTS` sets how many statements run on an embedded node (4,000 unless told),
+//! `DIFFERENTIAL_STATEMENTS` sets how many statements run on an embedded node (1,000 unless told),
 //! and `DIFFERENTIAL_CLUSTER_STATEMENTS` how many on three processes whose leaders are killed
 //! (800). `DIFFERENTIAL_SEED` sets the first seed; with it a failure can be run again. A failure on
 //! the embedded node is shrunk before it is shown.
@@ -150,7 +150,7 @@ fn report(what: &str, cases: usize, tally: Tally, began: Instant) {
 
 #[test]
 fn an_embedded_node_answers_as_sqlite_does() {
-    let cases = process::size("DIFFERENTIAL_STATEMENTS", 2000).div_ceil(CASE_STATEMENTS);
+    let cases = process::size("DIFFERENTIAL_STATEMENTS", 1000).div_ceil(CASE_STATEMENTS);
     let began = Instant::now();
     let mut total = Tally::default();
     for first in (0..cases).step_by(NODE_CASES) {

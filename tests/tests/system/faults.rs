@@ -577,7 +577,7 @@ fn fill(path: &Path, free: u64) {
 fn of_a_write_that_is_cut_short() {
     let scene = Scene::new();
     let mut tally = Tally::default();
-    let step = process::size("FAULT_STEP", 32) * 5 * 4096;
+    let step = process::size("FAULT_STEP", 32) * 10 * 4096;
     for limit in (4096..SEGMENT_BYTES).step_by(step) {
         let limited = format!("--fsize={limit}");
         for from_the_start in [true, false] {

@@ -135,8 +135,32 @@ fn deleting_data_lets_a_cluster_that_has_filled_its_disks_write_again() {
         site.write(INSERT);
         site.write_until_full(INSERT);
     }
+    // Writes stop when a quorum is full. The third node may have run out of space before that, and
+    // then needs a snapshot: a second copy of the database, and the log that is written meanwhile.
+    for disk in &site.disks {
+        disk.resize(8 * DISK_BYTES);
+    }
     site.nodes.assert_identical(DATABASE);
     assert!((0..3).all(|node| site.nodes.stop(node) == Some(0)));
+}
+
+#[test]
+fn a_member_without_space_for_a_snapshot_says_so_and_resumes_once_it_has_space() {
+    let mut site = Site::start(2);
+    site.nodes.kill(1);
+    for sql in [INSERT; 100].into_iter().chain([OVERWRITE; 300]) {
+        site.write(sql);
+    }
+    // The log has space for its segments, but the snapshot is larger.
+    let filler = site.disks[1].fill(18 << 20);
+    site.nodes.restart(1);
+    wait_until("a warning", || match site.nodes.words(1) {
+        log if log.contains("no space for a snapshot") => Ok(()),
+        log => Err(log),
+    });
+    drop(filler);
+    site.disks[1].resize(8 * DISK_BYTES);
+    site.nodes.assert_identical(DATABASE);
 }
 
 #[test]
@@ -185,9 +209,11 @@ fn a_transaction_that_exceeds_the_reserve_is_rejected() {
     let site = Site::start(1);
     (0..75).for_each(|_| site.write(INSERT));
     site.wait_for_reserve();
-    // A node checkpoints promptly once its disk is nearly full.
-    let _most = site.disks[0].fill(3 << 20);
+    // The pending pages might not fit into the space that is left.
     site.wait_for_file(76 * ROW_BYTES);
+    // The log gives up the segments that it keeps for reuse.
+    let _most = site.disks[0].fill(3 << 20);
+    site.wait_for_warnings(|all| all.iter().any(|it| it.contains("nearly full")));
     let _rest = site.disks[0].fill(0);
     site.wait_for_warnings(|all| all.iter().any(|it| it.contains("no database can grow")));
     let rejected = site.write_until_full("UPDATE t SET a = randomblob(200000)");

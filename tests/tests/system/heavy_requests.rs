@@ -54,9 +54,27 @@ impl OneNode {
         threads.filter_map(|at| of_thread(&at.path())).sum()
     }
 
+    /// The CPU time of the workers in nanoseconds, including spare ones that have exited.
+    fn worker_time(&self) -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.nodes.process_of(0)));
+        let stat = stat.unwrap();
+        let user_and_system = stat
+            .rsplit(") ")
+            .next()
+            .unwrap()
+            .split(' ')
+            .skip(11)
+            .take(2);
+        let ticks: u64 = user_and_system.map(|it| it.parse::<u64>().unwrap()).sum();
+        let others = self
+            .cpu_time("")
+            .saturating_sub(self.cpu_time("ringlite-sql"));
+        (ticks * 10_000_000).saturating_sub(others)
+    }
+
     /// The CPU time of the core and of the workers while the client is used.
     fn measure<T>(&mut self, work: impl FnOnce(&mut Client) -> T) -> (T, [u64; 2]) {
-        let times = |node: &Self| ["ringlite-s0", "ringlite-sql"].map(|name| node.cpu_time(name));
+        let times = |node: &Self| [node.cpu_time("ringlite-s0"), node.worker_time()];
         let before = times(self);
         let result = work(&mut self.client);
         let after = times(self);

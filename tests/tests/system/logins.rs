@@ -8,6 +8,7 @@ use ringlite::{Client, ClientError, ClientOptions, TlsFiles};
 use ringlite_tests::certificates;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process::{self, Finished};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -109,6 +110,31 @@ fn a_client_with_an_old_password_does_not_lock_out_its_address() {
     for outcome in server.log_in_concurrently(&["secret-1"; 30]) {
         outcome.unwrap();
     }
+}
+
+/// A login that had to queue would be rejected here, because the queue for the user is full.
+#[test]
+fn a_password_that_has_succeeded_before_bypasses_the_queue_of_guesses() {
+    let server = Server::with_users();
+    server.log_in("reader", "secret-1").unwrap();
+    for guess in ["a", "b"] {
+        assert!(server.log_in("reader", guess).is_err());
+    }
+    let (outcome, outcomes) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        for guess in 0..16 {
+            let (server, outcome) = (&server, outcome.clone());
+            scope.spawn(move || outcome.send(server.log_in("reader", &guess.to_string()).err()));
+        }
+        drop(outcome);
+        let mut errors = outcomes.iter().flatten();
+        assert!(errors.any(|error| error.to_string().contains("too many different wrong")));
+        let login = server.log_in("reader", "secret-1");
+        // The queue takes 40 seconds to drain, so the login has overtaken these guesses.
+        server.nodes.signal(0, Signal::KILL);
+        login.unwrap();
+        assert!(errors.any(|error| !error.to_string().contains("wrong")));
+    });
 }
 
 /// The pauses are lower bounds, which a slow machine cannot violate.

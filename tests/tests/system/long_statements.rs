@@ -1,9 +1,6 @@
 //! Statements that run for seconds: nobody else waits for them, they can be interrupted, and they
 //! end with their client.
 //!
-//! `LONG_SECONDS` sets how long the scan runs (2 unless told); the write runs for half of it.
-//! `P99_FACTOR` is how many times the quiet p99 of commits the one beside long statements may be,
-//! for a machine that does nothing else; without it only a wait for the end of a statement is one.
 //! `KILLS` sets how often the leader is killed beside a long write (2 unless told).
 
 use std::thread;
@@ -12,6 +9,7 @@ use std::time::{Duration, Instant};
 use ringlite::local_cluster::{Launch, LocalCluster};
 use ringlite::wire::{Request, Response};
 use ringlite::{Client, ClientOptions, Value};
+use ringlite_tests::nodes::wait_until;
 use ringlite_tests::raw::{Answer, RawConnection};
 use ringlite_tests::{process, scene};
 use rustix::process::Signal;
@@ -84,7 +82,35 @@ fn counting_to(client: &mut Client, time: Duration) -> String {
 }
 
 #[test]
-fn nobody_waits_for_a_long_scan_or_a_long_write() {
+fn other_databases_commit_during_an_endless_scan_and_an_endless_write() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut cluster = start(directory.path(), &["--statement-timeout", "10min"]);
+    let mut quick = patient_client(&mut cluster, QUICK);
+    let term = quick.status().unwrap()["term"].clone();
+    let mut reader = endless(&mut cluster, &query());
+    let mut writer = endless(&mut cluster, &execute());
+    wait_until("the write in the status", || {
+        let status = quick.status().unwrap();
+        let is_running = status["long_work"][0]["database"] == SLOW;
+        is_running.then_some(()).ok_or_else(|| status.to_string())
+    });
+    for _ in 0..200 {
+        quick.execute("INSERT INTO t VALUES (1)", &[]).unwrap();
+    }
+    // Neither statement has ended: the interrupt is the first to get a response.
+    let interrupt = Request::Interrupt { database: 0 };
+    assert_eq!(reader.ask(&interrupt), Answer::Response(Response::Empty));
+    let (code, message) = writer.ask(&interrupt).failure();
+    assert_eq!(code, INTERRUPT, "{message}");
+    let status = quick.status().unwrap();
+    assert_eq!(status["term"], term, "there was an election");
+}
+
+/// `LONG_SECONDS` sets how long the scan runs (default 2); the write runs for half of it.
+/// `P99_FACTOR` limits the p99 of concurrent commits, relative to that of an idle cluster.
+#[test]
+#[ignore = "compares latencies, which needs an idle machine"]
+fn long_statements_add_little_latency_to_other_commits() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let mut cluster = start(directory.path(), &[]);
     let scan_time = Duration::from_secs(process::size("LONG_SECONDS", 2) as u64);

@@ -385,6 +385,35 @@ fn leadership_is_transferred_on_request_under_load() {
 }
 
 #[test]
+fn a_transfer_waits_for_a_voter_that_has_not_responded_to_the_new_leader() {
+    let directory = directory();
+    let nodes = grown(&directory, 3, &["--election-timeout", "5s"]);
+    let id_at = |node: usize| {
+        let status = Client::connect_to(&nodes.addresses()[node]).and_then(|mut it| it.status());
+        status.unwrap()["id"].as_u64().unwrap()
+    };
+    let first = nodes.at(nodes.leader().address());
+    let [second, slow] = [1, 2].map(|step| (first + step) % 3);
+    let [second_id, slow_id] = [second, slow].map(id_at);
+    let mut leader = nodes.leader();
+    nodes.signal(slow, Signal::STOP);
+    leader.transfer_leadership(second_id).unwrap();
+    let mut leader = wait_until("a new leader that serves", || {
+        let mut leader = Client::connect_to(&nodes.addresses()[second]).unwrap();
+        let opened = leader.open(DATABASE).map_err(|error| error.to_string());
+        opened.map(|()| leader)
+    });
+    thread::scope(|scope| {
+        let transfer = scope.spawn(|| leader.transfer_leadership(slow_id));
+        // Time for a rejection to arrive.
+        thread::sleep(Duration::from_millis(200));
+        nodes.signal(slow, Signal::CONT);
+        transfer.join().unwrap().unwrap();
+    });
+    assert_eq!(nodes.at(nodes.leader().address()), slow);
+}
+
+#[test]
 fn a_leader_that_is_stopped_hands_over_before() {
     let directory = directory();
     let mut nodes = grown(&directory, 3, &[]);

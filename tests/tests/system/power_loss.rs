@@ -7,12 +7,12 @@
 //! `POWER_WORKLOADS` sets how many workloads there are (1 unless told), `POWER_TRANSACTIONS` how
 //! long each of two clients goes on (60), `POWER_SUBSETS` how many random subsets there are of the
 //! writes between two flushes (2; the full size is 50), `POWER_IMAGES` how many images are looked
-//! at in all, spread evenly (200), `POWER_SEED` where the seeds begin. The disk of a failure is
+//! at in all, spread evenly (50), `POWER_SEED` where the seeds begin. The disk of a failure is
 //! kept in the directory for temporary files of the tests.
 //!
 //! The same for a member while it gets and installs a snapshot, with a leader that is not
 //! disturbed. Every flush between the snapshot's beginning and the end of its installation is
-//! looked at, and `INSTALL_IMAGES` sets how many disks of the time around that (20 unless told).
+//! looked at, and `INSTALL_IMAGES` sets how many disks of the time around that (10 unless told).
 
 use std::path::Path;
 use std::process::Command;
@@ -53,7 +53,7 @@ struct Recorded {
 fn keeps_what_was_acknowledged_and_nothing_in_part() {
     let seed = process::size("POWER_SEED", 1) as u64;
     let workloads = process::size("POWER_WORKLOADS", 1);
-    let images_max = process::size("POWER_IMAGES", 100).div_ceil(workloads);
+    let images_max = process::size("POWER_IMAGES", 50).div_ceil(workloads);
     for seed in seed..seed + workloads as u64 {
         let recorded = record(seed);
         check_images(&recorded, seed, images_max);

@@ -63,7 +63,7 @@ fn a_dump_comes_from_the_leader_of_its_shard() {
 }
 
 #[test]
-fn a_proxied_client_counts_as_two_connections() {
+fn a_proxied_client_counts_as_one_connection() {
     let (_directory, _nodes, [first, _]) = start();
     // The request for the metrics is a client too.
     let wait_for = |clients: u64| {
@@ -84,7 +84,7 @@ fn a_proxied_client_counts_as_two_connections() {
         vfs: String::new(),
     });
     assert_eq!(opened, Answer::Response(Response::Database { id: 0 }));
-    wait_for(3);
+    wait_for(2);
     drop(client);
     wait_for(1);
 }

@@ -315,7 +315,7 @@ fn a_file_that_no_disk_takes_is_refused_and_stops_no_node() {
     let list = cluster.addresses().join(",");
     let refused = ringlite(&["restore", &list, "app", path.to_str().unwrap()]);
     assert!(
-        refused.refusal().contains("disk does not take"),
+        refused.refusal().contains("could not write it to disk"),
         "{refused:?}"
     );
     let mut client = scene::open(&mut cluster, "other");

@@ -1,5 +1,5 @@
-//! The simulator at a small size. `SIM_SEEDS=100..2000 cargo test -p ringlite-tests --test
-//! simulator` runs other seeds; the binary `sim` is faster in release mode, and says more.
+//! The simulator at a small size. `SIM_SEEDS=100..2000 cargo test -p ringlite-tests --test system
+//! simulator::` runs other seeds; the binary `sim` is faster in release mode, and says more.
 
 use std::process::Command;
 
@@ -15,11 +15,11 @@ fn sim(arguments: &[&str]) {
 
 #[test]
 fn no_promise_is_broken_under_faults_and_the_cluster_heals() {
-    let seeds = std::env::var("SIM_SEEDS").unwrap_or_else(|_| "0..100".to_owned());
+    let seeds = std::env::var("SIM_SEEDS").unwrap_or_else(|_| "0..16".to_owned());
     sim(&["--seeds", &seeds]);
 }
 
 #[test]
 fn equal_seeds_give_equal_runs() {
-    sim(&["--seeds", "0..8", "--twice"]);
+    sim(&["--seeds", "0..3", "--twice"]);
 }

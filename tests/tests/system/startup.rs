@@ -64,13 +64,6 @@ fn insert(client: &mut Client, rows: std::ops::Range<i64>) {
     }
 }
 
-/// Up to which entry a node has noted that its log is durable (docs/FORMAT.md).
-fn durable_mark(data: &Path) -> u64 {
-    let hard_state = std::fs::read(data.join("shard-0/hard-state")).unwrap();
-    let mark = |copy: &[u8]| u64::from_le_bytes(copy[48..56].try_into().unwrap());
-    hard_state.chunks(4096).map(mark).max().unwrap()
-}
-
 /// Waits until a node has died, and returns the line that it died with.
 fn death_of(cluster: &mut LocalCluster, id: usize) -> String {
     let deadline = Instant::now() + LIMIT;
@@ -374,7 +367,7 @@ fn a_record_that_was_durable_and_is_damaged_is_named_and_never_cut() {
     insert(&mut client, 0..20);
     // After a rest the node notes that the last record is durable, too.
     let data = cluster.data_of(1);
-    while segments::records(&data).last().unwrap().index > durable_mark(&data) {
+    while segments::records(&data).last().unwrap().index > segments::durable_mark(&data) {
         assert!(Instant::now() < deadline, "it notes nothing");
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -431,7 +424,7 @@ fn a_torn_tail_is_cut_and_the_node_starts() {
     let data = cluster.data_of(1);
     let mut rows = 20;
     cluster.kill(1);
-    while segments::records(&data).last().unwrap().index <= durable_mark(&data) {
+    while segments::records(&data).last().unwrap().index <= segments::durable_mark(&data) {
         assert!(rows < 50, "it is always faster");
         cluster.start_node(1).unwrap();
         insert(&mut scene::open(&mut cluster, DATABASE), rows..rows + 1);

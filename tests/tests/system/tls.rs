@@ -188,6 +188,24 @@ fn a_client_and_a_node_look_at_the_time_of_the_others_certificate() {
     assert!(plain.contains("it has no TLS"), "{plain}");
 }
 
+/// Changes the certificates in `directory`, and waits until all nodes have reloaded them.
+fn reload_after(nodes: &Nodes, directory: &Path, change: impl FnOnce()) {
+    let reloads = |number| nodes.words(number).matches("were reloaded").count();
+    let before: Vec<_> = (0..nodes.nodes.len()).map(reloads).collect();
+    change();
+    let files = certificates::client(directory, "root");
+    for (number, node) in nodes.nodes.iter().enumerate() {
+        wait_until("a reload", || {
+            // A handshake makes the node check its files.
+            Client::connect_to_with_tls(&node.address, BRIEFLY, &files).unwrap();
+            let has_reloaded = reloads(number) > before[number];
+            has_reloaded
+                .then_some(())
+                .ok_or_else(|| nodes.words(number))
+        });
+    }
+}
+
 /// As an operator does who changes the authority, too.
 #[test]
 fn certificates_are_replaced_on_all_nodes_and_no_request_fails() {
@@ -202,18 +220,21 @@ fn certificates_are_replaced_on_all_nodes_and_no_request_fails() {
     oracle.write_while(&nodes.all_addresses(), 2, pause, || {
         let read = |directory: &Path, name: &str| std::fs::read(directory.join(name)).unwrap();
         let (old, new) = (read(&used, "ca.pem"), read(&next, "ca.pem"));
-        let looked_at = || std::thread::sleep(Duration::from_millis(1_500));
-        std::fs::write(used.join("ca.pem"), [&old[..], &new].concat()).unwrap();
-        looked_at();
-        for name in ["127.0.0.1", "client-root"] {
-            for ending in ["key", "pem"] {
-                let file = format!("{name}.{ending}");
-                std::fs::write(used.join(&file), read(&next, &file)).unwrap();
+        let both = [&old[..], &new].concat();
+        reload_after(&nodes, &used, || {
+            std::fs::write(used.join("ca.pem"), both).unwrap();
+        });
+        reload_after(&nodes, &used, || {
+            for name in ["127.0.0.1", "client-root"] {
+                for ending in ["key", "pem"] {
+                    let file = format!("{name}.{ending}");
+                    std::fs::write(used.join(&file), read(&next, &file)).unwrap();
+                }
             }
-        }
-        looked_at();
-        std::fs::write(used.join("ca.pem"), new).unwrap();
-        looked_at();
+        });
+        reload_after(&nodes, &used, || {
+            std::fs::write(used.join("ca.pem"), new).unwrap();
+        });
     });
     assert_eq!(oracle.failures(), 0);
     // New connections are made with the new ones, by nodes and by clients.

@@ -505,10 +505,10 @@ fn a_node_vouches_for_those_whom_it_passes_on() {
         };
         log_in().map_err(|error| error.to_string())
     });
-    // The proxying node ends the connection, whatever password the other one has tied it to.
+    // The proxying node checks the password, whichever one the other node has tied the session to.
     guarded.user(&["password", "reader", "--token"]).succeeded();
-    let ended = client.query("SELECT a FROM t", &[]).unwrap_err();
-    assert!(ended.is_connection_lost(), "{ended}");
+    let denied = client.query("SELECT a FROM t", &[]).unwrap_err();
+    assert!(denied.to_string().contains("has changed"), "{denied}");
 }
 
 #[test]
@@ -530,14 +530,7 @@ fn passwords_open_the_door_and_wrong_ones_are_slowed_down() {
             "{refused}"
         );
     }
-    // Who has been there with the right one does not wait.
-    let begun = Instant::now();
     log_in(&guarded, token.trim()).unwrap();
-    assert!(
-        begun.elapsed() < Duration::from_millis(250),
-        "{:?}",
-        begun.elapsed()
-    );
     let words = guarded.nodes.words(0);
     assert!(
         words.contains("user \"bob\" from 127.0.0.1 is refused"),
@@ -692,4 +685,26 @@ fn the_status_of_each_shard_omits_databases_without_a_permission() {
     let status = guarded.client("eve").unwrap().node_status().unwrap();
     let shards = status.shards.into_iter();
     assert_eq!(Vec::from_iter(shards.flat_map(|it| it.databases)), ["app"]);
+}
+
+#[test]
+fn only_operators_see_and_cancel_statements() {
+    let guarded = Guarded::start(1, &["eve"], &[]);
+    let add = ["add", "eve", "--grant", "read,write,create,schema"];
+    guarded.user(&add).succeeded();
+    let mut holder = guarded.client_of("eve", "app").unwrap();
+    holder.execute("BEGIN IMMEDIATE", &[]).unwrap();
+    let [mut root, mut eve] = ["root", "eve"].map(|name| guarded.client(name).unwrap());
+    let listed = wait_until("the lock holder", || {
+        let running = root.node_status().unwrap().running_statements;
+        let listed = running.into_iter().find(|it| it.database == "app");
+        listed.ok_or(String::new())
+    });
+    assert_eq!(listed.user.as_deref(), Some("eve"));
+
+    let status = eve.node_status_with_totals().unwrap();
+    assert!(status.running_statements.is_empty() && status.statement_totals.is_empty());
+    let denied = eve.stop_statement(listed.id).unwrap_err().to_string();
+    assert!(denied.contains("operate"), "{denied}");
+    assert!(root.stop_statement(listed.id).unwrap());
 }

@@ -1,11 +1,11 @@
-//! Apply: a replica that gets the captures of a leader has the same bytes, and its readers never
-//! see anything but whole commits.
+//! Apply: a replica that receives a leader's captures has the same bytes, and its readers see only
+//! whole commits.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::common::{
-    Node, Random, Stop, assert_same_image, assert_sound, code, content, content_of_image, image,
-    image_at, number,
+    Node, Random, Stop, assert_integrity, assert_same_image, code, content, content_of_image,
+    image, image_at, number,
 };
 use ringlite_vfs::{
     Database, Page, PageNumber, PageSize, VfsError, WalPosition, holds_write_lock, read_position,
@@ -39,7 +39,7 @@ impl Pair {
         self.sql.execute_batch(sql).unwrap();
     }
 
-    /// Moves what has committed since the last time to the replica, as one commit.
+    /// Applies all commits since the last call to the replica, as one commit.
     fn ship(&self) {
         if let Some(capture) = self.leader.take_capture() {
             let before = self.replica.commit_point();
@@ -60,7 +60,7 @@ impl Pair {
         let expected = content(&self.sql);
         let reader = self.replica.connect().unwrap();
         assert_eq!(content(&reader), expected);
-        assert_sound(&reader);
+        assert_integrity(&reader);
         assert_eq!(content_of_image(&leader), expected);
         assert_eq!(self.replica.recovery_requests(), 0);
         assert!(
@@ -165,13 +165,13 @@ fn sql_cannot_write_on_a_replica() {
 }
 
 #[test]
-fn an_apply_during_a_transaction_of_sql_is_refused() {
+fn an_apply_during_an_sql_transaction_is_rejected() {
     let pair = Pair::new(4096);
     pair.run(TABLE);
     let capture = pair.leader.take_capture().unwrap();
     pair.run("BEGIN IMMEDIATE");
-    let refused = pair.leader.apply(&capture.pages, capture.page_count);
-    assert!(matches!(refused, Err(VfsError::WriteLockHeld { .. })));
+    let rejected = pair.leader.apply(&capture.pages, capture.page_count);
+    assert!(matches!(rejected, Err(VfsError::WriteLockHeld { .. })));
     pair.run("COMMIT");
     pair.leader
         .apply(&capture.pages, capture.page_count)
@@ -179,7 +179,7 @@ fn an_apply_during_a_transaction_of_sql_is_refused() {
 }
 
 #[test]
-fn sets_of_pages_that_no_commit_has_are_refused_without_effect() {
+fn invalid_sets_of_pages_are_rejected_without_effect() {
     let pair = Pair::new(4096);
     let before = (pair.replica.commit_point(), pair.replica.wal_bytes());
     let page = Page::from(&[0; 4096][..]);
@@ -190,7 +190,7 @@ fn sets_of_pages_that_no_commit_has_are_refused_without_effect() {
             .map(|number| (PageNumber(*number), page.clone()))
             .collect()
     };
-    let refused = [
+    let rejected = [
         (set(&[0], &page), 1),
         (set(&[2], &page), 1),
         (set(&[2, 1], &page), 2),
@@ -198,7 +198,7 @@ fn sets_of_pages_that_no_commit_has_are_refused_without_effect() {
         (set(&[1], &short), 1),
         (set(&[], &page), 0),
     ];
-    for (pages, page_count) in refused {
+    for (pages, page_count) in rejected {
         let result = pair.replica.apply(&pages, page_count);
         assert!(
             matches!(result, Err(VfsError::InvalidPages { .. })),
@@ -252,7 +252,7 @@ fn a_promoted_replica_writes_on_top_of_what_was_applied() {
     pair.replica.set_writable(true);
     let sql = pair.replica.connect().unwrap();
     sql.pragma_update(None, "cache_size", 5).unwrap();
-    // Its first capture is its own commit and nothing of what it has applied.
+    // Its first capture has only its own commit, and none of the applied pages.
     sql.execute_batch("INSERT INTO t VALUES (9000, 'from the second')")
         .unwrap();
     let capture = pair.replica.take_capture().unwrap();
@@ -260,8 +260,7 @@ fn a_promoted_replica_writes_on_top_of_what_was_applied() {
     pair.leader
         .apply(&capture.pages, capture.page_count)
         .unwrap();
-    // Spills and writes checksums anew, the first of them after an applied frame, whose own is
-    // none.
+    // This spills and recomputes frame checksums, starting after an applied frame, which has none.
     sql.execute_batch(
         "BEGIN;
          WITH RECURSIVE n(i) AS (SELECT 2 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
@@ -278,7 +277,7 @@ fn a_promoted_replica_writes_on_top_of_what_was_applied() {
     pair.check();
 }
 
-/// Reads sums in transactions until told to stop; returns how many it has read.
+/// Reads sums in transactions until `stop` is set, and returns the number of transactions.
 fn read_sums(database: &Database, stop: &AtomicBool, expected: i64) -> u64 {
     let sql = database.connect().unwrap();
     let mut statement = sql
@@ -312,7 +311,7 @@ const BANK: &str = "CREATE TABLE account (id INTEGER PRIMARY KEY, cents INTEGER,
     WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 99)
     INSERT INTO account SELECT i, 1000, hex(randomblob(200)) FROM n";
 
-/// One transfer between two accounts, on pages of their own most of the time.
+/// One transfer between two accounts, which are usually on different pages.
 fn transfer(sql: &Connection, random: &mut Random) -> rusqlite::Result<()> {
     let (from, to, cents) = (random.below(100), random.below(100), random.below(50));
     sql.execute_batch(&format!(
@@ -378,9 +377,9 @@ fn a_writer_and_readers_on_other_threads() {
 }
 
 #[test]
-fn a_lone_writer_is_never_told_that_the_database_is_locked() {
-    // The other thread takes the write lock for the VFS again and again, each time for a moment.
-    // Its applies change nothing, so that the writer's own commits stay what they are.
+fn a_sole_writer_never_finds_the_database_locked() {
+    // The other thread repeatedly takes the write lock for the VFS, each time briefly. Its applies
+    // are empty, so they do not affect the writer's commits.
     let node = Node::new();
     let database = node.leader();
     let sql = database.connect().unwrap();
@@ -402,7 +401,7 @@ fn a_lone_writer_is_never_told_that_the_database_is_locked() {
             applied
         });
         for row in 0..20_000 {
-            // One row over and over: the size stays, and so the applies stay empty.
+            // The same row is rewritten, so the size is constant and the applies stay empty.
             sql.execute("REPLACE INTO t (rowid, a) VALUES (1, ?1)", [row])
                 .unwrap();
         }

@@ -2,7 +2,7 @@
 
 use ringlite_vfs::{PageNumber, Reach};
 
-use crate::common::{Node, backfill, image};
+use crate::common::{Node, checkpoint, image};
 
 const FILL: &str = "CREATE TABLE t (a INTEGER PRIMARY KEY, b);
     WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 500)
@@ -39,7 +39,7 @@ fn a_leader_does_not_read_a_page_that_sqlite_has_not_read() {
     database.connect().unwrap().execute_batch(FILL).unwrap();
     let at = database.take_capture().unwrap().commit_point;
     let pages = image(&database);
-    backfill(&database, &[at]).unwrap();
+    checkpoint(&database, &[at]).unwrap();
     assert!(database.restart());
     let base = |reach| database.base_page(&at, PageNumber(50), reach);
     assert_eq!(base(Reach::RecentlyRead), None);

@@ -1,4 +1,4 @@
-//! The answers to requests that SQLite makes rarely or never, asked directly.
+//! The results of callbacks that SQLite calls rarely or never, tested by calling them directly.
 
 use std::ffi::{c_int, c_void};
 
@@ -38,17 +38,17 @@ impl MainFile<'_> {
     fn shm_map(&self, region: c_int, extend: c_int) -> (c_int, *mut c_void) {
         let mut address = std::ptr::dangling_mut();
         let map = self.methods.xShmMap.unwrap();
-        // SAFETY: the file is open, and there is a place for the address.
+        // SAFETY: the file is open, and the pointer is valid for the address.
         let code = unsafe { map(self.file, region, 32768, extend, &raw mut address) };
         (code, address)
     }
 
     fn control(&self, operation: c_int) -> (c_int, c_int) {
-        let mut answer: c_int = -1;
+        let mut result: c_int = -1;
         let control = self.methods.xFileControl.unwrap();
-        // SAFETY: the file is open, and the operations asked for take an int.
-        let code = unsafe { control(self.file, operation, (&raw mut answer).cast()) };
-        (code, answer)
+        // SAFETY: the file is open, and the operations that the tests use take an int.
+        let code = unsafe { control(self.file, operation, (&raw mut result).cast()) };
+        (code, result)
     }
 }
 
@@ -60,11 +60,11 @@ fn opened(node: &Node) -> (Database, Connection) {
 }
 
 #[test]
-fn checkpoints_restarts_and_recovery_are_not_for_sqlite() {
+fn sqlite_cannot_checkpoint_restart_or_recover() {
     let node = Node::new();
     let (database, sql) = opened(&node);
     let file = MainFile::of(&sql);
-    // The checkpoint slot, and the read slots that a restart of the WAL takes at once.
+    // The checkpoint slot, and the read slots that a WAL restart locks together.
     assert_eq!(file.shm_lock(1, 1, EXCLUSIVE), ffi::SQLITE_BUSY);
     assert_eq!(file.shm_lock(4, 4, EXCLUSIVE), ffi::SQLITE_BUSY);
     assert_eq!(database.recovery_requests(), 0);
@@ -77,7 +77,7 @@ fn checkpoints_restarts_and_recovery_are_not_for_sqlite() {
             ffi::SQLITE_IOERR_SHMLOCK
         );
     }
-    // A refused request leaves nothing behind.
+    // A rejected request leaves no lock held.
     sql.execute_batch("INSERT INTO t VALUES (1)").unwrap();
 }
 
@@ -87,19 +87,19 @@ fn locks_are_those_of_the_handle_that_took_them() {
     let (database, sql) = opened(&node);
     let other = database.connect().unwrap();
     let (one, two) = (MainFile::of(&sql), MainFile::of(&other));
-    // Writers have a read slot first. Without one it would be a second look at the header, which
-    // others wait for.
+    // Writers take a read slot first. Without one, the lock would count as rereading the header,
+    // which others wait for.
     assert_eq!(one.shm_lock(4, 1, SHARED), ffi::SQLITE_OK);
     assert_eq!(two.shm_lock(4, 1, SHARED), ffi::SQLITE_OK);
     assert_eq!(one.shm_lock(0, 1, EXCLUSIVE), ffi::SQLITE_OK);
     assert!(holds_write_lock(&sql, "main"));
     assert_eq!(two.shm_lock(0, 1, EXCLUSIVE), ffi::SQLITE_BUSY);
-    // Somebody who does not hold it cannot give it back.
+    // A handle cannot release a lock that it does not hold.
     assert_eq!(two.shm_lock(0, 1, UNLOCK_EXCLUSIVE), ffi::SQLITE_OK);
     assert_eq!(two.shm_lock(0, 1, EXCLUSIVE), ffi::SQLITE_BUSY);
     assert_eq!(one.shm_lock(0, 1, UNLOCK_EXCLUSIVE), ffi::SQLITE_OK);
     assert_eq!(two.shm_lock(0, 1, EXCLUSIVE), ffi::SQLITE_OK);
-    // Slots go with the connection.
+    // Closing a connection releases its slots.
     assert_eq!(two.shm_lock(7, 1, SHARED), ffi::SQLITE_OK);
     assert_eq!(one.shm_lock(7, 1, EXCLUSIVE), ffi::SQLITE_BUSY);
     drop(other);
@@ -127,13 +127,13 @@ fn regions_stay_where_they_are() {
 }
 
 #[test]
-fn the_main_file_is_not_for_sqlite_to_change() {
+fn sqlite_cannot_change_the_main_file() {
     let node = Node::new();
     let (_database, sql) = opened(&node);
     let MainFile { file, methods } = MainFile::of(&sql);
     let bytes = [0u8; 4096];
     let mut size = 0;
-    // SAFETY: the file is open; the buffers are as long as said.
+    // SAFETY: the file is open, and the buffers have the stated lengths.
     unsafe {
         let write = methods.xWrite.unwrap();
         assert_eq!(
@@ -167,7 +167,7 @@ fn the_main_file_is_not_for_sqlite_to_change() {
 }
 
 #[test]
-fn an_old_epoch_gives_nothing_and_takes_everything_back() {
+fn an_old_epoch_rejects_locks_and_reads_but_accepts_unlocks() {
     let node = Node::new();
     let (database, sql) = opened(&node);
     let to = database.commit_point();
@@ -179,10 +179,10 @@ fn an_old_epoch_gives_nothing_and_takes_everything_back() {
     assert_eq!(file.shm_lock(6, 1, SHARED), ffi::SQLITE_IOERR_SHMLOCK);
     assert_eq!(file.shm_map(0, 0).0, ffi::SQLITE_IOERR_SHMMAP);
     let mut bytes = [0u8; 100];
-    // SAFETY: the file is open, and the buffer is as long as said.
+    // SAFETY: the file is open, and the buffer has the stated length.
     let read = unsafe { file.methods.xRead.unwrap()(file.file, bytes.as_mut_ptr().cast(), 100, 0) };
     assert_eq!(read, ffi::SQLITE_IOERR_READ);
-    // The new epoch does not know of the old one's locks.
+    // The old epoch's locks do not affect the new one.
     let fresh = database.connect().unwrap();
     fresh.execute_batch("INSERT INTO t VALUES (1)").unwrap();
     let point = database.commit_point();
@@ -197,7 +197,7 @@ fn an_old_epoch_gives_nothing_and_takes_everything_back() {
 
 #[test]
 fn a_small_change_is_one_frame() {
-    // Without POWERSAFE_OVERWRITE every page of a sector would go with a changed one.
+    // Without POWERSAFE_OVERWRITE, changing one page would write every page of its sector.
     let node = Node::new();
     let database = node.database("small.db", PageSize::MIN);
     database.set_writable(true);

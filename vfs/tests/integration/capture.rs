@@ -1,12 +1,12 @@
-//! Captures: whatever a transaction does, its pages alone rebuild the database.
+//! Captures: for any transaction, its captured pages alone rebuild the database.
 
 use crate::common::{
-    Node, Shadow, assert_same_image, assert_sound, content, content_of_image, image, number,
+    Node, Shadow, assert_integrity, assert_same_image, content, content_of_image, image, number,
 };
 use ringlite_vfs::{Capture, Database, PageSize};
 use rusqlite::Connection;
 
-/// A database, the same statements run by plain SQLite, and what the captures add up to.
+/// A database, plain SQLite running the same statements, and the image built from the captures.
 struct Case {
     _node: Node,
     database: Database,
@@ -57,8 +57,8 @@ impl Case {
         let expected = content(&self.plain);
         assert_eq!(content(&self.connection), expected);
         assert_eq!(content_of_image(&image), expected);
-        assert_sound(&self.connection);
-        // Nothing that was rolled back stays.
+        assert_integrity(&self.connection);
+        // No rolled-back frame remains.
         let committed = u64::from(self.database.wal_frames());
         let page_bytes = u64::from(self.database.page_size().bytes());
         assert_eq!(self.database.wal_bytes(), committed * page_bytes);
@@ -78,7 +78,7 @@ fn rows(first: u32, count: u32) -> String {
 const TABLE: &str = "CREATE TABLE t (a INTEGER PRIMARY KEY, b); CREATE INDEX t_b ON t (b);";
 
 #[test]
-fn nothing_is_captured_of_what_does_not_commit() {
+fn nothing_is_captured_without_a_commit() {
     let mut case = Case::new(4096);
     assert!(case.take().is_none());
     case.run(TABLE);
@@ -138,8 +138,8 @@ fn a_transaction_that_spills_the_cache() {
 
 #[test]
 fn spilled_frames_that_are_written_again_get_their_checksums_and_images() {
-    // A page that was spilled and changes again is written over its first frame, and all checksums
-    // after it are written anew.
+    // A spilled page that changes again overwrites its first frame, and all later checksums are
+    // recomputed.
     let mut case = Case::new(512);
     case.connection
         .pragma_update(None, "cache_size", 5)
@@ -152,7 +152,7 @@ fn spilled_frames_that_are_written_again_get_their_checksums_and_images() {
          COMMIT",
     );
     assert!(case.database.wal_frames() > before);
-    // And in an empty WAL, where the first checksum is that of the WAL header.
+    // The same in an empty WAL, where the first checksum is that of the WAL header.
     let mut case = Case::new(512);
     case.connection
         .pragma_update(None, "cache_size", 5)
@@ -252,7 +252,7 @@ fn vacuum_drop_and_shrinking() {
 }
 
 #[test]
-fn pages_that_were_spilled_and_then_cut_off_are_left_out() {
+fn pages_that_were_spilled_and_then_truncated_are_omitted() {
     let mut case = Case::new(512);
     case.connection
         .pragma_update(None, "auto_vacuum", 1)

@@ -1,10 +1,10 @@
-//! The committed view: read-only connections see what is committed for good, and nothing else,
-//! whatever happens above it.
+//! The committed view: read-only connections see exactly the final commits, regardless of
+//! speculative ones.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use crate::common::{
-    Node, assert_sound, backfill, code, content, content_of_image, file_image, number,
+    Node, assert_integrity, checkpoint, code, content, content_of_image, file_image, number,
 };
 use ringlite_vfs::{
     CommitPoint, Database, Page, PageSize, VfsError, held_snapshot, is_ended, read_position,
@@ -47,7 +47,7 @@ fn held(database: &Database) -> Connection {
 }
 
 #[test]
-fn it_shows_what_was_said_to_be_committed_and_nothing_newer() {
+fn it_shows_final_commits_and_nothing_newer() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     let reader = database.connect_committed().unwrap();
@@ -63,14 +63,14 @@ fn it_shows_what_was_said_to_be_committed_and_nothing_newer() {
     assert_eq!(number(&reader, SUM), ROWS);
     assert_eq!(read_position(&reader, "main"), Some(one.position));
     assert!(reader.prepare("SELECT * FROM u2").is_err());
-    // What is shown already, or was before, changes nothing.
+    // Showing a commit that is already visible changes nothing.
     database.show_committed(&one).unwrap();
     database.show_committed(&two).unwrap();
     database.show_committed(&one).unwrap();
     assert_eq!(read_position(&reader, "main"), Some(one.position));
     assert_eq!(number(&reader, "SELECT count(*) FROM u2"), 0);
     assert_eq!(read_position(&reader, "main"), Some(two.position));
-    assert_sound(&reader);
+    assert_integrity(&reader);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn it_cannot_be_written() {
     let node = Node::new();
     let (database, _sql) = leader(&node);
     let reader = database.connect_committed().unwrap();
-    // A read-only connection may begin so, and has begun to read then.
+    // A read-only connection may run BEGIN IMMEDIATE, which then starts a read transaction.
     reader.execute_batch("BEGIN IMMEDIATE").unwrap();
     for sql in [
         "DELETE FROM t",
@@ -126,16 +126,16 @@ fn frames_stay_out_of_the_file_while_a_committed_reader_needs_older_pages() {
     let one = set(&database, &sql, 1);
     let two = set(&database, &sql, 2);
     let three = set(&database, &sql, 3);
-    // The reader of the state before holds back all of it, that of entry 1 the rest.
+    // A reader of the initial state blocks the whole checkpoint.
     let before = database.oldest_snapshot().unwrap();
     assert!(before < one.position);
-    assert!(backfill(&database, &[one, two]).is_none());
+    assert!(checkpoint(&database, &[one, two]).is_none());
     assert_eq!(number(&reader, SUM), 0);
     drop(reader);
-    // Two ends have been offered, so both are committed.
+    // Two ends were passed to the checkpoint, so both are final.
     let reader = held(&database);
     assert_eq!(number(&reader, SUM), 2 * ROWS);
-    assert_eq!(backfill(&database, &[one, two, three]), Some(two));
+    assert_eq!(checkpoint(&database, &[one, two, three]), Some(two));
     assert_eq!(database.oldest_snapshot(), Some(two.position));
     assert_eq!(number(&reader, SUM), 2 * ROWS);
     assert_eq!(
@@ -143,31 +143,32 @@ fn frames_stay_out_of_the_file_while_a_committed_reader_needs_older_pages() {
         content(&reader)
     );
     drop(reader);
-    // Of the committed view entry 3 is a part by now, and it is not in the file.
+    // Entry 3 is now in the committed view, but not in the file.
     let reader = held(&database);
     assert_eq!(number(&reader, SUM), 3 * ROWS);
-    assert_eq!(backfill(&database, &[three]), Some(three));
+    assert_eq!(checkpoint(&database, &[three]), Some(three));
     assert_eq!(number(&reader, SUM), 3 * ROWS);
 }
 
 #[test]
-fn a_committed_reader_of_the_file_alone_holds_back_backfill_and_restart() {
+fn a_committed_reader_of_only_the_file_blocks_checkpoint_and_restart() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     let one = set(&database, &sql, 1);
-    assert_eq!(backfill(&database, &[one]), Some(one));
-    // The live view has newer frames, the committed one none: its readers need the file alone.
+    assert_eq!(checkpoint(&database, &[one]), Some(one));
+    // The live view has newer frames, but the committed view has none, so its readers use only the
+    // file.
     let two = set(&database, &sql, 2);
     let reader = held(&database);
     assert_eq!(number(&reader, SUM), ROWS);
-    assert!(backfill(&database, &[two]).is_none());
+    assert!(checkpoint(&database, &[two]).is_none());
     assert_eq!(number(&reader, SUM), ROWS);
     assert_eq!(
         content_of_image(&file_image(&node, &database)),
         content(&reader)
     );
     drop(reader);
-    assert_eq!(backfill(&database, &[two]), Some(two));
+    assert_eq!(checkpoint(&database, &[two]), Some(two));
 
     let reader = held(&database);
     assert_eq!(number(&reader, SUM), 2 * ROWS);
@@ -175,21 +176,21 @@ fn a_committed_reader_of_the_file_alone_holds_back_backfill_and_restart() {
     reader.execute_batch("COMMIT").unwrap();
     assert!(database.restart());
     assert_eq!(number(&reader, SUM), 2 * ROWS);
-    // The new life of the WAL is seen as the old one was.
+    // The new generation of the WAL behaves like the old one.
     let three = set(&database, &sql, 3);
     assert_eq!(number(&reader, SUM), 2 * ROWS);
-    // The commit at the restart is shown, by any of its names.
+    // The last commit before the restart is already visible, under any of its positions.
     database.show_committed(&two).unwrap();
     assert_eq!(number(&reader, SUM), 2 * ROWS);
     database.show_committed(&three).unwrap();
     assert_eq!(number(&reader, SUM), 3 * ROWS);
-    assert_eq!(backfill(&database, &[three]), Some(three));
+    assert_eq!(checkpoint(&database, &[three]), Some(three));
     assert!(database.restart());
     assert_eq!(content(&reader), content(&sql));
 }
 
 #[test]
-fn a_running_backfill_keeps_committed_readers_out_of_the_pages_that_it_writes() {
+fn a_running_checkpoint_keeps_committed_readers_out_of_the_pages_that_it_writes() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     let one = set(&database, &sql, 1);
@@ -208,7 +209,7 @@ fn a_running_backfill_keeps_committed_readers_out_of_the_pages_that_it_writes() 
 }
 
 #[test]
-fn a_roll_back_ends_the_readers_and_shows_the_same_state_again() {
+fn a_rollback_invalidates_readers_and_shows_the_same_state_again() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     let one = set(&database, &sql, 1);
@@ -222,12 +223,12 @@ fn a_roll_back_ends_the_readers_and_shows_the_same_state_again() {
         code(reader.query_row(SUM, [], |_| Ok(()))),
         ErrorCode::SystemIoFailure
     );
-    let refused = database.show_committed(&lost);
+    let rejected = database.show_committed(&lost);
     assert!(
-        matches!(refused, Err(VfsError::UnknownCommitPoint { .. })),
-        "{refused:?}"
+        matches!(rejected, Err(VfsError::UnknownCommitPoint { .. })),
+        "{rejected:?}"
     );
-    // Other pages take the places of the frames that were cut off.
+    // Other pages reuse the frames that were rolled back.
     let sql = database.connect().unwrap();
     let fresh = database.connect_committed().unwrap();
     assert!(!is_ended(&fresh, "main"));
@@ -239,18 +240,18 @@ fn a_roll_back_ends_the_readers_and_shows_the_same_state_again() {
     let two = database.take_capture().unwrap().commit_point;
     database.show_committed(&two).unwrap();
     assert_eq!(content(&fresh), content(&sql));
-    assert_sound(&fresh);
-    // The old reader goes at last, and takes no lock of the new life with it.
+    assert_integrity(&fresh);
+    // The old reader finally closes, and releases no lock of the new epoch.
     drop(reader);
-    assert_eq!(backfill(&database, &[two]), Some(two));
+    assert_eq!(checkpoint(&database, &[two]), Some(two));
     drop(fresh);
     assert!(database.restart());
     assert_eq!(database.recovery_requests(), 0);
 }
 
 #[test]
-fn what_is_rolled_back_to_is_shown() {
-    // The VFS was not told of the commit. What is rolled back to is committed.
+fn the_target_of_a_rollback_is_shown() {
+    // The commit was never declared final, but rolling back to it implies that it is.
     let node = Node::new();
     let (database, sql) = leader(&node);
     let one = set(&database, &sql, 1);
@@ -261,7 +262,7 @@ fn what_is_rolled_back_to_is_shown() {
 }
 
 #[test]
-fn a_follower_shows_what_it_applies() {
+fn a_follower_shows_applied_commits() {
     let node = Node::new();
     let (leader, sql) = leader(&node);
     let follower = node.database("follower.db", PageSize::DEFAULT);
@@ -282,15 +283,16 @@ fn a_follower_shows_what_it_applies() {
         assert_eq!(number(&reader, SUM), value * ROWS);
         assert_eq!(read_position(&reader, "main"), Some(point.position));
         if value % 7 == 0 {
-            assert_eq!(backfill(&follower, &[start, point]), Some(point));
+            assert_eq!(checkpoint(&follower, &[start, point]), Some(point));
             assert!(follower.restart());
         }
     }
-    assert_sound(&reader);
+    assert_integrity(&reader);
 }
 
-/// Reads until told to stop, and nothing newer than is `said` to be committed; how often.
-fn read_until(stop: &AtomicBool, database: &Database, said: &AtomicI64) -> u64 {
+/// Reads until `stop` is set, and checks that it sees nothing newer than `declared`. Returns the
+/// number of reads.
+fn read_until(stop: &AtomicBool, database: &Database, declared: &AtomicI64) -> u64 {
     let mut reads = 0;
     let mut last = 0;
     let mut reader = database.connect_committed().unwrap();
@@ -304,10 +306,10 @@ fn read_until(stop: &AtomicBool, database: &Database, said: &AtomicI64) -> u64 {
             reader = database.connect_committed().unwrap();
             continue;
         };
-        let said = said.load(Ordering::SeqCst);
+        let declared = declared.load(Ordering::SeqCst);
         assert_eq!((least, count), (most, ROWS), "half a transaction");
         assert!(last <= least, "time goes backwards");
-        assert!(least <= said, "not committed");
+        assert!(least <= declared, "not committed");
         last = least;
         reads += 1;
     }
@@ -318,11 +320,11 @@ fn read_until(stop: &AtomicBool, database: &Database, said: &AtomicI64) -> u64 {
 fn readers_on_threads_see_only_committed_states_in_order() {
     let node = Node::new();
     let (database, sql) = leader(&node);
-    let said = AtomicI64::new(0);
+    let declared = AtomicI64::new(0);
     let stop = AtomicBool::new(false);
     let reads = std::thread::scope(|scope| {
         let readers: Vec<_> = (0..2)
-            .map(|_| scope.spawn(|| read_until(&stop, &database, &said)))
+            .map(|_| scope.spawn(|| read_until(&stop, &database, &declared)))
             .collect();
         let _stop_anyway = crate::common::Stop(&stop);
         let mut sql = sql;
@@ -330,10 +332,10 @@ fn readers_on_threads_see_only_committed_states_in_order() {
         for value in 1..=150 {
             let point = set(&database, &sql, value);
             if value % 40 == 13 {
-                // It was not committed after all: the same value comes again, in a new life.
+                // The commit failed after all. The same value is written again in a new epoch.
                 let to = *ends.last().unwrap();
                 set(&database, &sql, 1_000_000);
-                said.store(value - 1, Ordering::SeqCst);
+                declared.store(value - 1, Ordering::SeqCst);
                 database.roll_back(&to).unwrap();
                 sql = database.connect().unwrap();
                 let again = set(&database, &sql, value);
@@ -341,22 +343,22 @@ fn readers_on_threads_see_only_committed_states_in_order() {
             } else {
                 ends.push(point);
             }
-            // One commit runs ahead of what is said to be committed.
+            // One speculative commit stays ahead of the final ones.
             if let [.., known, _] = ends[..] {
-                said.store(value - 1, Ordering::SeqCst);
+                declared.store(value - 1, Ordering::SeqCst);
                 database.show_committed(&known).unwrap();
                 if value % 10 == 0 {
-                    backfill(&database, &ends[..ends.len() - 1]);
+                    checkpoint(&database, &ends[..ends.len() - 1]);
                 }
             }
             if value % 25 == 0 {
-                said.store(value, Ordering::SeqCst);
+                declared.store(value, Ordering::SeqCst);
                 let last = *ends.last().unwrap();
                 database.show_committed(&last).unwrap();
-                backfill(&database, &ends);
+                checkpoint(&database, &ends);
                 let parking = database.park(std::time::Duration::from_millis(200));
                 for _ in 0..1_000 {
-                    backfill(&database, &ends);
+                    checkpoint(&database, &ends);
                     if database.restart() {
                         ends = vec![database.commit_point()];
                         break;

@@ -1,4 +1,4 @@
-//! Connections: what SQL may ask for, what it is refused, and what stays harmless.
+//! Connections: which SQL requests are allowed, which are rejected, and which are harmless.
 
 use crate::common::{Node, code, content, content_of_image, image, number};
 use ringlite_vfs::{PageSize, Vfs, VfsOptions, holds_write_lock, read_position};
@@ -27,8 +27,8 @@ fn a_connection_is_set_up_as_promised() {
     for (name, value) in expected {
         assert_eq!(number(&sql, &format!("PRAGMA {name}")), value, "{name}");
     }
-    let refused = sql.query_row("SELECT load_extension('x')", [], |_| Ok(()));
-    assert!(refused.unwrap_err().to_string().contains("not authorized"));
+    let rejected = sql.query_row("SELECT load_extension('x')", [], |_| Ok(()));
+    assert!(rejected.unwrap_err().to_string().contains("not authorized"));
     assert_ne!(
         pragma(&sql, "SELECT hex(randomblob(16))"),
         pragma(&sql, "SELECT hex(zeroblob(16))")
@@ -41,14 +41,14 @@ fn a_connection_is_set_up_as_promised() {
 }
 
 #[test]
-fn a_checkpoint_answers_busy_and_does_nothing() {
+fn a_checkpoint_by_sqlite_returns_busy_and_does_nothing() {
     let node = Node::new();
     let database = node.leader();
     let sql = database.connect().unwrap();
     sql.execute_batch(TABLE).unwrap();
     sql.execute_batch(ROWS).unwrap();
-    // The case that would advance the backfill without a single write: a reader below, and a newer
-    // version of every page that it sees.
+    // The case in which SQLite would advance `nBackfill` without any write: an old reader, and a
+    // newer version of every page that it sees.
     let reader = database.connect().unwrap();
     reader.execute_batch("BEGIN").unwrap();
     assert_eq!(number(&reader, "SELECT count(*) FROM t"), 2000);
@@ -61,7 +61,7 @@ fn a_checkpoint_answers_busy_and_does_nothing() {
             let row = connection.query_row(&pragma, [], |row| {
                 Ok([row.get::<_, i64>(0)?, row.get(1)?, row.get(2)?])
             });
-            // Within a read transaction SQLite itself says that the table is locked.
+            // Within a read transaction, SQLite itself reports that the table is locked.
             if let Ok(row) = row {
                 assert_eq!(row, [1, -1, -1], "{mode}");
             }
@@ -101,7 +101,7 @@ fn the_journal_mode_stays() {
 }
 
 #[test]
-fn exclusive_locking_mode_harms_only_who_asks_for_it() {
+fn exclusive_locking_mode_does_not_affect_other_connections() {
     let node = Node::new();
     let database = node.leader();
     let (odd, sql) = (database.connect().unwrap(), database.connect().unwrap());
@@ -139,8 +139,8 @@ fn one_writer_at_a_time_and_stale_readers_cannot_write() {
 }
 
 #[test]
-fn many_snapshots_at_once() {
-    // More than there are read marks: later readers share the mark of an earlier snapshot.
+fn many_concurrent_snapshots() {
+    // There are more snapshots than read marks, so later readers share the mark of an earlier one.
     let node = Node::new();
     let database = node.leader();
     let sql = database.connect().unwrap();
@@ -206,7 +206,7 @@ fn other_open_databases_can_be_attached_and_written_in_one_transaction() {
         read_position(&sql, "two"),
         Some(two.commit_point().position)
     );
-    // By its path in the directory too.
+    // It can also be attached by its path in the directory.
     let path = node.path().join("two.db");
     sql.execute("ATTACH ?1 AS again", [path.to_str().unwrap()])
         .unwrap();
@@ -236,12 +236,12 @@ fn nothing_but_open_databases_can_be_opened() {
         "new.db",
     ];
     for name in names {
-        let refused = sql.execute("ATTACH ?1 AS foreign_file", [name]);
-        assert_eq!(code(refused), ErrorCode::CannotOpen, "{name}");
+        let rejected = sql.execute("ATTACH ?1 AS foreign_file", [name]);
+        assert_eq!(code(rejected), ErrorCode::CannotOpen, "{name}");
     }
     assert!(sql.execute("VACUUM INTO 'copy.db'", []).is_err());
     assert!(!node.path().join("copy.db").exists() && !node.path().join("new.db").exists());
-    // Databases of another VFS are foreign too, even under the same name and directory.
+    // The databases of another VFS are separate, even with the same name and directory.
     let other = Vfs::register(VfsOptions::new(node.path(), node.path())).unwrap();
     let same_file = other.open("leader.db").unwrap().connect().unwrap();
     assert_eq!(number(&same_file, "SELECT count(*) FROM sqlite_schema"), 0);
@@ -294,7 +294,7 @@ fn a_temporary_file_that_cannot_spill_is_an_error_and_no_more() {
     let sql = database.connect().unwrap();
     sql.execute_batch("PRAGMA temp.cache_size=3").unwrap();
     sql.execute_batch(&format!("{TABLE}; {ROWS}")).unwrap();
-    let refused = sql.execute_batch("CREATE TEMP TABLE u AS SELECT * FROM t");
-    assert_eq!(code(refused), ErrorCode::SystemIoFailure);
+    let rejected = sql.execute_batch("CREATE TEMP TABLE u AS SELECT * FROM t");
+    assert_eq!(code(rejected), ErrorCode::SystemIoFailure);
     assert_eq!(number(&sql, "SELECT count(*) FROM t"), 2000);
 }

@@ -32,7 +32,7 @@ fn sqlite_makes_the_same_first_page_but_for_its_own_version() {
         let path = directory.path().join("sqlite.db");
         let connection = Connection::open(&path).unwrap();
         connection.pragma_update(None, "page_size", bytes).unwrap();
-        // Going to WAL mode writes the first page of an empty database.
+        // Switching to WAL mode writes the first page of an empty database.
         connection
             .query_row("PRAGMA journal_mode=WAL", [], |_| Ok(()))
             .unwrap();
@@ -41,7 +41,7 @@ fn sqlite_makes_the_same_first_page_but_for_its_own_version() {
         let mut ours = first_page(PageSize::new(bytes).unwrap());
         assert_eq!(theirs.len(), ours.len());
         theirs[96..100].fill(0);
-        // How often it was written is not part of the shape: 24-27, which 92-95 repeat.
+        // Ignore the change counter at bytes 24-27, which bytes 92-95 repeat.
         for page in [&mut theirs, &mut ours] {
             assert_eq!(page[24..28], page[92..96]);
             page[24..28].fill(0);
@@ -104,7 +104,7 @@ fn a_file_is_created_once_and_never_replaced() {
 }
 
 #[test]
-fn what_is_no_first_page_is_not_written() {
+fn an_invalid_first_page_is_not_written() {
     let directory = tempfile::tempdir().unwrap();
     let mut rollback_mode = first_page(PageSize::DEFAULT);
     rollback_mode[18] = 1;
@@ -113,14 +113,14 @@ fn what_is_no_first_page_is_not_written() {
         b"",
         &first_page(PageSize::DEFAULT)[..4000],
     ] {
-        let refused = create_database_file(directory.path(), "a.db", page);
+        let rejected = create_database_file(directory.path(), "a.db", page);
         assert!(
-            matches!(refused, Err(VfsError::NotADatabase { .. })),
-            "{refused:?}"
+            matches!(rejected, Err(VfsError::NotADatabase { .. })),
+            "{rejected:?}"
         );
     }
-    let refused = create_database_file(directory.path(), "../a.db", &first_page(PageSize::MIN));
-    assert!(matches!(refused, Err(VfsError::InvalidName { .. })));
+    let rejected = create_database_file(directory.path(), "../a.db", &first_page(PageSize::MIN));
+    assert!(matches!(rejected, Err(VfsError::InvalidName { .. })));
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
@@ -132,10 +132,10 @@ fn files_that_cannot_be_the_base_of_a_wal_are_not_opened() {
     rollback_mode[19] = 1;
     for bytes in [&rollback_mode[..], &page[..50], b""] {
         std::fs::write(node.path().join("bad.db"), bytes).unwrap();
-        let refused = node.vfs.open("bad.db");
+        let rejected = node.vfs.open("bad.db");
         assert!(
-            matches!(refused, Err(VfsError::NotADatabase { .. })),
-            "{refused:?}"
+            matches!(rejected, Err(VfsError::NotADatabase { .. })),
+            "{rejected:?}"
         );
     }
     assert!(matches!(node.vfs.open("none.db"), Err(VfsError::Io { .. })));

@@ -1,4 +1,4 @@
-//! Reads of what is not in the page cache: whoever asked is told before the thread waits.
+//! Reads that miss the page cache notify the registered callback before the thread blocks.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -6,52 +6,52 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::common::{Node, backfill, number};
+use crate::common::{Node, checkpoint, number};
 use ringlite_vfs::{Database, DiskWait, Missing, with_disk_wait};
 
-/// Counts waits; it may have the page cache filled meanwhile.
+/// Counts waits, and optionally loads the missing range into the page cache.
 #[derive(Default)]
-struct Told {
+struct WaitCounter {
     fetches: bool,
     waits: AtomicUsize,
 }
 
-impl DiskWait for Told {
+impl DiskWait for WaitCounter {
     fn before_wait(&self, missing: Missing) -> bool {
         assert!(missing.bytes > 0, "{missing:?}");
         self.waits.fetch_add(1, Ordering::Relaxed);
         if self.fetches {
             let file = File::open(format!("/proc/self/fd/{}", missing.file)).unwrap();
             let mut bytes = vec![0; missing.bytes];
-            // A block of checksums may reach behind the end.
+            // A block of checksums may extend beyond the end of the file.
             assert!(file.read_at(&mut bytes, missing.offset).unwrap() > 0);
         }
         self.fetches
     }
 }
 
-/// Sums a table up on a connection of its own; also how often a read was about to wait.
+/// Sums a table on a new connection. Also returns how often a read was about to wait.
 fn sum(database: &Database, fetches: bool) -> (i64, usize) {
-    let told = Arc::new(Told {
+    let counter = Arc::new(WaitCounter {
         fetches,
-        ..Told::default()
+        ..WaitCounter::default()
     });
-    let sum = with_disk_wait(told.clone(), || {
+    let sum = with_disk_wait(counter.clone(), || {
         let sql = database.connect().unwrap();
         number(&sql, "SELECT sum(length(b)) FROM t")
     });
-    (sum, told.waits.load(Ordering::Relaxed))
+    (sum, counter.waits.load(Ordering::Relaxed))
 }
 
-/// Takes a file out of the page cache.
+/// Evicts a file from the page cache.
 fn evict(path: &Path) {
     let file = File::open(path).unwrap();
     file.sync_all().unwrap();
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
 }
 
-/// Whether the file system tells what is in the page cache (some, such as overlay, do not).
-fn can_tell(path: &Path) -> bool {
+/// Whether the file system supports non-blocking reads. Some, such as overlay, do not.
+fn supports_nowait(path: &Path) -> bool {
     let file = File::open(path).unwrap();
     let mut byte = [0];
     let mut into = [std::io::IoSliceMut::new(&mut byte)];
@@ -64,7 +64,7 @@ fn can_tell(path: &Path) -> bool {
 }
 
 #[test]
-fn a_read_that_would_wait_says_so_and_one_from_the_cache_does_not() {
+fn only_a_read_that_would_block_calls_the_callback() {
     let node = Node::new();
     let database = node.leader();
     let sql = database.connect().unwrap();
@@ -75,12 +75,12 @@ fn a_read_that_would_wait_says_so_and_one_from_the_cache_does_not() {
     )
     .unwrap();
     let end = database.take_capture().unwrap().commit_point;
-    assert_eq!(backfill(&database, &[end]), Some(end));
+    assert_eq!(checkpoint(&database, &[end]), Some(end));
     assert!(database.restart());
     let path = node.path().join(database.name());
-    if !can_tell(&path) {
+    if !supports_nowait(&path) {
         println!(
-            "NOT CHECKED: the file system of {} cannot tell",
+            "NOT CHECKED: the file system of {} has no non-blocking reads",
             path.display()
         );
         return;
@@ -101,12 +101,12 @@ fn a_read_that_would_wait_says_so_and_one_from_the_cache_does_not() {
         let pages = end.page_count() as usize;
         assert!(
             waits <= pages + 2,
-            "{waits} waits: a fetched page was not looked for"
+            "{waits} waits: a fetched page was not read from the cache"
         );
         println!("{waits} reads of {pages} pages waited");
         assert_eq!(sum(&database, fetches), cached, "what was just read");
     }
-    // Nobody who has not asked is told.
+    // Without a callback, the read just blocks.
     evict(&path);
     assert_eq!(number(&sql, "SELECT sum(length(b)) FROM t"), 6_000_000);
 }

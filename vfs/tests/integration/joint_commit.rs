@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Node, assert_sound, code, image, number};
+use crate::common::{Node, assert_integrity, code, image, number};
 use ringlite_vfs::{Database, JointCommit, Vfs, VfsOptions};
 use rusqlite::{Connection, ErrorCode};
 
-/// Too long for `two.db`, and it shows only when it is committed: its pages fit in the page cache.
+/// Too large for `two.db`. It fails only at the commit, because its pages fit in SQLite's page
+/// cache.
 const TOO_LONG: &str =
     "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 60)
                         INSERT INTO two.t SELECT hex(zeroblob(1900)) FROM n";
@@ -70,7 +71,7 @@ impl Two {
 }
 
 #[test]
-fn what_is_undone_was_never_there() {
+fn an_undone_commit_leaves_no_trace() {
     let two = Two::new();
     let neighbour = two.one.connect().unwrap();
     assert_eq!(number(&neighbour, "SELECT count(*) FROM t"), 0);
@@ -86,14 +87,14 @@ fn what_is_undone_was_never_there() {
         assert_eq!(database.wal_frames(), point_frames(&point));
     }
     assert_eq!(number(&neighbour, "SELECT count(*) FROM t"), 0);
-    // A neighbour's commit takes the frames that were given back.
+    // Another connection's commit reuses the frames that were released.
     neighbour.execute_batch("INSERT INTO t VALUES (7)").unwrap();
     assert_eq!(number(&two.sql, "SELECT sum(a) FROM main.t"), 7);
     two.succeed();
     assert_eq!(number(&neighbour, "SELECT sum(a) FROM t"), 8);
     for database in [&two.one, &two.two] {
         assert!(database.take_capture().is_some());
-        assert_sound(&database.connect().unwrap());
+        assert_integrity(&database.connect().unwrap());
         assert_eq!(database.recovery_requests(), 0);
     }
 }
@@ -102,9 +103,9 @@ fn point_frames(point: &ringlite_vfs::CommitPoint) -> u32 {
     point.position.frame
 }
 
-/// What was not captured before stays to be captured.
+/// Earlier uncaptured commits can still be captured.
 #[test]
-fn an_undone_commit_leaves_what_came_before_it_to_the_next_capture() {
+fn an_undone_commit_leaves_earlier_commits_for_the_next_capture() {
     let two = Two::new();
     let point = two.one.commit_point();
     two.fail();
@@ -113,9 +114,9 @@ fn an_undone_commit_leaves_what_came_before_it_to_the_next_capture() {
     assert_eq!(capture.page_count, 2);
 }
 
-/// Without the pause of readers one in a few hundred sees the row that is taken back.
+/// If readers were not paused, one in a few hundred would see the row that is undone.
 #[test]
-fn readers_of_other_threads_never_see_what_is_undone() {
+fn readers_on_other_threads_never_see_an_undone_commit() {
     let two = Two::new();
     two.succeed();
     let (stop, reads) = (AtomicBool::new(false), AtomicUsize::new(0));

@@ -1,9 +1,9 @@
-//! Transactions whose frames go into a file, and that are sent ahead of their commits.
+//! Transactions whose frames spill to a file, and are sent ahead of their commits.
 
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
-use crate::common::{Node, assert_sound, code, content};
+use crate::common::{Node, assert_integrity, code, content};
 use ringlite_vfs::{
     Companion, Database, LargeCommit, Progress, Refusal, Staged, Verdict, Vfs, VfsOptions,
     accompany, take_refusal,
@@ -13,7 +13,7 @@ use rusqlite::{Connection, ErrorCode};
 const MEMORY_BYTES: usize = 16 * 4096;
 const WHOLE_BYTES: u64 = 1000 * 4096;
 
-/// About 600 pages, of which those of the index are written again and again.
+/// About 600 pages. Those of the index are written repeatedly.
 const LARGE: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 2000)
                      INSERT INTO t (b) SELECT randomblob(450) FROM n";
 
@@ -29,13 +29,13 @@ fn database() -> (Node, Database) {
     (node, database)
 }
 
-/// Sends large transactions to another replica, and then says what it was told to.
+/// Sends large transactions to another replica, and then returns the configured verdict.
 struct Sender {
     to: Database,
     verdict: Mutex<Verdict>,
-    /// What the other replica has, and what this one has kept.
+    /// The pages that the other replica has received, and those that this one has kept.
     staged: Mutex<Option<[Staged; 2]>>,
-    /// What a reader has seen meanwhile.
+    /// The contents that a reader saw just before the commit.
     seen: Mutex<Vec<String>>,
 }
 
@@ -87,7 +87,7 @@ impl Pair {
         pair
     }
 
-    /// Applies what has committed, and checks that both replicas are the same.
+    /// Applies the new commits, and checks that both replicas are equal.
     fn replicate(&self) {
         let capture = self.leader.take_capture().unwrap();
         let staged = self.sender.staged.lock().unwrap().take();
@@ -99,10 +99,10 @@ impl Pair {
             .apply_staged(staged, &capture.pages, capture.page_count)
             .unwrap();
         assert_eq!(pages(&self.leader), pages(follower));
-        assert_sound(&follower.connect().unwrap());
+        assert_integrity(&follower.connect().unwrap());
     }
 
-    fn says(&self, verdict: Verdict) {
+    fn set_verdict(&self, verdict: Verdict) {
         *self.sender.verdict.lock().unwrap() = verdict;
     }
 }
@@ -117,7 +117,7 @@ fn pages(database: &Database) -> Vec<u8> {
 }
 
 #[test]
-fn it_is_in_no_memory_reaches_another_replica_and_then_the_file() {
+fn it_is_replicated_and_checkpointed_without_being_held_in_memory() {
     let pair = Pair::new();
     let savepoint = format!("BEGIN; SAVEPOINT s; {LARGE}; {LARGE}; ROLLBACK TO s; {LARGE}; COMMIT");
     let with_the_next = format!("{LARGE}; INSERT INTO t (b) VALUES (1)");
@@ -136,19 +136,19 @@ fn it_is_in_no_memory_reaches_another_replica_and_then_the_file() {
     for database in [&pair.leader, &pair.sender.to] {
         assert!(database.wal_frames() > 2000 && database.wal_bytes() < MEMORY_BYTES as u64);
         let before = pages(database);
-        let mut backfill = database
+        let mut checkpoint = database
             .begin_backfill(&[database.commit_point()])
             .unwrap()
             .unwrap();
-        while backfill.write_slice(100).unwrap() {}
-        backfill.publish();
+        while checkpoint.write_slice(100).unwrap() {}
+        checkpoint.publish();
         assert!(database.restart());
         assert_eq!(pages(database), before);
     }
 }
 
 #[test]
-fn one_that_goes_back_to_a_small_one_is_captured_as_that() {
+fn one_that_shrinks_by_a_savepoint_rollback_is_captured_normally() {
     let pair = Pair::new();
     let sql =
         format!("BEGIN; INSERT INTO t VALUES (0, 0); SAVEPOINT s; {LARGE}; ROLLBACK TO s; END");
@@ -160,7 +160,7 @@ fn one_that_goes_back_to_a_small_one_is_captured_as_that() {
 #[test]
 fn one_that_cannot_be_sent_is_captured_as_a_whole_if_memory_may_hold_it() {
     let pair = Pair::new();
-    pair.says(Verdict::Whole(Refusal::NoRoom));
+    pair.set_verdict(Verdict::Whole(Refusal::NoRoom));
     pair.sql.execute_batch(LARGE).unwrap();
     pair.replicate();
     let twice = format!("BEGIN; {LARGE}; {LARGE}; COMMIT");
@@ -169,23 +169,23 @@ fn one_that_cannot_be_sent_is_captured_as_a_whole_if_memory_may_hold_it() {
 }
 
 #[test]
-fn one_that_is_refused_leaves_nothing() {
+fn one_that_is_rejected_leaves_nothing() {
     let pair = Pair::new();
     for refusal in [Refusal::Because("no".into()), Refusal::Stopped] {
         let before = content(&pair.sql);
-        pair.says(Verdict::Refused(refusal.clone()));
+        pair.set_verdict(Verdict::Refused(refusal.clone()));
         assert_eq!(code(pair.sql.execute_batch(LARGE)), ErrorCode::DiskFull);
         assert_eq!(take_refusal(&pair.sql, "main"), Some(refusal));
         assert!(pair.leader.take_capture().is_none());
         assert_eq!(content(&pair.sql), before);
-        pair.says(Verdict::Sent);
+        pair.set_verdict(Verdict::Sent);
         pair.sql.execute_batch(LARGE).unwrap();
         pair.replicate();
     }
 }
 
 #[test]
-fn a_replica_that_has_rolled_it_back_applies_it_from_what_it_has_kept() {
+fn a_replica_that_has_rolled_it_back_applies_it_from_its_staged_pages() {
     let pair = Pair::new();
     let before = pair.leader.commit_point();
     pair.sql.execute_batch(LARGE).unwrap();
@@ -200,7 +200,7 @@ fn a_replica_that_has_rolled_it_back_applies_it_from_what_it_has_kept() {
 }
 
 #[test]
-fn what_the_disk_has_changed_of_it_is_not_given_out() {
+fn a_corrupt_page_of_its_spill_file_is_not_returned() {
     let pair = Pair::new();
     pair.sql.execute_batch(LARGE).unwrap();
     let is_spill = |path: &std::path::PathBuf| {

@@ -1,10 +1,10 @@
 //! Tests of the VFS with real SQLite. They share one binary to save build time.
 
 mod apply;
-mod backfill;
 mod base_page;
 mod callbacks;
 mod capture;
+mod checkpoint;
 mod committed_view;
 mod common;
 mod connections;
@@ -18,7 +18,7 @@ mod prune;
 mod removal;
 mod repair;
 mod restart;
-mod roll_back;
+mod rollback;
 mod soak;
 mod threads;
 mod transaction_size;

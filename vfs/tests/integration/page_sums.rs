@@ -1,10 +1,11 @@
-//! The checksums of pages at rest: damage is told and never given out as data.
+//! Page checksums: corruption is reported, and never returned as data.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use crate::common::{
-    Node, Random, assert_same_image, assert_sound, backfill, content, file_image, image, number,
+    Node, Random, assert_integrity, assert_same_image, checkpoint, content, file_image, image,
+    number,
 };
 use ringlite_vfs::{
     Database, Page, PageNumber, PageSize, PageSumsBuilder, VfsError, create_database_file,
@@ -14,8 +15,8 @@ use rusqlite::{Connection, ffi};
 
 const SIZES: [u32; 3] = [512, 4096, 65536];
 
-/// A database of some pages that are all in the file.
-fn filed(node: &Node, name: &str, page_size: PageSize) -> Database {
+/// A database of several pages that are all in the file, with an empty WAL.
+fn checkpointed(node: &Node, name: &str, page_size: PageSize) -> Database {
     let database = node.database(name, page_size);
     database.set_writable(true);
     let sql = database.connect().unwrap();
@@ -25,14 +26,14 @@ fn filed(node: &Node, name: &str, page_size: PageSize) -> Database {
          INSERT INTO t SELECT i, randomblob(100) FROM n",
     )
     .unwrap();
-    file(&database);
+    checkpoint_all(&database);
     database
 }
 
-/// Moves everything into the file.
-fn file(database: &Database) {
+/// Checkpoints all frames and restarts the WAL.
+fn checkpoint_all(database: &Database) {
     database.take_capture();
-    backfill(database, &[database.commit_point()]).unwrap();
+    checkpoint(database, &[database.commit_point()]).unwrap();
     assert!(database.restart());
 }
 
@@ -40,7 +41,7 @@ fn path(node: &Node, name: &str) -> PathBuf {
     node.path().join(name)
 }
 
-/// Flips a bit of a file; a second time makes it right again.
+/// Flips a bit of a file. A second call restores it.
 fn flip(path: &std::path::Path, byte: u64, bit: u8) {
     let file = std::fs::File::options()
         .read(true)
@@ -53,8 +54,8 @@ fn flip(path: &std::path::Path, byte: u64, bit: u8) {
     file.write_all_at(&value, byte).unwrap();
 }
 
-/// Everything in the database, by a new connection that knows no page yet; or the extended result
-/// code that SQLite gave.
+/// Reads the whole database on a new connection, whose cache is empty. On failure, returns SQLite's
+/// extended result code.
 fn read_all(database: &Database) -> Result<Vec<String>, i32> {
     let failure = |error: rusqlite::Error| match error {
         rusqlite::Error::SqliteFailure(error, _) => error.extended_code,
@@ -79,11 +80,11 @@ fn read_all(database: &Database) -> Result<Vec<String>, i32> {
 }
 
 #[test]
-fn a_flipped_bit_in_any_page_is_told_and_no_wrong_row_is_given() {
+fn a_flipped_bit_in_any_page_is_reported_and_no_wrong_row_is_returned() {
     for bytes in SIZES {
         let page_size = PageSize::new(bytes).unwrap();
         let node = Node::new();
-        let database = filed(&node, "rot.db", page_size);
+        let database = checkpointed(&node, "rot.db", page_size);
         let expected = read_all(&database).unwrap();
         let pages = file_image(&node, &database).len() as u64;
         drop(database);
@@ -93,7 +94,7 @@ fn a_flipped_bit_in_any_page_is_told_and_no_wrong_row_is_given() {
             let at = page * u64::from(bytes) + random.below(u64::from(bytes));
             let bit = random.below(8) as u8;
             flip(&path(&node, "rot.db"), at, bit);
-            // What was known of the page before is of another life.
+            // Reopen the database, so that no cached copy of the page is used.
             let database = node.vfs.reopen("rot.db", page_size).unwrap();
             assert_eq!(database.damage(), None);
             match read_all(&database) {
@@ -103,12 +104,12 @@ fn a_flipped_bit_in_any_page_is_told_and_no_wrong_row_is_given() {
                     in_use += 1;
                 }
             }
-            // A backup or a digest reads it all.
+            // A backup or a digest reads every page.
             let number = PageNumber(page as u32 + 1);
-            let refused = database.read_pages_at(&database.commit_point(), &mut |at, _| {
-                assert!(at < number, "page {at} was given out");
+            let rejected = database.read_pages_at(&database.commit_point(), &mut |at, _| {
+                assert!(at < number, "page {at} was returned");
             });
-            match refused {
+            match rejected {
                 Err(VfsError::DamagedPage { page, .. }) => assert_eq!(page, number),
                 other => panic!("{other:?}"),
             }
@@ -119,42 +120,42 @@ fn a_flipped_bit_in_any_page_is_told_and_no_wrong_row_is_given() {
         println!("{in_use} of {pages} pages of {bytes} bytes were read by SQL");
         assert!(in_use * 2 > pages, "most pages are read");
         let database = node.vfs.reopen("rot.db", page_size).unwrap();
-        assert_eq!(read_all(&database).unwrap(), expected, "mended");
+        assert_eq!(read_all(&database).unwrap(), expected, "restored");
         assert_eq!(database.damage(), None);
     }
 }
 
 #[test]
-fn damage_of_one_page_leaves_the_others_readable_and_a_new_image_heals_it() {
+fn a_corrupt_page_leaves_the_others_readable_and_a_new_image_repairs_it() {
     let node = Node::new();
-    let database = filed(&node, "rot.db", PageSize::MIN);
+    let database = checkpointed(&node, "rot.db", PageSize::MIN);
     let sql = database.connect().unwrap();
     let pages = file_image(&node, &database).len() as u64;
     assert!(pages > 100);
     // The last page belongs to the table or the index; one of the two can still be read.
     flip(&path(&node, "rot.db"), pages * 512 - 9, 3);
-    let whole = |query| {
+    let count = |query| {
         let sql = database.connect().unwrap();
         sql.query_row(query, [], |row| row.get::<_, i64>(0))
     };
     let counts = [
-        whole("SELECT count(hex(b)) FROM t NOT INDEXED"),
-        whole("SELECT count(hex(b)) FROM t INDEXED BY i WHERE b > ''"),
+        count("SELECT count(hex(b)) FROM t NOT INDEXED"),
+        count("SELECT count(hex(b)) FROM t INDEXED BY i WHERE b > ''"),
     ];
     assert_eq!(counts.iter().filter(|count| count.is_err()).count(), 1);
     assert_eq!(counts.iter().flatten().collect::<Vec<_>>(), [&300]);
     assert_eq!(database.damage(), Some(PageNumber(pages as u32)));
     drop(sql);
-    // Entries carry whole pages, so that the next image of the page makes it right.
+    // Entries carry whole pages, so the next image of the page repairs it.
     let mut all = image_of_log(&database, pages as u32);
     all.push((PageNumber(pages as u32), Page::build(PageSize::MIN, |_| {})));
     let end = database.apply(&all, pages as u32).unwrap();
-    assert_eq!(backfill(&database, &[end]), Some(end));
-    let sound = image(&database);
-    assert_same_image(&file_image(&node, &database), &sound);
+    assert_eq!(checkpoint(&database, &[end]), Some(end));
+    let intact = image(&database);
+    assert_same_image(&file_image(&node, &database), &intact);
 }
 
-/// The pages before `end`, as they are.
+/// The current images of the pages before `end`.
 fn image_of_log(database: &Database, end: u32) -> Vec<(PageNumber, Page)> {
     let mut pages = Vec::new();
     let at = database.commit_point();
@@ -168,9 +169,9 @@ fn image_of_log(database: &Database, end: u32) -> Vec<(PageNumber, Page)> {
 }
 
 #[test]
-fn a_rotten_checksum_is_damage_too() {
+fn a_corrupt_checksum_is_reported_too() {
     let node = Node::new();
-    let database = filed(&node, "rot.db", PageSize::DEFAULT);
+    let database = checkpointed(&node, "rot.db", PageSize::DEFAULT);
     let pages = file_image(&node, &database).len() as u64;
     for page in 0..pages {
         flip(&path(&node, "rot.db.sum"), page * 4 + page % 4, 6);
@@ -185,35 +186,35 @@ fn a_rotten_checksum_is_damage_too() {
 }
 
 #[test]
-fn files_that_are_cut_or_exchanged_are_damaged() {
+fn truncated_or_swapped_files_are_corrupt() {
     let node = Node::new();
-    let database = filed(&node, "a.db", PageSize::DEFAULT);
-    let other = filed(&node, "b.db", PageSize::DEFAULT);
+    let database = checkpointed(&node, "a.db", PageSize::DEFAULT);
+    let other = checkpointed(&node, "b.db", PageSize::DEFAULT);
     let point = database.commit_point();
-    let is_damaged = |database: &Database| {
+    let is_corrupt = |database: &Database| {
         let read = database.read_pages_at(&point, &mut |_, _| {});
         matches!(read, Err(VfsError::DamagedPage { .. }))
     };
     let (file, sums) = (path(&node, "a.db"), path(&node, "a.db.sum"));
     let (good, good_sums) = (std::fs::read(&file).unwrap(), std::fs::read(&sums).unwrap());
-    assert!(!is_damaged(&database));
+    assert!(!is_corrupt(&database));
     std::fs::write(&sums, &good_sums[..good_sums.len() - 4]).unwrap();
     assert!(
-        is_damaged(&database),
+        is_corrupt(&database),
         "the checksum of the last page is gone"
     );
     std::fs::write(&sums, &good_sums).unwrap();
     std::fs::write(&file, &good[..good.len() - 4096]).unwrap();
-    assert!(is_damaged(&database), "the last page is gone");
-    // A write that went to another place: each page is a whole one.
+    assert!(is_corrupt(&database), "the last page is gone");
+    // A misdirected write: each page is intact in itself.
     let mut moved = good.clone();
     moved.copy_within(4096..8192, 8192);
     std::fs::write(&file, &moved).unwrap();
-    assert!(is_damaged(&database), "a page lies in the place of another");
+    assert!(is_corrupt(&database), "a page lies in the place of another");
     std::fs::write(&file, std::fs::read(path(&node, "b.db")).unwrap()).unwrap();
-    assert!(is_damaged(&database), "it is the file of another database");
+    assert!(is_corrupt(&database), "it is the file of another database");
     std::fs::write(&file, &good).unwrap();
-    assert!(!is_damaged(&database));
+    assert!(!is_corrupt(&database));
     drop(other);
 }
 
@@ -222,7 +223,7 @@ fn checksums_follow_the_file_as_it_shrinks_and_grows() {
     for bytes in SIZES {
         let node = Node::new();
         let page_size = PageSize::new(bytes).unwrap();
-        let database = filed(&node, "size.db", page_size);
+        let database = checkpointed(&node, "size.db", page_size);
         let sql = database.connect().unwrap();
         let sums = path(&node, "size.db.sum");
         let mut lengths = Vec::new();
@@ -233,7 +234,7 @@ fn checksums_follow_the_file_as_it_shrinks_and_grows() {
             "DELETE FROM t WHERE a > 20; VACUUM",
         ] {
             sql.execute_batch(statements).unwrap();
-            file(&database);
+            checkpoint_all(&database);
             let pages = file_image(&node, &database);
             let length = std::fs::metadata(&sums).unwrap().len();
             assert_eq!(length, pages.len() as u64 * 4);
@@ -245,19 +246,19 @@ fn checksums_follow_the_file_as_it_shrinks_and_grows() {
             "{lengths:?}"
         );
         let fresh = database.connect().unwrap();
-        assert_sound(&fresh);
+        assert_integrity(&fresh);
     }
 }
 
-/// What a power loss leaves of a backfill: any of the pages, and any of the checksums, in any
-/// combination. The replay makes all of it good, and nothing is taken for damage.
+/// A power loss during a checkpoint may leave any combination of old and new pages and checksums.
+/// Replay repairs all of them, and no corruption is reported.
 #[test]
-fn whatever_is_left_of_a_backfill_is_made_good_by_the_replay() {
+fn replay_repairs_any_partial_checkpoint() {
     for (round, bytes) in SIZES.into_iter().cycle().take(30).enumerate() {
         let mut random = Random(round as u64);
         let page_size = PageSize::new(bytes).unwrap();
         let node = Node::new();
-        let database = filed(&node, "torn.db", page_size);
+        let database = checkpointed(&node, "torn.db", page_size);
         let (file, sums) = (path(&node, "torn.db"), path(&node, "torn.db.sum"));
         let before = (std::fs::read(&file).unwrap(), std::fs::read(&sums).unwrap());
         let sql = database.connect().unwrap();
@@ -271,7 +272,7 @@ fn whatever_is_left_of_a_backfill_is_made_good_by_the_replay() {
         }
         let capture = database.take_capture().unwrap();
         let expected = image(&database);
-        backfill(&database, &[capture.commit_point]).unwrap();
+        checkpoint(&database, &[capture.commit_point]).unwrap();
         let after = (std::fs::read(&file).unwrap(), std::fs::read(&sums).unwrap());
         drop((sql, database));
         std::fs::write(&file, mixed(&before.0, &after.0, 512, &mut random)).unwrap();
@@ -282,9 +283,9 @@ fn whatever_is_left_of_a_backfill_is_made_good_by_the_replay() {
         assert_same_image(&image(&database), &expected);
         let sql = database.connect().unwrap();
         let rows = content(&sql);
-        assert_sound(&sql);
+        assert_integrity(&sql);
         drop(sql);
-        assert_eq!(backfill(&database, &[end]), Some(end));
+        assert_eq!(checkpoint(&database, &[end]), Some(end));
         assert!(database.restart());
         assert_eq!(content(&database.connect().unwrap()), rows);
         assert_same_image(&file_image(&node, &database), &expected);
@@ -293,7 +294,7 @@ fn whatever_is_left_of_a_backfill_is_made_good_by_the_replay() {
     }
 }
 
-/// One of two lengths, and each sector from one of two files.
+/// A file with the length of either version, and each sector from either version.
 fn mixed(before: &[u8], after: &[u8], sector: usize, random: &mut Random) -> Vec<u8> {
     let lengths = [before.len(), after.len()];
     let mut bytes = vec![0; lengths[random.below(2) as usize]];
@@ -307,7 +308,7 @@ fn mixed(before: &[u8], after: &[u8], sector: usize, random: &mut Random) -> Vec
 }
 
 #[test]
-fn a_file_without_checksums_is_taken_as_it_is() {
+fn a_file_without_checksums_is_adopted() {
     let node = Node::new();
     let plain = Connection::open(path(&node, "old.db")).unwrap();
     plain
@@ -321,7 +322,7 @@ fn a_file_without_checksums_is_taken_as_it_is() {
     let sql = database.connect().unwrap();
     assert_eq!(number(&sql, "SELECT length(a) FROM t"), 5_000_000);
     drop((sql, database));
-    // They are kept from then on.
+    // The rebuilt checksums are kept from then on.
     flip(&path(&node, "old.db"), 3_000_000, 1);
     let database = node.vfs.open("old.db").unwrap();
     let read = database.read_pages_at(&database.commit_point(), &mut |_, _| {});
@@ -332,17 +333,17 @@ fn a_file_without_checksums_is_taken_as_it_is() {
 }
 
 #[test]
-fn the_builder_makes_what_a_backfill_keeps_however_the_bytes_come() {
+fn the_builder_matches_a_checkpoint_for_any_chunk_size() {
     let node = Node::new();
     for bytes in SIZES {
         let name = format!("{bytes}.db");
         let page_size = PageSize::new(bytes).unwrap();
-        let database = filed(&node, &name, page_size);
+        let database = checkpointed(&node, &name, page_size);
         let kept = std::fs::read(path(&node, &format!("{name}.sum"))).unwrap();
         let file = file_image(&node, &database).concat();
-        for piece in [1 << 20, 65536, 5000, 511] {
+        for chunk_bytes in [1 << 20, 65536, 5000, 511] {
             let mut builder = PageSumsBuilder::new(page_size);
-            for bytes in file.chunks(piece) {
+            for bytes in file.chunks(chunk_bytes) {
                 builder.update(bytes);
             }
             let directory = tempfile::tempdir().unwrap();
@@ -353,10 +354,10 @@ fn the_builder_makes_what_a_backfill_keeps_however_the_bytes_come() {
 }
 
 #[test]
-fn checksums_come_and_go_with_their_database() {
+fn checksums_are_created_and_removed_with_their_database() {
     let node = Node::new();
     let first = first_page(PageSize::DEFAULT);
-    // What an interrupted life has left is overwritten.
+    // A leftover from an interrupted attempt is overwritten.
     std::fs::write(path(&node, "a.db.sum"), b"left").unwrap();
     create_database_file(node.path(), "a.db", &first).unwrap();
     let database = node.vfs.open("a.db").unwrap();

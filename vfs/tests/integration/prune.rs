@@ -6,7 +6,7 @@ use ringlite_vfs::{CommitPoint, Database, VfsError};
 use rusqlite::Connection;
 
 use crate::common::{
-    Node, assert_same_image, assert_sound, backfill, file_image, image, image_at, number,
+    Node, assert_integrity, assert_same_image, checkpoint, file_image, image, image_at, number,
 };
 
 const SUM: &str = "SELECT sum(n) FROM t";
@@ -45,7 +45,7 @@ fn one_image_of_each_page_remains() {
     assert_eq!((pruned.horizon - pruned.dropped) as usize, expected.len());
     assert_eq!(database.wal_bytes(), expected.len() as u64 * 4096);
     assert_same_image(&image(&database), &expected);
-    assert_eq!(backfill(&database, &ends), Some(ends[99]));
+    assert_eq!(checkpoint(&database, &ends), Some(ends[99]));
     assert_same_image(&file_image(&node, &database), &expected);
     assert!(database.restart());
     assert_eq!(database.prune(&ends).unwrap().horizon, 0);
@@ -61,14 +61,14 @@ fn commits_below_the_horizon_are_rejected() {
     let is_too_old = |result| matches!(result, Err(VfsError::SnapshotTooOld { .. }));
     assert!(is_too_old(database.pin(&ends[2]).map(drop)));
     assert!(is_too_old(database.roll_back(&ends[2])));
-    assert_eq!(backfill(&database, &ends[..3]), None);
+    assert_eq!(checkpoint(&database, &ends[..3]), None);
     database.roll_back(&ends[3]).unwrap();
     assert_same_image(&image(&database), &expected);
     assert!(is_too_old(database.pin(&ends[2]).map(drop)));
     let sql = database.connect().unwrap();
     database.prune(&update(&database, &sql, 2)).unwrap();
     assert_eq!(database.wal_bytes(), expected.len() as u64 * 4096);
-    assert_sound(&sql);
+    assert_integrity(&sql);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn pins_checkpoints_and_uncaptured_commits_keep_their_frames() {
     assert_eq!(horizon(&ends), ends[1].position.frame);
     drop(pin);
     let mut checkpoint = database.begin_backfill(&ends[..4]).unwrap().unwrap();
-    assert_eq!(horizon(&ends), ends[1].position.frame);
+    assert_eq!(horizon(&ends), ends[5].position.frame);
     while checkpoint.write_slice(1).unwrap() {}
     checkpoint.publish();
     assert_same_image(&file_image(&node, &database), &expected);

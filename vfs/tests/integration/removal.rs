@@ -1,4 +1,4 @@
-//! Removal: the file goes, live handles die, and the name is free.
+//! Removal: the file is deleted, open handles are invalidated, and the name can be reused.
 
 use crate::common::{Node, code, content, number};
 use ringlite_vfs::{PageSize, VfsError};
@@ -15,7 +15,7 @@ fn assert_removed<T: std::fmt::Debug>(result: &Result<T, VfsError>) {
 }
 
 #[test]
-fn live_handles_die_and_the_name_is_free_at_once() {
+fn open_handles_are_invalidated_and_the_name_is_free_immediately() {
     let node = Node::new();
     let old = node.leader();
     let sql = old.connect().unwrap();
@@ -23,8 +23,8 @@ fn live_handles_die_and_the_name_is_free_at_once() {
     sql.execute_batch("INSERT INTO t VALUES (1, zeroblob(100000))")
         .unwrap();
     let point = old.take_capture().unwrap().commit_point;
-    let mut backfill = old.begin_backfill(&[point]).unwrap().unwrap();
-    assert!(backfill.write_slice(1).unwrap());
+    let mut checkpoint = old.begin_backfill(&[point]).unwrap().unwrap();
+    assert!(checkpoint.write_slice(1).unwrap());
     let writer = old.connect().unwrap();
     writer.pragma_update(None, "cache_size", 3).unwrap();
     writer
@@ -41,7 +41,7 @@ fn live_handles_die_and_the_name_is_free_at_once() {
     assert_eq!(content(&fresh), Vec::<String>::new());
     fresh.execute_batch("CREATE TABLE other (c)").unwrap();
 
-    // Whatever the old ones do now, it fails, and nothing of it is seen in the new database.
+    // Every operation on the old handles now fails, and none affects the new database.
     assert_eq!(old.wal_bytes(), 0);
     let failed = reader.query_row("SELECT hex(b) FROM t", [], |_| Ok(()));
     assert_eq!(code(failed), ErrorCode::SystemIoFailure);
@@ -52,8 +52,8 @@ fn live_handles_die_and_the_name_is_free_at_once() {
     assert!(writer.execute_batch("COMMIT").is_err());
     let _ = writer.execute_batch("ROLLBACK");
     drop((sql, writer, reader));
-    assert_removed(&backfill.write_slice(1));
-    drop(backfill);
+    assert_removed(&checkpoint.write_slice(1));
+    drop(checkpoint);
     assert_removed(&old.connect());
     assert_removed(&old.pin(&point));
     assert_removed(&old.roll_back(&point));
@@ -68,7 +68,7 @@ fn live_handles_die_and_the_name_is_free_at_once() {
 }
 
 #[test]
-fn what_is_not_there_can_be_removed_again() {
+fn removal_is_idempotent() {
     let node = Node::new();
     node.vfs.remove("never.db").unwrap();
     drop(node.database("closed.db", PageSize::MIN));
@@ -85,7 +85,7 @@ fn what_is_not_there_can_be_removed_again() {
 }
 
 #[test]
-fn a_removal_that_fails_says_so() {
+fn a_failed_removal_is_reported() {
     let node = Node::new();
     std::fs::create_dir(node.path().join("in-the-way.db")).unwrap();
     assert!(matches!(

@@ -1,10 +1,11 @@
-//! Restart of the WAL: its memory returns, and nobody notices.
+//! WAL restart: it removes checkpointed frames, and is invisible to connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::{
-    Node, assert_same_image, assert_sound, backfill, content, file_image, image, image_at, number,
+    Node, assert_integrity, assert_same_image, checkpoint, content, file_image, image, image_at,
+    number,
 };
 use ringlite_vfs::{CommitPoint, Database, PageSize, VfsError, held_snapshot, read_position};
 use rusqlite::Connection;
@@ -20,22 +21,77 @@ fn leader(node: &Node) -> (Database, Connection) {
     (database, sql)
 }
 
-/// Captures, and backfills everything.
-fn backfill_all(database: &Database) -> CommitPoint {
+/// Captures and checkpoints all commits.
+fn checkpoint_all(database: &Database) -> CommitPoint {
     let end = database.take_capture().unwrap().commit_point;
-    assert_eq!(backfill(database, &[end]), Some(end));
+    assert_eq!(checkpoint(database, &[end]), Some(end));
     end
 }
 
 #[test]
-fn the_memory_returns_and_the_content_stays() {
+fn a_reader_gets_the_frames_that_a_checkpoint_has_freed_from_the_file() {
+    for connect in [Database::connect, Database::connect_committed] {
+        let node = Node::new();
+        let (database, sql) = leader(&node);
+        sql.execute_batch(ROWS).unwrap();
+        let expected = content(&sql);
+        let end = database.take_capture().unwrap().commit_point;
+        database.show_committed(&end).unwrap();
+        let reader = connect(&database).unwrap();
+        reader.execute_batch("BEGIN").unwrap();
+        number(&reader, "SELECT count(*) FROM sqlite_schema");
+        sql.execute_batch("UPDATE t SET b = 1 WHERE a = 1").unwrap();
+        assert_eq!(checkpoint(&database, &[end]), Some(end));
+        assert!(database.wal_bytes() < 20_000);
+        assert_eq!(content(&reader), expected);
+    }
+}
+
+#[test]
+fn commits_that_are_not_checkpointed_are_carried_over() {
     let node = Node::new();
     let (database, sql) = leader(&node);
-    assert!(!database.restart(), "nothing is backfilled");
+    sql.execute_batch(ROWS).unwrap();
+    let checkpointed = checkpoint_all(&database);
+    let states = [1, 2].map(|value| {
+        sql.execute("UPDATE t SET b = ? WHERE a > 250", [value])
+            .unwrap();
+        (database.take_capture().unwrap().commit_point, content(&sql))
+    });
+    let [(shown, shown_content), (speculative, newest_content)] = states;
+    database.show_committed(&shown).unwrap();
+    let reader = database.connect_committed().unwrap();
+    assert_eq!(content(&reader), shown_content);
+
+    assert!(!database.restart(), "the WAL would not be empty");
+    assert!(database.restart_carrying_over());
+    let carried = speculative.position.frame - checkpointed.position.frame;
+    assert_eq!(database.wal_frames(), carried);
+    assert_eq!(
+        database.commit_point().total_frames(),
+        speculative.total_frames()
+    );
+    assert_eq!(content(&sql), newest_content);
+    assert_eq!(content(&reader), shown_content);
+
+    // The commit points from before the restart are still valid.
+    database.roll_back(&shown).unwrap();
+    assert_eq!(content(&database.connect().unwrap()), shown_content);
+    assert!(database.pin(&speculative).is_err());
+    assert_eq!(checkpoint(&database, &[shown]), Some(shown));
+    assert_same_image(&file_image(&node, &database), &image(&database));
+}
+
+#[test]
+fn the_memory_is_freed_and_the_content_stays() {
+    let node = Node::new();
+    let (database, sql) = leader(&node);
+    assert!(!database.restart(), "nothing is checkpointed");
     sql.execute_batch(ROWS).unwrap();
     let expected = content(&sql);
-    let end = backfill_all(&database);
     assert!(database.wal_bytes() > 100_000);
+    let end = checkpoint_all(&database);
+    assert_eq!(database.wal_bytes(), 0);
     assert!(database.restart());
     assert!(!database.restart(), "nothing is there");
     assert_eq!((database.wal_frames(), database.wal_bytes()), (0, 0));
@@ -44,7 +100,7 @@ fn the_memory_returns_and_the_content_stays() {
     assert!(start.position > end.position);
     assert_eq!(start.page_count(), end.page_count());
     assert!(database.take_capture().is_none());
-    // The open connection and a new one go on, and readers see the newer position.
+    // The open connection and a new one both work, and readers see the newer position.
     assert_eq!(content(&sql), expected);
     assert_eq!(read_position(&sql, "main"), Some(start.position));
     sql.execute_batch("UPDATE t SET b = 'new' WHERE a < 9")
@@ -53,18 +109,18 @@ fn the_memory_returns_and_the_content_stays() {
     assert!(capture.commit_point.position > start.position);
     assert!(capture.pages.len() < 10);
     assert_eq!(content(&database.connect().unwrap()), content(&sql));
-    assert_sound(&sql);
+    assert_integrity(&sql);
     assert_eq!(database.recovery_requests(), 0);
 }
 
 #[test]
-fn what_is_not_captured_or_in_use_prevents_it() {
+fn uncaptured_commits_transactions_and_pins_prevent_it() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     sql.execute_batch(ROWS).unwrap();
-    // The caller says that this commit is durable, which it cannot be before its capture.
+    // The caller claims that this commit is durable, which it cannot be before its capture.
     let end = database.commit_point();
-    backfill(&database, &[end]).unwrap();
+    checkpoint(&database, &[end]).unwrap();
     assert!(!database.restart(), "not captured");
     database.take_capture().unwrap();
     let writer = database.connect().unwrap();
@@ -83,17 +139,17 @@ fn what_is_not_captured_or_in_use_prevents_it() {
 }
 
 #[test]
-fn who_has_read_may_write_after_a_restart_was_tried() {
-    // With READ(0) left free, the restart would change the header under this transaction, and its
-    // UPDATE would be told that somebody had committed.
+fn a_read_transaction_can_write_after_a_failed_restart() {
+    // If the restart ignored READ(0), it would change the header under this transaction, whose
+    // UPDATE would then fail as if another connection had committed.
     let node = Node::new();
     let (database, sql) = leader(&node);
     sql.execute_batch(ROWS).unwrap();
     let other = database.connect().unwrap();
     for round in 0..4 {
-        // In turn with READ(0), because all frames are in the file, and with a read mark.
+        // Alternate between READ(0), when all frames are in the file, and a read mark.
         if round % 2 == 0 {
-            backfill_all(&database);
+            checkpoint_all(&database);
         }
         sql.execute_batch("BEGIN").unwrap();
         assert_eq!(number(&sql, "SELECT count(*) FROM t"), 500);
@@ -102,9 +158,9 @@ fn who_has_read_may_write_after_a_restart_was_tried() {
         sql.execute_batch(&format!("UPDATE t SET b = {round}; COMMIT"))
             .unwrap();
     }
-    backfill_all(&database);
+    checkpoint_all(&database);
     assert!(database.restart());
-    // And the other way round: a real conflict stays one.
+    // Conversely, a real conflict is still reported.
     sql.execute_batch("BEGIN").unwrap();
     assert_eq!(number(&sql, "SELECT count(*) FROM t"), 500);
     other.execute_batch("UPDATE t SET b = 2").unwrap();
@@ -118,7 +174,7 @@ fn readers_of_the_empty_wal_stop_no_writer() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     sql.execute_batch(ROWS).unwrap();
-    backfill_all(&database);
+    checkpoint_all(&database);
     assert!(database.restart());
     let readers: Vec<_> = (0..8).map(|_| database.connect().unwrap()).collect();
     for reader in &readers {
@@ -155,13 +211,13 @@ fn a_follower_applies_into_the_new_generation_and_can_lead() {
         assert!(end.position > position);
         assert_eq!(content(&reader), before);
         drop(reader);
-        assert_eq!(backfill(&follower, &[end]), Some(end));
+        assert_eq!(checkpoint(&follower, &[end]), Some(end));
         assert_same_image(&file_image(&node, &follower), &image(&database));
         assert!(follower.restart());
         position = follower.commit_point().position;
         assert!(position > end.position);
     }
-    // A commit of the size alone, with the file as its base.
+    // A commit that changes only the size, with the file as its base.
     let pages = follower.commit_point().page_count();
     follower.apply(&[], pages + 1).unwrap();
     assert_eq!(follower.wal_frames(), 1);
@@ -172,8 +228,8 @@ fn a_follower_applies_into_the_new_generation_and_can_lead() {
     promoted
         .execute_batch("UPDATE t SET b = hex(randomblob(500)); DELETE FROM t WHERE a < 50")
         .unwrap();
-    assert_sound(&promoted);
-    backfill_all(&follower);
+    assert_integrity(&promoted);
+    checkpoint_all(&follower);
     assert!(follower.restart());
     // SQLite's first frame after a restart, in a transaction that spills and rewrites frames.
     promoted
@@ -181,8 +237,8 @@ fn a_follower_applies_into_the_new_generation_and_can_lead() {
             "BEGIN; UPDATE t SET b = hex(randomblob(400)); UPDATE t SET b = b || 'x'; COMMIT",
         )
         .unwrap();
-    assert_sound(&promoted);
-    backfill_all(&follower);
+    assert_integrity(&promoted);
+    checkpoint_all(&follower);
     assert_eq!(
         crate::common::content_of_image(&file_image(&node, &follower)),
         content(&promoted)
@@ -194,7 +250,7 @@ fn a_spill_that_is_rolled_back_in_an_empty_wal_leaves_nothing() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     sql.execute_batch(ROWS).unwrap();
-    backfill_all(&database);
+    checkpoint_all(&database);
     assert!(database.restart());
     sql.pragma_update(None, "cache_size", 3).unwrap();
     let expected = content(&sql);
@@ -205,8 +261,8 @@ fn a_spill_that_is_rolled_back_in_an_empty_wal_leaves_nothing() {
     assert_eq!((database.wal_frames(), database.wal_bytes()), (0, 0));
     assert_eq!(content(&sql), expected);
     sql.execute_batch("UPDATE t SET b = 1 WHERE a = 1").unwrap();
-    assert_sound(&database.connect().unwrap());
-    backfill_all(&database);
+    assert_integrity(&database.connect().unwrap());
+    checkpoint_all(&database);
     assert!(database.restart());
 }
 
@@ -219,15 +275,15 @@ fn the_commit_of_the_restart_stays_known_and_earlier_ones_do_not() {
     let lost = database.commit_point();
     sql.execute_batch("UPDATE t SET b = 1").unwrap();
     let _ = database.take_capture();
-    // The point has two names when the leader has stepped down to it.
+    // The commit has two positions once the leader has stepped down and rolled back to it.
     database.roll_back(&lost).unwrap();
     let again = database.commit_point();
-    assert_eq!(backfill(&database, &[lost]), Some(lost));
+    assert_eq!(checkpoint(&database, &[lost]), Some(lost));
     let expected = image(&database);
     assert!(database.restart());
     for name in [lost, again] {
         assert_same_image(&image_at(&database, &name), &expected);
-        // As an end it is in the file already.
+        // It is already in the file, so there is nothing to checkpoint.
         assert!(database.begin_backfill(&[name]).unwrap().is_none());
     }
     for result in [
@@ -251,23 +307,23 @@ fn the_commit_of_the_restart_stays_known_and_earlier_ones_do_not() {
     let fresh = database.connect().unwrap();
     assert_eq!(number(&fresh, "SELECT count(*) FROM t"), 500);
     fresh.execute_batch("DELETE FROM t WHERE a = 1").unwrap();
-    backfill_all(&database);
+    checkpoint_all(&database);
     assert!(database.restart());
     assert!(database.read_pages_at(&lost, &mut |_, _| ()).is_err());
 }
 
 #[test]
-fn parking_holds_new_readers_and_ends_by_itself() {
+fn parking_blocks_new_readers_and_ends_automatically() {
     let node = Node::new();
     let (database, sql) = leader(&node);
     sql.execute_batch("INSERT INTO t VALUES (1, 1)").unwrap();
-    // It is over with its limit,
+    // Parking ends at its time limit.
     let begun = Instant::now();
     let parking = database.park(Duration::from_millis(30));
     assert_eq!(number(&sql, "SELECT count(*) FROM t"), 1);
     assert!(begun.elapsed() >= Duration::from_millis(30));
     drop(parking);
-    // and with its guard. A transaction that is open goes on.
+    // It also ends when its guard is dropped. An open transaction continues.
     sql.execute_batch("BEGIN").unwrap();
     assert_eq!(number(&sql, "SELECT count(*) FROM t"), 1);
     let parking = database.park(Duration::from_secs(60));
@@ -283,7 +339,7 @@ fn parking_holds_new_readers_and_ends_by_itself() {
         assert!(held_snapshot(&sql, "main").is_none());
         std::thread::sleep(Duration::from_millis(20));
         assert!(!reader.is_finished());
-        backfill_all(&database);
+        checkpoint_all(&database);
         assert!(database.restart());
         drop(parking);
         reader.join().unwrap();

@@ -1,22 +1,25 @@
-//! A leader and a replica under random transactions, roll-backs, changes of role, backfills and
-//! restarts of the WAL.
+//! A leader and a replica under random transactions, rollbacks, role changes, checkpoints and WAL
+//! restarts.
 //!
-//! The leader runs ahead: its commits become entries, some of which the replica applies. What the
-//! replica has applied counts as committed for good, and only that is run by plain SQLite. When the
-//! leader steps down, everything after that is rolled back. Each of the two backfills on its own,
-//! to ends of its own, in slices between which everything else goes on; after each backfill its
-//! file has to be what the captures up to that end make, page by page. Readers of the committed
-//! view of either see states that are committed for good, each at least as new as the one before.
-//! `VFS_SOAK_SEQUENCES` says how many sequences are run and `VFS_SOAK_SEED` where they begin; a
-//! failure names its seed.
+//! The leader runs ahead: its commits become entries, some of which the replica applies. Applied
+//! entries count as final, and only those are run by plain SQLite. When the leader steps down, all
+//! later commits are rolled back.
+//!
+//! Each of the two checkpoints independently, to its own ends, in slices that interleave with
+//! everything else. After each checkpoint, its file must equal the image built from the captures up
+//! to that end, page by page. Readers of either committed view must see final states, each at least
+//! as new as the previous one.
+//!
+//! `VFS_SOAK_SEQUENCES` sets the number of sequences, and `VFS_SOAK_SEED` the first seed. A failure
+//! prints its seed.
 
 use std::collections::VecDeque;
 use std::fmt::Write;
 use std::rc::Rc;
 
 use crate::common::{
-    Node, Random, Shadow, assert_same_image, assert_sound, content, content_of_image, file_image,
-    image, image_at,
+    Node, Random, Shadow, assert_integrity, assert_same_image, content, content_of_image,
+    file_image, image, image_at,
 };
 use ringlite_vfs::{
     Backfill, Capture, CommitPoint, Database, PageSize, Pin, VfsError, read_position,
@@ -26,46 +29,47 @@ use rusqlite::{Connection, ErrorCode};
 const SEQUENCES_DEFAULT: u64 = 18;
 const STEPS: u64 = 220;
 const TABLES: u64 = 3;
-/// Old connections that are kept at most, to die at random.
+/// The maximum number of old connections that are kept, to be closed at random.
 const ZOMBIES_MAX: usize = 6;
-/// Ends that are remembered at most, to be offered to a backfill.
+/// The maximum number of ends that are kept for checkpoints.
 const ENDS_MAX: usize = 30;
 
-/// What one sequence did, to see that it did anything.
+/// Counts the events of one sequence, to check that it exercised each kind.
 #[derive(Default, Debug)]
 struct Tally {
     transactions: u64,
     rolled_back_transactions: u64,
     entries: u64,
     applies: u64,
-    roll_backs: u64,
+    rollbacks: u64,
     role_swaps: u64,
     zombie_writers: u64,
     reader_checks: u64,
     committed_reads: u64,
     committed_reads_behind: u64,
     image_checks: u64,
-    backfills: u64,
-    backfills_given_up: u64,
-    backfills_refused: u64,
+    checkpoints: u64,
+    checkpoints_abandoned: u64,
+    checkpoints_blocked: u64,
     restarts: u64,
-    restarts_refused: u64,
+    restarts_blocked: u64,
+    frames_carried_over: u64,
     pins: u64,
     frames_max: u32,
 }
 
-/// What has committed on the leader and not on the replica.
+/// A capture that has committed on the leader, but not on the replica.
 struct Entry {
     capture: Capture,
     statements: Vec<String>,
-    /// The database after it, by captures alone.
+    /// The database after it, built only from captures.
     shadow: Rc<Shadow>,
 }
 
-/// What moves into the file of one of the two databases.
+/// The checkpoint state of one of the two databases.
 #[derive(Default)]
-struct Moves {
-    /// Ends of entries that are committed for good, and the database there.
+struct Checkpoints {
+    /// The ends of final entries, each with the database as of that end.
     ends: Vec<(CommitPoint, Rc<Shadow>)>,
     running: Option<(Backfill, Rc<Shadow>)>,
     pins: Vec<(Pin, Rc<Shadow>)>,
@@ -73,7 +77,7 @@ struct Moves {
     shown: usize,
 }
 
-/// A read transaction and what it saw at first.
+/// A read transaction, and the digest that it saw first.
 struct Reader {
     sql: Connection,
     seen: String,
@@ -86,18 +90,18 @@ struct Sequence {
     replica: Database,
     sql: Connection,
     plain: Connection,
-    /// The digest of each state that is committed for good, oldest first.
+    /// The digest of each final state, oldest first.
     states: Vec<String>,
     /// Commits that are not captured yet, then entries that are not applied yet.
     statements: Vec<String>,
     entries: VecDeque<Entry>,
     /// The leader's commit that the replica has reached.
     committed: CommitPoint,
-    /// The database after the last capture, and there.
+    /// The database as of the last capture, and as of `committed`.
     captured_shadow: Shadow,
     committed_shadow: Rc<Shadow>,
-    leader_moves: Moves,
-    replica_moves: Moves,
+    leader_checkpoints: Checkpoints,
+    replica_checkpoints: Checkpoints,
     readers: Vec<(bool, Reader)>,
     zombies: Vec<Connection>,
     tally: Tally,
@@ -155,8 +159,8 @@ impl Sequence {
             committed,
             captured_shadow: Shadow::new(page_size),
             committed_shadow: Rc::new(Shadow::new(page_size)),
-            leader_moves: Moves::default(),
-            replica_moves: Moves::default(),
+            leader_checkpoints: Checkpoints::default(),
+            replica_checkpoints: Checkpoints::default(),
             readers: Vec::new(),
             zombies: Vec::new(),
             tally: Tally::default(),
@@ -289,19 +293,22 @@ impl Sequence {
                 .unwrap();
             assert!(after.position > before);
             self.committed = capture.commit_point;
-            self.leader_moves
+            self.leader_checkpoints
                 .ends
                 .push((capture.commit_point, shadow.clone()));
-            self.replica_moves.ends.push((after, shadow.clone()));
+            self.replica_checkpoints.ends.push((after, shadow.clone()));
             self.committed_shadow = shadow;
-            for ends in [&mut self.leader_moves.ends, &mut self.replica_moves.ends] {
+            for ends in [
+                &mut self.leader_checkpoints.ends,
+                &mut self.replica_checkpoints.ends,
+            ] {
                 ends.drain(..ends.len().saturating_sub(ENDS_MAX));
             }
             for statement in statements {
                 self.plain.execute_batch(&statement).unwrap();
             }
             self.states.extend(digest(&self.plain).ok());
-            self.replica_moves.shown = self.states.len().saturating_sub(1);
+            self.replica_checkpoints.shown = self.states.len().saturating_sub(1);
             self.tally.applies += 1;
         }
         if self.random.one_in(2) {
@@ -309,16 +316,16 @@ impl Sequence {
         }
     }
 
-    /// The leader hears how far it is committed.
+    /// Declares the applied commits final on the leader.
     fn show_committed(&mut self) {
         self.leader.show_committed(&self.committed).unwrap();
-        self.leader_moves.shown = self.states.len().saturating_sub(1);
+        self.leader_checkpoints.shown = self.states.len().saturating_sub(1);
     }
 
-    /// Everything after the committed entry is lost on the leader; perhaps the replica takes over.
+    /// Rolls the leader back to the committed entry. The replica may then take over.
     fn step_down(&mut self) {
         if self.random.one_in(2) {
-            // A session in the middle of a large transaction, which nobody ends in time.
+            // A session in the middle of a large transaction that is not ended in time.
             let writer = std::mem::replace(&mut self.sql, open(&self.leader, &mut self.random));
             writer.pragma_update(None, "cache_size", 3).unwrap();
             let body = self.transaction_body();
@@ -334,7 +341,7 @@ impl Sequence {
         let before = self.leader.commit_point().position;
         self.leader.set_writable(false);
         self.leader.roll_back(&self.committed).unwrap();
-        self.leader_moves.shown = self.states.len().saturating_sub(1);
+        self.leader_checkpoints.shown = self.states.len().saturating_sub(1);
         assert!(self.leader.commit_point().position > before);
         assert!(self.leader.take_capture().is_none());
         self.entries.clear();
@@ -345,7 +352,7 @@ impl Sequence {
         }
         if self.random.one_in(2) {
             std::mem::swap(&mut self.leader, &mut self.replica);
-            std::mem::swap(&mut self.leader_moves, &mut self.replica_moves);
+            std::mem::swap(&mut self.leader_checkpoints, &mut self.replica_checkpoints);
             for (on_leader, _) in &mut self.readers {
                 *on_leader = !*on_leader;
             }
@@ -355,12 +362,12 @@ impl Sequence {
         self.leader.set_writable(true);
         let old = std::mem::replace(&mut self.sql, open(&self.leader, &mut self.random));
         self.zombies.push(old);
-        self.tally.roll_backs += 1;
+        self.tally.rollbacks += 1;
         self.check();
     }
 
-    /// An old connection does what it likes, or goes.
-    fn stir_zombies(&mut self) {
+    /// Runs a random statement on an old connection, and may close it.
+    fn use_old_connection(&mut self) {
         if self.zombies.is_empty() {
             return;
         }
@@ -392,13 +399,14 @@ impl Sequence {
         sql.execute_batch("BEGIN").unwrap();
         let seen = digest(&sql).unwrap();
         if is_committed {
-            let moves = match on_leader {
-                true => &mut self.leader_moves,
-                false => &mut self.replica_moves,
+            let checkpoints = match on_leader {
+                true => &mut self.leader_checkpoints,
+                false => &mut self.replica_checkpoints,
             };
-            let newer = self.states[moves.shown..].iter();
+            let newer = self.states[checkpoints.shown..].iter();
             let place = newer.clone().position(|state| *state == seen);
-            moves.shown += place.expect("a committed state, and none that is older than the last");
+            checkpoints.shown +=
+                place.expect("a committed state, and none that is older than the last");
             self.tally.committed_reads += 1;
             self.tally.committed_reads_behind += u64::from(newer.last() != Some(&seen));
         } else {
@@ -417,7 +425,7 @@ impl Sequence {
         ));
     }
 
-    /// A reader sees what it saw before, unless it is of an old epoch: then it may also fail.
+    /// A reader must see the same state as before. One from an old epoch may fail instead.
     fn check_reader(&mut self) {
         if self.readers.is_empty() {
             return;
@@ -437,22 +445,22 @@ impl Sequence {
         }
     }
 
-    /// Begins a backfill of one of the two, or goes on with the one that runs.
-    fn backfill(&mut self, on_leader: bool) {
-        let (database, moves) = match on_leader {
-            true => (&self.leader, &mut self.leader_moves),
-            false => (&self.replica, &mut self.replica_moves),
+    /// Starts a checkpoint of one of the two databases, or continues the running one.
+    fn checkpoint(&mut self, on_leader: bool) {
+        let (database, checkpoints) = match on_leader {
+            true => (&self.leader, &mut self.leader_checkpoints),
+            false => (&self.replica, &mut self.replica_checkpoints),
         };
-        let Some((mut backfill, shadow)) = moves.running.take() else {
-            let mut ends = moves.ends.clone();
+        let Some((mut checkpoint, shadow)) = checkpoints.running.take() else {
+            let mut ends = checkpoints.ends.clone();
             let keep = 1 + self.random.below(3);
             ends.retain(|_| self.random.below(3) < keep);
             let points: Vec<_> = ends.iter().map(|(end, _)| *end).collect();
             match database.begin_backfill(&points).unwrap() {
-                None => self.tally.backfills_refused += 1,
-                Some(backfill) => {
-                    let end = ends.into_iter().find(|(end, _)| end == backfill.end());
-                    moves.running = Some((backfill, end.unwrap().1));
+                None => self.tally.checkpoints_blocked += 1,
+                Some(checkpoint) => {
+                    let end = ends.into_iter().find(|(end, _)| end == checkpoint.end());
+                    checkpoints.running = Some((checkpoint, end.unwrap().1));
                 }
             }
             return;
@@ -461,12 +469,12 @@ impl Sequence {
         let pages_max = 1 + self.random.below(40) as usize;
         let mut more = true;
         for _ in 0..slices {
-            more = more && backfill.write_slice(pages_max).unwrap();
+            more = more && checkpoint.write_slice(pages_max).unwrap();
         }
         if self.random.one_in(20) {
-            self.tally.backfills_given_up += 1;
+            self.tally.checkpoints_abandoned += 1;
         } else if more {
-            moves.running = Some((backfill, shadow));
+            checkpoints.running = Some((checkpoint, shadow));
         } else {
             let file = file_image(&self.node, database);
             assert_same_image(&file, &shadow.image());
@@ -474,30 +482,38 @@ impl Sequence {
                 content_of_image(&file);
             }
             if self.random.one_in(2) {
-                backfill.sync().unwrap();
+                checkpoint.sync().unwrap();
             }
-            backfill.publish();
-            assert_eq!(database.backfilled_frames(), backfill.end().position.frame);
-            self.tally.backfills += 1;
+            checkpoint.publish();
+            let pending = database.wal_frames() - database.backfilled_frames();
+            assert_eq!(
+                database.commit_point().total_frames() - u64::from(pending),
+                checkpoint.end().total_frames()
+            );
+            self.tally.checkpoints += 1;
         }
     }
 
-    /// Everything of one of the two moves into its file, so that the WAL can be restarted.
+    /// Tries to restart the WAL of one of the two databases, sometimes after checkpointing all of
+    /// it.
     fn restart(&mut self, on_leader: bool) {
-        if self.random.one_in(3) {
+        if self.random.one_in(2) {
+            self.capture();
+        }
+        if self.random.one_in(12) {
             self.capture();
             self.apply(u64::MAX);
             self.readers
                 .retain(|(of_leader, _)| *of_leader != on_leader);
-            let moves = match on_leader {
-                true => &mut self.leader_moves,
-                false => &mut self.replica_moves,
+            let checkpoints = match on_leader {
+                true => &mut self.leader_checkpoints,
+                false => &mut self.replica_checkpoints,
             };
-            moves.pins.clear();
-            moves.running = None;
-            let refused = self.tally.backfills_refused + 5;
-            while self.tally.backfills_refused < refused {
-                self.backfill(on_leader);
+            checkpoints.pins.clear();
+            checkpoints.running = None;
+            let rejected = self.tally.checkpoints_blocked + 5;
+            while self.tally.checkpoints_blocked < rejected {
+                self.checkpoint(on_leader);
             }
         }
         let database = match on_leader {
@@ -506,33 +522,37 @@ impl Sequence {
         };
         let before = database.commit_point();
         let expected = image(database);
-        match database.restart() {
+        let pending = database.wal_frames() - database.backfilled_frames();
+        match database.restart_carrying_over() {
             true => {
-                assert_eq!((database.wal_frames(), database.wal_bytes()), (0, 0));
+                assert_eq!(database.wal_frames(), pending);
                 assert!(database.commit_point().position > before.position);
-                assert_same_image(&file_image(&self.node, database), &expected);
+                if pending == 0 {
+                    assert_same_image(&file_image(&self.node, database), &expected);
+                }
+                self.tally.frames_carried_over += u64::from(pending);
                 assert_same_image(&image_at(database, &before), &expected);
                 self.tally.restarts += 1;
             }
-            false => self.tally.restarts_refused += 1,
+            false => self.tally.restarts_blocked += 1,
         }
         assert_same_image(&image(database), &expected);
     }
 
-    /// Pins one of the ends for later, or looks at one that was pinned.
+    /// Pins one of the ends, or checks one that was pinned earlier.
     fn pin(&mut self, on_leader: bool) {
-        let (database, moves) = match on_leader {
-            true => (&self.leader, &mut self.leader_moves),
-            false => (&self.replica, &mut self.replica_moves),
+        let (database, checkpoints) = match on_leader {
+            true => (&self.leader, &mut self.leader_checkpoints),
+            false => (&self.replica, &mut self.replica_checkpoints),
         };
-        if !moves.pins.is_empty() {
-            let index = self.random.below(moves.pins.len() as u64) as usize;
-            let (pin, shadow) = moves.pins.swap_remove(index);
+        if !checkpoints.pins.is_empty() {
+            let index = self.random.below(checkpoints.pins.len() as u64) as usize;
+            let (pin, shadow) = checkpoints.pins.swap_remove(index);
             assert_same_image(&image_at(database, pin.at()), &shadow.image());
             self.tally.pins += 1;
-        } else if let Some((end, shadow)) = moves.ends.last() {
+        } else if let Some((end, shadow)) = checkpoints.ends.last() {
             match database.pin(end) {
-                Ok(pin) => moves.pins.push((pin, shadow.clone())),
+                Ok(pin) => checkpoints.pins.push((pin, shadow.clone())),
                 Err(VfsError::UnknownCommitPoint { .. } | VfsError::SnapshotTooOld { .. }) => {}
                 Err(other) => panic!("{other}"),
             }
@@ -546,20 +566,20 @@ impl Sequence {
         assert_eq!(content_of_image(&replica), expected);
         let reader = open(&self.replica, &mut self.random);
         assert_eq!(content(&reader), expected);
-        assert_sound(&reader);
-        assert_sound(&self.sql);
+        assert_integrity(&reader);
+        assert_integrity(&self.sql);
         self.show_committed();
         for database in [&self.leader, &self.replica] {
             let committed = database.connect_committed().unwrap();
             assert_eq!(content(&committed), expected);
-            assert_sound(&committed);
+            assert_integrity(&committed);
         }
         assert_eq!(content_of_image(&image(&self.leader)), content(&self.sql));
         for database in [&self.leader, &self.replica] {
-            let committed = u64::from(database.wal_frames());
+            let pending = u64::from(database.wal_frames() - database.backfilled_frames());
             assert_eq!(
                 database.wal_bytes(),
-                committed * u64::from(database.page_size().bytes())
+                pending * u64::from(database.page_size().bytes())
             );
             assert_eq!(database.recovery_requests(), 0);
         }
@@ -570,9 +590,9 @@ impl Sequence {
         for _ in 0..STEPS {
             let on_leader = self.random.one_in(2);
             match self.random.below(30) {
-                0..=8 => self.backfill(on_leader),
-                9 => self.restart(on_leader),
-                10 | 11 => self.pin(on_leader),
+                0..=8 => self.checkpoint(on_leader),
+                9..=14 => self.restart(on_leader),
+                15 | 16 => self.pin(on_leader),
                 _ => {}
             }
             match self.random.below(100) {
@@ -583,7 +603,7 @@ impl Sequence {
                     self.apply(count);
                 }
                 80..=81 => self.step_down(),
-                82..=85 => self.stir_zombies(),
+                82..=85 => self.use_old_connection(),
                 86..=89 => self.begin_read(),
                 90..=94 => self.check_reader(),
                 95 => {
@@ -618,7 +638,7 @@ fn a_leader_and_a_replica_stay_the_same() {
     let first_seed = from_environment("VFS_SOAK_SEED", 1);
     let mut total = Tally::default();
     for seed in first_seed..first_seed + sequences {
-        // Printed only when the test fails; the last one is the one that did.
+        // Printed only if the test fails. The last line names the failing seed.
         println!("VFS_SOAK_SEED={seed} VFS_SOAK_SEQUENCES=1");
         let mut sequence = Sequence::new(seed);
         sequence.run();
@@ -627,23 +647,24 @@ fn a_leader_and_a_replica_stay_the_same() {
         total.rolled_back_transactions += tally.rolled_back_transactions;
         total.entries += tally.entries;
         total.applies += tally.applies;
-        total.roll_backs += tally.roll_backs;
+        total.rollbacks += tally.rollbacks;
         total.role_swaps += tally.role_swaps;
         total.zombie_writers += tally.zombie_writers;
         total.reader_checks += tally.reader_checks;
         total.committed_reads += tally.committed_reads;
         total.committed_reads_behind += tally.committed_reads_behind;
         total.image_checks += tally.image_checks;
-        total.backfills += tally.backfills;
-        total.backfills_given_up += tally.backfills_given_up;
-        total.backfills_refused += tally.backfills_refused;
+        total.checkpoints += tally.checkpoints;
+        total.checkpoints_abandoned += tally.checkpoints_abandoned;
+        total.checkpoints_blocked += tally.checkpoints_blocked;
         total.restarts += tally.restarts;
-        total.restarts_refused += tally.restarts_refused;
+        total.restarts_blocked += tally.restarts_blocked;
+        total.frames_carried_over += tally.frames_carried_over;
         total.pins += tally.pins;
         total.frames_max = total.frames_max.max(tally.frames_max);
     }
     println!("{sequences} sequences: {total:?}");
-    assert!(sequences < 10 || total.roll_backs > 0 && total.zombie_writers > 0);
-    assert!(sequences < 10 || total.committed_reads_behind > 0);
-    assert!(sequences < 10 || total.backfills > 0 && total.restarts > 0 && total.pins > 0);
+    assert!(sequences < 10 || total.rollbacks > 0 && total.zombie_writers > 0);
+    assert!(sequences < 10 || total.committed_reads_behind > 0 && total.frames_carried_over > 0);
+    assert!(sequences < 10 || total.checkpoints > 0 && total.restarts > 0 && total.pins > 0);
 }

@@ -1,6 +1,6 @@
 //! The bound on the WAL bytes of one write transaction.
 
-use crate::common::{Node, assert_sound, code, content, number};
+use crate::common::{Node, assert_integrity, code, content, number};
 use ringlite_vfs::{Database, Vfs, VfsOptions, holds_write_lock, transaction_is_too_large};
 use rusqlite::{Connection, ErrorCode};
 
@@ -24,7 +24,7 @@ fn bounded() -> (Node, Database, Connection) {
     (node, database, sql)
 }
 
-/// What has to be true after a transaction was refused.
+/// Checks the state after a transaction was rejected.
 #[track_caller]
 fn assert_clean(database: &Database, sql: &Connection, before: &[String]) {
     assert!(sql.is_autocommit() && !holds_write_lock(sql, "main"));
@@ -35,7 +35,7 @@ fn assert_clean(database: &Database, sql: &Connection, before: &[String]) {
     );
     assert_eq!(content(sql), before);
     assert_eq!(content(&database.connect().unwrap()), before);
-    assert_sound(sql);
+    assert_integrity(sql);
     // Another connection writes, and so does the same one.
     let other = database.connect().unwrap();
     other
@@ -53,7 +53,7 @@ fn assert_clean(database: &Database, sql: &Connection, before: &[String]) {
 fn a_statement_that_spills_too_much_fails_and_leaves_nothing() {
     let (_node, database, sql) = bounded();
     let before = content(&sql);
-    // With a small cache it is a spill that is refused, with a large one the commit.
+    // With a small cache a spill is rejected, and with a large one the commit.
     for cache_pages in [5, 10_000] {
         sql.pragma_update(None, "cache_size", cache_pages).unwrap();
         assert_eq!(code(sql.execute_batch(LARGE)), ErrorCode::DiskFull);
@@ -62,17 +62,17 @@ fn a_statement_that_spills_too_much_fails_and_leaves_nothing() {
 }
 
 #[test]
-fn so_does_an_explicit_transaction() {
+fn an_explicit_transaction_that_is_too_large_fails_and_leaves_nothing() {
     let (_node, database, sql) = bounded();
     let before = content(&sql);
     for cache_pages in [5, 10_000] {
         sql.pragma_update(None, "cache_size", cache_pages).unwrap();
         sql.execute_batch("BEGIN; INSERT INTO t VALUES (2, 2); SAVEPOINT s")
             .unwrap();
-        let refused = sql
+        let rejected = sql
             .execute_batch(LARGE)
             .and_then(|()| sql.execute_batch("COMMIT"));
-        assert_eq!(code(refused), ErrorCode::DiskFull);
+        assert_eq!(code(rejected), ErrorCode::DiskFull);
         if !sql.is_autocommit() {
             sql.execute_batch("ROLLBACK").unwrap();
         }
@@ -102,7 +102,7 @@ fn index_and_vacuum_count_too() {
 #[test]
 fn a_transaction_up_to_the_bound_is_served() {
     let (_node, database, sql) = bounded();
-    // One row of so many overflow pages, with the leaf and page 1 that change with it.
+    // One row with this many overflow pages, plus the leaf and page 1, which change with it.
     let commit = |pages: u64| {
         let before = database.wal_frames();
         let bytes = i64::try_from(pages * 4092).unwrap();
@@ -113,7 +113,7 @@ fn a_transaction_up_to_the_bound_is_served() {
     let most = BYTES_MAX / 4096 - spare;
     assert_eq!(commit(most).unwrap() * 4096, BYTES_MAX);
     assert_eq!(code(commit(most + 1)), ErrorCode::DiskFull);
-    // What was committed before does not count.
+    // Earlier commits do not count towards the limit.
     assert_eq!(commit(most).unwrap() * 4096, BYTES_MAX);
     assert_eq!(number(&sql, "SELECT count(*) FROM t"), 4);
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_node::shard::commands::ShardCommand;
-use ringlite_node::stages::StageTimes;
 use ringlite_node::startup::NodeError;
-use ringlite_node::wire::DatabaseEntry;
+use ringlite_protocol::DatabaseEntry;
 use ringlite_replica::{NodeAddress, Result, Status};
+use ringlite_runtime::stages::StageTimes;
 
 use super::{Node, NodeBuilder};
 use crate::Database;
@@ -75,7 +75,7 @@ impl Node {
     pub async fn databases_async(&self) -> Result<Vec<DatabaseEntry>> {
         let mut databases = self
             .handle()
-            .ask_all(ShardCommand::Databases)
+            .query_all(ShardCommand::Databases)
             .await?
             .concat();
         databases.sort_by(|a, b| a.name.cmp(&b.name));
@@ -92,7 +92,7 @@ impl Node {
     /// # Errors
     /// See [`Node::shard_statuses`].
     pub async fn shard_statuses_async(&self) -> Result<Vec<Status>> {
-        self.handle().ask_all(ShardCommand::Status).await
+        self.handle().query_all(ShardCommand::Status).await
     }
 
     /// Async version of [`Node::stages`].
@@ -100,7 +100,11 @@ impl Node {
     /// # Errors
     /// See [`Node::stages`].
     pub async fn stages_async(&self) -> Result<Vec<StageTimes>> {
-        Ok(self.handle().ask_all(ShardCommand::Stages).await?.concat())
+        Ok(self
+            .handle()
+            .query_all(ShardCommand::Stages)
+            .await?
+            .concat())
     }
 
     /// Async version of [`Node::wait_for_leader`].

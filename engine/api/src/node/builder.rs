@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use ringlite_node::shard;
-use ringlite_node::sql::functions::Function;
 use ringlite_node::startup::{NodeError, NodeSettings, Timeouts};
-use ringlite_node::tls::TlsFiles;
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::NodeAddress;
+use ringlite_runtime::tls::TlsFiles;
+use ringlite_sql::functions::Function;
 use ringlite_vfs::Extension;
 
 use super::Node;
@@ -320,7 +320,7 @@ impl NodeBuilder {
     }
 
     /// Sets the CPU cores to pin the shards to, assigned round-robin. The default is
-    /// [`cores`](ringlite_node::machine::cores::cores), where several nodes on one machine start
+    /// [`cores`](ringlite_runtime::machine::cores::cores), where several nodes on one machine start
     /// with different cores. Long-running statements and reader threads use the remaining cores, if
     /// there are any.
     #[must_use]
@@ -373,10 +373,10 @@ impl NodeBuilder {
     /// Sets the memory for each database's write-ahead log (WAL). The default is 32 MiB. A larger
     /// value means fewer checkpoints and disk writes, but a longer crash recovery.
     ///
-    /// The WAL is checkpointed and restarted when its pages take this much memory. Superseded
-    /// versions of a page are dropped and do not count, up to eight times this size, which also
-    /// bounds the log that is replayed after a crash. Readers that block a restart are aborted when
-    /// the WAL takes four times this much memory.
+    /// The WAL is checkpointed when its pages take about this much memory. Superseded versions of a
+    /// page are dropped and do not count, up to about eight times this size, which also bounds the
+    /// log that is replayed after a crash. Writers slow down if checkpoints fall behind. Readers
+    /// that block a checkpoint are aborted when the WAL takes four times this much memory.
     #[must_use]
     pub fn wal_bytes(mut self, bytes: u64) -> Self {
         self.0.shard.wal_bytes = bytes;
@@ -421,6 +421,10 @@ impl NodeBuilder {
     ///
     /// All nodes must have the same file names, entry points and file contents, in the same order.
     /// Nodes that differ reject each other's connections.
+    ///
+    /// With an extension, statements do not run on the event loop, which adds latency. Each call of
+    /// the extension stays on one thread, so it may hold locks and use thread-local state. It must
+    /// release its locks before it returns, because the next call may be on another thread.
     #[must_use]
     pub fn extension(mut self, path: impl AsRef<Path>, entry_point: Option<&str>) -> Self {
         self.0.extensions.push(Extension {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use ringlite_node::deadline;
+use event_listener::{EventListener, Listener as _};
 use ringlite_replica::{Error, Result};
+use ringlite_runtime::deadline;
 
 use super::Node;
 use crate::on_thread::on_thread;
@@ -46,7 +47,7 @@ impl Node {
                 return Ok(false);
             }
             match wait {
-                Wait::Change(change) => drop(change.recv_deadline(deadline)),
+                Wait::Change(change) => drop(change.wait_deadline(deadline)),
                 Wait::Formation => std::thread::sleep(FORMATION_POLL_INTERVAL),
             }
         }
@@ -60,7 +61,7 @@ impl Node {
     pub async fn wait_for_leadership_async(&self, leading: bool) -> Result<()> {
         while let Some(wait) = self.wait_unless(leading)? {
             match wait {
-                Wait::Change(change) => drop(change.recv_async().await),
+                Wait::Change(change) => change.await,
                 Wait::Formation => {
                     on_thread(|| std::thread::sleep(FORMATION_POLL_INTERVAL)).await?;
                 }
@@ -82,6 +83,6 @@ impl Node {
 }
 
 enum Wait {
-    Change(flume::Receiver<()>),
+    Change(EventListener),
     Formation,
 }

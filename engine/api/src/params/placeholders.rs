@@ -50,8 +50,8 @@ fn refused(message: String) -> Error {
 }
 
 /// Asserts that SQLite finds the same parameters, unless it refuses the statement.
-#[cfg(any(test, fuzzing))]
-#[cfg_attr(not(fuzzing), allow(unreachable_pub))]
+#[cfg(any(test, feature = "fuzzing"))]
+#[cfg_attr(not(feature = "fuzzing"), allow(unreachable_pub))]
 pub fn assert_as_sqlite(connection: &rusqlite::Connection, sql: &str) -> bool {
     use rusqlite::fallible_iterator::FallibleIterator;
 

@@ -10,12 +10,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_node::boot_clock::uptime;
+use ringlite_log::predecessors;
 use ringlite_node::shard::commands::{ShardCommand, query};
-use ringlite_node::storage::predecessors;
-use ringlite_node::whole_file::WholeFile;
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole};
 use ringlite_replica::Status;
+use ringlite_runtime::boot_clock::uptime;
+use ringlite_runtime::whole_file::WholeFile;
 use ringlite_store::{StoreError, Version};
 
 use super::context::{PIN_TIME_MAX, Progress, ShardBackup};

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use ringlite_node::boot_clock::uptime;
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::BackupSettings;
-use ringlite_node::status::BackupStatus;
+use ringlite_protocol::status::BackupStatus;
 use ringlite_replica::Status;
+use ringlite_runtime::boot_clock::uptime;
 use ringlite_store::{Store, StoreError, Version};
 
 use super::stopwatch::Stopwatch;

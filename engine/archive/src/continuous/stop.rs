@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_lite::future::block_on;
+use ringlite_log::predecessors;
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::shard::handles::ShardHandle;
 use ringlite_node::startup::{NodeError, NodeHandle, RunningNode};
-use ringlite_node::storage::predecessors;
 use ringlite_raft::MemberRole;
 use ringlite_replica::MemberStatus;
 

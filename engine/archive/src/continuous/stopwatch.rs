@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ringlite_node::boot_clock::uptime;
+use ringlite_runtime::boot_clock::uptime;
 
 use crate::clock::Expected;
 use crate::manifest::Manifest;

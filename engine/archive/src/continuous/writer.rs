@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, or};
-use ringlite_node::boot_clock::uptime;
 use ringlite_node::shard::backup::PinnedShard;
 use ringlite_node::shard::commands::{ShardCommand, query};
 use ringlite_node::startup::NodeHandle;
+use ringlite_runtime::boot_clock::uptime;
 use ringlite_vfs::{Database, PageSet, PastState, VfsError};
 
 use super::claim::{Claimant, GRACE_PERIOD};
@@ -121,8 +121,9 @@ impl<'a> Writer<'a> {
                 Ok(_) => FIRST_RETRY_DELAY,
                 Err(_) => (2 * retry_delay).min(interval),
             };
-            let selector = flume::Selector::new().recv(self.stopping, drop);
-            let _ = selector.recv(&leadership_changes, drop).wait_timeout(delay);
+            let stops = async { self.stopping.recv_async().await.unwrap_or(()) };
+            let pause = self.shard.handle.link.pause(delay);
+            block_on(or(leadership_changes, or(stops, pause)));
         }
     }
 

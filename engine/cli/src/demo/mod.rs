@@ -13,7 +13,7 @@ use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
-use ringlite_node::client::{Client, ClientError, ClientOptions, DatabaseDigest};
+use ringlite_client::{Client, ClientError, ClientOptions, DatabaseDigest};
 use ringlite_node::local_cluster::{Launch, LocalCluster};
 use ringlite_replica::rows::Value;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -188,7 +188,7 @@ fn show(cluster: &Mutex<LocalCluster>, directory: &Path) -> Result<(), DemoError
     )?;
     let raw = step(
         "measuring the disk: one durable write at a time",
-        || ringlite_node::machine::probe::raw_write(directory, RAW_WRITE_BYTES, RAW_WRITE_TIME),
+        || ringlite_runtime::machine::probe::raw_write(directory, RAW_WRITE_BYTES, RAW_WRITE_TIME),
         |raw| {
             format!(
                 "a raw durable write of 8 KiB takes {}",

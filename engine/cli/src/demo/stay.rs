@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use ringlite_node::client::{Client, ClientError, ClientOptions};
+use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::local_cluster::LocalCluster;
 
 use super::{DATABASE, DemoError, START_TIMEOUT, lock};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use ringlite_node::client::{Client, ClientError, ClientOptions};
+use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_replica::rows::Value;
 
 /// A row of the demo: which client wrote it, and which of its rows it is.

@@ -1,6 +1,6 @@
 //! Inserts imported rows with multi-row statements.
 
-use ringlite_node::client::PreparedStatement;
+use ringlite_client::PreparedStatement;
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 

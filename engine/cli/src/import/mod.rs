@@ -272,7 +272,7 @@ fn typed(argument: &str) -> String {
 }
 
 /// All that a file gives for a new table, or why it is refused.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 fn read_all(bytes: &[u8], options: &Options) -> Result<(Vec<String>, Vec<Vec<Value>>)> {
     let source = Source::of_bytes(bytes, options.encoding)?;
     let rows = read(&source, options, &Target::default())?;
@@ -292,7 +292,7 @@ fn read_all(bytes: &[u8], options: &Options) -> Result<(Vec<String>, Vec<Vec<Val
 }
 
 /// Asserts that any file is refused as a whole, or gives whole rows.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn assert_all_or_nothing(bytes: &[u8]) {
     if let Ok((columns, rows)) = read_all(bytes, &Options::default()) {
         assert!(rows.iter().all(|row| row.len() == columns.len()));

@@ -20,6 +20,7 @@ pub(super) struct Source {
     state: (u64, Option<SystemTime>),
     encoding: Option<&'static Encoding>,
     stop: Stop,
+    shows_progress: bool,
     progress: RefCell<Option<Progress>>,
 }
 
@@ -45,11 +46,14 @@ impl Source {
         Self::new(file, encoding, stop)
     }
 
-    #[cfg(any(test, fuzzing))]
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(super) fn of_bytes(bytes: &[u8], encoding: Option<&'static Encoding>) -> Result<Self> {
         let mut file = tempfile::tempfile()?;
         file.write_all(bytes)?;
-        Self::new(file, encoding, Stop::default())
+        Ok(Self {
+            shows_progress: false,
+            ..Self::new(file, encoding, Stop::default())?
+        })
     }
 
     fn new(file: File, encoding: Option<&'static Encoding>, stop: Stop) -> Result<Self> {
@@ -58,13 +62,14 @@ impl Source {
             file,
             encoding,
             stop,
+            shows_progress: true,
             progress: RefCell::default(),
         })
     }
 
     /// Shows how far readings have got, under this name.
     pub(super) fn begin(&self, what: &str) {
-        if !cfg!(any(test, fuzzing)) {
+        if self.shows_progress {
             self.progress.take();
             self.progress.replace(Some(Progress::begin(what)));
         }

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 use clap::ValueEnum;
 use list::{COMMANDS, Command};
-use ringlite_node::client::Client;
+use ringlite_client::Client;
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_syntax::literal::{like_any, text_literal};
 

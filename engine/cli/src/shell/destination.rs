@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
-use ringlite_node::printable;
+use ringlite_runtime::printable;
 
 const BUFFER_BYTES: usize = 64 << 10;
 

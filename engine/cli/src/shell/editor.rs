@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::ffi::c_int;
 use std::time::Duration;
 
-use ringlite_node::client::ClientOptions;
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_client::ClientOptions;
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::rows::Value;
 use ringlite_syntax::literal::quoted;
 use ringlite_syntax::tokens::{all_tokens, is_blank};
@@ -59,7 +59,7 @@ impl Assistant {
             .filter_map(ask)
             .flat_map(|at| at.rows.concat());
         let name = |value| match value {
-            Value::Text(name) if ringlite_node::printable::escape(&name) == name => Some(name),
+            Value::Text(name) if ringlite_runtime::printable::escape(&name) == name => Some(name),
             _ => None,
         };
         values.filter_map(name).collect()

@@ -7,9 +7,9 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use ringlite_node::client::interrupter::Interrupter;
-use ringlite_node::client::{Client, ClientError};
-use ringlite_node::wire::read_level::ReadLevel;
+use ringlite_client::interrupter::Interrupter;
+use ringlite_client::{Client, ClientError};
+use ringlite_protocol::read_level::ReadLevel;
 use ringlite_replica::rows::{RowBatch, Value};
 use ringlite_session::{ClientSession, RequestFailure};
 use ringlite_syntax::statement_text::may_return_written;

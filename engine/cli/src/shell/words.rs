@@ -42,7 +42,7 @@ pub(crate) fn unescaped(word: &str) -> String {
 }
 
 /// Asserts that the words of any line are read again from between quotes.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn assert_read_again(line: &str) {
     let words = split(line).unwrap_or_default();
     let quoted =

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use ringlite_node::typed_input::read_text;
-use ringlite_node::users::{ANYBODY, Rights};
+use ringlite_runtime::typed_input::read_text;
+use ringlite_sql::users::{ANYBODY, Permissions};
 use serde::Deserialize;
 use serde::de::Error as _;
 use serde_json::{Map, Value};
@@ -15,7 +15,7 @@ const FILE_MIB_MAX: u64 = 64;
 pub(super) struct Imported {
     pub(super) name: String,
     pub(super) password: Option<String>,
-    pub(super) rights: Rights,
+    pub(super) rights: Permissions,
     /// Whether he may load SQLite files there, which takes a right here that allows much more.
     pub(super) loads: bool,
 }
@@ -77,7 +77,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Imported>, ImportError> {
         }
         users.push(user);
     }
-    users.sort_by_key(|user| user.rights != Rights::ALL);
+    users.sort_by_key(|user| user.rights != Permissions::ALL);
     Ok(users)
 }
 
@@ -96,18 +96,19 @@ fn parse(text: &str) -> serde_json::Result<Vec<Entry>> {
 }
 
 fn imported(entry: Entry) -> Result<Imported, ImportError> {
-    let all_sql = Rights::READ | Rights::WRITE | Rights::SCHEMA | Rights::CREATE;
-    let mut rights = Rights::NONE;
+    let all_sql =
+        Permissions::READ | Permissions::WRITE | Permissions::SCHEMA | Permissions::CREATE;
+    let mut rights = Permissions::NONE;
     for name in &entry.perms {
         rights |= match name.to_lowercase().as_str() {
-            "all" => Rights::ALL,
+            "all" => Permissions::ALL,
             "execute" | "load" => all_sql,
-            "query" => Rights::READ,
-            "backup" => Rights::BACKUP,
-            "remove" | "leader-ops" => Rights::OPERATE,
+            "query" => Permissions::READ,
+            "backup" => Permissions::BACKUP,
+            "remove" | "leader-ops" => Permissions::OPERATE,
             // Any user may do that here, or only nodes may.
             "status" | "ready" | "snapshot" | "ui" | "join" | "join-read-only"
-            | "join-read-replica" => Rights::NONE,
+            | "join-read-replica" => Permissions::NONE,
             _ => {
                 let (user, name) = (entry.username, name.clone());
                 return Err(ImportError::Permission { user, name });
@@ -129,7 +130,7 @@ fn imported(entry: Entry) -> Result<Imported, ImportError> {
             .perms
             .iter()
             .any(|name| name.eq_ignore_ascii_case("load"))
-            && !rights.has(Rights::OPERATE),
+            && !rights.has(Permissions::OPERATE),
         name: match is_anybody {
             true => ANYBODY.to_owned(),
             false => entry.username,

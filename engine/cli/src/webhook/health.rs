@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringlite_node::status::WebhookStatus;
+use ringlite_protocol::status::WebhookStatus;
 use ringlite_session::StreamProgress;
 
 use super::report::{Incarnation, Loss, Losses};

@@ -5,10 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
-use ringlite_node::changes::ChangeCursor;
-use ringlite_node::executor;
 use ringlite_node::shard::handles::Shards;
+use ringlite_runtime::executor;
 use ringlite_session::{ChangeReader, Polled};
+use ringlite_sql::changes::ChangeCursor;
 
 use super::super::bodies::SLICE_BYTES;
 use super::events::{self, Event};
@@ -133,7 +133,7 @@ impl Feed {
                         rise.wait().await;
                         Ok(())
                     };
-                    if executor::in_time(left, risen).await.is_ok() && !left.is_zero() {
+                    if executor::with_timeout(left, risen).await.is_ok() && !left.is_zero() {
                         continue;
                     }
                     self.idle_intervals.update(|count| count + 1);

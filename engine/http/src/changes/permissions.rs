@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use ringlite_node::executor;
 use ringlite_node::shard::handles::Shards;
-use ringlite_node::users::USERS_DATABASE;
 use ringlite_replica::{Error, Result, shard_of};
+use ringlite_runtime::executor;
+use ringlite_sql::users::USERS_DATABASE;
 
 use super::super::requests::POLL_INTERVAL;
 

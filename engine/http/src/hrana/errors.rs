@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 
 use hyper::StatusCode;
-use ringlite_node::machine::memory::Exhausted;
 use ringlite_replica::{Error, ErrorKind};
+use ringlite_sql::memory::Exhausted;
 use rusqlite::ffi;
 use serde_json::json;
 
 use crate::requests::{name_error, status_of};
 use crate::responses::{Response, build_response};
+use crate::results::message_of;
 
 /// SQLite's primary result codes, from 1.
 const PRIMARY_CODES: &str = "ERROR INTERNAL PERM ABORT BUSY LOCKED NOMEM READONLY INTERRUPT IOERR \
@@ -133,11 +134,12 @@ impl From<Error> for Problem {
         };
         let constraint = name(CONSTRAINT_CODES, error.code() >> 8);
         let constraint = constraint.filter(|_| primary == ffi::SQLITE_CONSTRAINT);
+        let status = status_of(&error);
         Self {
             extended_code: constraint.map(|name| format!("{code}_{name}")),
             code: code.into(),
-            message: error.to_string().into(),
-            status: status_of(&error),
+            message: message_of(error).into(),
+            status,
             kind,
         }
     }

@@ -1,30 +1,30 @@
 //! Runs the requests of a pipeline in a stream.
 
+use std::iter::{repeat_n, repeat_with};
+use std::mem::replace;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use futures_lite::future::yield_now;
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
-use ringlite_replica::Error;
-use ringlite_replica::request::{BatchAnswer, BatchUse, Executed};
-use ringlite_session::{Attempted, BatchMemory, Failure};
+use ringlite_replica::request::{BatchUse, Executed, Nanoseconds, StatementResult};
+use ringlite_replica::{Error, ErrorKind};
+use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
+use ringlite_sql::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
 
+use super::chain::Chain;
 use super::errors::Problem;
 use super::prepared::{Outcome, Output, Prepared, begins_read_only, classify};
 use super::request::{Condition, Request, Sql, Statement, Step};
-use super::script::{Part, next_part};
+use super::script::next_part;
 use super::streams::Stream;
 use crate::Http;
+use crate::pacer::Pacer;
 use crate::requests::RequestContext;
 
 /// The limits for the stored SQL of a stream. `@libsql/client` stores up to 450 KB unasked.
 const TEXTS_MAX: usize = 1_024;
 const TEXTS_BYTES_MAX: usize = 512 << 10;
-/// Steps that need no shard would otherwise keep the thread from other connections.
-const YIELD_INTERVAL: Duration = Duration::from_micros(500);
 /// Smaller results share one reservation, because the budget favours small ones.
 const SHARED_RESULT_BYTES_MAX: usize = 1 << 20;
 
@@ -62,7 +62,9 @@ pub(super) struct Execution<'a> {
     stream: &'a mut Stream,
     /// Whether a statement has run, so that the request cannot be sent to another node.
     has_run: bool,
-    yielded_at: Instant,
+    /// False after a chain has failed. Otherwise each failure would prepare the next steps again.
+    may_chain: bool,
+    pacer: Pacer,
     /// Whether no statement of the request follows the current one.
     is_last: bool,
     /// The memory of the request and its large results, and the size of its small results so far.
@@ -83,7 +85,8 @@ impl<'a> Execution<'a> {
             context,
             stream,
             has_run: false,
-            yielded_at: Instant::now(),
+            may_chain: true,
+            pacer: Pacer::new(),
             is_last: false,
             request_bytes,
             result_bytes: 0,
@@ -110,16 +113,9 @@ impl<'a> Execution<'a> {
         for (number, request) in requests.iter().enumerate() {
             self.is_last = Some(number) == last;
             answers.push(self.answer(request).await?);
-            self.yield_if_due().await;
+            self.pacer.yield_if_due().await;
         }
         Ok((answers, self.results))
-    }
-
-    async fn yield_if_due(&mut self) {
-        if self.yielded_at.elapsed() >= YIELD_INTERVAL {
-            yield_now().await;
-            self.yielded_at = Instant::now();
-        }
     }
 
     async fn answer(&mut self, request: &Request) -> Attempted<Answer> {
@@ -174,11 +170,21 @@ impl<'a> Execution<'a> {
         }
     }
 
+    async fn prepare(&self, statement: &Statement) -> Result<Prepared, Problem> {
+        Prepared::new(&self.sql_of(statement)?, statement).await
+    }
+
     async fn execute(&mut self, statement: &Statement) -> Attempted<Outcome> {
-        let prepared = async { Prepared::new(&self.sql_of(statement)?, statement).await };
-        match prepared.await {
-            Ok(prepared) => self.run(&prepared).await,
+        match self.prepare(statement).await {
+            Ok(prepared) => self.run_one(prepared).await,
             Err(problem) => Ok(Err(problem)),
+        }
+    }
+
+    fn new_chain(&self, first: Prepared) -> Chain {
+        match self.may_chain && !self.stream.is_aborted {
+            true => Chain::new(first, self.stream.in_transaction()),
+            false => Chain::of_one(first),
         }
     }
 
@@ -191,14 +197,30 @@ impl<'a> Execution<'a> {
             sql.is_some_and(|Sql(sql)| is_one_of(first_keyword(sql), &["ROLLBACK"]))
         };
         let last = steps.iter().rposition(|step| !rolls_back(step));
-        for Step { condition, stmt } in steps {
-            self.is_last = is_last_request && Some(outcomes.len()) == last;
-            let outcome = match condition {
-                Some(condition) if !self.holds(condition, &outcomes) => None,
-                _ => Some(self.execute(stmt).await?),
+        while let Some(step) = steps.get(outcomes.len()) {
+            self.pacer.yield_if_due().await;
+            if !is_due(step, &outcomes, self.is_autocommit()) {
+                outcomes.push(None);
+                continue;
+            }
+            let mut chain = match self.prepare(&step.stmt).await {
+                Ok(first) => self.new_chain(first),
+                Err(problem) => {
+                    outcomes.push(Some(Err(problem)));
+                    continue;
+                }
             };
-            outcomes.push(outcome);
-            self.yield_if_due().await;
+            while chain.is_open()
+                && let Some(next) = steps.get(outcomes.len() + chain.steps.len())
+                && is_due(next, &outcomes, false)
+                && let Ok(prepared) = self.prepare(&next.stmt).await
+                && chain.push(prepared)
+            {
+                self.pacer.yield_if_due().await;
+            }
+            chain.decide_locking();
+            self.is_last = is_last_request && Some(outcomes.len() + chain.steps.len() - 1) == last;
+            outcomes.extend(self.run(chain).await?.into_iter().map(Some));
         }
         Ok(outcomes)
     }
@@ -206,35 +228,25 @@ impl<'a> Execution<'a> {
     /// Runs a script until a statement fails.
     async fn sequence(&mut self, script: &Arc<str>) -> Attempted<Answer> {
         let (mut from, is_last_request) = (0, self.is_last);
-        while let Some((part, end)) = next_part(script, from).await {
-            self.is_last = is_last_request && end == script.len();
-            let prepared = match part {
-                Part::Control(sql) => Prepared::new(&sql, &Statement::default()).await,
-                Part::Other(sql) => Ok(Prepared::without_values(sql, BatchUse::Execute)),
+        while let Some((first, end)) = next_part(script, from).await {
+            let mut chain = match first {
+                Ok(first) => self.new_chain(first),
+                Err(problem) => return Ok(Answer::Failed(problem)),
             };
-            let outcome = match prepared {
-                Ok(prepared) => self.run(&prepared).await?,
-                Err(problem) => Err(problem),
-            };
-            if let Err(problem) = outcome {
+            from = end;
+            while chain.is_open()
+                && let Some((Ok(next), end)) = next_part(script, from).await
+                && chain.push(next)
+            {
+                from = end;
+            }
+            self.is_last = is_last_request && from == script.len();
+            if let Some(Err(problem)) = self.run(chain).await?.pop() {
                 return Ok(Answer::Failed(problem));
             }
-            from = end;
+            self.pacer.yield_if_due().await;
         }
         Ok(Answer::Done("sequence"))
-    }
-
-    /// A step that was skipped counts as failed.
-    fn holds(&self, condition: &Condition, earlier: &[Option<Outcome>]) -> bool {
-        let is_ok = |step: usize| earlier[step].as_ref().is_some_and(Result::is_ok);
-        match condition {
-            Condition::Ok(step) => is_ok(*step),
-            Condition::Error(step) => !is_ok(*step),
-            Condition::Not(inner) => !self.holds(inner, earlier),
-            Condition::And(all) => all.iter().all(|inner| self.holds(inner, earlier)),
-            Condition::Or(any) => any.iter().any(|inner| self.holds(inner, earlier)),
-            Condition::IsAutocommit => self.is_autocommit(),
-        }
     }
 
     async fn describe(&mut self, statement: &Statement) -> Attempted<Answer> {
@@ -255,7 +267,7 @@ impl<'a> Execution<'a> {
             sql
         };
         let outcome = self
-            .run(&Prepared::without_values(sql, BatchUse::Check))
+            .run_one(Prepared::without_values(sql, BatchUse::Check))
             .await?;
         Ok(match outcome {
             Ok(output) => {
@@ -270,24 +282,60 @@ impl<'a> Execution<'a> {
         })
     }
 
-    /// Runs a statement if the results so far fit into the memory budget.
-    async fn run(&mut self, prepared: &Prepared) -> Attempted<Outcome> {
+    async fn run_one(&mut self, prepared: Prepared) -> Attempted<Outcome> {
+        Ok(self.run(Chain::of_one(prepared)).await?.swap_remove(0))
+    }
+
+    /// Runs a chain if the results so far fit into the memory budget. Returns the outcomes of its
+    /// steps up to the first failure.
+    async fn run(&mut self, chain: Chain) -> Attempted<Vec<Outcome>> {
         let reserved = match self.request_bytes + self.result_bytes {
             ..=LARGE_BUDGET_BYTES => self.results.shared.resize(self.result_bytes),
             _ => Err(Exhausted::Always),
         };
         // A rollback releases the write lock, and has no result.
         if let Err(exhausted) = reserved
-            && prepared.kind != StatementKind::Rollback
+            && chain.steps[0].kind != StatementKind::Rollback
         {
-            return Ok(Err(exhausted.into()));
+            self.may_chain = false;
+            return Ok(vec![Err(exhausted.into())]);
         }
-        let outcome = match self.stream.is_aborted {
-            true => self.run_aborted(prepared),
-            false => self.run_in_session(prepared).await?,
+        let is_long = chain.steps.len() > 1;
+        let is_idle = self.is_autocommit() && self.stream.session.is_some();
+        let outcomes = match &chain.steps[..] {
+            [first, ..] if self.stream.is_aborted => vec![self.run_aborted(first)],
+            // It has no effect before the next statement, with which it can share a round trip.
+            [only] if is_idle && only.is_plain_begin() => {
+                self.stream.owes_begin = true;
+                vec![only.outcome(done(), |_| {})]
+            }
+            _ if self.stream.owes_begin => Box::pin(self.run_after_begin(chain)).await?,
+            _ => self.run_in_session(chain).await?,
         };
-        self.result_bytes += outcome.as_ref().err().map_or(0, |at| at.message.len());
-        Ok(outcome)
+        if let Some(Err(problem)) = outcomes.last() {
+            self.result_bytes += problem.message.len();
+            self.may_chain &= !is_long;
+        }
+        Ok(outcomes)
+    }
+
+    /// Runs the BEGIN that the stream owes, and then a chain.
+    async fn run_after_begin(&mut self, mut chain: Chain) -> Attempted<Vec<Outcome>> {
+        self.stream.owes_begin = false;
+        let mut rest = None;
+        match chain.takes_begin() {
+            true => chain.steps.insert(0, Prepared::plain_begin()),
+            false => rest = Some(replace(&mut chain, Chain::of_one(Prepared::plain_begin()))),
+        }
+        let mut outcomes = self.run_in_session(chain).await?;
+        if outcomes[0].is_err() {
+            self.stream.is_aborted = true;
+            return Ok(outcomes);
+        }
+        match rest {
+            Some(rest) => self.run_in_session(rest).await,
+            None => Ok(outcomes.split_off(1)),
+        }
     }
 
     /// Only a rollback succeeds after an error has ended the transaction. The client may already
@@ -296,35 +344,32 @@ impl<'a> Execution<'a> {
         use StatementKind::{Commit, Rollback};
         self.stream.is_aborted = !matches!(prepared.kind, Commit | Rollback);
         match prepared.kind {
-            Rollback => {
-                let done = (BatchAnswer::Executed(Executed::default()), 0);
-                prepared.outcome(done, |_| {})
-            }
+            Rollback => prepared.outcome(done(), |_| {}),
             _ => Err(Problem::transaction_aborted()),
         }
     }
 
-    async fn run_in_session(&mut self, prepared: &Prepared) -> Attempted<Outcome> {
+    async fn run_in_session(&mut self, mut chain: Chain) -> Attempted<Vec<Outcome>> {
         let Some(session) = &mut self.stream.session else {
-            return Ok(Err(Problem::stream_expired()));
+            self.may_chain = false;
+            return Ok(vec![Err(Problem::stream_expired())]);
         };
-        let (mut batch, memory) = prepared.batch(self.request_bytes + self.result_bytes);
+        let (mut batch, memory) = chain.batch(self.request_bytes + self.result_bytes);
         batch.leaves_marks = self.is_last;
-        if self.stream.is_read_only && batch.usage != BatchUse::Check {
+        let was_open = session.in_transaction();
+        let begins_read_only = chain.steps[0].begins_read_only && !was_open;
+        let is_read_only = self.stream.is_read_only || begins_read_only;
+        if is_read_only && batch.usage != BatchUse::Check {
             batch.usage = BatchUse::Query;
         }
-        let was_open = session.in_transaction();
-        let ran = session.run(&self.http.batches, batch).await;
-        self.stream.is_aborted = matches!(ran, Ok((BatchAnswer::Failed(_), _)))
-            && was_open
-            && !session.in_transaction()
-            && prepared.kind != StatementKind::Commit;
-        let has_begun =
-            prepared.begins_read_only && matches!(ran, Ok((BatchAnswer::Executed(_), _)));
-        self.stream.is_read_only =
-            session.in_transaction() && (self.stream.is_read_only || has_begun);
-        let result = match ran {
-            Ok(result) => result,
+        let results = match session.run(&self.http.batches, batch).await {
+            // The client has sent a plain BEGIN, and relies on its success.
+            Ok(Ok(mut results)) if chain.locks_early && results.len() == 1 => {
+                results.insert(0, done());
+                results
+            }
+            Ok(Ok(results)) => results,
+            Ok(Err(error)) => self.fail_chain(&chain, error).await,
             Err(failure @ (Failure::NotExecuted | Failure::OpenFailed(_))) if !self.has_run => {
                 return Err(failure);
             }
@@ -335,10 +380,23 @@ impl<'a> Execution<'a> {
                     Failure::Unknown { .. } => Error::OutcomeUnknown,
                     Failure::OpenFailed(error) | Failure::Final(error) => error,
                 };
-                (BatchAnswer::Failed(error), 0)
+                self.fail_chain(&chain, error).await
             }
         };
         self.has_run = true;
+        let is_open = (self.stream.session.as_ref()).map(StreamSession::in_transaction);
+        let has_failed = matches!(results.last(), Some((StatementResult::Failed(_), _)));
+        self.stream.is_read_only = is_read_only && is_open == Some(true);
+        // As in SQLite, a transaction stays open if its first write does not get the lock.
+        self.stream.owes_begin = is_open == Some(false)
+            && chain.steps[0].is_plain_begin()
+            && matches!(&results[..], [_, (StatementResult::Failed(error), _)]
+                if error.kind() == ErrorKind::WriteLockTimeout);
+        self.stream.is_aborted = has_failed
+            && !self.stream.owes_begin
+            && (was_open || results.len() > 1)
+            && is_open == Some(false)
+            && chain.steps[results.len() - 1].kind != StatementKind::Commit;
         match memory.bytes() {
             bytes @ ..=SHARED_RESULT_BYTES_MAX => self.result_bytes += bytes,
             bytes => {
@@ -347,6 +405,63 @@ impl<'a> Execution<'a> {
             }
         }
         let report = |error: &Error| self.context.report_denial(self.http, error);
-        Ok(prepared.outcome(result, report))
+        let mut outcomes = Vec::with_capacity(results.len());
+        for (step, result) in chain.steps.iter().zip(results) {
+            outcomes.push(step.outcome(result, report));
+            self.pacer.yield_if_due().await;
+        }
+        Ok(outcomes)
     }
+
+    /// The results of a chain whose batch has failed as a whole, at an unknown step. The first
+    /// statement within the transaction gets the error. If later ones may have run, the transaction
+    /// is rolled back. If it may have committed, all of its statements get the error.
+    async fn fail_chain(&mut self, chain: &Chain, error: Error) -> BatchResults {
+        let (steps, failed) = (&chain.steps, |error| (StatementResult::Failed(error), 0));
+        let is_open = (self.stream.session.as_ref()).is_some_and(StreamSession::in_transaction);
+        let is_of_begin =
+            !is_open && error.kind() == ErrorKind::WriteLockTimeout && steps[0].begins_with_lock();
+        let begun = usize::from(steps.len() > 1 && steps[0].begins() && !is_of_begin);
+        if let Some(session) = &mut self.stream.session
+            && is_open
+            && steps.len() > begun + 1
+        {
+            let rollback = Prepared::without_values("ROLLBACK".into(), BatchUse::Execute);
+            let ran = session.run(&self.http.batches, rollback.batch(0).0).await;
+            if ran.is_err() || session.in_transaction() {
+                self.stream.session = None;
+            }
+        }
+        let may_have_committed = matches!(error, Error::OutcomeUnknown)
+            && steps[steps.len() - 1].kind == StatementKind::Commit;
+        let failures = match may_have_committed {
+            true => steps.len() - begun,
+            false => 1,
+        };
+        let begin = repeat_with(done).take(begun);
+        begin.chain(repeat_n(error, failures).map(failed)).collect()
+    }
+}
+
+/// The result of a statement that has only begun or ended a transaction.
+pub(super) fn done() -> (StatementResult, Nanoseconds) {
+    (StatementResult::Executed(Executed::default()), 0)
+}
+
+/// Whether the condition of a step holds. A step that was skipped counts as failed, and one after
+/// the `earlier` ones as successful: it precedes this step in a chain.
+fn is_due(step: &Step, earlier: &[Option<Outcome>], is_autocommit: bool) -> bool {
+    fn holds(condition: &Condition, is_ok: &impl Fn(usize) -> bool, is_autocommit: bool) -> bool {
+        let inner_holds = |inner| holds(inner, is_ok, is_autocommit);
+        match condition {
+            Condition::Ok(step) => is_ok(*step),
+            Condition::Error(step) => !is_ok(*step),
+            Condition::Not(inner) => !inner_holds(inner),
+            Condition::And(all) => all.iter().all(inner_holds),
+            Condition::Or(any) => any.iter().any(inner_holds),
+            Condition::IsAutocommit => is_autocommit,
+        }
+    }
+    let is_ok = |step: usize| matches!(earlier.get(step), None | Some(Some(Ok(_))));
+    (step.condition.as_ref()).is_none_or(|condition| holds(condition, &is_ok, is_autocommit))
 }

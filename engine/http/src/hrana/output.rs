@@ -222,13 +222,12 @@ async fn write_rows(
     let Some(rows) = &output.rows else {
         return 0;
     };
-    let (width, mut count) = (rows.columns.len(), 0);
+    if !output.wants_rows {
+        return rows.row_count();
+    }
+    let width = rows.columns.len();
     for (number, value) in rows.values().enumerate() {
         let column = number % width;
-        count += u64::from(column == 0);
-        if !output.wants_rows {
-            continue;
-        }
         if column == 0 {
             out.raw(if number == 0 { "" } else { between });
             out.raw(before);
@@ -241,7 +240,7 @@ async fn write_rows(
             out.raw(after);
         }
     }
-    count
+    rows.row_count()
 }
 
 async fn write_value(out: &mut JsonWriter, value: ValueRef<'_>) {

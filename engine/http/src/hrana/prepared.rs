@@ -4,18 +4,21 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringlite_api::{StatementKind, StatementText};
-use ringlite_node::executor;
-use ringlite_node::machine::memory::Reservation;
 use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, BatchAnswer, BatchStatement, BatchUse, Nanoseconds};
+use ringlite_replica::request::{Batch, BatchStatement, BatchUse, Nanoseconds, StatementResult};
 use ringlite_replica::rows::{PackedRows, Value};
+use ringlite_runtime::executor;
 use ringlite_session::BatchMemory;
+use ringlite_sql::memory::Reservation;
 use ringlite_syntax::statement_text::{first_keyword, is_script};
 use ringlite_syntax::tokens::{is_one_of, tokens};
 
 use super::errors::Problem;
 use super::request::{NamedArgument, Statement};
 use crate::queries::LARGE_BODY_BYTES;
+
+/// A longer text is scanned on another thread. Even a small request can name a long stored one.
+pub(super) const LONG_SQL_BYTES: usize = 32 << 10;
 
 pub(super) type Outcome = Result<Output, Problem>;
 
@@ -38,6 +41,8 @@ pub(super) enum Scope {
     Pragma,
     /// It begins a transaction that may write.
     Begin,
+    /// Any statements but those that control transactions.
+    Script,
     Other,
 }
 
@@ -55,8 +60,9 @@ impl Prepared {
     pub(super) async fn new(sql: &Arc<str>, statement: &Statement) -> Result<Self, Problem> {
         use StatementKind::{Change, Insert, Select};
         let text = classify(sql).await?;
-        let begins_read_only = begins_read_only(sql);
-        let starts_with = |keywords| is_one_of(first_keyword(sql), keywords);
+        let keyword = first_keyword(text.sql());
+        let starts_with = |keywords| is_one_of(keyword, keywords);
+        let begins_read_only = starts_with(&["BEGIN"][..]) && begins_read_only(sql);
         Ok(Self {
             statements: Arc::new([BatchStatement {
                 sql: match begins_read_only {
@@ -73,7 +79,7 @@ impl Prepared {
             kind: text.kind(),
             scope: match text.kind() {
                 Select | Insert | Change => Scope::Rows,
-                _ if starts_with(&["CREATE", "ALTER", "DROP"][..]) => Scope::Schema,
+                _ if starts_with(&["CREATE", "ALTER", "DROP"]) => Scope::Schema,
                 _ if starts_with(&["PRAGMA"]) => Scope::Pragma,
                 _ if starts_with(&["BEGIN"]) && !begins_read_only => Scope::Begin,
                 _ => Scope::Other,
@@ -81,6 +87,21 @@ impl Prepared {
             has_returning: text.has_returning(),
             begins_read_only,
         })
+    }
+
+    /// Statements of a `sequence`, of which none controls a transaction.
+    pub(super) fn script(sql: Arc<str>) -> Self {
+        Self {
+            scope: Scope::Script,
+            ..Self::without_values(sql, BatchUse::Execute)
+        }
+    }
+
+    pub(super) fn plain_begin() -> Self {
+        Self {
+            scope: Scope::Begin,
+            ..Self::without_values("BEGIN".into(), BatchUse::Both)
+        }
     }
 
     pub(super) fn without_values(sql: Arc<str>, usage: BatchUse) -> Self {
@@ -95,6 +116,44 @@ impl Prepared {
             scope: Scope::Other,
             has_returning: false,
             begins_read_only: false,
+        }
+    }
+
+    pub(super) fn begins(&self) -> bool {
+        self.scope == Scope::Begin || self.begins_read_only
+    }
+
+    /// Whether it is `BEGIN IMMEDIATE` or `BEGIN EXCLUSIVE`.
+    pub(super) fn begins_with_lock(&self) -> bool {
+        let mut words = tokens(&self.statements[0].sql).filter(|token| *token != ";");
+        self.scope == Scope::Begin
+            && (words.nth(1)).is_some_and(|word| is_one_of(word, &["IMMEDIATE", "EXCLUSIVE"]))
+    }
+
+    /// Whether it is `BEGIN [DEFERRED] [TRANSACTION]`, which reads nothing and takes no lock.
+    pub(super) fn is_plain_begin(&self) -> bool {
+        let mut words = tokens(&self.statements[0].sql)
+            .filter(|token| *token != ";")
+            .peekable();
+        self.scope == Scope::Begin && {
+            for optional in ["BEGIN", "DEFERRED", "TRANSACTION"] {
+                words.next_if(|word| word.eq_ignore_ascii_case(optional));
+            }
+            words.next().is_none()
+        }
+    }
+
+    /// Whether the shard has to return or discard its rows. `None` if that makes no difference.
+    pub(super) fn usage_of_rows(&self) -> Option<BatchUse> {
+        (self.kind == StatementKind::Select || self.scope == Scope::Script).then_some(self.usage)
+    }
+
+    /// Its statement, for a longer batch. Only the text stays here.
+    pub(super) fn take(&mut self) -> BatchStatement {
+        let own = &mut Arc::make_mut(&mut self.statements)[0];
+        BatchStatement {
+            parameters: std::mem::take(&mut own.parameters),
+            ..own.clone()
         }
     }
 
@@ -116,16 +175,16 @@ impl Prepared {
 
     pub(super) fn outcome(
         &self,
-        (answer, time): (BatchAnswer, Nanoseconds),
+        (answer, time): (StatementResult, Nanoseconds),
         report: impl FnOnce(&Error),
     ) -> Outcome {
         let (changes, rowid, rows) = match answer {
-            BatchAnswer::Executed(counts) => (counts.changes, counts.last_insert_rowid, None),
-            BatchAnswer::Rows(rows) if self.has_returning => {
+            StatementResult::Executed(counts) => (counts.changes, counts.last_insert_rowid, None),
+            StatementResult::Rows(rows) if self.has_returning => {
                 (rows.row_count(), rows.last_insert_rowid, Some(rows))
             }
-            BatchAnswer::Rows(rows) => (0, 0, Some(rows)),
-            BatchAnswer::Failed(error) => {
+            StatementResult::Rows(rows) => (0, 0, Some(rows)),
+            StatementResult::Failed(error) => {
                 report(&error);
                 return Err(error.into());
             }
@@ -153,7 +212,7 @@ impl Prepared {
 }
 
 pub(super) async fn classify(sql: &Arc<str>) -> Result<StatementText, Problem> {
-    let (is_long, sql) = (sql.len() > LARGE_BODY_BYTES, Arc::clone(sql));
+    let (is_long, sql) = (sql.len() > LONG_SQL_BYTES, Arc::clone(sql));
     let classify = move || {
         StatementText::new(&sql).map_err(|error| match tokens(&sql).find(|token| *token != ";") {
             None => Problem::new("SQL_NO_STATEMENT", error.to_string()),

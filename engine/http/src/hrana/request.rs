@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64_NOPAD;
-use ringlite_node::machine::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
 use ringlite_replica::rows::Value;
+use ringlite_sql::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 
-use ringlite_node::executor;
+use ringlite_runtime::executor;
 use ringlite_syntax::statement_text::{controls_transaction, statement_starts};
 
-use crate::queries::LARGE_BODY_BYTES;
+use super::errors::Problem;
+use super::prepared::{LONG_SQL_BYTES, Prepared};
+use super::request::Statement;
 
-pub(super) enum Part {
+enum Part {
     /// One statement that begins or ends a transaction or savepoint.
     Control(Arc<str>),
     /// Consecutive statements that do not.
@@ -18,8 +20,11 @@ pub(super) enum Part {
 }
 
 /// The first part from the offset `from`, and the offset of its end.
-pub(super) async fn next_part(script: &Arc<str>, from: usize) -> Option<(Part, usize)> {
-    let (is_long, script) = (script.len() - from > LARGE_BODY_BYTES, Arc::clone(script));
+pub(super) async fn next_part(
+    script: &Arc<str>,
+    from: usize,
+) -> Option<(Result<Prepared, Problem>, usize)> {
+    let (is_long, script) = (script.len() - from > LONG_SQL_BYTES, Arc::clone(script));
     let split = move || {
         let mut starts = statement_starts(&script[from..]);
         let first = starts.next()?;
@@ -33,8 +38,13 @@ pub(super) async fn next_part(script: &Arc<str>, from: usize) -> Option<(Part, u
         };
         Some((part, script.len() - rest_bytes))
     };
-    match is_long {
+    let (part, end) = match is_long {
         true => executor::unblock(split).await,
         false => split(),
-    }
+    }?;
+    let prepared = match part {
+        Part::Control(sql) => Prepared::new(&sql, &Statement::default()).await,
+        Part::Other(sql) => Ok(Prepared::script(sql)),
+    };
+    Some((prepared, end))
 }

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use ringlite_api::StatementKind;
 use ringlite_replica::Error;
-use ringlite_replica::request::{Batch, BatchAnswer, BatchUse, Executed};
+use ringlite_replica::request::{Batch, BatchUse, StatementResult};
 use ringlite_session::{BatchMemory, BatchResults};
 
-use super::execution::Answer;
+use super::execution::{Answer, done};
 use super::prepared::{Outcome, Prepared, Scope};
 use super::request::{Condition, Parsed, Request, Sql, Statement, Step};
+use crate::pacer::Pacer;
 
 /// The statements of such a pipeline.
 pub(super) struct Stateless {
@@ -54,8 +55,10 @@ impl Stateless {
                 None
             }
             [Request::Batch(all)] if has_id => {
+                let mut pacer = Pacer::new();
                 for step in all {
                     steps.push(prepare(&step.stmt).await?);
+                    pacer.yield_if_due().await;
                 }
                 Some(commit_of(all, &steps)?)
             }
@@ -93,13 +96,13 @@ impl Stateless {
     }
 
     /// The responses to the requests of its pipeline.
-    pub(super) fn answers(
+    pub(super) async fn answers(
         &self,
         requests: &[Request],
         results: BatchResults,
         report: impl Fn(&Error),
     ) -> Vec<Answer> {
-        let mut outcomes = self.outcomes(results, report);
+        let mut outcomes = self.outcomes(results, report).await;
         let answer = |request: &Request| match request {
             Request::Execute(_) => {
                 Answer::Execute((outcomes.pop().flatten()).expect("a statement has a result"))
@@ -113,22 +116,28 @@ impl Stateless {
     }
 
     /// One for each step; `None` if its condition would have skipped it.
-    fn outcomes(&self, results: BatchResults, report: impl Fn(&Error)) -> Vec<Option<Outcome>> {
+    async fn outcomes(
+        &self,
+        results: BatchResults,
+        report: impl Fn(&Error),
+    ) -> Vec<Option<Outcome>> {
         let has_failed = ringlite_session::errors(&results).any(|at| *at != Error::ResultLost);
-        let done = || Some((BatchAnswer::Executed(Executed::default()), 0));
+        let done = || Some(done());
         // A transaction whose results are lost as a whole has still run all its steps.
-        let lost = (!has_failed).then_some((BatchAnswer::Failed(Error::ResultLost), 0));
+        let lost = (!has_failed).then_some((StatementResult::Failed(Error::ResultLost), 0));
         let mut results = results.into_iter();
-        let outcome = |(number, step): (usize, &Prepared)| {
+        let (mut outcomes, mut pacer) = (Vec::with_capacity(self.steps.len()), Pacer::new());
+        for (number, step) in self.steps.iter().enumerate() {
             let result = match self.commit {
                 Some(_) if number == 0 => done(),
                 Some(commit) if number == commit => done().filter(|_| !has_failed),
                 Some(commit) if number > commit => done().filter(|_| has_failed),
                 _ => results.next().or_else(|| lost.clone()),
             };
-            result.map(|result| step.outcome(result, &report))
-        };
-        self.steps.iter().enumerate().map(outcome).collect()
+            outcomes.push(result.map(|result| step.outcome(result, &report)));
+            pacer.yield_if_due().await;
+        }
+        outcomes
     }
 }
 

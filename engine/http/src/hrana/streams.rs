@@ -1,17 +1,18 @@
 //! The open streams of this node, and the batons that continue them.
+//!
+//! All threads share one table: its limit is per node, and a stream's large requests run on the
+//! HTTP thread while its others run on its shard.
 
-use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::rc::Rc;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ringlite_node::executor;
-use ringlite_node::users::{Rights, Users};
 use ringlite_replica::request::Account;
+use ringlite_runtime::executor;
 use ringlite_session::StreamSession;
+use ringlite_sql::users::{Permissions, Users};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::errors::Problem;
@@ -90,12 +91,16 @@ pub(super) struct Stream {
     pub(super) is_read_only: bool,
     /// Whether an error has rolled back a transaction that the client has not ended yet.
     pub(super) is_aborted: bool,
+    /// Whether the client has sent a plain BEGIN that the session has not run yet.
+    pub(super) owes_begin: bool,
 }
 
 impl Stream {
     /// As the client sees it.
     pub(super) fn in_transaction(&self) -> bool {
-        self.is_aborted || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
+        self.is_aborted
+            || self.owes_begin
+            || (self.session.as_ref()).is_some_and(StreamSession::in_transaction)
     }
 
     fn state(&self) -> State {
@@ -127,34 +132,37 @@ impl Slot {
 }
 
 #[derive(Default)]
-pub(crate) struct Streams {
-    slots: RefCell<HashMap<u128, Slot>>,
+pub(crate) struct Streams(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    slots: HashMap<u128, Slot>,
     /// The ids that were closed or replaced most recently, whose batons must not open a stream.
-    retired: RefCell<VecDeque<u128>>,
+    retired: VecDeque<u128>,
     /// The version of the users with which the idle streams were last checked.
-    users_version: Cell<u64>,
+    users_version: u64,
     /// Whether [`Streams::expire`] is running.
-    is_watched: Cell<bool>,
+    is_watched: bool,
 }
 
 /// A stream while one request runs in it. Dropping it ends the stream.
 pub(super) struct Lease {
     pub(super) stream: Stream,
     place: Option<Place>,
-    streams: Rc<Streams>,
+    streams: Arc<Streams>,
     /// The id in the request's baton.
     continued: Option<u128>,
 }
 
 /// Frees a slot unless its stream is back in it.
 struct Place {
-    streams: Rc<Streams>,
+    streams: Arc<Streams>,
     id: u128,
 }
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut slots = self.streams.slots.borrow_mut();
+        let slots = &mut self.streams.lock().slots;
         if slots.get(&self.id).is_some_and(|slot| slot.idle.is_none()) {
             slots.remove(&self.id);
         }
@@ -162,16 +170,21 @@ impl Drop for Place {
 }
 
 impl Streams {
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Takes the stream of a baton, or opens one. One that `closes` with its first request does not
     /// count towards the limit.
     pub(super) fn lease(
-        self: &Rc<Self>,
+        self: &Arc<Self>,
         users: &Arc<Users>,
         baton: Option<&str>,
         owner: (Account, &str),
         closes: bool,
     ) -> Result<Lease, Problem> {
-        if self.users_version.replace(users.version()) != users.version() {
+        let version = users.version();
+        if std::mem::replace(&mut self.lock().users_version, version) != version {
             self.end_unauthorized(users);
         }
         let baton = baton.map(Baton::from_str).transpose()?;
@@ -180,7 +193,7 @@ impl Streams {
                 let place = Some(self.place(baton.id));
                 return Ok(self.new_lease(stream, place, Some(baton)));
             }
-            if self.retired.borrow().contains(&baton.id) {
+            if self.lock().retired.contains(&baton.id) {
                 return Err(Problem::baton_reused());
             }
             if baton.state != State::Replaceable {
@@ -193,12 +206,13 @@ impl Streams {
             texts: HashMap::new(),
             is_read_only: false,
             is_aborted: false,
+            owes_begin: false,
         };
         Ok(self.new_lease(stream, place, baton))
     }
 
     fn new_lease(
-        self: &Rc<Self>,
+        self: &Arc<Self>,
         stream: Stream,
         place: Option<Place>,
         baton: Option<Baton>,
@@ -206,13 +220,13 @@ impl Streams {
         Lease {
             stream,
             place,
-            streams: Rc::clone(self),
+            streams: Arc::clone(self),
             continued: baton.map(|baton| baton.id),
         }
     }
 
     fn retire(&self, id: u128) {
-        let mut retired = self.retired.borrow_mut();
+        let retired = &mut self.lock().retired;
         if retired.len() == RETIRED_MAX {
             retired.pop_front();
         }
@@ -221,7 +235,7 @@ impl Streams {
 
     /// `None` if the stream has ended.
     fn take(&self, baton: Baton, owner: (Account, &str)) -> Result<Option<Stream>, Problem> {
-        let mut slots = self.slots.borrow_mut();
+        let slots = &mut self.lock().slots;
         let Some(slot) = slots.get_mut(&baton.id) else {
             return Ok(None);
         };
@@ -237,16 +251,17 @@ impl Streams {
     }
 
     fn add(
-        self: &Rc<Self>,
+        self: &Arc<Self>,
         users: &Arc<Users>,
         (account, database): (Account, &str),
     ) -> Result<Place, Problem> {
-        let mut slots = self.slots.borrow_mut();
+        let mut table = self.lock();
+        let slots = &mut table.slots;
         if slots.len() >= STREAMS_MAX {
             slots.retain(|_, slot| !slot.has_expired(IDLE_MAX, Duration::ZERO));
         }
         if slots.len() >= STREAMS_MAX
-            && let Some(id) = yielding(&slots, account)
+            && let Some(id) = yielding(slots, account)
         {
             slots.remove(&id);
         }
@@ -262,35 +277,39 @@ impl Streams {
         };
         let id = u128::from_le_bytes(id);
         slots.insert(id, slot);
-        if !self.is_watched.replace(true) {
-            executor::spawn(Rc::clone(self).expire(Arc::clone(users))).detach();
+        if !std::mem::replace(&mut table.is_watched, true) {
+            executor::spawn(Arc::clone(self).expire(Arc::clone(users))).detach();
         }
         Ok(self.place(id))
     }
 
-    fn place(self: &Rc<Self>, id: u128) -> Place {
-        let streams = Rc::clone(self);
+    fn place(self: &Arc<Self>, id: u128) -> Place {
+        let streams = Arc::clone(self);
         Place { streams, id }
     }
 
     /// Ends the idle streams of accounts that have lost all permissions in their database. That
     /// includes a deleted user and a changed password.
     fn end_unauthorized(&self, users: &Users) {
-        let is_allowed =
-            |slot: &Slot| users.rights(slot.account, Some(&slot.database)) != Rights::NONE;
-        let mut slots = self.slots.borrow_mut();
+        let is_allowed = |slot: &Slot| {
+            users.permissions(slot.account, Some(&slot.database)) != Permissions::NONE
+        };
+        let slots = &mut self.lock().slots;
         slots.retain(|_, slot| slot.idle.is_none() || is_allowed(slot));
     }
 
     /// Ends idle streams until none is left.
-    async fn expire(self: Rc<Self>, users: Arc<Users>) {
-        while !self.slots.borrow().is_empty() {
+    async fn expire(self: Arc<Self>, users: Arc<Users>) {
+        loop {
             executor::sleep(EXPIRY_INTERVAL).await;
             self.end_unauthorized(&users);
-            let mut slots = self.slots.borrow_mut();
-            slots.retain(|_, slot| !slot.has_expired(IDLE_MAX, REPLACEABLE_IDLE_MAX));
+            let mut table = self.lock();
+            (table.slots).retain(|_, slot| !slot.has_expired(IDLE_MAX, REPLACEABLE_IDLE_MAX));
+            if table.slots.is_empty() {
+                table.is_watched = false;
+                return;
+            }
         }
-        self.is_watched.set(false);
     }
 }
 
@@ -327,7 +346,7 @@ impl Lease {
                 .for_each(StreamSession::close);
             return None;
         };
-        let mut slots = place.streams.slots.borrow_mut();
+        let slots = &mut place.streams.lock().slots;
         let slot = slots.get_mut(&place.id)?;
         let baton = Baton {
             id: place.id,

@@ -8,8 +8,8 @@ use std::time::Duration;
 use http_body_util::BodyExt as _;
 use hyper::body::Bytes;
 use hyper::{Request, StatusCode, header};
-use ringlite_node::executor;
 use ringlite_replica::{CODE_OUTCOME_UNKNOWN, Error, ErrorKind, request::BatchUse};
+use ringlite_runtime::executor;
 use rusqlite::ffi;
 
 use super::super::parameters::Parameters;

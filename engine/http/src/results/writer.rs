@@ -14,12 +14,14 @@ use futures_lite::future::{Boxed, poll_fn};
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::{Body, Bytes, Frame};
-use ringlite_node::machine::memory::Reservation;
+use ringlite_sql::memory::Reservation;
 
 use super::super::responses::{JSON, Response, build_response};
 
 /// A response that is shorter than this has a `Content-Length`.
 const CHUNK_BYTES: usize = 32 << 10;
+/// Enough for the result of a write, or for a typical row.
+const FIRST_CAPACITY_BYTES: usize = 512;
 /// The approximate size of this module's and hyper's buffers for a streamed response.
 const STREAM_BYTES: usize = 6 * CHUNK_BYTES;
 /// Long values are encoded in slices of this size, which base64 needs to be a multiple of 3.
@@ -60,9 +62,19 @@ impl JsonWriter {
 
     /// Pauses until hyper wants more, if a chunk is full.
     pub(in super::super) async fn flush_if_full(&mut self) {
-        if self.chunk.len() < CHUNK_BYTES {
-            return;
+        if self.chunk.len() >= CHUNK_BYTES {
+            self.flush().await;
         }
+    }
+
+    /// Pauses before a value that takes long to examine. A shard produces only the first chunk.
+    pub(super) async fn flush_before(&mut self, value_bytes: usize) {
+        if value_bytes >= CHUNK_BYTES && !self.chunk.is_empty() {
+            self.flush().await;
+        }
+    }
+
+    async fn flush(&mut self) {
         let next = Vec::with_capacity(CHUNK_BYTES + 2 * SLICE_BYTES);
         exchange(&self.slot, std::mem::replace(&mut self.chunk, next));
         // No waker is needed: `Streamed` returns the chunk instead of `Pending`.
@@ -138,7 +150,7 @@ where
 {
     let slot = Slot::default();
     let mut writing: Boxed<JsonWriter> = Box::pin(write(JsonWriter {
-        chunk: Vec::with_capacity(128),
+        chunk: Vec::with_capacity(FIRST_CAPACITY_BYTES),
         indenter: is_pretty.then(Indenter::default),
         slot: Arc::clone(&slot),
     }));
@@ -151,8 +163,14 @@ where
         slot,
         _buffers: Reservation::unchecked(STREAM_BYTES),
     };
-    build_response(StatusCode::OK, JSON, "").map(|_| body.boxed_unsync())
+    let mut response = build_response(StatusCode::OK, JSON, "").map(|_| body.boxed_unsync());
+    response.extensions_mut().insert(LargeResult);
+    response
 }
+
+/// A response extension: polling the body produces its JSON, which a shard must not do.
+#[derive(Clone)]
+pub(in super::super) struct LargeResult;
 
 struct Streamed {
     writing: Option<Boxed<JsonWriter>>,

@@ -1,15 +1,15 @@
-//! LZ4 compression of data for the network, which is suspended while it does not pay.
+//! LZ4 compression of data for the network, which is suspended while it saves too little.
 
 use lz4_flex::block;
 
-/// After a failure, at most so many blocks are sent as they are before the next attempt.
+/// After a failed attempt, at most this many blocks are sent uncompressed before the next one.
 const SKIPPED_BLOCKS_MAX: u32 = 16;
 
-/// Compresses the blocks of one connection, each on its own.
+/// Compresses the blocks of one connection independently of each other.
 #[derive(Default)]
 pub(crate) struct Compressor {
     output: Vec<u8>,
-    /// How many blocks were to be skipped after the last attempt, and how many of them are left.
+    /// The number of blocks to skip after the next failed attempt, and the number left to skip now.
     pause: u32,
     skip: u32,
 }
@@ -30,7 +30,7 @@ impl Compressor {
                 Some(&self.output[..bytes])
             }
             _ => {
-                // A single failure costs no pause.
+                // A single failure causes no pause.
                 self.skip = self.pause;
                 self.pause = (self.pause * 2).clamp(1, SKIPPED_BLOCKS_MAX);
                 None

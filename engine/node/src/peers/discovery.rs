@@ -13,44 +13,44 @@ use super::handshake::{Hello, Purpose};
 use super::joining::{self, Introduction};
 use super::seeds::{Seed, Source};
 use super::{hello, link};
-use crate::client::ClientError;
-use crate::executor;
-use crate::storage::{DataDirectory, Identity, KeptPledge, StorageError};
-use crate::tls::Tls;
+use ringlite_client::ClientError;
+use ringlite_log::{DataDirectory, Identity, StorageError, StoredPledge};
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Tls;
 
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// While the name does not resolve, the pause doubles up to this.
-const ASK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(2);
-/// When a wait is mentioned first, and how often from then on.
-const TOLD_AFTER: Duration = Duration::from_secs(1);
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
+/// When a wait is first logged, and how often after that.
+const LOG_AFTER: Duration = Duration::from_secs(1);
+const LOG_EVERY: Duration = Duration::from_secs(10);
 
-/// What a node that seeks tells others of itself.
+/// The address and the proposal that a node reports to others during discovery.
 #[derive(Default)]
 pub(crate) struct Seeking(RefCell<Option<(String, Option<Proposal>)>>);
 
 impl Seeking {
-    pub(crate) fn goes_on(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.0.borrow().is_some()
     }
 
-    /// Adds it to the answer of a node that has no cluster. Nobody is a target for one that has no
-    /// members, so these fields have the proposal.
-    pub(crate) fn complete(&self, answer: Hello) -> Hello {
+    /// Adds them to the response of a node that has no cluster. Such a node has no members to name
+    /// as a target, so the target fields carry the proposal.
+    pub(crate) fn complete(&self, response: Hello) -> Hello {
         match &*self.0.borrow() {
-            Some((address, proposal)) if answer.cluster == 0 => Hello {
+            Some((address, proposal)) if response.cluster == 0 => Hello {
                 address: address.clone(),
                 target: NodeId(proposal.map_or(0, |proposal| proposal.view)),
                 target_incarnation: proposal.map_or(0, |proposal| proposal.attempt),
-                ..answer
+                ..response
             },
-            _ => answer,
+            _ => response,
         }
     }
 }
 
-/// What the hello of a node says.
-fn answer_in(hello: &Hello) -> Answer {
+/// Interprets a node's hello for the [`Seeker`].
+fn interpret(hello: &Hello) -> Answer {
     if hello.cluster != 0 {
         return Answer::Member {
             incarnation: hello.incarnation,
@@ -72,7 +72,7 @@ fn answer_in(hello: &Hello) -> Answer {
     }
 }
 
-/// How a node looks for its cluster.
+/// The settings with which a node discovers its cluster.
 pub(crate) struct Discovery<'a> {
     pub(crate) source: &'a Source,
     pub(crate) expected: usize,
@@ -80,65 +80,70 @@ pub(crate) struct Discovery<'a> {
     pub(crate) tls: Option<&'a Arc<Tls>>,
 }
 
-/// What one look at the name has brought.
+/// The result of one lookup of the name, and of querying each address.
 struct Round {
-    /// Why the name leads nowhere.
-    unknown: Option<std::io::Error>,
-    heard: Vec<(Seed, std::io::Result<Hello>)>,
+    /// The error, if the name does not resolve.
+    lookup_error: Option<std::io::Error>,
+    responses: Vec<(Seed, std::io::Result<Hello>)>,
 }
 
 impl Round {
     /// A dual-stack name has an address of each IP version for every node, but the nodes may listen
-    /// on one version only. Addresses of a version on which no node answers are not waited for.
+    /// on one version only. Addresses of a version on which no node responds are not waited for.
     fn drop_unused_ip_version(&mut self) {
         let is_ipv4 = |seed: &Seed| Some(seed.address.parse::<SocketAddr>().ok()?.is_ipv4());
-        let answered = self.heard.iter().filter(|(_, hello)| hello.is_ok());
-        let used: Vec<bool> = answered.filter_map(|(seed, _)| is_ipv4(seed)).collect();
+        let responded = self.responses.iter().filter(|(_, hello)| hello.is_ok());
+        let used: Vec<bool> = responded.filter_map(|(seed, _)| is_ipv4(seed)).collect();
         if !used.is_empty() {
             let is_used = |version| used.contains(&version);
-            self.heard
+            self.responses
                 .retain(|(seed, _)| is_ipv4(seed).is_none_or(is_used));
         }
     }
 
     fn answers(&self) -> Vec<Answer> {
-        let hellos = self.heard.iter().map(|(_, hello)| hello.as_ref());
+        let hellos = self.responses.iter().map(|(_, hello)| hello.as_ref());
         hellos
-            .map(|hello| hello.map_or(Answer::None, answer_in))
+            .map(|hello| hello.map_or(Answer::None, interpret))
             .collect()
     }
 
-    /// Where members of a cluster are.
+    /// The addresses of the nodes that already belong to a cluster.
     fn members(&self) -> Vec<String> {
         let member = |(seed, hello): &(Seed, std::io::Result<Hello>)| {
             let hello = hello.as_ref().ok().filter(|hello| hello.cluster != 0)?;
             Some(seed.address_of(&hello.address).to_owned())
         };
-        self.heard.iter().filter_map(member).collect()
+        self.responses.iter().filter_map(member).collect()
     }
 
-    /// The places that were asked, each with what is wrong there.
-    fn places(&self) -> String {
+    /// Lists the queried addresses, each with its problem if it has one.
+    fn describe_addresses(&self) -> String {
         let place = |(seed, hello): &(Seed, std::io::Result<Hello>)| match hello {
             Err(error) => format!("{} (no answer: {error})", seed.address),
-            Ok(hello) if answer_in(hello) == Answer::None => {
+            Ok(hello) if interpret(hello) == Answer::None => {
                 format!("{} (started without --discover)", seed.address)
             }
             Ok(_) => seed.address.clone(),
         };
-        match (&self.unknown, self.heard.is_empty()) {
+        match (&self.lookup_error, self.responses.is_empty()) {
             (Some(error), true) => format!("nothing ({error})"),
-            _ => self.heard.iter().map(place).collect::<Vec<_>>().join(", "),
+            _ => self
+                .responses
+                .iter()
+                .map(place)
+                .collect::<Vec<_>>()
+                .join(", "),
         }
     }
 }
 
 impl Discovery<'_> {
-    /// Goes on until the node has a cluster, and returns the completed identity, or the refusal of
-    /// a leader. Nobody may be answered before that identity is durable.
+    /// Runs until the node has a cluster, and returns the completed identity, or a leader's
+    /// rejection. The identity must be durable before the node uses it in any response.
     ///
     /// # Errors
-    /// A pledge cannot be kept.
+    /// A pledge cannot be saved.
     pub(crate) async fn run(
         &self,
         directory: &mut DataDirectory,
@@ -152,74 +157,79 @@ impl Discovery<'_> {
         let (shards, random) = (identity.shards.max(1), directory.random()?);
         let pledge = identity.pledge.as_ref().map(Pledge::from);
         let mut seeker = Seeker::new(own.clone(), self.expected, shards, pledge, random);
-        let show = |seeker: &Seeker| {
+        let publish = |seeker: &Seeker| {
             seeking
                 .0
                 .replace(Some((own.address.clone(), seeker.proposal())));
         };
-        show(&seeker);
-        let mut told_at = Instant::now() + TOLD_AFTER;
-        let mut pause = ASK_AGAIN_AFTER;
+        publish(&seeker);
+        let mut log_at = Instant::now() + LOG_AFTER;
+        let mut pause = RETRY_AFTER;
         loop {
-            let round = self.ask(directory.identity(), seeker.pledge()).await;
+            let round = self.query(directory.identity(), seeker.pledge()).await;
             let decision = seeker.decide(&round.answers());
             if decision == Decision::KeepPledge {
-                directory.keep_pledge(seeker.pledge().map(KeptPledge::from))?;
+                directory.save_pledge(seeker.pledge().map(StoredPledge::from))?;
             }
-            show(&seeker);
+            publish(&seeker);
             let identity = directory.identity();
-            let waits = match decision {
+            let awaited = match decision {
                 Decision::KeepPledge => continue,
-                Decision::Found(pledge) => return Ok(Ok(founder(identity, &pledge, shards))),
+                Decision::Bootstrap(pledge) => {
+                    return Ok(Ok(initial_identity(identity, &pledge, shards)));
+                }
                 Decision::Wait(obstacle) => self.explain(&obstacle),
                 Decision::Join => {
                     let members = round.members();
                     match joining::introduce(identity, self.introduction, &members, self.tls).await
                     {
-                        Err(error) if joining::may_pass(&error) => {
+                        Err(error) if joining::is_retryable(&error) => {
                             format!("admission to the cluster: {error}")
                         }
                         joined => return Ok(joined),
                     }
                 }
             };
-            if Instant::now() >= told_at {
-                told_at = Instant::now() + TOLD_EVERY;
-                let (source, places) = (self.source, round.places());
-                info!("{source} resolves to {places}; waiting for {waits}");
+            if Instant::now() >= log_at {
+                log_at = Instant::now() + LOG_EVERY;
+                let (source, describe_addresses) = (self.source, round.describe_addresses());
+                info!("{source} resolves to {describe_addresses}; waiting for {awaited}");
             }
-            pause = match round.unknown {
-                Some(_) => ASK_AGAIN_AFTER_MAX.min(pause * 2),
-                None => ASK_AGAIN_AFTER,
+            pause = match round.lookup_error {
+                Some(_) => RETRY_AFTER_MAX.min(pause * 2),
+                None => RETRY_AFTER,
             };
             executor::sleep(pause).await;
         }
     }
 
-    /// Asks all who are found, at the same time.
-    async fn ask(&self, identity: &Identity, pledge: Option<&Pledge>) -> Round {
-        let (mut seeds, unknown) = match self.source.look_up().await {
+    /// Queries all addresses of the name concurrently.
+    async fn query(&self, identity: &Identity, pledge: Option<&Pledge>) -> Round {
+        let (mut seeds, lookup_error) = match self.source.look_up().await {
             Ok(seeds) => (seeds, None),
             Err(error) => (Vec::new(), Some(error)),
         };
         let proposer = pledge.map(|pledge| Seed::at(&pledge.proposer().address));
         seeds.extend(proposer.filter(|proposer| !seeds.contains(proposer)));
-        let asks = Hello {
+        let request = Hello {
             address: self.introduction.address.clone(),
             ..hello(identity, NodeId(0), Purpose::Formation)
         };
-        let ask = |seed: Seed| {
-            let (asks, tls) = (asks.clone(), self.tls.cloned());
+        let query = |seed: Seed| {
+            let (request, tls) = (request.clone(), self.tls.cloned());
             executor::spawn(async move {
-                let dialled = link::dial_at(&seed, &asks, tls.as_ref()).await;
-                (seed, dialled.map(|(_, answer)| answer))
+                let dialled = link::dial_at(&seed, &request, tls.as_ref()).await;
+                (seed, dialled.map(|(_, response)| response))
             })
         };
-        let mut heard = Vec::new();
-        for asked in seeds.into_iter().map(ask).collect::<Vec<_>>() {
-            heard.push(asked.await);
+        let mut responses = Vec::new();
+        for task in seeds.into_iter().map(query).collect::<Vec<_>>() {
+            responses.push(task.await);
         }
-        let mut round = Round { unknown, heard };
+        let mut round = Round {
+            lookup_error,
+            responses,
+        };
         round.drop_unused_ip_version();
         round
     }
@@ -263,13 +273,13 @@ impl Discovery<'_> {
     }
 }
 
-/// The identity of a node that is one of the first members of a cluster.
-fn founder(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
+/// The identity of one of a cluster's initial members.
+fn initial_identity(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
     let mut formed = newcomer.clone();
-    formed.members = KeptPledge::from(pledge).founders;
+    formed.members = StoredPledge::from(pledge).founders;
     let mut members = formed.members.iter();
     let own = members.find(|member| member.incarnation == newcomer.incarnation);
-    formed.node = own.expect("a founder is one of the founders").id;
+    formed.node = own.expect("this node is one of the initial members").id;
     formed.cluster = Some(pledge.cluster());
     (formed.joins, formed.shards) = (false, shards);
     (formed.pledge, formed.gave_way) = (None, None);
@@ -285,11 +295,11 @@ fn founder(newcomer: &Identity, pledge: &Pledge, shards: u32) -> Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Claim;
+    use ringlite_log::Claim;
 
-    /// Its next start would set its data aside.
+    /// Otherwise its next start would set its data aside.
     #[test]
-    fn a_founder_has_given_way_to_nobody() {
+    fn an_initial_member_keeps_no_claim_of_an_older_cluster() {
         let mut newcomer = Identity::new(NodeId(0), 7, Vec::new());
         newcomer.gave_way = Some(Claim {
             member: "old:1".into(),
@@ -307,7 +317,7 @@ mod tests {
             },
             founders: founders.into(),
         };
-        let formed = founder(&newcomer, &pledge, 1);
+        let formed = initial_identity(&newcomer, &pledge, 1);
         assert_eq!((formed.node, formed.gave_way), (2, None));
     }
 }

@@ -1,58 +1,64 @@
-//! Collects evidence that this node's cluster duplicates an older one, and must [stop](gives_way).
+//! Collects evidence that this node's cluster [duplicates](is_duplicate) an older one.
 //!
-//! A node is *recognised* if its data directory is young, and a member of another cluster calls it
-//! as one of its own, having known a node in the same directory of the same machine. One such node
-//! proves little: its machine may have been reused. A cluster of several stops only if all of
-//! its members are recognised. Each recognised member tells the others, and the answer says whether
-//! they are too. So no member stops before all others know about it.
+//! A node is *recognised* if its data directory is young, and a member of another cluster connects
+//! to it as one of that cluster's members, having known a node in the same directory of the same
+//! machine. One such node proves little, since its machine may have been reused. A cluster of
+//! several nodes stops only if all of its members are recognised. Each recognised member notifies
+//! the others, and each response reports whether its sender is recognised too. So no member stops
+//! before all others have been informed.
 
 use std::collections::BTreeSet;
 
 use ringlite_raft::NodeId;
-use ringlite_replica::{Caller, OwnCluster, gives_way, is_young};
+use ringlite_replica::{Caller, OwnCluster, is_duplicate, is_young};
 
 use super::handshake::{Hello, Purpose};
-use crate::storage::{Claim, Identity};
+use ringlite_log::{Claim, Identity};
 
 /// Which members of this node's cluster are recognised by another cluster.
 #[derive(Default)]
 pub(crate) struct Recognition {
-    /// The claim to this node, if it is recognised.
+    /// The other cluster's claim to this node, if this node is recognised.
     pub(crate) own: Option<Claim>,
     pub(crate) others: BTreeSet<NodeId>,
 }
 
-/// To whom the node, whose cluster has so many members, has to give way, if `asks` comes from
-/// there. It takes its old place by itself only if the callers have known a node in the same
-/// directory of the same machine.
-pub(crate) fn claim(identity: &Identity, members: usize, asks: &Hello, now: u64) -> Option<Claim> {
+/// The claim of the cluster that sent `request`, if this node, whose own cluster has `members`
+/// members, must yield to it. The node rejoins as its former self automatically only if that
+/// cluster has known a node in the same directory of the same machine.
+pub(crate) fn claim(
+    identity: &Identity,
+    members: usize,
+    request: &Hello,
+    now: u64,
+) -> Option<Claim> {
     let own = OwnCluster {
         cluster: identity.cluster.unwrap_or(0),
         begun: identity.begun,
         members,
     };
-    gives_way(&own, &caller(asks), now).then(|| claim_in(asks, identity))
+    is_duplicate(&own, &caller(request), now).then(|| claim_in(request, identity))
 }
 
 /// The caller's claim, if it recognises this node.
-pub(crate) fn recognition(identity: &Identity, asks: &Hello, now: u64) -> Option<Claim> {
+pub(crate) fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Claim> {
     let is_recognised = is_young(identity.created, now)
-        && caller(asks).claims_from(identity.cluster.unwrap_or(0))
-        && asks.home == identity.home;
-    is_recognised.then(|| claim_in(asks, identity))
+        && caller(request).claims_from(identity.cluster.unwrap_or(0))
+        && request.home == identity.home;
+    is_recognised.then(|| claim_in(request, identity))
 }
 
-fn caller(asks: &Hello) -> Caller {
+fn caller(request: &Hello) -> Caller {
     Caller {
-        cluster: asks.cluster,
-        means_member: asks.purpose == Purpose::Link && asks.target_incarnation != 0,
+        cluster: request.cluster,
+        means_member: request.purpose == Purpose::Link && request.target_incarnation != 0,
     }
 }
 
-fn claim_in(asks: &Hello, identity: &Identity) -> Claim {
+fn claim_in(request: &Hello, identity: &Identity) -> Claim {
     Claim {
-        member: asks.address.clone(),
-        is_of_this_directory: asks.home == identity.home,
+        member: request.address.clone(),
+        is_of_this_directory: request.home == identity.home,
         incarnation: identity.incarnation,
     }
 }
@@ -65,7 +71,7 @@ mod tests {
     const BEGUN: u64 = 1_000_000;
 
     #[test]
-    fn a_link_to_a_member_is_a_claim_and_a_look_around_is_none() {
+    fn a_link_to_a_member_is_a_claim_but_a_probe_is_not() {
         let mut stranger = Identity::new(NodeId(1), 77, Vec::new());
         stranger.cluster = Some(7);
         stranger.begun = BEGUN;
@@ -78,7 +84,7 @@ mod tests {
             address: "b:1".into(),
             ..hello(&caller, NodeId(1), Purpose::Link)
         };
-        let claimed = |asks: &Hello| claim(&stranger, 1, asks, BEGUN);
+        let claimed = |request: &Hello| claim(&stranger, 1, request, BEGUN);
         let of_this_directory = claimed(&call).unwrap();
         assert_eq!(of_this_directory.member, "b:1");
         assert!(of_this_directory.is_of_this_directory);
@@ -93,14 +99,14 @@ mod tests {
         assert!(recognition(&young, &from_elsewhere, BEGUN).is_none());
         assert!(recognition(&young, &call, BEGUN + 3_600).is_none());
         assert!(recognition(&stranger, &call, BEGUN).is_none());
-        let looks = Hello {
+        let probe = Hello {
             target_incarnation: 0,
             ..call.clone()
         };
-        let forms = Hello {
+        let formation = Hello {
             purpose: Purpose::Formation,
             ..call
         };
-        assert!(claimed(&looks).is_none() && claimed(&forms).is_none());
+        assert!(claimed(&probe).is_none() && claimed(&formation).is_none());
     }
 }

@@ -19,30 +19,30 @@ use xxhash_rust::xxh3::Xxh3;
 use super::handshake::{Hello, Purpose, Verdict};
 use super::hello;
 use super::link::dial;
-use crate::executor;
-use crate::storage::{Identity, KnownMember};
-use crate::tls::Tls;
+use ringlite_log::{Identity, KnownMember};
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Tls;
 
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(30);
-/// How often the wait is mentioned.
-const REMIND_AFTER_ROUNDS: u32 = 100;
+const RETRY_AFTER: Duration = Duration::from_millis(30);
+/// How often the wait is logged, in rounds.
+const LOG_EVERY_ROUNDS: u32 = 100;
 
-/// Why a node may not take part.
+/// Why a node cannot take part in the bootstrap.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FormationError {
-    /// The others know this node with another directory.
+    /// The other members know this node with a different directory.
     #[error(
         "this data directory is empty, but {peer} reports that the cluster has started before with \
          node {}: its old directory may have voted, so it must not start empty under the same id \
          (restore the old directory, or remove the member and join a new one)", node.0
     )]
-    Amnesia { peer: NodeAddress, node: NodeId },
+    DirectoryLost { peer: NodeAddress, node: NodeId },
     /// A member is configured differently.
     #[error("{peer} refuses this node: {verdict}; check --id and --cluster on both")]
-    Refused { peer: NodeAddress, verdict: Verdict },
+    Rejected { peer: NodeAddress, verdict: Verdict },
 }
 
-/// Asks all members until the cluster has formed, and returns the completed identity.
+/// Queries all members until the cluster has formed, and returns the completed identity.
 pub(crate) async fn form(
     identity: &RefCell<Identity>,
     tls: Option<&Arc<Tls>>,
@@ -65,20 +65,20 @@ pub(crate) async fn form(
             if incarnations.contains_key(&member.id.0) {
                 continue;
             }
-            let asks = Hello {
+            let request = Hello {
                 address: own_address.clone(),
                 ..hello(&own, member.id, Purpose::Formation)
             };
-            let Ok((_, answer)) = dial(member, &asks, tls).await else {
+            let Ok((_, response)) = dial(member, &request, tls).await else {
                 continue;
             };
-            if let Some(incarnation) = incarnation_from(&own, member, &answer)? {
+            if let Some(incarnation) = incarnation_from(&own, member, &response)? {
                 incarnations.insert(member.id.0, incarnation);
             }
         }
         if incarnations.len() < members.len() {
             round += 1;
-            if round % REMIND_AFTER_ROUNDS == 0 {
+            if round % LOG_EVERY_ROUNDS == 0 {
                 let missing = members
                     .iter()
                     .filter(|member| !incarnations.contains_key(&member.id.0))
@@ -88,7 +88,7 @@ pub(crate) async fn form(
                     missing.collect::<Vec<_>>().join(", ")
                 );
             }
-            executor::sleep(ASK_AGAIN_AFTER).await;
+            executor::sleep(RETRY_AFTER).await;
         }
     }
     let mut formed = own;
@@ -99,55 +99,58 @@ pub(crate) async fn form(
     Ok(formed)
 }
 
-/// What an answer tells of the member's incarnation.
+/// The member's incarnation, if its response has one.
 fn incarnation_from(
     own: &Identity,
     member: &NodeAddress,
-    answer: &Hello,
+    response: &Hello,
 ) -> Result<Option<u64>, FormationError> {
-    match answer.verdict {
+    match response.verdict {
         Verdict::None => Ok(None),
-        Verdict::Welcome | Verdict::NotFormed => Ok(Some(answer.incarnation)),
-        Verdict::OtherIncarnation => Err(FormationError::Amnesia {
+        Verdict::Accepted | Verdict::NotFormed => Ok(Some(response.incarnation)),
+        Verdict::OtherIncarnation => Err(FormationError::DirectoryLost {
             peer: member.clone(),
             node: NodeId(own.node),
         }),
-        verdict => Err(FormationError::Refused {
+        verdict => Err(FormationError::Rejected {
             peer: member.clone(),
             verdict,
         }),
     }
 }
 
-/// What a node answers whose shard has not started yet.
-pub(crate) fn answer_while_forming(identity: &Identity, asks: &Hello) -> Hello {
-    let is_member = |member: &KnownMember| member.id == asks.sender.0;
-    let answer = hello(identity, asks.sender, asks.purpose);
-    let verdict = if !asks.has_common_version(&answer) {
+/// The response of a node whose shard has not started yet.
+pub(crate) fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
+    let is_member = |member: &KnownMember| member.id == request.sender.0;
+    let response = hello(identity, request.sender, request.purpose);
+    let verdict = if !request.has_common_version(&response) {
         Verdict::NoCommonVersion
-    } else if identity.joins || asks.purpose == Purpose::Link {
-        // Who is a member is for the log to say, which is not read yet.
+    } else if identity.joins || request.purpose == Purpose::Link {
+        // Membership is defined by the log, which has not been read yet.
         Verdict::NotFormed
-    } else if asks.target.0 != identity.node {
+    } else if request.target.0 != identity.node {
         Verdict::NotMe
     } else if !identity.members.iter().any(is_member) {
         Verdict::NotMember
-    } else if u32::from(asks.shards) != identity.shards {
+    } else if u32::from(request.shards) != identity.shards {
         Verdict::OtherShards
-    } else if identity.cluster.is_some() && asks.purpose == Purpose::Formation {
-        // It has formed the cluster already, with the members that it knows.
-        match identity.incarnation_of(asks.sender) {
-            known if known == asks.incarnation => Verdict::Welcome,
+    } else if identity.cluster.is_some() && request.purpose == Purpose::Formation {
+        // This node has already formed the cluster, with the incarnations that it knows.
+        match identity.incarnation_of(request.sender) {
+            known if known == request.incarnation => Verdict::Accepted,
             _ => Verdict::OtherIncarnation,
         }
     } else {
-        // Nobody's incarnation is known for certain yet, and so none can be wrong.
+        // No incarnation is confirmed yet, so none can be rejected.
         Verdict::NotFormed
     };
-    Hello { verdict, ..answer }
+    Hello {
+        verdict,
+        ..response
+    }
 }
 
-/// The id of the cluster of these incarnations: the same wherever it is computed.
+/// Derives the cluster's id from its members' incarnations. Every node computes the same id.
 pub(crate) fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
     let mut hash = Xxh3::new();
     for (node, incarnation) in incarnations {
@@ -158,5 +161,5 @@ pub(crate) fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
     hash.digest128().max(1)
 }
 
-/// An identity that answers hellos while it may still change.
+/// An identity that is used to respond to hellos while it may still change.
 pub(crate) type SharedIdentity = Rc<RefCell<Identity>>;

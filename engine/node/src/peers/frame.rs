@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! leader                                  member
-//!   Offer: what it consists of     ->
-//!                                  <-     Resume: from where on     (or Done, or Refused)
+//!   Offer: the snapshot's head     ->
+//!                                  <-     Resume: the position      (or Done, or Refused)
 //!   Chunk, Chunk, FileEnd, ...     ->
 //!                                  <-     Received, Received, ...
 //!   End: the targets               ->
@@ -14,12 +14,12 @@
 //! sends Hashes ahead of the transfer. The leader then sends a Delta in place of each Chunk.
 //!
 //! ```text
-//! a node with damaged pages                any other
+//! a node with corrupt pages                another node
 //!   AskPages                       ->
 //!                                  <-     Pages                     (or Refused)
 //! ```
 
-pub mod delta;
+pub(crate) mod delta;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use delta::{BlockHash, Delta};
@@ -29,90 +29,111 @@ use ringlite_replica::writes::SavedWrites;
 use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
 use ringlite_vfs::{PageNumber, PageSize, validate_database_name};
 
-use crate::storage::Position;
+use ringlite_log::Position;
 
 const VERSION: u16 = 1;
-/// Where frames have a word for a shard. The hello of their connection names it for all of them.
+/// The value of the header's shard field. The connection's hello names the shard for all frames.
 const SHARD: u32 = 0;
 const HEADER_BYTES: usize = 16;
-/// A head of some hundred thousand databases; everything else is far shorter.
+/// Enough for a head with several hundred thousand databases. All other frames are far shorter.
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// Of one chunk. Each is read, checked and written in one piece, the core being busy with one for
-/// some ten microseconds.
+/// The largest chunk. Each is read, verified and written as a unit, and occupies the event loop for
+/// some tens of microseconds.
 pub(crate) const CHUNK_BYTES_MAX: usize = 128 << 10;
-/// Of the words of a refusal.
+/// The longest reason for a rejection.
 const REASON_BYTES_MAX: usize = 1 << 10;
 
-/// One frame. Files are named by their place in the list of the head.
+/// One frame. Files are identified by their position in the head's list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// What the snapshot consists of.
+    /// The head of the snapshot, which lists its contents.
     Offer(SnapshotHead),
     /// The next bytes of a file.
     Chunk {
-        /// Which file.
+        /// The file's number.
         file: u32,
+        /// The offset of the data in the file.
         offset: u64,
+        /// The data.
         bytes: Bytes,
     },
-    /// A file is `bytes` long.
+    /// The end of a file.
     FileEnd {
-        /// Which file.
+        /// The file's number.
         file: u32,
+        /// The file's length.
         bytes: u64,
     },
-    /// Its database was dropped meanwhile, so that there will be no file.
+    /// The file's database was dropped during the transfer, so the file will not be sent.
     FileGone {
-        /// Which file.
+        /// The file's number.
         file: u32,
     },
     /// All files were sent.
     End {
-        /// The targets of the databases, now that their files have been read, in order.
+        /// The targets of the databases after their files were read, in order.
         targets: Vec<LogIndex>,
     },
-    /// From where on the member wants the files.
+    /// The position from which the member needs the files.
     Resume(Position),
-    /// So many bytes of files have arrived on this connection, counted after expansion.
-    Received { bytes: u64 },
-    /// The member has installed it, or needs it no longer.
+    /// Acknowledges the data that has arrived on this connection.
+    Received {
+        /// The total bytes of files, counted after expansion.
+        bytes: u64,
+    },
+    /// The member has installed the snapshot, or no longer needs it.
     Done,
-    /// The member cannot take it, or has no pages to give.
-    Refused { reason: String },
-    /// A question: how are these pages of a database, at `index_min` or later?
+    /// The member rejects the snapshot, or cannot provide the requested pages.
+    Refused {
+        /// A message for the log of the other node.
+        reason: String,
+    },
+    /// Requests pages of a database.
     AskPages {
+        /// The database's id.
         database: DatabaseId,
+        /// The pages must be as of this index or a later one.
         index_min: LogIndex,
+        /// The requested pages.
         numbers: Vec<PageNumber>,
     },
-    /// The answer: the pages are like this at the index `applied`.
+    /// The response to [`Frame::AskPages`].
     Pages {
+        /// The index as of which the pages were read.
         applied: LogIndex,
+        /// The size of each page.
         page_size: PageSize,
+        /// The requested pages that the node has.
         pages: Vec<(PageNumber, Bytes)>,
     },
     /// As [`Frame::Resume`], and the member will send hashes.
     Compare(Position),
     /// The hashes of consecutive blocks of the member's own file.
     Hashes {
+        /// The position of the first block.
         at: Position,
         /// No more hashes of this file follow.
         is_last: bool,
+        /// One hash for each block.
         hashes: Vec<BlockHash>,
     },
     /// The next bytes of a file, for a member that sends hashes.
     Delta(Delta),
 }
 
-/// Why bytes are no frame.
+/// Why bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
+    /// The length does not match the body, or exceeds the limit.
     #[error("a frame's length is wrong or exceeds the limit")]
     Length,
+    /// The checksum does not match.
     #[error("frame checksum mismatch")]
     Checksum,
+    /// The version or the type is unknown.
     #[error("unknown frame version or type")]
     Unknown,
+    /// A field is missing or invalid.
     #[error("a frame has an invalid field")]
     Content,
 }
@@ -124,6 +145,7 @@ impl From<FrameError> for std::io::Error {
 }
 
 impl Frame {
+    /// Encodes the frame with its header.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = begin(self.type_byte());
         match self {
@@ -216,10 +238,10 @@ impl Frame {
         decode_body(type_byte, body).unwrap_or(Err(FrameError::Content))
     }
 
-    /// Reads a frame that `bytes` consist of.
+    /// Decodes a frame that occupies all of `bytes`.
     ///
     /// # Errors
-    /// They are none.
+    /// The bytes are not a valid frame.
     pub fn from_bytes(bytes: &[u8]) -> Result<Frame, FrameError> {
         let (header, body) = bytes.split_first_chunk().ok_or(FrameError::Length)?;
         if (&header[..4]).get_u32_le() as usize != body.len() {
@@ -229,6 +251,9 @@ impl Frame {
     }
 
     /// Reads the next frame.
+    ///
+    /// # Errors
+    /// The stream fails or ends, or the frame is invalid.
     pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Frame> {
         let mut header = [0; HEADER_BYTES];
         stream.read_exact(&mut header).await?;
@@ -266,7 +291,7 @@ fn checksum(header: &[u8], body: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// `None`: it is too short.
+/// Returns `None` if the body is truncated or has an invalid field.
 fn decode_body(type_byte: u8, mut body: Bytes) -> Option<Result<Frame, FrameError>> {
     let frame = match type_byte {
         1 => Frame::Offer(take_head(&mut body)?),
@@ -403,7 +428,7 @@ fn take_delta(body: &mut Bytes) -> Option<Delta> {
     is_valid.then_some(delta)
 }
 
-/// Writes a head, which is also what a member keeps beside the files.
+/// Encodes a head. A member also stores these bytes with the staged files.
 pub(crate) fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
     let configuration = head.configuration.encode();
     out.put_u64_le(head.id.term.0);
@@ -425,8 +450,8 @@ pub(crate) fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
     out.put_slice(head.writes.as_bytes());
 }
 
-/// Reads a head; `None` if it is none. What it names can be installed: the names are those of files
-/// that a database may have, and none is there twice.
+/// Decodes a head; `None` if it is invalid. A valid head can be installed: its names are valid and
+/// unique database names.
 pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
     let id = SnapshotId {
         term: Term(body.try_get_u64_le().ok()?),
@@ -446,7 +471,7 @@ pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
     }
     let mut names: Vec<&str> = databases.iter().map(|file| file.name.as_str()).collect();
     names.sort_unstable();
-    let is_sound = id.term >= base.term
+    let is_valid = id.term >= base.term
         && base.index > LogIndex::ZERO
         && base.term > Term(0)
         && [id.term, base.term].iter().all(|term| *term <= Term::MAX)
@@ -454,7 +479,7 @@ pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
         && !configuration.members().is_empty()
         && names.windows(2).all(|pair| pair[0] != pair[1])
         && databases.windows(2).all(|pair| pair[0].id < pair[1].id);
-    is_sound.then_some(SnapshotHead {
+    is_valid.then_some(SnapshotHead {
         id,
         base,
         configuration,
@@ -473,8 +498,8 @@ fn take_database(body: &mut Bytes) -> Option<DatabaseFile> {
     let name = take(body, usize::from(name_bytes))?;
     let name = String::from_utf8(name.into()).ok()?;
     validate_database_name(&name).ok()?;
-    let is_sound = zero == 0 && applied <= target && target <= LogIndex::MAX;
-    is_sound.then_some(DatabaseFile {
+    let is_valid = zero == 0 && applied <= target && target <= LogIndex::MAX;
+    is_valid.then_some(DatabaseFile {
         id,
         name,
         page_size,

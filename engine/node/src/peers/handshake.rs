@@ -1,20 +1,20 @@
 //! The handshake in which two nodes identify themselves and accept or reject the connection.
 //!
-//! The dialling node sends a [`Hello`], the other answers with one that has a [`Verdict`]. The
-//! magic differs from every version word of the client protocol, so that one port serves both.
+//! The connecting node sends a [`Hello`], and the other responds with one that has a [`Verdict`].
+//! The magic number differs from every version word of the client protocol, so one port serves
+//! both.
 
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::member::ADDRESS_BYTES_MAX;
 
-/// Begins every connection between nodes.
+/// The first bytes of every connection between nodes.
 pub(crate) const PEER_MAGIC: [u8; 8] = *b"RNGLPEER";
-/// The bytes of a hello, magic included.
+/// The size of a hello, including the magic number.
 pub(crate) const HELLO_BYTES: usize = 352;
 
-/// The version of the protocol between nodes that goes with a format level. A node speaks those
-/// from the level that its cluster has reached to the highest one that it understands. So a node
-/// that is too old finds no common version, whoever of the two dials, and also if it does not know
-/// of levels.
+/// The peer protocol version that corresponds to a format level. A node supports the versions from
+/// the level that its cluster has reached to the highest level that it understands. So a node that
+/// is too old finds no common version, whichever side connects, even if it predates format levels.
 pub(crate) const fn version_at(level: FormatLevel) -> u16 {
     level.0.saturating_add(1)
 }
@@ -43,44 +43,44 @@ const FLAG_LACKS_CAPTURE: u16 = 1 << 15;
 /// Why a node connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// To send consensus messages.
     Link = 1,
-    /// To learn at its first start who else starts for the first time.
+    /// To find out, at a node's first start, which other nodes are also starting for the first
+    /// time.
     Formation = 2,
     /// To send a snapshot.
     Snapshot = 3,
-    /// To ask for pages of a database.
+    /// To request pages of a database.
     Pages = 4,
-    /// To report that another cluster has recognised the sender. It is welcome
-    /// if the same holds for the receiver.
+    /// To report that another cluster has recognised the sender. The report is accepted if the
+    /// receiver is recognised too.
     Recognised = 5,
 }
 
-/// What the other node thinks of it.
+/// The responding node's decision on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub enum Verdict {
-    /// A hello that asks has no verdict.
+pub(crate) enum Verdict {
+    /// The value in a request.
     None = 0,
-    /// The asking node may go on.
-    Welcome = 1,
-    /// The answering node has not formed its cluster yet; try again.
+    /// The connection is accepted.
+    Accepted = 1,
+    /// The responding node has not formed its cluster yet; the other should retry.
     NotFormed = 2,
-    /// The asking node belongs to another cluster.
+    /// The connecting node belongs to another cluster.
     OtherCluster = 3,
-    /// The answering node is not the one that was meant.
+    /// The responding node is not the intended target.
     NotMe = 4,
-    /// The asking node is no member.
+    /// The connecting node is not a member.
     NotMember = 5,
-    /// The asking node's directory is not the one that its id belongs to.
+    /// The connecting node's directory is not the one that belongs to its id.
     OtherIncarnation = 6,
     /// The two nodes have no version of the protocol in common.
     NoCommonVersion = 7,
-    /// The two nodes load different extensions of SQLite.
+    /// The two nodes load different SQLite extensions.
     OtherExtensions = 8,
-    /// One of the two nodes answers reads under leases and the other does not, or their election
-    /// timeouts differ.
+    /// Only one of the two nodes serves reads under leases, or their election timeouts differ.
     OtherLeases = 9,
     /// The two nodes have different numbers of shards.
     OtherShards = 10,
@@ -91,7 +91,7 @@ impl std::fmt::Display for Verdict {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
             Self::None => "no reason given",
-            Self::Welcome => "the connection was accepted",
+            Self::Accepted => "the connection was accepted",
             Self::NotFormed => "it is still starting",
             Self::OtherCluster => {
                 "the two nodes belong to different clusters, perhaps because `ringlite recover` \
@@ -125,47 +125,47 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-/// What a node says of itself, and of the node it talks to.
+/// A handshake message, which describes its sender and the intended receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hello {
+pub(crate) struct Hello {
     /// See [`version_at`].
     pub(crate) version_min: u16,
     /// See [`version_at`].
     pub(crate) version_max: u16,
     pub(crate) purpose: Purpose,
-    pub verdict: Verdict,
+    pub(crate) verdict: Verdict,
     /// The cluster that the sender belongs to; 0 while it has none.
-    pub cluster: u128,
-    pub sender: NodeId,
-    /// Chosen at random when the sender's directory was made.
+    pub(crate) cluster: u128,
+    pub(crate) sender: NodeId,
+    /// Chosen at random when the sender's directory was created.
     pub(crate) incarnation: u64,
-    /// Whom the sender takes the receiver for.
-    pub target: NodeId,
+    /// The id that the sender expects the receiver to have.
+    pub(crate) target: NodeId,
     /// The receiver's incarnation as the sender knows it; 0 if unknown.
     pub(crate) target_incarnation: u64,
-    /// Where a node lives (its machine and directory): in an answer the sender, else the
-    /// receiver as the sender knows it; 0 if unknown.
+    /// Identifies a node's machine and directory: the sender's in a response, and otherwise the
+    /// receiver's as the sender knows them; 0 if unknown.
     pub(crate) home: u32,
-    /// The shard of the sender that talks, and that of the receiver that it wants.
-    pub shard: u16,
-    /// How many shards the sender has; 0 if it has still to learn it.
-    pub shards: u16,
-    /// The digest of the extensions of SQLite that the sender loads; 0 if there are none.
-    pub extensions: u64,
-    /// For how long the sender refuses to elect another leader after it has heard of one, in ms; 0
-    /// without leases.
+    /// The number of the shard that the connection is for, on both nodes.
+    pub(crate) shard: u16,
+    /// The sender's number of shards; 0 if it does not know that yet.
+    pub(crate) shards: u16,
+    /// The digest of the SQLite extensions that the sender loads; 0 if there are none.
+    pub(crate) extensions: u64,
+    /// For how many milliseconds after a leader's message the sender rejects votes for another
+    /// node; 0 without leases.
     pub(crate) lease_promise_ms: u32,
     /// The sender was built without change capture. Set only in a response to a node that supports
     /// [`FormatLevel::UNATTENDED`].
     pub(crate) lacks_capture: bool,
-    /// Where the sender is reached, `HOST:PORT`, at most [`ADDRESS_BYTES_MAX`] bytes: it is
-    /// answered there, wherever the log has it. Empty if it does not say.
-    pub address: String,
+    /// The sender's `HOST:PORT`, of at most [`ADDRESS_BYTES_MAX`] bytes, or empty. Messages for the
+    /// sender go there, even if the log has another address.
+    pub(crate) address: String,
 }
 
-/// Why a hello cannot be read.
+/// Why a hello cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HelloError {
+pub(crate) enum HelloError {
     #[error("it does not start with a node's magic number")]
     Magic,
     #[error("checksum mismatch")]
@@ -175,7 +175,7 @@ pub enum HelloError {
 }
 
 impl Hello {
-    pub fn encode(&self) -> [u8; HELLO_BYTES] {
+    pub(crate) fn encode(&self) -> [u8; HELLO_BYTES] {
         let mut out = [0; HELLO_BYTES];
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &PEER_MAGIC);
@@ -205,7 +205,7 @@ impl Hello {
         out
     }
 
-    pub fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Self, HelloError> {
+    pub(crate) fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Self, HelloError> {
         fn field<const N: usize>(bytes: &[u8; HELLO_BYTES], at: usize) -> [u8; N] {
             let mut out = [0; N];
             out.copy_from_slice(&bytes[at..at + N]);
@@ -229,7 +229,7 @@ impl Hello {
         };
         let verdict = match u16_at(AT_VERDICT) {
             0 => Verdict::None,
-            1 => Verdict::Welcome,
+            1 => Verdict::Accepted,
             2 => Verdict::NotFormed,
             3 => Verdict::OtherCluster,
             4 => Verdict::NotMe,
@@ -270,24 +270,24 @@ impl Hello {
     }
 
     /// The highest format level that the sender understands.
-    pub fn format_level_max(&self) -> FormatLevel {
+    pub(crate) fn format_level_max(&self) -> FormatLevel {
         FormatLevel(self.version_max.saturating_sub(1))
     }
 
-    /// Why the sender refuses the node that has said `asks`; completes the same sentence as
+    /// Why the sender rejects the node that sent `request`. Completes the same sentence as
     /// [`Verdict`].
-    pub(crate) fn reason(&self, asks: &Self) -> String {
+    pub(crate) fn reason(&self, request: &Self) -> String {
         if self.verdict != Verdict::NoCommonVersion {
             return self.verdict.to_string();
         }
-        let (whose, whom, version_min) = match self.version_max < asks.version_min {
-            true => ("its", "it", asks.version_min),
+        let (whose, outdated, version_min) = match self.version_max < request.version_min {
+            true => ("its", "it", request.version_min),
             false => ("this node's", "this node", self.version_min),
         };
         let level = version_min.saturating_sub(1);
         format!(
             "{whose} version of Ringlite does not support format level {level}, which the cluster \
-             has reached (upgrade {whom})"
+             has reached (upgrade {outdated})"
         )
     }
 }
@@ -320,12 +320,12 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_survives_the_codec() {
+    fn a_hello_round_trips() {
         assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
     }
 
     #[test]
-    fn a_node_that_is_too_old_is_named_by_both() {
+    fn both_sides_name_the_node_that_is_too_old() {
         let of_levels = |reached, understood| Hello {
             version_min: version_at(FormatLevel(reached)),
             version_max: version_at(FormatLevel(understood)),
@@ -337,21 +337,21 @@ mod tests {
         assert!(of_levels(0, 1).has_common_version(&older));
         assert!(of_levels(0, 1).has_common_version(&newer));
         assert_eq!(newer.format_level_max(), FormatLevel(1));
-        let told = older.reason(&newer);
+        let reason = older.reason(&newer);
         assert!(
-            told.starts_with("its version") && told.ends_with("(upgrade it)"),
-            "{told}"
+            reason.starts_with("its version") && reason.ends_with("(upgrade it)"),
+            "{reason}"
         );
-        let told = newer.reason(&older);
+        let reason = newer.reason(&older);
         assert!(
-            told.starts_with("this node's") && told.ends_with("(upgrade this node)"),
-            "{told}"
+            reason.starts_with("this node's") && reason.ends_with("(upgrade this node)"),
+            "{reason}"
         );
-        assert!(told.contains("format level 1"), "{told}");
+        assert!(reason.contains("format level 1"), "{reason}");
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_flipped_bit_is_detected() {
         for bit in 0..HELLO_BYTES * 8 {
             let mut bytes = hello().encode();
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -14,7 +14,7 @@ pub(super) const KEEPALIVE: [u8; FRAME_HEADER_BYTES] = [0; FRAME_HEADER_BYTES];
 /// See [`Inbox::substitute_heartbeat`].
 const SUBSTITUTE_HEARTBEAT_AFTER: Duration = Duration::from_millis(50);
 
-/// What the receiver has measured on a connection.
+/// The receiver's measurements of a connection.
 #[derive(Default)]
 pub(super) struct Measurements {
     pub(super) speed: Speed,
@@ -31,7 +31,7 @@ pub(super) struct Inbox {
     has_keepalive: bool,
     /// The sender's term, while its messages are those of a leader.
     leader_term: Option<Term>,
-    /// Since when parts of frames have been arriving without a heartbeat.
+    /// The time since which parts of frames have been arriving without a heartbeat.
     no_heartbeat_since: Option<Instant>,
 }
 
@@ -48,12 +48,12 @@ impl Inbox {
         self.has_keepalive
     }
 
-    /// Passes each message that `bytes` complete to `take`.
+    /// Passes each message that `bytes` complete to `deliver`.
     pub(super) fn receive(
         &mut self,
         bytes: &[u8],
         measured: &Measurements,
-        mut take: impl FnMut(Message),
+        mut deliver: impl FnMut(Message),
     ) -> Result<(), DecodeError> {
         self.received.extend_from_slice(bytes);
         let mut has_fragment = false;
@@ -68,14 +68,14 @@ impl Inbox {
                 let since = since.filter(|_| !delay.is_zero());
                 measured.backlog_since.set(since);
                 while let Some((header, body)) = next_frame(&mut self.reassembled)? {
-                    take(self.decode(&header, body)?);
+                    deliver(self.decode(&header, body)?);
                 }
             } else {
                 let message = self.decode(&header, body)?;
                 if fragment::is_bulk(&message) {
                     measured.backlog_since.set(None);
                 }
-                take(message);
+                deliver(message);
             }
         }
         if let Some(header) = self.received.first_chunk() {
@@ -84,7 +84,7 @@ impl Inbox {
         }
         let is_partial = !self.received.is_empty() || has_fragment;
         if is_partial && let Some(heartbeat) = self.substitute_heartbeat(Instant::now()) {
-            take(heartbeat);
+            deliver(heartbeat);
         }
         Ok(())
     }
@@ -142,7 +142,7 @@ fn next_frame(buffer: &mut BytesMut) -> Result<Option<(Header, Bytes)>, DecodeEr
 }
 
 /// Asserts that the messages in `bytes` do not depend on how reads divide them.
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "fuzzing"))]
 pub fn assert_independent_of_reads(bytes: &[u8]) {
     let receive = |read_bytes| {
         let (mut inbox, measured, mut messages) =
@@ -173,14 +173,16 @@ mod tests {
         let last = EntryId::default();
         let mut inbox = Inbox::default();
         let mut receive_slowly = |message: Message| {
-            let (mut frame, mut taken, measured) = (vec![], vec![], Measurements::default());
+            let (mut frame, mut delivered, measured) = (vec![], vec![], Measurements::default());
             ringlite_raft::encode(0, &message, &mut frame);
             for part in [&frame[..1], &frame[1..2], &frame[2..]] {
-                inbox.receive(part, &measured, |m| taken.push(m)).unwrap();
+                inbox
+                    .receive(part, &measured, |m| delivered.push(m))
+                    .unwrap();
                 inbox.no_heartbeat_since = Some(Instant::now() - SUBSTITUTE_HEARTBEAT_AFTER);
             }
-            assert_eq!(taken.pop(), Some(message));
-            taken.pop()
+            assert_eq!(delivered.pop(), Some(message));
+            delivered.pop()
         };
         assert_eq!(receive_slowly(heartbeat(commit, 9)), None);
         let substitute = receive_slowly(Message::PreVote { term, last });

@@ -10,32 +10,33 @@ use std::time::Duration;
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::{ClusterSettings, SHARDS_MAX, request::MemberRequest};
 
-use crate::client::{Client, ClientError, ClientOptions};
-use crate::executor;
-use crate::storage::{Identity, KnownMember};
-use crate::tls::Tls;
-use crate::wire::{FailureCode, Request};
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_log::{Identity, KnownMember};
+use ringlite_protocol::{FailureCode, Request};
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Tls;
 
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long one search for the leader may take.
 const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The leader may first have to remove the member whose place is taken.
+/// The leader may first have to remove the member that this node replaces.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the wait is mentioned.
-const REMIND_AFTER_ROUNDS: u32 = 20;
+/// How often the wait is logged, in rounds.
+const LOG_EVERY_ROUNDS: u32 = 20;
 
-/// What a node tells about itself.
+/// The details that a node reports to the leader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Introduction {
     /// The address at which others reach the node.
     pub(crate) address: String,
-    /// `None` for what the cluster knows.
+    /// `None` keeps the value that the cluster has.
     pub(crate) failure_domain: Option<u64>,
-    /// `None` for what the cluster knows.
+    /// `None` keeps the value that the cluster has.
     pub(crate) weight: Option<u64>,
-    /// For how many databases it has file descriptors; `None` for what the cluster knows.
+    /// The number of databases for which the node has file descriptors. `None` keeps the value that
+    /// the cluster has.
     pub(crate) databases_max: Option<u16>,
-    /// `None` for what the cluster knows.
+    /// `None` keeps the value that the cluster has.
     pub(crate) is_read_replica: Option<bool>,
     /// Cluster-wide settings for the leader to record.
     pub(crate) options: ClusterSettings,
@@ -61,8 +62,8 @@ impl Introduction {
         }
     }
 
-    /// The request as the leader's own replica takes it.
-    pub(crate) fn wanted(&self, identity: &Identity) -> MemberRequest {
+    /// The same request, for the replica of a node that is itself the leader.
+    pub(crate) fn member_request(&self, identity: &Identity) -> MemberRequest {
         MemberRequest::Join {
             id: Some(NodeId(identity.node)),
             incarnation: identity.incarnation,
@@ -77,10 +78,10 @@ impl Introduction {
     }
 }
 
-/// Asks until this node is a member, and returns the completed identity.
+/// Retries until this node is a member, and returns the completed identity.
 ///
 /// # Errors
-/// The leader's refusal.
+/// The leader rejects the node.
 pub(crate) async fn join(
     identity: &Identity,
     introduction: &Introduction,
@@ -91,18 +92,18 @@ pub(crate) async fn join(
     loop {
         match introduce(identity, introduction, seeds, tls).await {
             Ok(joined) => return Ok(joined),
-            Err(error) if !may_pass(&error) => return Err(error),
-            Err(error) if round % REMIND_AFTER_ROUNDS == 0 => {
+            Err(error) if !is_retryable(&error) => return Err(error),
+            Err(error) if round % LOG_EVERY_ROUNDS == 0 => {
                 info!("waiting to join the cluster: {error}");
             }
             Err(_) => {}
         }
         round += 1;
-        executor::sleep(ASK_AGAIN_AFTER).await;
+        executor::sleep(RETRY_AFTER).await;
     }
 }
 
-/// Asks the leader once, which is looked for through `nodes`.
+/// Finds the leader through `nodes`, and sends it one request.
 pub(crate) async fn introduce(
     identity: &Identity,
     introduction: &Introduction,
@@ -112,7 +113,7 @@ pub(crate) async fn introduce(
     let request = introduction.request(identity);
     let is_read_replica = introduction.is_read_replica == Some(true);
     let (nodes, tls) = (nodes.to_vec(), tls.cloned());
-    let asked = executor::unblock(move || {
+    let response = executor::unblock(move || {
         let options = ClientOptions {
             find_leader_timeout: FIND_LEADER_TIMEOUT,
             connect_timeout: FIND_LEADER_TIMEOUT,
@@ -124,7 +125,7 @@ pub(crate) async fn introduce(
         }
         leader.join(&request)
     });
-    let joined = asked.await?;
+    let joined = response.await?;
     let mut identity = identity.clone();
     identity.node = joined.id;
     identity.cluster = Some(joined.cluster);
@@ -160,8 +161,8 @@ fn check_read_replicas(leader: &mut Client) -> Result<(), ClientError> {
     })
 }
 
-/// Whether asking again can help.
-pub(crate) fn may_pass(error: &ClientError) -> bool {
+/// Whether a retry can succeed.
+pub(crate) fn is_retryable(error: &ClientError) -> bool {
     let is_busy = matches!(error, ClientError::Failure { code: 5, .. });
     let is_no_leader = matches!(error, ClientError::NoLeader { .. });
     is_busy

@@ -1,8 +1,8 @@
-//! One link between two nodes. Each node dials every other one and sends on that connection; what
-//! it receives comes on the connections that the others have dialled.
+//! One link between two nodes. Each node connects to every other one and sends on that connection.
+//! It receives on the connections that the others have opened.
 //!
-//! A proxy may acknowledge bytes and then drop them, which TCP does not notice. So the dialler
-//! sends a keepalive every second, and the peer acknowledges with a byte that data arrives.
+//! A proxy may acknowledge bytes and then drop them, which TCP does not detect. So the connecting
+//! node sends a keepalive every second, and the peer acknowledges arriving data with one byte.
 
 use std::cell::{Cell, RefCell};
 use std::os::fd::AsFd as _;
@@ -22,51 +22,51 @@ use super::pacer::{Pacer, SocketState};
 use super::priority::Priority;
 use super::seeds::Seed;
 use super::{Incoming, Peers};
-use crate::executor::{self, Signal};
-use crate::tls::{self, Stream, Tls};
+use ringlite_runtime::executor::{self, Signal};
+use ringlite_runtime::tls::{self, Stream, Tls};
 
-/// Between two attempts to reach a peer.
+/// The delay between two attempts to connect to a peer.
 const REDIAL_AFTER: Duration = Duration::from_millis(50);
-/// How long a peer may take to accept a connection, and then to answer a hello.
+/// The timeout for a peer to accept a connection, and then to respond to a hello.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// What was sent on a link and is not acknowledged for so long ends it. The kernel by itself would
-/// send it again after pauses of up to two minutes, in which a peer that is back hears nothing. A
-/// peer that stands still with a full buffer for as long loses the link, too, which costs a redial.
+/// A link ends if sent data stays unacknowledged for this long. The kernel would otherwise
+/// retransmit at intervals of up to two minutes, during which a peer that has returned receives
+/// nothing. A peer that stalls this long with a full buffer also loses the link, which costs a
+/// reconnect.
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(3);
 /// Peers that understand this format level understand keepalives.
 const KEEPALIVE_LEVEL: FormatLevel = FormatLevel(4);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// So many keepalives in a row without an acknowledgement end the connection. They are counted
-/// instead of the time, so that a stall of this node is not blamed on the link.
-const UNANSWERED_KEEPALIVES_MAX: u32 = 4;
+/// This many consecutive keepalives without an acknowledgement end the connection. Counting them
+/// instead of measuring time avoids blaming the link for a stall of this node.
+const UNACKNOWLEDGED_KEEPALIVES_MAX: u32 = 4;
 /// Any data is acknowledged this often, as a keepalive may be queued behind megabytes.
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(500);
 /// A standby that yields to the quorum still gets one allowance this often.
 const STANDBY_PAUSE_MAX: Duration = Duration::from_millis(250);
 const READ_BYTES: usize = 64 << 10;
-/// A peer that only restarts, or misses one handshake, is back before that.
-const OUTAGE_TOLD_AFTER: Duration = Duration::from_secs(2);
+/// An outage is logged after this long. A restart or one failed handshake takes less.
+const LOG_OUTAGE_AFTER: Duration = Duration::from_secs(2);
 
-/// A time in which a peer cannot be reached.
+/// A period in which a peer is unreachable.
 struct Outage {
-    begun: Instant,
-    /// Whether the log of this process tells of it.
-    is_told: bool,
+    since: Instant,
+    is_logged: bool,
 }
 
 impl Outage {
     fn begin() -> Self {
         Self {
-            begun: Instant::now(),
-            is_told: false,
+            since: Instant::now(),
+            is_logged: false,
         }
     }
 }
 
 /// The sending end of the link to one peer.
-pub struct PeerLink {
+pub(crate) struct PeerLink {
     peer: NodeAddress,
-    /// The shard that its messages are of.
+    /// The shard whose messages the link carries.
     shard: u32,
     outbox: RefCell<Outbox>,
     priority: Cell<Priority>,
@@ -74,12 +74,12 @@ pub struct PeerLink {
     connected: Cell<bool>,
     has_dialled: Cell<bool>,
     /// Raised when the peer connects to this node.
-    called: Signal,
+    peer_connected: Signal,
     closed: Signal,
 }
 
 impl PeerLink {
-    pub fn new(peer: NodeAddress, shard: u32) -> Rc<Self> {
+    pub(crate) fn new(peer: NodeAddress, shard: u32) -> Rc<Self> {
         Rc::new(Self {
             peer,
             shard,
@@ -88,7 +88,7 @@ impl PeerLink {
             written: Signal::default(),
             connected: Cell::new(false),
             has_dialled: Cell::new(false),
-            called: Signal::default(),
+            peer_connected: Signal::default(),
             closed: Signal::default(),
         })
     }
@@ -103,22 +103,23 @@ impl PeerLink {
         self.has_dialled.get()
     }
 
-    /// Ends the pause before the next attempt to connect, because the peer has just called.
+    /// Skips the delay before the next attempt to connect, because the peer has just connected to
+    /// this node.
     pub(crate) fn redial_now(&self) {
         if !self.connected.get() {
-            self.called.raise();
+            self.peer_connected.raise();
         }
     }
 
-    /// Ends the link for good.
-    pub fn close(&self) {
+    /// Closes the link permanently.
+    pub(crate) fn close(&self) {
         self.connected.set(false);
         self.closed.raise();
     }
 
-    /// Queues a message for the next flush. While there is no connection it is lost, as messages
-    /// may be.
-    pub fn send(&self, message: &Message) {
+    /// Queues a message for the next flush. Without a connection it is dropped, which Raft
+    /// tolerates.
+    pub(crate) fn send(&self, message: &Message) {
         if self.connected.get() {
             self.outbox.borrow_mut().push(self.shard, message);
         }
@@ -139,37 +140,37 @@ impl PeerLink {
         counts.then(|| self.outbox.borrow().has_bulk())
     }
 
-    /// Hands what was queued to the socket.
-    pub fn flush(&self) {
+    /// Wakes the task that writes the queued messages to the socket.
+    pub(crate) fn flush(&self) {
         if !self.outbox.borrow().is_empty() {
             self.written.raise();
         }
     }
 
     /// Keeps the link up until it is closed.
-    pub async fn run(self: Rc<Self>, peers: Rc<Peers>) {
-        futures_lite::future::or(self.dial_for_ever(&peers), self.closed.wait()).await;
+    pub(crate) async fn run(self: Rc<Self>, peers: Rc<Peers>) {
+        futures_lite::future::or(self.keep_connected(&peers), self.closed.wait()).await;
     }
 
-    async fn dial_for_ever(&self, peers: &Peers) {
-        let mut last_refusal = None;
+    async fn keep_connected(&self, peers: &Peers) {
+        let mut last_rejection = None;
         let mut outage = Outage::begin();
         loop {
-            let asks = peers.hello(self.peer.id, Purpose::Link);
-            let dialled = dial(&self.peer, &asks, peers.tls()).await;
-            if let Ok((_, answer)) = &dialled {
-                peers.recovered.note_response(&asks, answer);
+            let request = peers.hello(self.peer.id, Purpose::Link);
+            let dialled = dial(&self.peer, &request, peers.tls()).await;
+            if let Ok((_, response)) = &dialled {
+                peers.recovered.observe_response(&request, response);
             }
             self.has_dialled.set(true);
             match dialled {
-                Ok((stream, answer)) if answer.verdict == Verdict::Welcome => {
-                    last_refusal = None;
-                    peers.note_home(&answer);
-                    peers.note_capture(&answer);
-                    if outage.is_told {
+                Ok((stream, response)) if response.verdict == Verdict::Accepted => {
+                    last_rejection = None;
+                    peers.record_home(&response);
+                    peers.record_capture(&response);
+                    if outage.is_logged {
                         info!("{} is reachable again", self.peer);
                     }
-                    let understood = answer.format_level_max();
+                    let understood = response.format_level_max();
                     self.outbox
                         .replace(Outbox::new(understood >= FormatLevel::COMPRESSION));
                     self.connected.set(true);
@@ -183,32 +184,34 @@ impl PeerLink {
                     outage = Outage::begin();
                     debug!("the link to {} ended: {ended:?}", self.peer);
                 }
-                Ok((_, answer)) if answer.verdict == Verdict::NotFormed => {
-                    self.tell_of(&mut outage, &answer.verdict);
+                Ok((_, response)) if response.verdict == Verdict::NotFormed => {
+                    self.log_outage(&mut outage, &response.verdict);
                 }
-                Ok((_, answer)) => {
-                    if last_refusal != Some(answer.verdict) {
-                        last_refusal = Some(answer.verdict);
-                        let reason = answer.reason(&asks);
+                Ok((_, response)) => {
+                    if last_rejection != Some(response.verdict) {
+                        last_rejection = Some(response.verdict);
+                        let reason = response.reason(&request);
                         warn!("{} refuses this node: {reason}", self.peer);
                     }
                 }
-                Err(error) => self.tell_of(&mut outage, &error),
+                Err(error) => self.log_outage(&mut outage, &error),
             }
-            futures_lite::future::or(executor::sleep(REDIAL_AFTER), self.called.wait()).await;
+            futures_lite::future::or(executor::sleep(REDIAL_AFTER), self.peer_connected.wait())
+                .await;
         }
     }
 
-    /// Says once that the peer cannot be reached, if that lasts. One shard's link speaks for all.
-    fn tell_of(&self, outage: &mut Outage, reason: &dyn std::fmt::Display) {
-        if self.shard == 0 && !outage.is_told && outage.begun.elapsed() >= OUTAGE_TOLD_AFTER {
-            outage.is_told = true;
+    /// Logs once that the peer is unreachable, if the outage lasts. Only the first shard's link
+    /// does so.
+    fn log_outage(&self, outage: &mut Outage, reason: &dyn std::fmt::Display) {
+        if self.shard == 0 && !outage.is_logged && outage.since.elapsed() >= LOG_OUTAGE_AFTER {
+            outage.is_logged = true;
             warn!("{} is unreachable: {reason}", self.peer);
         }
     }
 
-    /// Sends what is queued, in the same system call as the log's write. So other nodes on the same
-    /// machine, which are woken by it, do not take the core before that write.
+    /// Sends the queued data, in the same system call as the log write. So other nodes on this
+    /// machine, which the data wakes, cannot deliver the CPU before that write is submitted.
     async fn write_all(&self, stream: &Stream, peers: &Peers) -> std::io::Result<()> {
         let mut buffer = Vec::new();
         let mut released_at = Instant::now();
@@ -260,14 +263,14 @@ impl PeerLink {
         }
     }
 
-    /// Waits until the peer has ended the connection, or it is dead. Without this, a node that has
-    /// nothing to say to a peer would find out only with the first messages that get lost, such as
-    /// those of an election.
+    /// Waits until the peer closes the connection, or it is dead. Otherwise a node that has nothing
+    /// to send to a peer would notice only by losing its next messages, such as those of an
+    /// election.
     async fn watch(&self, mut stream: &Stream, understood: FormatLevel) -> std::io::Result<()> {
-        let unanswered = Cell::new(0);
+        let unacknowledged = Cell::new(0);
         let closed = async {
             while stream.read(&mut [0; 16]).await? > 0 {
-                unanswered.set(0);
+                unacknowledged.set(0);
             }
             Ok(())
         };
@@ -275,7 +278,7 @@ impl PeerLink {
             return closed.await;
         }
         let dead = async {
-            while unanswered.replace(unanswered.get() + 1) < UNANSWERED_KEEPALIVES_MAX {
+            while unacknowledged.replace(unacknowledged.get() + 1) < UNACKNOWLEDGED_KEEPALIVES_MAX {
                 self.outbox.borrow_mut().push_raw(&KEEPALIVE);
                 self.flush();
                 executor::sleep(KEEPALIVE_EVERY).await;
@@ -292,63 +295,64 @@ impl PeerLink {
     }
 }
 
-/// Connects to `peer`, says hello and hears the answer.
+/// Connects to `peer`, sends a hello, and returns the response.
 pub(crate) async fn dial(
     peer: &NodeAddress,
-    asks: &Hello,
+    request: &Hello,
     tls: Option<&Arc<Tls>>,
 ) -> std::io::Result<(Stream, Hello)> {
-    dial_at(&Seed::at(&peer.address), asks, tls).await
+    dial_at(&Seed::at(&peer.address), request, tls).await
 }
 
-/// The same with whoever is at a place.
+/// As [`dial`], for an address whose node may be unknown.
 pub(super) async fn dial_at(
     seed: &Seed,
-    asks: &Hello,
+    request: &Hello,
     tls: Option<&Arc<Tls>>,
 ) -> std::io::Result<(Stream, Hello)> {
     let mut stream = tls::connect_as(&seed.address, &seed.host, HANDSHAKE_TIMEOUT, tls).await?;
-    // A snapshot's receiver may take longer for a sync, and acknowledge nothing meanwhile.
-    if asks.purpose == Purpose::Link {
+    // A snapshot's receiver may need longer for a sync, and acknowledge nothing during it.
+    if request.purpose == Purpose::Link {
         let time = UNACKNOWLEDGED_TIME_MAX.as_millis() as u32;
         sockopt::set_tcp_user_timeout(&stream, time)?;
     }
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT));
-    stream.write_all(&asks.encode()).await?;
-    let mut answer = [0; HELLO_BYTES];
-    stream.read_exact(&mut answer).await?;
+    stream.write_all(&request.encode()).await?;
+    let mut response = [0; HELLO_BYTES];
+    stream.read_exact(&mut response).await?;
     stream.set_read_timeout(None);
-    let answer = Hello::decode(&answer)
+    let response = Hello::decode(&response)
         .map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))?;
-    Ok((stream, answer))
+    Ok((stream, response))
 }
 
-/// Gives each message of `from` to `take` until the connection ends, or must end.
+/// Passes each message of `from` to `deliver`, until the connection ends or is superseded.
 pub(crate) async fn receive(
     mut stream: Stream,
     from: NodeId,
     incoming: &Incoming,
-    take: impl FnMut(Message),
+    deliver: impl FnMut(Message),
 ) {
-    let received = receive_all(&mut stream, from, &incoming.measured, take);
-    futures_lite::future::or(received, incoming.wait_until_cut()).await;
+    let received = receive_all(&mut stream, from, &incoming.measured, deliver);
+    futures_lite::future::or(received, incoming.superseded()).await;
 }
 
 async fn receive_all(
     stream: &mut Stream,
     from: NodeId,
     measured: &Measurements,
-    mut take: impl FnMut(Message),
+    mut deliver: impl FnMut(Message),
 ) {
     let mut inbox = Inbox::new(READ_BYTES);
     let mut chunk = vec![0; READ_BYTES];
     let mut acknowledge_at = None;
     while let Ok(bytes @ 1..) = stream.read(&mut chunk).await {
-        if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut take) {
+        if let Err(error) = inbox.receive(&chunk[..bytes], measured, &mut deliver) {
             warn!("node {from} sent an invalid message, closing the link: {error}");
             break;
         }
-        // An older dialler sends no keepalive, and would take an acknowledgement for the end.
+        // An older node sends no keepalives, and would treat an acknowledgement as the end of the
+        // link.
         if acknowledge_at.is_none() && inbox.has_keepalive() {
             acknowledge_at = Some(Instant::now());
         }
@@ -366,9 +370,10 @@ mod tests {
 
     use super::*;
     use crate::peers::hello;
-    use crate::storage::Identity;
+    use ringlite_log::Identity;
 
-    /// To see it work takes a network that is cut for longer than a test may take.
+    /// Checks only the socket option: observing its effect needs a longer partition than a test
+    /// allows.
     #[test]
     fn a_link_ends_when_nothing_is_acknowledged_on_it() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -377,18 +382,18 @@ mod tests {
             address: listener.local_addr().unwrap().to_string(),
         };
         let identity = Identity::new(NodeId(1), 1, Vec::new());
-        let asks = hello(&identity, peer.id, Purpose::Link);
-        let answers = std::thread::spawn(move || {
+        let request = hello(&identity, peer.id, Purpose::Link);
+        let responder = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let mut hello = [0; HELLO_BYTES];
             stream.read_exact(&mut hello).unwrap();
             stream.write_all(&hello).unwrap();
         });
-        let time = executor::run_here(async move {
-            let (stream, _) = dial(&peer, &asks, None).await.unwrap();
+        let time = executor::run_for_test(async move {
+            let (stream, _) = dial(&peer, &request, None).await.unwrap();
             sockopt::tcp_user_timeout(&stream).unwrap()
         });
         assert_eq!(u128::from(time), UNACKNOWLEDGED_TIME_MAX.as_millis());
-        answers.join().unwrap();
+        responder.join().unwrap();
     }
 }

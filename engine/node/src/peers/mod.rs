@@ -10,16 +10,16 @@ pub(crate) mod discovery;
 pub(crate) mod duplicate_cluster;
 pub(crate) mod formation;
 mod fragment;
-pub mod frame;
+pub(crate) mod frame;
 pub(crate) mod handshake;
-pub mod inbox;
+pub(crate) mod inbox;
 pub(crate) mod joining;
 pub(crate) mod link;
 mod outbox;
 pub(crate) mod pacer;
 mod priority;
 mod recovered;
-pub mod seeds;
+pub(crate) mod seeds;
 mod speed;
 mod srv;
 
@@ -40,21 +40,21 @@ use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
 use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::check_address};
 use seeds::Seed;
 
-use crate::executor::{self, Signal};
-use crate::storage::{Claim, DataDirectory, Hint, Identity, KnownMember};
-use crate::tls::{Stream, Tls};
+use ringlite_log::{Claim, DataDirectory, Hint, Identity, KnownMember};
+use ringlite_runtime::executor::{self, Signal};
+use ringlite_runtime::tls::{Stream, Tls};
 
 /// Another node.
 struct Peer {
-    /// 0 while no node has taken the place that was made for it.
+    /// 0 if the member was added in advance, and no node has joined as that member yet.
     incarnation: u64,
-    /// Whether the configuration has it.
+    /// Whether it is in the configuration.
     is_member: bool,
     link: Rc<PeerLink>,
 }
 
 impl Peer {
-    /// Takes note of where the peer is reached; returns the link with it if that is a new one.
+    /// Updates the peer's address. Returns the new link if the address has changed.
     fn relink(&mut self, address: &str, shard: u32) -> Option<Rc<PeerLink>> {
         let known = self.link.peer();
         if known.address == address {
@@ -70,48 +70,53 @@ impl Peer {
     }
 }
 
-/// A connection that a peer has dialled.
+/// A connection that a peer has opened.
 pub(crate) struct Incoming {
-    /// Where the peer says that it is reached, if that can be.
+    /// The address that the peer advertises, if it is valid.
     address: Option<String>,
-    /// Raised when the connection must end.
-    cut: Signal,
+    /// Raised when the peer opens a newer connection, so that this one must end.
+    superseded: Signal,
     measured: Measurements,
 }
 
 impl Incoming {
-    /// Waits until the connection must end.
-    pub(crate) async fn wait_until_cut(&self) {
-        self.cut.wait().await;
+    /// Waits until the peer has opened a newer connection.
+    pub(crate) async fn superseded(&self) {
+        self.superseded.wait().await;
     }
 }
 
 /// The other nodes of a shard's cluster.
-pub struct Peers {
+pub(crate) struct Peers {
     identity: Identity,
-    /// The number of the shard that is linked, which is the same on all nodes.
+    /// The shard's number, which is the same on all nodes.
     shard: u32,
-    /// Where this node is reached.
+    /// This node's advertised address.
     address: String,
     tls: Option<Arc<Tls>>,
-    /// What the log of the shard may hold.
+    /// The format level that the shard's log has reached.
     format_level: Cell<FormatLevel>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
-    /// The newest connection that each peer has dialled.
+    /// The newest connection that each peer has opened.
     incoming: RefCell<HashMap<NodeId, Rc<Incoming>>>,
-    /// Where the peers live, by incarnation; see [`Hello::home`].
+    /// The peers' machines and directories, by incarnation; see [`Hello::home`].
     homes: RefCell<BTreeMap<u64, u32>>,
     homes_changed: Signal,
     recognition: RefCell<Recognition>,
     recovered: RecoveredMembers,
-    /// Which peers were built with change capture, as reported since the last look.
+    /// Whether each peer was built with change capture: the reports that have not been taken yet.
     capture_reports: RefCell<Vec<(NodeId, bool)>>,
     ranking: RefCell<Ranking>,
 }
 
 impl Peers {
-    /// The peers of a shard that the identity names. Their links have to be run.
-    pub fn new(identity: Identity, address: String, shard: u32, tls: Option<Arc<Tls>>) -> Self {
+    /// Starts with the members in `identity`. The caller must run their links.
+    pub(crate) fn new(
+        identity: Identity,
+        address: String,
+        shard: u32,
+        tls: Option<Arc<Tls>>,
+    ) -> Self {
         let members = identity.members.clone();
         let peers = Self {
             peers: RefCell::default(),
@@ -132,40 +137,40 @@ impl Peers {
         peers
     }
 
-    /// The shard that is linked.
-    pub fn place(&self) -> ShardPlace {
+    /// The shard to which the links belong.
+    pub(crate) fn place(&self) -> ShardPlace {
         ShardPlace {
             number: self.shard,
             count: self.identity.shards,
         }
     }
 
-    /// How connections with other nodes are protected.
-    pub fn tls(&self) -> Option<&Arc<Tls>> {
+    /// The TLS configuration for connections between nodes.
+    pub(crate) fn tls(&self) -> Option<&Arc<Tls>> {
         self.tls.as_ref()
     }
 
-    /// Who this node is.
-    pub fn identity(&self) -> &Identity {
+    /// This node's identity.
+    pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// All links. Each has to be run once.
+    /// All links. Each must be run once.
     pub(crate) fn links(&self) -> Vec<Rc<PeerLink>> {
         let peers = self.peers.borrow();
         peers.values().map(|peer| Rc::clone(&peer.link)).collect()
     }
 
-    /// The members are these. Returns the links that are new and have to be run. The link with a
-    /// node that is no member any more ends with the connection from it.
-    pub fn set(&self, members: &[KnownMember]) -> Vec<Rc<PeerLink>> {
+    /// Sets the members. Returns the new links, which the caller must run. The link to a former
+    /// member ends when its incoming connection does.
+    pub(crate) fn set(&self, members: &[KnownMember]) -> Vec<Rc<PeerLink>> {
         for peer in self.peers.borrow_mut().values_mut() {
             peer.is_member = false;
         }
         let mut new = Vec::new();
         for member in members {
             if member.id != self.identity.node {
-                new.extend(self.know(member, true));
+                new.extend(self.upsert(member, true));
             }
         }
         let incoming = self.incoming.borrow();
@@ -180,7 +185,7 @@ impl Peers {
         new
     }
 
-    /// Starts with what an earlier run has learned about the members.
+    /// Loads the hints about the members that an earlier run has saved.
     pub(crate) fn with_hints(self, directory: &DataDirectory) -> Self {
         self.homes.replace(directory.load_hint(Hint::PeerHomes));
         let recovered = directory.load_hint(Hint::RecoveredMembers);
@@ -192,8 +197,9 @@ impl Peers {
         &self.recovered
     }
 
-    /// Notes whether the sender of a welcome has change capture. Older versions do not report it.
-    fn note_capture(&self, welcome: &Hello) {
+    /// Records whether the peer that accepted a link has change capture. Older versions do not
+    /// report it.
+    fn record_capture(&self, welcome: &Hello) {
         if welcome.format_level_max() >= FormatLevel::UNATTENDED {
             let report = (welcome.sender, !welcome.lacks_capture);
             self.capture_reports.borrow_mut().push(report);
@@ -204,8 +210,8 @@ impl Peers {
         self.capture_reports.take()
     }
 
-    /// Notes where the sender of a welcome lives, and forgets nodes that have left.
-    fn note_home(&self, welcome: &Hello) {
+    /// Records the home of the peer that accepted a link, and forgets nodes that have left.
+    fn record_home(&self, welcome: &Hello) {
         let mut homes = self.homes.borrow_mut();
         if homes.insert(welcome.incarnation, welcome.home) != Some(welcome.home) {
             let peers = self.peers.borrow();
@@ -226,8 +232,9 @@ impl Peers {
         self.recognition.borrow_mut()
     }
 
-    /// The claim to this node, while it counts as recognised. It does not once a member has left
-    /// that was there at this node's first start: the cluster may be older than its directories.
+    /// The claim to this node, while it counts as recognised. It no longer does once one of the
+    /// members from this node's first start has left, since the cluster may then be older than its
+    /// directories.
     pub(crate) fn recognised_by(&self) -> Option<Claim> {
         let peers = self.peers.borrow();
         let stays = |first: &KnownMember| {
@@ -249,20 +256,20 @@ impl Peers {
         unrecognised.cloned().collect()
     }
 
-    /// Refuses nodes from now on that do not understand `level`. Returns whether it has risen. Such
-    /// a node stays connected if it is, but takes no more entries.
+    /// From now on, rejects nodes that do not understand `level`. Such a node stays connected if it
+    /// already is, but accepts no more entries. Returns whether the level has risen.
     pub(crate) fn set_format_level(&self, level: FormatLevel) -> bool {
         self.format_level.replace(level) < level
     }
 
-    /// Takes note of a peer; returns its link if that is a new one. One that is connected knows
-    /// best where it is: the log learns of a move only when it can be committed, which may take
-    /// this very link.
-    fn know(&self, node: &KnownMember, is_member: bool) -> Option<Rc<PeerLink>> {
+    /// Adds or updates a peer, and returns its link if that is new. The address that a connected
+    /// peer advertises takes precedence: the log has a new address only after a commit, which may
+    /// need this very link.
+    fn upsert(&self, node: &KnownMember, is_member: bool) -> Option<Rc<PeerLink>> {
         let id = NodeId(node.id);
         let incoming = self.incoming.borrow();
-        let told = incoming.get(&id).and_then(|caller| caller.address.as_ref());
-        let address = told.unwrap_or(&node.address);
+        let advertised = incoming.get(&id).and_then(|caller| caller.address.as_ref());
+        let address = advertised.unwrap_or(&node.address);
         let mut peers = self.peers.borrow_mut();
         if let Some(peer) = peers.get_mut(&id) {
             peer.incarnation = node.incarnation;
@@ -280,8 +287,8 @@ impl Peers {
         Some(link)
     }
 
-    /// Where a node is reached: this one where it was started to be, if it was told, and another
-    /// one where it is linked.
+    /// A node's address: for this node the one that it advertises, if any, and for another the one
+    /// that its link uses.
     pub(crate) fn address_of(&self, id: NodeId) -> Option<NodeAddress> {
         if id.0 == self.identity.node {
             let address = self.address.clone();
@@ -291,30 +298,30 @@ impl Peers {
         peers.get(&id).map(|peer| peer.link.peer().clone())
     }
 
-    /// Queues a message for the next flush. One for a node that is not known is lost, as messages
-    /// may be.
-    pub fn send(&self, to: NodeId, message: &Message) {
+    /// Queues a message for the next flush. A message for an unknown node is dropped, which Raft
+    /// tolerates.
+    pub(crate) fn send(&self, to: NodeId, message: &Message) {
         if let Some(peer) = self.peers.borrow().get(&to) {
             peer.link.send(message);
         }
     }
 
-    /// Hands what was queued for a peer to its socket.
-    pub fn flush(&self, to: NodeId) {
+    /// Sends the messages that are queued for a peer.
+    pub(crate) fn flush(&self, to: NodeId) {
         if let Some(peer) = self.peers.borrow().get(&to) {
             peer.link.flush();
         }
     }
 
-    /// Hands what was queued to the sockets.
+    /// Sends the messages that are queued for all peers.
     pub(crate) fn flush_all(&self) {
         for peer in self.peers.borrow().values() {
             peer.link.flush();
         }
     }
 
-    /// Looks at a message before Raft gets it. After a rejection a leader sends the log again,
-    /// which the appends that are still queued would only delay.
+    /// Inspects a message before Raft gets it. After a rejection, a leader resends the log, which
+    /// the appends that are still queued would only delay.
     pub(crate) fn received(&self, from: NodeId, message: &Message) {
         if let Message::AppendReply { result, .. } = message
             && !matches!(result, AppendResult::Accepted { .. })
@@ -361,7 +368,7 @@ impl Peers {
         })
     }
 
-    /// What this node says to `target`.
+    /// This node's hello for `target`.
     pub(crate) fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
         let peers = self.peers.borrow();
         let target_incarnation = peers.get(&target).map_or(0, |peer| peer.incarnation);
@@ -376,70 +383,77 @@ impl Peers {
         }
     }
 
-    /// Connects to a node for something else than its link.
+    /// Opens a connection to a node, separate from its link.
     ///
     /// # Errors
-    /// It cannot be reached, or refuses this node.
-    pub async fn dial(&self, to: &NodeAddress, purpose: Purpose) -> Result<Stream> {
-        let asks = self.hello(to.id, purpose);
-        let (stream, answer) = link::dial(to, &asks, self.tls.as_ref()).await?;
-        match answer.verdict {
-            Verdict::Welcome => Ok(stream),
+    /// The node is unreachable, or rejects this node.
+    pub(crate) async fn dial(&self, to: &NodeAddress, purpose: Purpose) -> Result<Stream> {
+        let request = self.hello(to.id, purpose);
+        let (stream, response) = link::dial(to, &request, self.tls.as_ref()).await?;
+        match response.verdict {
+            Verdict::Accepted => Ok(stream),
             _ => Err(Error::new(
                 ErrorKind::ConnectionAborted,
-                answer.reason(&asks),
+                response.reason(&request),
             )),
         }
     }
 
-    /// Asks who is at a place. If that is a member which was known elsewhere, returns the new link
-    /// with it.
-    pub(crate) async fn look_at(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
-        // Whoever it is says that nobody was meant, and who it is itself.
-        let asks = self.hello(NodeId(0), Purpose::Link);
-        let (_, answer) = link::dial_at(seed, &asks, self.tls.as_ref()).await.ok()?;
+    /// Asks the node at an address to identify itself. If it is a member that was known at another
+    /// address, returns the new link to it.
+    pub(crate) async fn probe(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
+        // Any node rejects the target 0, but identifies itself in its response.
+        let request = self.hello(NodeId(0), Purpose::Link);
+        let (_, response) = link::dial_at(seed, &request, self.tls.as_ref())
+            .await
+            .ok()?;
         let mut peers = self.peers.borrow_mut();
-        let peer = peers.get_mut(&answer.sender)?;
-        let is_member = Some(answer.cluster) == self.identity.cluster
+        let peer = peers.get_mut(&response.sender)?;
+        let is_member = Some(response.cluster) == self.identity.cluster
             && peer.is_member
-            && peer.incarnation == answer.incarnation;
-        is_member.then(|| peer.relink(seed.address_of(&answer.address), self.shard))?
+            && peer.incarnation == response.incarnation;
+        is_member.then(|| peer.relink(seed.address_of(&response.address), self.shard))?
     }
 
-    /// Answers a hello.
-    pub fn answer(&self, asks: &Hello) -> Hello {
-        let answer = self.hello(asks.sender, asks.purpose);
-        let verdict = self.judge(asks, &answer);
+    /// Responds to a hello.
+    pub(crate) fn respond(&self, request: &Hello) -> Hello {
+        let response = self.hello(request.sender, request.purpose);
+        let verdict = self.decide(request, &response);
         Hello {
             verdict,
             home: self.identity.home,
-            lacks_capture: !cfg!(capture) && asks.format_level_max() >= FormatLevel::UNATTENDED,
-            ..answer
+            lacks_capture: !ringlite_sql::HAS_CAPTURE
+                && request.format_level_max() >= FormatLevel::UNATTENDED,
+            ..response
         }
     }
 
-    fn judge(&self, asks: &Hello, answer: &Hello) -> Verdict {
+    fn decide(&self, request: &Hello, response: &Hello) -> Verdict {
         let identity = &self.identity;
-        let is_me = asks.target.0 == identity.node
-            && [0, identity.incarnation].contains(&asks.target_incarnation);
+        let is_me = request.target.0 == identity.node
+            && [0, identity.incarnation].contains(&request.target_incarnation);
         let peers = self.peers.borrow();
-        let known = peers.get(&asks.sender).map_or(0, |peer| peer.incarnation);
-        if !asks.has_common_version(answer) {
+        let known = peers
+            .get(&request.sender)
+            .map_or(0, |peer| peer.incarnation);
+        if !request.has_common_version(response) {
             Verdict::NoCommonVersion
         } else if !is_me {
             Verdict::NotMe
-        } else if asks.cluster != 0 && Some(asks.cluster) != identity.cluster {
+        } else if request.cluster != 0 && Some(request.cluster) != identity.cluster {
             Verdict::OtherCluster
-        } else if ![0, asks.incarnation].contains(&known) {
+        } else if ![0, request.incarnation].contains(&known) {
             Verdict::OtherIncarnation
-        } else if (u32::from(asks.shard), u32::from(asks.shards)) != (self.shard, identity.shards) {
+        } else if (u32::from(request.shard), u32::from(request.shards))
+            != (self.shard, identity.shards)
+        {
             Verdict::OtherShards
-        } else if asks.cluster != 0 && asks.extensions != identity.extensions {
+        } else if request.cluster != 0 && request.extensions != identity.extensions {
             Verdict::OtherExtensions
-        } else if asks.cluster != 0 && asks.lease_promise_ms != identity.lease_promise_ms {
+        } else if request.cluster != 0 && request.lease_promise_ms != identity.lease_promise_ms {
             Verdict::OtherLeases
-        } else if asks.cluster != 0 || (asks.purpose == Purpose::Formation && known != 0) {
-            Verdict::Welcome
+        } else if request.cluster != 0 || (request.purpose == Purpose::Formation && known != 0) {
+            Verdict::Accepted
         } else if known == 0 {
             Verdict::NotMember
         } else {
@@ -447,42 +461,42 @@ impl Peers {
         }
     }
 
-    /// Takes note of the newest connection of a peer that is welcome. Also returns the link to the
-    /// peer, if that is new.
-    pub(crate) fn accept(&self, asks: &Hello) -> (Rc<Incoming>, Option<Rc<PeerLink>>) {
-        // A node with a wrong setting names what is no address. That must not cost the link that
-        // there is.
-        let address = check_address(&asks.address).is_ok();
-        let address = address.then(|| asks.address.clone());
-        executor::address::forget(&asks.address);
+    /// Registers the newest connection of an accepted peer. Also returns the link to the peer, if
+    /// that is new.
+    pub(crate) fn accept(&self, request: &Hello) -> (Rc<Incoming>, Option<Rc<PeerLink>>) {
+        // A misconfigured node may advertise an invalid address, which must not replace the
+        // existing link.
+        let address = check_address(&request.address).is_ok();
+        let address = address.then(|| request.address.clone());
+        executor::address::forget(&request.address);
         let incoming = Rc::new(Incoming {
             address: address.clone(),
-            cut: Signal::default(),
+            superseded: Signal::default(),
             measured: Measurements::default(),
         });
         let before = self
             .incoming
             .borrow_mut()
-            .insert(asks.sender, Rc::clone(&incoming));
+            .insert(request.sender, Rc::clone(&incoming));
         if let Some(before) = before {
-            before.cut.raise();
+            before.superseded.raise();
         }
-        if let Some(peer) = self.peers.borrow_mut().get_mut(&asks.sender) {
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&request.sender) {
             let new = address.and_then(|address| peer.relink(&address, self.shard));
             peer.link.redial_now();
             return (incoming, new);
         }
         let caller = KnownMember {
-            id: asks.sender.0,
-            incarnation: asks.incarnation,
-            address: asks.address.clone(),
+            id: request.sender.0,
+            incarnation: request.incarnation,
+            address: request.address.clone(),
         };
-        (incoming, self.know(&caller, false))
+        (incoming, self.upsert(&caller, false))
     }
 
-    /// Takes note that a connection has ended. Returns whether it was the newest one of its peer,
-    /// which is then lost. (The end of an older one may be noticed late, and says nothing about the
-    /// peer.)
+    /// Records that a connection has ended. Returns whether it was the peer's newest one, in which
+    /// case the peer is lost. The end of an older one may be detected late, and implies nothing
+    /// about the peer.
     pub(crate) fn ended(&self, from: NodeId, incoming: &Rc<Incoming>) -> bool {
         let mut all = self.incoming.borrow_mut();
         let newest = all.get(&from);
@@ -501,7 +515,7 @@ impl Peers {
     }
 }
 
-/// What `identity` says to `target`, as far as it alone tells.
+/// The hello for `target`, with only the fields that follow from `identity`.
 fn hello(identity: &Identity, target: NodeId, purpose: Purpose) -> Hello {
     Hello {
         version_min: version_at(FormatLevel::default()),
@@ -549,13 +563,13 @@ mod tests {
         Peers::new(identity(1, &three()), "host:1".into(), 0, None)
     }
 
-    fn asks(id: u64) -> Hello {
+    fn request(id: u64) -> Hello {
         Peers::new(identity(id, &three()), format!("host:{id}"), 0, None)
             .hello(NodeId(1), Purpose::Link)
     }
 
-    fn verdict(peers: &Peers, asks: &Hello) -> Verdict {
-        peers.answer(asks).verdict
+    fn verdict(peers: &Peers, request: &Hello) -> Verdict {
+        peers.respond(request).verdict
     }
 
     fn addresses(peers: &Peers) -> Vec<String> {
@@ -567,72 +581,72 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_this_cluster_are_welcome_but_not_with_another_directory() {
+    fn nodes_of_this_cluster_are_accepted_but_not_with_another_directory() {
         let peers = peers();
-        assert_eq!(verdict(&peers, &asks(2)), Verdict::Welcome);
-        assert_eq!(verdict(&peers, &asks(9)), Verdict::Welcome);
-        let mut with_leases = asks(2);
+        assert_eq!(verdict(&peers, &request(2)), Verdict::Accepted);
+        assert_eq!(verdict(&peers, &request(9)), Verdict::Accepted);
+        let mut with_leases = request(2);
         with_leases.lease_promise_ms = 250;
         assert_eq!(verdict(&peers, &with_leases), Verdict::OtherLeases);
-        let mut with_shards = asks(2);
+        let mut with_shards = request(2);
         with_shards.shards = 2;
         assert_eq!(verdict(&peers, &with_shards), Verdict::OtherShards);
         let of_another_shard = Hello {
             shard: 1,
-            ..asks(2)
+            ..request(2)
         };
         assert_eq!(verdict(&peers, &of_another_shard), Verdict::OtherShards);
-        let stranger = Hello {
+        let other_cluster = Hello {
             cluster: 8,
-            ..asks(2)
+            ..request(2)
         };
-        assert_eq!(verdict(&peers, &stranger), Verdict::OtherCluster);
+        assert_eq!(verdict(&peers, &other_cluster), Verdict::OtherCluster);
         let wiped = Hello {
             incarnation: 21,
             cluster: 0,
             purpose: Purpose::Formation,
-            ..asks(2)
+            ..request(2)
         };
         assert_eq!(verdict(&peers, &wiped), Verdict::OtherIncarnation);
         let unknown = Hello {
             cluster: 0,
             purpose: Purpose::Formation,
-            ..asks(9)
+            ..request(9)
         };
         assert_eq!(verdict(&peers, &unknown), Verdict::NotMember);
-        let for_the_old = Hello {
+        let for_old_directory = Hello {
             target_incarnation: 11,
-            ..asks(2)
+            ..request(2)
         };
-        assert_eq!(verdict(&peers, &for_the_old), Verdict::NotMe);
+        assert_eq!(verdict(&peers, &for_old_directory), Verdict::NotMe);
     }
 
     #[test]
-    fn a_node_that_does_not_understand_the_log_is_refused_whoever_dials() {
+    fn a_node_below_the_format_level_is_rejected_in_both_directions() {
         let peers = peers();
         let mut older = identity(2, &three());
         older.format_level_max = FormatLevel(0);
         let older = Peers::new(older, "host:2".into(), 0, None);
-        let asks_of = |peers: &Peers, target| peers.hello(NodeId(target), Purpose::Link);
-        assert_eq!(verdict(&peers, &asks_of(&older, 1)), Verdict::Welcome);
-        assert_eq!(verdict(&older, &asks_of(&peers, 2)), Verdict::Welcome);
+        let request_of = |peers: &Peers, target| peers.hello(NodeId(target), Purpose::Link);
+        assert_eq!(verdict(&peers, &request_of(&older, 1)), Verdict::Accepted);
+        assert_eq!(verdict(&older, &request_of(&peers, 2)), Verdict::Accepted);
         assert!(peers.set_format_level(FormatLevel(1)));
         assert!(!peers.set_format_level(FormatLevel(1)));
         assert_eq!(
-            verdict(&peers, &asks_of(&older, 1)),
+            verdict(&peers, &request_of(&older, 1)),
             Verdict::NoCommonVersion
         );
         assert_eq!(
-            verdict(&older, &asks_of(&peers, 2)),
+            verdict(&older, &request_of(&peers, 2)),
             Verdict::NoCommonVersion
         );
-        assert_eq!(verdict(&peers, &asks(2)), Verdict::Welcome);
+        assert_eq!(verdict(&peers, &request(2)), Verdict::Accepted);
     }
 
     #[test]
-    fn a_caller_that_is_not_known_can_be_answered_while_it_is_connected() {
+    fn an_unknown_node_has_a_link_while_it_is_connected() {
         let peers = peers();
-        let (incoming, link) = peers.accept(&asks(9));
+        let (incoming, link) = peers.accept(&request(9));
         assert!(link.is_some());
         assert!(peers.set(&three()).is_empty());
         assert_eq!(addresses(&peers), ["host:2", "host:3", "host:9"]);
@@ -643,8 +657,8 @@ mod tests {
     #[test]
     fn only_the_end_of_the_newest_connection_loses_a_peer() {
         let peers = peers();
-        let (old, _) = peers.accept(&asks(2));
-        let (new, _) = peers.accept(&asks(2));
+        let (old, _) = peers.accept(&request(2));
+        let (new, _) = peers.accept(&request(2));
         assert!(!peers.ended(NodeId(2), &old));
         assert!(peers.ended(NodeId(2), &new));
         assert!(!peers.ended(NodeId(2), &new));
@@ -652,21 +666,21 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_calls_from_elsewhere_is_answered_there_whatever_the_log_says() {
+    fn the_address_in_a_hello_overrides_the_one_in_the_log() {
         let peers = peers();
         let moved = Hello {
             address: "elsewhere:2".into(),
-            ..asks(2)
+            ..request(2)
         };
         let (incoming, link) = peers.accept(&moved);
         assert!(link.is_some());
         assert!(peers.set(&three()).is_empty());
         assert_eq!(addresses(&peers), ["elsewhere:2", "host:3"]);
-        // One that does not say where it is, or nothing that can be.
+        // A peer that advertises no address, or an invalid one.
         for address in ["", "host", "0.0.0.0:3"] {
             let lost = Hello {
                 address: address.into(),
-                ..asks(3)
+                ..request(3)
             };
             assert!(peers.accept(&lost).1.is_none());
             assert!(peers.set(&three()).is_empty());
@@ -678,11 +692,11 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_moves_gets_a_new_link_and_one_that_leaves_keeps_it_until_it_hangs_up() {
+    fn a_moved_member_gets_a_new_link_and_a_removed_one_keeps_it_until_it_disconnects() {
         let peers = peers();
         let mut moved = three();
         moved[1].address = "elsewhere:2".into();
-        let (incoming, _) = peers.accept(&asks(3));
+        let (incoming, _) = peers.accept(&request(3));
         assert_eq!(peers.set(&moved).len(), 1);
         assert_eq!(addresses(&peers), ["elsewhere:2", "host:3"]);
         peers.set(&moved[..2]);

@@ -13,7 +13,7 @@ use super::fragment::{self, DATA_BYTES_MAX};
 
 /// The bound of each queue. Further messages are dropped; Raft sends again what the peer missed.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// So much bulk data at most is sent without another look at the socket.
+/// The most bulk data that is sent without checking the socket again.
 const CREDIT_BYTES_MAX: usize = 32 << 10;
 /// Smaller frames are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 2 << 10;
@@ -32,7 +32,7 @@ struct Queued {
 pub(super) struct Outbox {
     /// Whether the peer understands fragments. Otherwise only whole frames can be overtaken.
     has_fragments: bool,
-    /// What the next write sends.
+    /// The data for the next write.
     ready: Vec<u8>,
     bulk: VecDeque<Queued>,
     bulk_bytes: usize,
@@ -40,7 +40,7 @@ pub(super) struct Outbox {
     leader_term: Term,
     /// How much of the first frame in `bulk` has been sent.
     sent_bytes: usize,
-    /// So much bulk data may go straight to `ready`. Zero while `bulk` is not empty.
+    /// The amount of bulk data that may go straight to `ready`. Zero while `bulk` is not empty.
     credit_bytes: usize,
     compresses: bool,
     compressor: Compressor,
@@ -112,23 +112,23 @@ impl Outbox {
         self.ready.is_empty() && self.bulk.is_empty()
     }
 
-    /// Adds about `allowance` bytes of bulk data to the next write. What is left of the allowance
-    /// serves later messages.
+    /// Adds about `allowance` bytes of bulk data to the next write. The unused allowance becomes
+    /// credit for later messages.
     pub(super) fn release(&mut self, allowance: usize, is_slow: bool, now: Instant) {
         self.compresses = is_slow && self.has_fragments;
         let end = self.ready.len() + allowance;
         while self.ready.len() < end
             && let Some(first) = self.bulk.pop_front()
         {
-            let room = end - self.ready.len();
+            let capacity = end - self.ready.len();
             let bytes = first.frame.len();
             let is_whole = self.sent_bytes == 0
-                && bytes <= room
+                && bytes <= capacity
                 && !self.should_compress(bytes)
                 && now - first.since <= UNREPORTED_DELAY_MAX;
             if is_whole || !self.has_fragments {
                 self.ready.extend_from_slice(&first.frame);
-            } else if !self.release_fragment(&first, room, now) {
+            } else if !self.release_fragment(&first, capacity, now) {
                 self.bulk.push_front(first);
                 continue;
             }
@@ -139,9 +139,9 @@ impl Outbox {
     }
 
     /// Returns whether this was the last fragment of the frame.
-    fn release_fragment(&mut self, queued: &Queued, room: usize, now: Instant) -> bool {
+    fn release_fragment(&mut self, queued: &Queued, capacity: usize, now: Instant) -> bool {
         let rest = &queued.frame[self.sent_bytes..];
-        let bytes = room.clamp(FRAGMENT_BYTES_MIN, DATA_BYTES_MAX);
+        let bytes = capacity.clamp(FRAGMENT_BYTES_MIN, DATA_BYTES_MAX);
         let data = &rest[..rest.len().min(bytes)];
         let is_last = data.len() == rest.len();
         let delay = (!is_last || self.has_bulk()).then(|| now - queued.since);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const LIMIT_BYTES_MIN: usize = 4 << 10;
 const LIMIT_BYTES_INITIAL: usize = 32 << 10;
 const LIMIT_BYTES_MAX: usize = 4 << 20;
-/// A limit that was not reached for so long says nothing about the link any more.
+/// A limit that was not reached for this long no longer describes the link.
 const LIMIT_EXPIRES_AFTER: Duration = Duration::from_secs(1);
 /// How long unsent data may wait in the socket.
 const SOCKET_DELAY: Duration = Duration::from_millis(20);
@@ -45,7 +45,7 @@ impl SocketState {
         {
             return Err(io::Error::last_os_error());
         }
-        // The byte counters of `info` cannot tell this: they include packets dropped locally.
+        // The byte counters of `info` cannot provide this: they include packets dropped locally.
         let mut unacknowledged: libc::c_int = 0;
         // SAFETY: this request writes one `int`.
         if unsafe { libc::ioctl(file, libc::TIOCOUTQ, &raw mut unacknowledged) } < 0 {
@@ -158,8 +158,8 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// Saturates a link for 3 s, looking at it every `pause_ms`. Returns the bytes carried in the
-    /// last second, and the largest backlog in it.
+    /// Saturates a link for 3 s, polling it every `pause_ms`. Returns the bytes carried in the last
+    /// second, and the largest backlog in it.
     fn saturate(pacer: &mut Pacer, bytes_per_ms: usize, pause_ms: usize) -> (usize, usize) {
         let start = pacer.filled_at;
         let mut socket = SocketState::default();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_event_loop_is_not_taken_for_a_slow_link() {
+    fn a_slow_event_loop_is_not_mistaken_for_a_slow_link() {
         let (carried, _) = saturate(&mut Pacer::new(Instant::now()), 12_500, 50);
         assert!(carried > 10_000_000, "{carried}");
     }

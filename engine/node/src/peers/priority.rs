@@ -6,7 +6,7 @@ use ringlite_raft::{LogIndex, MemberRole, NodeId};
 use ringlite_replica::Replica;
 
 const RANK_EVERY: Duration = Duration::from_millis(100);
-/// Standbys yield for so long after a commit, since the next one is likely to follow.
+/// Standbys yield for this long after a commit, since another is likely to follow.
 const ACTIVE_FOR: Duration = Duration::from_secs(1);
 
 /// The priority of the bulk data of a link.

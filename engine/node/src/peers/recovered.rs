@@ -1,13 +1,13 @@
 //! Recognises members whose data directories have become clusters of their own.
 //!
 //! `ringlite recover` changes a directory's cluster id and keeps its incarnation. Only a response
-//! to this node's own call counts as evidence, since any caller can claim anything.
+//! to this node's own hello counts as evidence, since an incoming connection can claim anything.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use super::handshake::Hello;
-use crate::executor::Signal;
+use ringlite_runtime::executor::Signal;
 
 /// The incarnations of recovered members. They are remembered while such a member is down.
 #[derive(Default)]
@@ -21,13 +21,13 @@ impl RecoveredMembers {
         self.incarnations.borrow().clone()
     }
 
-    /// Starts with what an earlier run has saved.
+    /// Restores the incarnations that an earlier run has saved.
     pub(super) fn restore(&self, incarnations: BTreeSet<u64>) {
         self.incarnations.replace(incarnations);
     }
 
-    /// Examines the response to a call of this node.
-    pub(super) fn note_response(&self, request: &Hello, response: &Hello) {
+    /// Examines the response to a hello of this node.
+    pub(super) fn observe_response(&self, request: &Hello, response: &Hello) {
         let incarnation = request.target_incarnation;
         if response.incarnation != incarnation || response.cluster == 0 {
             return;

@@ -6,19 +6,19 @@ use std::net::ToSocketAddrs as _;
 use std::str::FromStr;
 
 use super::srv;
-use crate::executor;
-use crate::tls::host_of;
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::host_of;
 
-/// The longest name that DNS takes.
+/// The longest name that DNS allows.
 const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
-/// A place where a node may be.
+/// An address at which a node may be listening.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Seed {
     /// `HOST:PORT`.
     pub(crate) address: String,
-    /// What a certificate there has to be valid for.
+    /// The host name for which the node's certificate must be valid.
     pub(crate) host: String,
 }
 
@@ -30,39 +30,40 @@ impl Seed {
         }
     }
 
-    /// Where to go on with the node here, which says that it is reached at `told`. An address that
-    /// was found under a name may soon be another node's, and is in no certificate.
-    pub(crate) fn address_of<'a>(&'a self, told: &'a str) -> &'a str {
-        match self.host == host_of(&self.address) || told.is_empty() {
+    /// The address to use from now on for the node at this seed, given the one that it advertises.
+    /// An IP address that was resolved from a name may soon belong to another node, and is in no
+    /// certificate.
+    pub(crate) fn address_of<'a>(&'a self, advertised: &'a str) -> &'a str {
+        match self.host == host_of(&self.address) || advertised.is_empty() {
             true => &self.address,
-            false => told,
+            false => advertised,
         }
     }
 }
 
-/// A name under which all nodes of a cluster are found.
+/// A DNS name that lists all nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Each address of the name is that of a node, and all have one port.
+    /// Each address of the name is a node, and all use the same port.
     Addresses { name: String, port: u16 },
-    /// Each SRV record of the name is that of a node.
+    /// Each SRV record of the name is a node.
     Services { name: String },
 }
 
 impl Source {
-    /// Who is there now.
+    /// Resolves the name.
     ///
     /// # Errors
-    /// The name is not known, or no name server answers.
+    /// The name does not exist, or no name server responds.
     pub(crate) async fn look_up(&self) -> io::Result<Vec<Seed>> {
         let source = self.clone();
-        let mut seeds = executor::unblock(move || source.ask()).await?;
+        let mut seeds = executor::unblock(move || source.resolve()).await?;
         seeds.sort();
         seeds.dedup();
         Ok(seeds)
     }
 
-    fn ask(self) -> io::Result<Vec<Seed>> {
+    fn resolve(self) -> io::Result<Vec<Seed>> {
         Ok(match self {
             Self::Addresses { name, port } => {
                 let addresses = (name.as_str(), port).to_socket_addrs()?;
@@ -82,9 +83,9 @@ impl FromStr for Source {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let name = |name: &str| {
-            let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
             let is_label = |label: &str| {
-                (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_letter)
+                (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_allowed)
             };
             let labels = name.strip_suffix('.').unwrap_or(name);
             (labels.len() <= NAME_BYTES_MAX && labels.split('.').all(is_label))
@@ -116,22 +117,22 @@ impl fmt::Display for Source {
     }
 }
 
-/// What a node was told of the others.
+/// The configured way to find the other nodes.
 #[derive(Clone, Debug)]
 pub(crate) enum Seeds {
-    /// Some members of a running cluster; or none.
+    /// The addresses of some members of a running cluster; may be empty.
     Named(Vec<String>),
-    /// Where all are found, of whom `expected` found the cluster unless there is one.
+    /// A name that lists all nodes. If there is no cluster yet, `expected` nodes bootstrap it.
     Discovered { source: Source, expected: usize },
 }
 
 impl Seeds {
-    /// Whether the node has nowhere to look.
+    /// Whether no source is configured.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Named(addresses) if addresses.is_empty())
     }
 
-    /// Where members may be now.
+    /// The addresses at which members may currently be.
     pub(crate) async fn look_up(&self) -> Vec<Seed> {
         match self {
             Self::Named(addresses) => addresses.iter().map(|at| Seed::at(at)).collect(),
@@ -140,9 +141,9 @@ impl Seeds {
     }
 }
 
-/// Reads a source, and asserts that it is written as it is read.
-#[cfg(any(test, fuzzing))]
-pub fn assert_read_again(text: &str) {
+/// Asserts that a discovery source, if `text` is one, is displayed in a form that parses to it.
+#[cfg(any(test, feature = "fuzzing"))]
+pub fn assert_source_round_trips(text: &str) {
     if let Ok(source) = text.parse::<Source>() {
         assert_eq!(source.to_string().parse(), Ok(source));
     }
@@ -156,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_source_is_told_how_to_be_one() {
+    fn the_error_for_an_invalid_source_shows_the_syntax() {
         for text in [
             "dns:db:9001",
             "dns:db.example.:1",
@@ -176,18 +177,18 @@ mod tests {
             "dns-srv:db:9001",
             "consul:db",
         ] {
-            let refusal = text.parse::<Source>().unwrap_err();
-            assert!(refusal.contains("dns:NAME:PORT"), "{refusal}");
+            let error = text.parse::<Source>().unwrap_err();
+            assert!(error.contains("dns:NAME:PORT"), "{error}");
         }
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
         #[test]
-        fn a_source_is_written_as_it_is_read(
+        fn a_source_round_trips(
             text in "(dns|dns-srv|\\PC{0,3}):([a-c_.-]{0,9}|\\PC{0,70})(:[+0-9]{0,6})?",
         ) {
-            assert_read_again(&text);
+            assert_source_round_trips(&text);
         }
     }
 }

@@ -12,31 +12,32 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecor
 
 const SETTINGS: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
-/// For each answer. Whoever looks a name up does so again and again.
+/// The timeout for each response. Callers retry their lookups.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of response that queries announce with EDNS0. Without it, Consul returns three records
 /// and does not mark the response as truncated.
 const DATAGRAM_BYTES_MAX: u16 = 4_096;
 
-/// The `HOST:PORT` of each record of a name. It blocks.
+/// Returns the `HOST:PORT` of each SRV record of a name. Blocks.
 ///
 /// # Errors
-/// There is none, or no name server answers.
+/// The name has no such record, or no name server responds.
 pub(super) fn look_up(name: &str) -> Result<Vec<String>> {
-    // As with the C library, a line that is wrong does not count, and the file may be missing.
+    // As in the C library, invalid lines are ignored, and the file may be missing.
     let settings = std::fs::read(SETTINGS).unwrap_or_default();
     let (settings, _) = resolv_conf::Config::parse_with_errors(&settings);
     let servers = settings.get_nameservers_or_local();
-    for name in whole_names(name, &settings) {
-        let mut answer = Err(Error::from(ErrorKind::NotFound));
+    for name in qualified_names(name, &settings) {
+        let mut response = Err(Error::from(ErrorKind::NotFound));
         for server in &servers {
-            answer = answer.or_else(|_| {
-                let told = |error| Error::other(format!("the name server {server}: {error}"));
-                ask(SocketAddr::new(server.into(), PORT), &name).map_err(told)
+            response = response.or_else(|_| {
+                let with_server =
+                    |error| Error::other(format!("the name server {server}: {error}"));
+                query_server(SocketAddr::new(server.into(), PORT), &name).map_err(with_server)
             });
         }
-        // A failure is no reason to go on: a later name may be that of another cluster.
-        let found = answer?;
+        // A failure ends the search, because a later name may belong to another cluster.
+        let found = response?;
         if !found.is_empty() {
             return Ok(found);
         }
@@ -44,10 +45,10 @@ pub(super) fn look_up(name: &str) -> Result<Vec<String>> {
     Err(Error::new(ErrorKind::NotFound, "it has no SRV record"))
 }
 
-/// What a name may stand for, in the order of resolv.conf(5).
-fn whole_names(name: &str, settings: &resolv_conf::Config) -> Vec<String> {
-    if let Some(whole) = name.strip_suffix('.') {
-        return vec![whole.to_owned()];
+/// The fully qualified candidates for a name, in the order of resolv.conf(5).
+fn qualified_names(name: &str, settings: &resolv_conf::Config) -> Vec<String> {
+    if let Some(absolute) = name.strip_suffix('.') {
+        return vec![absolute.to_owned()];
     }
     let domains = settings.get_last_search_or_domain();
     let mut names: Vec<_> = domains.map(|domain| format!("{name}.{domain}")).collect();
@@ -56,8 +57,8 @@ fn whole_names(name: &str, settings: &resolv_conf::Config) -> Vec<String> {
     names
 }
 
-/// The records that a server has of a name.
-fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
+/// Queries one server for the SRV records of a name.
+fn query_server(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     let edns = OPT {
         opt_codes: Vec::new(),
         udp_packet_size: DATAGRAM_BYTES_MAX,
@@ -69,17 +70,17 @@ fn ask(server: SocketAddr, name: &str) -> Result<Vec<String>> {
     if matches!(code, RCODE::FormatError | RCODE::NotImplemented) {
         bytes = exchange(server, name, None)?;
     }
-    let answer = Packet::parse(&bytes).map_err(Error::other)?;
+    let response = Packet::parse(&bytes).map_err(Error::other)?;
     let address = |record: &ResourceRecord<'_>| match &record.rdata {
-        // The root as a target says that there is no such service.
+        // The root as a target means that the service is not available.
         RData::SRV(at) if !at.target.get_labels().is_empty() => {
             Some(format!("{}:{}", at.target, at.port))
         }
         _ => None,
     };
-    match answer.rcode() {
+    match response.rcode() {
         RCODE::NoError | RCODE::NameError => {
-            Ok(answer.answers.iter().filter_map(address).collect())
+            Ok(response.answers.iter().filter_map(address).collect())
         }
         code => Err(Error::other(format!("it responded with {code:?}"))),
     }
@@ -95,14 +96,14 @@ fn exchange(server: SocketAddr, name: &str, edns: Option<OPT<'static>>) -> Resul
     let question = Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false);
     query.questions.push(question);
     *query.opt_mut() = edns;
-    let asked = query.build_bytes_vec().map_err(Error::other)?;
+    let request = query.build_bytes_vec().map_err(Error::other)?;
     let has_flag = |bytes: &[u8], flag| header_buffer::has_flags(bytes, flag).map_err(Error::other);
-    let bytes = match by_datagram(server, &asked) {
+    let bytes = match over_udp(server, &request) {
         // A truncated response may end in the middle of a record, so only its header is read.
         Ok(bytes) if !has_flag(&bytes, PacketFlag::TRUNCATION)? => bytes,
         Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
         // Also after a timeout: some networks drop the fragments of a large datagram.
-        _ => by_stream(server, &asked)?,
+        _ => over_tcp(server, &request)?,
     };
     let id = header_buffer::id(&bytes).map_err(Error::other)?;
     if id != query.id() || !has_flag(&bytes, PacketFlag::RESPONSE)? {
@@ -111,7 +112,7 @@ fn exchange(server: SocketAddr, name: &str, edns: Option<OPT<'static>>) -> Resul
     Ok(bytes)
 }
 
-fn by_datagram(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
+fn over_udp(server: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -119,22 +120,22 @@ fn by_datagram(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send(asked)?;
-    let mut answer = vec![0; usize::from(u16::MAX)];
-    let bytes = socket.recv(&mut answer)?;
-    answer.truncate(bytes);
-    Ok(answer)
+    socket.send(request)?;
+    let mut response = vec![0; usize::from(u16::MAX)];
+    let bytes = socket.recv(&mut response)?;
+    response.truncate(bytes);
+    Ok(response)
 }
 
-fn by_stream(server: SocketAddr, asked: &[u8]) -> Result<Vec<u8>> {
+fn over_tcp(server: SocketAddr, request: &[u8]) -> Result<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(&[&(asked.len() as u16).to_be_bytes(), asked].concat())?;
+    stream.write_all(&[&(request.len() as u16).to_be_bytes(), request].concat())?;
     let mut bytes = [0; 2];
     stream.read_exact(&mut bytes)?;
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(bytes))];
-    stream.read_exact(&mut answer)?;
-    Ok(answer)
+    let mut response = vec![0; usize::from(u16::from_be_bytes(bytes))];
+    stream.read_exact(&mut response)?;
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -179,7 +180,7 @@ mod tests {
                 }
             }
         });
-        let found = ask(address, "db").unwrap();
+        let found = query_server(address, "db").unwrap();
         server.join().unwrap();
         found.len()
     }
@@ -190,11 +191,11 @@ mod tests {
     }
 
     #[test]
-    fn short_names_are_looked_for_in_the_domains_first() {
+    fn short_names_are_tried_in_the_search_domains_first() {
         let settings = resolv_conf::Config::parse("search a b\noptions ndots:2").unwrap();
-        assert_eq!(whole_names("x.y", &settings), ["x.y.a", "x.y.b", "x.y"]);
-        let long = whole_names("x.y.z", &settings);
+        assert_eq!(qualified_names("x.y", &settings), ["x.y.a", "x.y.b", "x.y"]);
+        let long = qualified_names("x.y.z", &settings);
         assert_eq!(long, ["x.y.z", "x.y.z.a", "x.y.z.b"]);
-        assert_eq!(whole_names("x.", &settings), ["x"]);
+        assert_eq!(qualified_names("x.", &settings), ["x"]);
     }
 }

@@ -11,29 +11,29 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 
-use crate::machine::memory::Reservation;
-use crate::machine::requirements;
+use ringlite_runtime::machine::requirements;
+use ringlite_sql::memory::Reservation;
 
-/// Clients leave at least so many descriptors to the node, or three eighths of all.
+/// The node reserves at least this many descriptors, or three eighths of all.
 const OWN_DESCRIPTORS_MIN: usize = 96;
 /// The databases may take a quarter of all.
 const DATABASES_SHARE: usize = 4;
 /// A database has a file, and one of checksums.
 const DESCRIPTORS_PER_DATABASE: usize = 2;
-/// A connection that has not said by then who it is, is closed.
+/// A connection is closed if it has not identified its protocol within this time.
 pub(super) const GREETING_TIME_MAX: Duration = Duration::from_secs(10);
-/// A connection of which nothing was heard for so long is asked for signs of life, and closed if it
-/// gives none.
+/// TCP keepalive: a connection that has been silent for this long is probed, and closed if it does
+/// not respond.
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
-const SIGN_OF_LIFE_EVERY: Duration = Duration::from_secs(10);
-const SIGNS_OF_LIFE_MAX: u32 = 3;
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+const PROBES_MAX: u32 = 3;
 
-/// Has the kernel close the connection if the other end's machine has gone without a word.
-pub(super) fn notice_death(stream: &impl AsFd) -> Result<()> {
+/// Enables TCP keepalive, which detects that the other end's machine has failed.
+pub(super) fn enable_keepalive(stream: &impl AsFd) -> Result<()> {
     let socket = stream.as_fd();
     sockopt::set_tcp_keepidle(socket, SILENCE_TIME_MAX)?;
-    sockopt::set_tcp_keepintvl(socket, SIGN_OF_LIFE_EVERY)?;
-    sockopt::set_tcp_keepcnt(socket, SIGNS_OF_LIFE_MAX)?;
+    sockopt::set_tcp_keepintvl(socket, PROBE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(socket, PROBES_MAX)?;
     sockopt::set_socket_keepalive(socket, true)?;
     Ok(())
 }
@@ -48,14 +48,14 @@ pub(crate) fn databases_max() -> usize {
     descriptors_of_process() / DATABASES_SHARE / DESCRIPTORS_PER_DATABASE
 }
 
-/// How many connections there are, on all shards of the node, and how many there may be.
+/// Counts and limits the connections of all shards of a node.
 pub struct Admission {
     descriptors: usize,
     clients_max: usize,
     connections_max: usize,
     clients: AtomicUsize,
     connections: AtomicUsize,
-    /// Filled when a connection ends.
+    /// Signals that a connection has ended.
     ended: flume::Sender<()>,
     has_ended: flume::Receiver<()>,
 }
@@ -63,8 +63,9 @@ pub struct Admission {
 /// Admits as many connections as the process's limit of descriptors allows.
 impl Default for Admission {
     fn default() -> Self {
-        // Without io_uring a connection has a copy for each of the two things it is watched for.
-        let each = requirements::no_ring().map_or(1, |_| 3);
+        // Without io_uring, a connection has a duplicate descriptor for each of its two watched
+        // events.
+        let each = requirements::io_uring_problem().map_or(1, |_| 3);
         Self::of(descriptors_of_process() / each)
     }
 }
@@ -72,13 +73,14 @@ impl Default for Admission {
 impl Admission {
     fn of(descriptors: usize) -> Self {
         let own = OWN_DESCRIPTORS_MIN.max(descriptors / 8 * 3);
-        // The waiting task looks at the counts itself, so that one word is enough for any number of
-        // ends.
+        // The waiting task checks the counts itself, so one signal covers any number of ended
+        // connections.
         let (ended, has_ended) = flume::bounded(1);
         Self {
             descriptors,
             clients_max: descriptors.saturating_sub(own).max(1),
-            // The rest is for the other nodes, and for those who have not said what they are.
+            // The difference is for other nodes, and for connections that have not identified
+            // themselves.
             connections_max: descriptors.saturating_sub(own / 6 * 5).max(2),
             clients: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
@@ -93,14 +95,24 @@ impl Admission {
     }
 
     /// Waits until one more connection may be accepted. Only one task may wait.
-    pub(super) async fn room(&self) {
+    pub(super) async fn until_capacity(&self) {
         while self.connections.load(Ordering::SeqCst) >= self.connections_max {
             // The channel never closes: both of its ends are here.
             let _ = self.has_ended.recv_async().await;
         }
     }
 
-    /// Gives a place to a connection that was accepted.
+    /// Counts a client that has no accepted connection of its own: a follower's session, or a
+    /// connection to another node on a client's behalf.
+    ///
+    /// # Errors
+    /// Those of [`Place::count_as_client`].
+    pub(super) fn add_client(self: &Arc<Self>) -> std::result::Result<Place, String> {
+        let place = self.accepted();
+        place.count_as_client().map(|()| place)
+    }
+
+    /// Counts an accepted connection.
     pub(super) fn accepted(self: &Arc<Self>) -> Place {
         self.connections.fetch_add(1, Ordering::SeqCst);
         Place {
@@ -111,7 +123,7 @@ impl Admission {
     }
 }
 
-/// The place of one connection, until it is dropped. It goes with the connection to another shard.
+/// Counts one connection until it is dropped. It moves with the connection to another shard.
 pub struct Place {
     admission: Arc<Admission>,
     is_client: AtomicBool,
@@ -120,11 +132,11 @@ pub struct Place {
 }
 
 impl Place {
-    /// Takes note that the connection is a client's.
+    /// Counts the connection as a client's.
     ///
     /// # Errors
-    /// What to tell a client that is one too many.
-    pub(super) fn becomes_client(&self) -> std::result::Result<(), String> {
+    /// The message for a client beyond the limit.
+    pub(super) fn count_as_client(&self) -> std::result::Result<(), String> {
         let admission = &self.admission;
         let clients = admission.clients.fetch_add(1, Ordering::SeqCst);
         if clients >= admission.clients_max {
@@ -139,22 +151,13 @@ impl Place {
         Ok(())
     }
 
-    /// A second place for the same client, for a connection to another node on its behalf.
-    ///
-    /// # Errors
-    /// Those of [`Place::becomes_client`].
-    pub(super) fn for_proxy(&self) -> std::result::Result<Self, String> {
-        let place = self.admission.accepted();
-        place.becomes_client().map(|()| place)
-    }
-
     /// Keeps the reservation of a request until it is answered.
     pub(super) fn hold(&self, reservation: Reservation) {
         self.request.set(reservation);
     }
 
     /// The request has been answered.
-    pub(super) fn let_go(&self) {
+    pub(super) fn release_request(&self) {
         self.request.take();
     }
 }
@@ -178,25 +181,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_descriptors_to_the_node_and_places_come_back() {
+    fn clients_leave_descriptors_to_the_node_and_free_their_own() {
         let admission = Arc::new(Admission::of(200));
         let clients: Vec<_> = (0..104).map(|_| admission.accepted()).collect();
-        assert!(clients.iter().all(|place| place.becomes_client().is_ok()));
+        assert!(clients.iter().all(|place| place.count_as_client().is_ok()));
         let mut others: Vec<_> = (0..16).map(|_| admission.accepted()).collect();
-        let refusal = others[0].becomes_client().unwrap_err();
+        let refusal = others[0].count_as_client().unwrap_err();
         assert!(refusal.contains("104 clients") && refusal.contains("200 file"));
         block_on(async {
-            assert!(poll_once(admission.room()).await.is_none());
+            assert!(poll_once(admission.until_capacity()).await.is_none());
             others.pop();
-            assert!(poll_once(admission.room()).await.is_some());
+            assert!(poll_once(admission.until_capacity()).await.is_some());
         });
         drop(clients);
-        assert!(others[0].becomes_client().is_ok());
+        assert!(others[0].count_as_client().is_ok());
     }
 
     #[test]
-    fn a_process_with_few_descriptors_serves_somebody() {
+    fn a_process_with_few_descriptors_admits_one_client() {
         let admission = Arc::new(Admission::of(20));
-        assert!(admission.accepted().becomes_client().is_ok());
+        assert!(admission.accepted().count_as_client().is_ok());
     }
 }

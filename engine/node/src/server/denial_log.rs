@@ -5,14 +5,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::printable::shorten;
-use crate::users::Users;
+use ringlite_runtime::printable::shorten;
+use ringlite_sql::users::Users;
 
 /// An equal denial is not logged again for this long.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The reason may quote a name that the client has chosen.
 const REASON_CHARACTERS_MAX: usize = 300;
-/// The size of the tables that [`make_room`] maintains.
+/// The size of the tables that [`evict_if_full`] maintains.
 const ENTRIES_MAX: usize = 1_024;
 
 /// The denials of one executor.
@@ -31,22 +31,22 @@ impl DenialLog {
     }
 
     /// Counts a denial, and logs it unless an equal one was logged recently.
-    pub fn tell(&self, who: &str, why: &str) {
-        self.users.count_refusal();
+    pub fn record(&self, who: &str, why: &str) {
+        self.users.count_denial();
         let text = format!("{who} is refused: {}", shorten(why, REASON_CHARACTERS_MAX));
         let is_recent = |at: &Instant| at.elapsed() < LOG_INTERVAL;
         let mut logged_at = self.logged_at.borrow_mut();
         if logged_at.get(&text).is_some_and(is_recent) {
             return;
         }
-        make_room(&mut logged_at, is_recent);
+        evict_if_full(&mut logged_at, is_recent);
         warn!("{text}");
         logged_at.insert(text, Instant::now());
     }
 }
 
 /// If the table is full, removes the entries that are not needed, or all if that is not enough.
-pub(super) fn make_room<K, V>(table: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
+pub(super) fn evict_if_full<K, V>(table: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
     if table.len() >= ENTRIES_MAX {
         table.retain(|_, value| is_needed(value));
     }

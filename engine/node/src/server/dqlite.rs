@@ -1,10 +1,10 @@
-//! A client's connection: requests of the dqlite protocol in, responses out, one at a time.
+//! A connection of dqlite's protocol, which serves one request at a time.
 
 mod authentication;
 mod compatibility;
 mod databases;
+mod forwarding;
 mod inbox;
-mod large_messages;
 mod members;
 mod pools;
 mod proxy;
@@ -14,45 +14,46 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use authentication::Caller;
-use compatibility::{code_behind_rows, is_commit, plain_name};
+use compatibility::{code_after_rows, is_commit, plain_name};
+use forwarding::Forwarding;
 use futures_lite::{AsyncReadExt as _, future};
 use inbox::Inbox;
-use large_messages::{Rejection, shared_sql};
 use pools::PoolState;
 pub(super) use pools::Pools;
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
     Error, Input,
     request::{
-        Reply, Request as Ask, RowLimit, SessionId, SessionOptions, Source, StatementId,
+        Reply, Request as ShardRequest, RowLimit, SessionId, SessionOptions, Source, StatementId,
         TransactionState, Work,
     },
 };
 use shard_routing::{Ended, HomeSession};
-pub(super) use shard_routing::{MovedClient, go_on};
+pub(super) use shard_routing::{MovedClient, resume};
 
 use super::Gateway;
 use super::admission::Place;
-use crate::executor::in_time;
+use super::large_messages::{self, Rejection, shared_sql};
 use crate::shard::Shard;
 use crate::shard::pending_requests::Pending;
-use crate::tls::Stream;
-use crate::users::Rights;
-use crate::wire::read_level::ReadLevel;
-use crate::wire::{
-    CODE_EXPIRED, CODE_NOT_COMMITTED, Dialect, FailureCode, OPEN_EXISTING, OPEN_TELLS,
-    OPEN_TRAILER, PROTOCOL_LEGACY, PROTOCOL_VERSION, Request, Response, Trailer, options_of,
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_protocol::{
+    Dialect, FailureCode, OPEN_EXISTING, OPEN_TRAILER, OPEN_TRANSACTION_STATE, PROTOCOL_LEGACY,
+    PROTOCOL_VERSION, Request, Response, Trailer, options_of,
 };
+use ringlite_runtime::executor::with_timeout;
+use ringlite_runtime::tls::Stream;
+use ringlite_sql::users::Permissions;
 
-/// Rows that take about so much memory travel in one message.
+/// The approximate memory of the rows in one message.
 const ROW_BATCH_BYTES: usize = 128 << 10;
 /// How long a client may take for a MiB of a request, or for the rest of it.
-const REQUEST_PIECE_TIME_MAX: Duration = Duration::from_secs(30);
-/// What WELCOME promises; nothing enforces it.
+const REQUEST_TIME_PER_MIB: Duration = Duration::from_secs(30);
+/// The timeout that WELCOME reports. It is not enforced.
 const HEARTBEAT_TIMEOUT_MS: u64 = 15_000;
-/// How long a client that is refused may take to read that.
-const REFUSED_TIME_MAX: Duration = Duration::from_secs(1);
-const REFUSED_READ_BYTES: usize = 16 << 10;
+/// How long a rejected client may take to read the rejection.
+const REJECTION_TIME_MAX: Duration = Duration::from_secs(1);
+const DISCARD_BYTES: usize = 16 << 10;
 
 /// The connection of one client.
 struct ClientConnection {
@@ -64,29 +65,31 @@ struct ClientConnection {
     session: SessionId,
     /// Whether a database was opened in the session.
     is_open: bool,
-    /// Where the database is open, if that is another shard.
+    /// The session with the open database, if that is in another shard.
     home: Option<HomeSession>,
-    /// Where a file is being restored, here or in another shard.
+    /// The session of a restore in progress, in any shard.
     restores: Option<HomeSession>,
     gateway: Rc<Gateway>,
-    /// How its statements are to be understood.
+    /// The options of its session.
     options: SessionOptions,
-    /// What responses tell of the transaction, for a client that has asked for it.
-    told: Option<TransactionState>,
+    /// The transaction state for responses, if the client has requested it.
+    reported_transaction: Option<TransactionState>,
     /// Whether responses to SQL have a trailer, and that of the next response.
     sends_trailers: bool,
     trailer: Option<Trailer>,
     /// How values are encoded for this client.
     dialect: Dialect,
-    /// Whether the client takes a COMMIT for one of unknown outcome after dqlite's own code for it,
-    /// and runs nothing again by itself after that.
-    knows_doubt: bool,
+    /// Whether the client understands dqlite's own code for a COMMIT with an unknown outcome, and
+    /// does not retry after it.
+    knows_unknown_outcome: bool,
     place: Place,
     caller: Caller,
     pool: PoolState,
+    /// Set if its session is on another node.
+    forwarding: Option<Forwarding>,
 }
 
-/// Serves a client whose first word was `version`, until it leaves.
+/// Serves a client whose first word was `version`, until it disconnects.
 pub(super) async fn serve(
     mut stream: Stream,
     version: u64,
@@ -96,12 +99,12 @@ pub(super) async fn serve(
     if version != PROTOCOL_VERSION && version != PROTOCOL_LEGACY {
         let refusal =
             format!("this port supports version 1 of the dqlite protocol, not {version:#x}");
-        return refuse(&mut stream, FailureCode::Protocol, refusal).await;
+        return reject(&mut stream, FailureCode::Protocol, refusal).await;
     }
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
         let why = gateway.not_started();
-        return refuse(&mut stream, FailureCode::NotLeader, why).await;
+        return reject(&mut stream, FailureCode::NotLeader, why).await;
     };
     let session = shard.new_session();
     let caller = Caller::of(&stream, &shard, gateway.shards.users());
@@ -117,32 +120,33 @@ pub(super) async fn serve(
         home: None,
         restores: None,
         gateway,
-        knows_doubt: false,
+        knows_unknown_outcome: false,
         options: SessionOptions {
             repeats_reads: true,
             ..SessionOptions::default()
         },
-        told: None,
+        reported_transaction: None,
         sends_trailers: false,
         trailer: None,
         dialect: Dialect::Dqlite,
         pool: PoolState::default(),
+        forwarding: None,
         place,
     };
-    connection.live(None).await
+    connection.serve_here(None).await
 }
 
-/// Tells a client why it is not served.
-pub(super) async fn refuse(
+/// Sends a rejection and closes the connection.
+pub(super) async fn reject(
     stream: &mut Stream,
     code: FailureCode,
     message: impl Into<String>,
 ) -> std::io::Result<()> {
-    refuse_within(stream, code, message, REFUSED_TIME_MAX).await
+    reject_within(stream, code, message, REJECTION_TIME_MAX).await
 }
 
-/// Tells a client why it is not served, which may take `time` to send what it has begun.
-async fn refuse_within(
+/// The same, for a client that may need `time` to finish sending its request.
+async fn reject_within(
     stream: &mut Stream,
     code: FailureCode,
     message: impl Into<String>,
@@ -152,19 +156,19 @@ async fn refuse_within(
     if Response::failure(code, message).encode(&mut bytes).is_ok() {
         stream.write_all(&bytes).await?;
     }
-    // What the client sends meanwhile is read, since it would else lose the answer to a reset.
+    // Closing with unread input would reset the connection, and could destroy the response.
     stream.end_writing().await?;
     let rest = async {
-        let mut rest = vec![0; REFUSED_READ_BYTES];
+        let mut rest = vec![0; DISCARD_BYTES];
         while stream.read(&mut rest).await? > 0 {}
         Ok(())
     };
-    in_time(time, rest).await
+    with_timeout(time, rest).await
 }
 
 impl ClientConnection {
-    /// Serves requests, `first` before those that arrive, until the client has left, or asks for
-    /// something that is another shard's.
+    /// Serves `first` and then the requests that arrive, until the client disconnects or a request
+    /// belongs to another shard.
     async fn run(&mut self, first: Option<Request>) -> std::io::Result<Ended> {
         if let Some(first) = first
             && let Some(ended) = Box::pin(self.serve_request(first)).await?
@@ -174,25 +178,26 @@ impl ClientConnection {
         loop {
             let body_bytes_max = self.body_bytes_max();
             let incoming = &mut self.incoming;
-            incoming.take_up_to(body_bytes_max);
-            let next = incoming.next_request(&self.stream, &self.place, REQUEST_PIECE_TIME_MAX);
+            incoming.set_body_limit(body_bytes_max);
+            let next = incoming.next_request(&self.stream, &self.place, REQUEST_TIME_PER_MIB);
             let request = match next.await? {
                 None => return Ok(Ended::Left),
                 Some(Ok(request)) => request,
                 Some(Err(Rejection::Malformed(error))) if error.closes_connection() => {
                     let (code, words) = (FailureCode::Protocol, error.failure_message());
-                    let time = REQUEST_PIECE_TIME_MAX;
-                    // The client's transaction ends at once, and does not wait for the rest of the
-                    // request.
+                    let time = REQUEST_TIME_PER_MIB;
+                    // The client's transaction ends immediately, without waiting for the rest of
+                    // the request.
                     let session = self.session;
                     self.shard.push(Input::SessionClosed { session });
-                    Box::pin(refuse_within(&mut self.stream, code, words, time)).await?;
+                    self.forwarding = None;
+                    Box::pin(reject_within(&mut self.stream, code, words, time)).await?;
                     return Ok(Ended::Left);
                 }
                 Some(Err(rejection)) => {
                     self.write(match rejection {
                         Rejection::Malformed(error) => Response::from(&error),
-                        Rejection::Skipped(error) => response_to(Err(error)),
+                        Rejection::Skipped(error) => Response::of_reply(Err(error)),
                     })
                     .await?;
                     continue;
@@ -204,7 +209,7 @@ impl ClientConnection {
         }
     }
 
-    /// Serves a request; tells if nothing else is to be served here.
+    /// Serves a request. Returns `Some` if the connection does not continue on this executor.
     async fn serve_request(&mut self, mut request: Request) -> std::io::Result<Option<Ended>> {
         let mut full_name = String::new();
         if let Request::Open { name, .. } = &mut request {
@@ -238,7 +243,7 @@ impl ClientConnection {
 
     /// Sends a response, which is in memory only once meanwhile.
     async fn write(&mut self, response: Response) -> std::io::Result<()> {
-        self.place.let_go();
+        self.place.release_request();
         if !matches!(&response, Response::Rows(batch) if !batch.complete) {
             self.return_session();
         }
@@ -248,7 +253,8 @@ impl ClientConnection {
         };
         let buffer = std::mem::take(&mut self.outgoing);
         let mut encoded =
-            large_messages::encode(response, (self.dialect, self.told), buffer).await?;
+            large_messages::encode(response, (self.dialect, self.reported_transaction), buffer)
+                .await?;
         if let Some(trailer) = self.trailer.take() {
             trailer.append_to(&mut encoded.bytes);
         }
@@ -263,18 +269,19 @@ impl ClientConnection {
         self.options = options_of(flags, self.caller.account);
         self.dialect = Dialect::of_flags(flags);
         self.sends_trailers = flags & OPEN_TRAILER != 0;
-        self.told = (flags & OPEN_TELLS != 0).then_some(TransactionState::None);
+        self.reported_transaction =
+            (flags & OPEN_TRANSACTION_STATE != 0).then_some(TransactionState::None);
     }
 
     async fn open(&mut self, name: &str, flags: u64, vfs: &str) -> std::io::Result<()> {
         let database = plain_name(name.to_owned());
-        // The clients in Python name none.
-        self.knows_doubt = vfs.is_empty() && flags == 0;
+        // The Python clients name no VFS.
+        self.knows_unknown_outcome = vfs.is_empty() && flags == 0;
         self.apply_flags(flags);
         let users = self.gateway.shards.users();
-        let rights = users.rights(self.caller.account, Some(&database));
-        let create = flags & OPEN_EXISTING == 0 && rights.has(Rights::CREATE);
-        self.open_with_settings(name, Ask::Open { database, create })
+        let permissions = users.permissions(self.caller.account, Some(&database));
+        let create = flags & OPEN_EXISTING == 0 && permissions.has(Permissions::CREATE);
+        self.open_with_settings(name, ShardRequest::Open { database, create })
             .await
     }
 
@@ -307,7 +314,7 @@ impl ClientConnection {
                 return self.query(source).await;
             }
             Request::Finalize { statement, .. } => Work::Finalize(StatementId(statement)),
-            // Nothing is running: a statement is answered before the next request is read.
+            // Nothing is running: a statement gets its response before the next request is read.
             Request::Interrupt { .. } => return self.write(Response::Empty).await,
             Request::Digest {
                 database,
@@ -315,8 +322,8 @@ impl ClientConnection {
             } => {
                 let shard = Rc::clone(&self.shard);
                 let digest = async { Ok(shard.digest(database, LogIndex(index_min)).await) };
-                let digest = future::or(digest, self.has_left()).await?;
-                return self.write(response_to(digest)).await;
+                let digest = future::or(digest, self.until_disconnect()).await?;
+                return self.write(Response::of_reply(digest)).await;
             }
             Request::Read {
                 level,
@@ -340,10 +347,10 @@ impl ClientConnection {
                 return self.write(response).await;
             }
         };
-        self.answer(Ask::Sql(work)).await
+        self.respond(ShardRequest::Sql(work)).await
     }
 
-    /// Answers a read at a level below `linearizable`; `None` is no such level.
+    /// Serves a read at a level below `linearizable`. `None` is an invalid level.
     async fn read(
         &mut self,
         level: Option<ReadLevel>,
@@ -358,7 +365,8 @@ impl ClientConnection {
                 let read = async { Ok(Some(shard.read(account, level, database, sql).await)) };
                 let interrupt = async { self.next_interrupt().await.map(|()| None) };
                 let Some(read) = future::or(read, interrupt).await? else {
-                    self.write(response_to(Err(Error::interrupted()))).await?;
+                    self.write(Response::of_reply(Err(Error::interrupted())))
+                        .await?;
                     return self.write(Response::Empty).await;
                 };
                 read
@@ -368,18 +376,26 @@ impl ClientConnection {
                 "READ supports only the levels leader (1), local (2) and after a position (3)",
             )),
         };
-        self.write(response_to(read)).await
+        self.write(Response::of_reply(read)).await
     }
 
-    /// Answers what concerns the node and not a database.
+    /// The response to a request about the node itself.
     async fn about_node(&self, request: &Request) -> Response {
         match request {
             Request::Client { .. } => Response::Welcome {
                 heartbeat_timeout_ms: HEARTBEAT_TIMEOUT_MS,
             },
-            Request::Status => Response::Status {
-                json: self.status_json().await,
+            Request::Status | Request::StatusWithTotals => Response::Status {
+                json: (self.status_json(*request == Request::StatusWithTotals)).await,
             },
+            Request::StopStatement { id } => {
+                match self.gateway.shards.cancel_statement(*id).await {
+                    true => Response::Empty,
+                    false => {
+                        Response::failure(FailureCode::NotFound, "no such statement is running")
+                    }
+                }
+            }
             _ => Response::failure(
                 FailureCode::Parse,
                 "this version does not support this request",
@@ -387,8 +403,8 @@ impl ClientConnection {
         }
     }
 
-    /// Waits until the client has left, and tells that as an error.
-    async fn has_left<T>(&mut self) -> std::io::Result<T> {
+    /// Waits until the client disconnects, and returns that as an error.
+    async fn until_disconnect<T>(&mut self) -> std::io::Result<T> {
         loop {
             self.incoming.read_early(&self.stream).await?;
         }
@@ -402,99 +418,98 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Asks the replica. If the answer takes its time, the client may interrupt it, or leave.
-    async fn ask(&mut self, request: Ask) -> std::io::Result<ClientAnswer> {
+    /// Submits a request, and waits for its reply. During a slow one, the client may interrupt it
+    /// or disconnect.
+    async fn submit_and_wait(&mut self, request: ShardRequest) -> std::io::Result<ClientReply> {
+        if self.forwarding.is_some()
+            && matches!(request, ShardRequest::Open { .. } | ShardRequest::Sql(_))
+        {
+            return Box::pin(self.forward(request)).await;
+        }
         let request = match (request, self.pool.tag.take()) {
-            (Ask::Sql(work @ (Work::Execute(_) | Work::Query { .. })), Some(tag)) => {
-                Ask::Write { work, tag }
+            (ShardRequest::Sql(work @ (Work::Execute(_) | Work::Query { .. })), Some(tag)) => {
+                ShardRequest::Write { work, tag }
             }
             (request, _) => request,
         };
-        let has_trailer = self.sends_trailers && matches!(request, Ask::Sql(_) | Ask::Write { .. });
-        let pending = self.shard.ask(self.session, self.options, request);
-        let answer = self.answer_to(&pending).await?;
-        self.note_opened(&answer.reply);
-        self.note_refusal(&answer.reply);
-        self.told = self.told.map(|_| pending.transaction());
+        let has_trailer = self.sends_trailers
+            && matches!(request, ShardRequest::Sql(_) | ShardRequest::Write { .. });
+        let pending = self.shard.submit(self.session, self.options, request);
+        let outcome = self.wait_for_reply(&pending).await?;
+        self.note_opened(&outcome.reply);
+        self.log_denial(&outcome.reply);
+        self.reported_transaction = self.reported_transaction.map(|_| pending.transaction());
         if has_trailer && let Ok(position) = self.shard.handle().positions.newest() {
             self.trailer = Some(Trailer {
                 position,
                 has_state: self.shard.with_sql(|sql| sql.has_state(self.session)),
             });
         }
-        Ok(answer)
+        Ok(outcome)
     }
 
-    async fn answer_to(&mut self, pending: &Pending) -> std::io::Result<ClientAnswer> {
+    async fn wait_for_reply(&mut self, pending: &Pending) -> std::io::Result<ClientReply> {
         if let Some(reply) = pending.reply_unless_slow().await {
-            let is_interrupted = false;
-            return Ok(ClientAnswer {
-                reply,
-                is_interrupted,
-            });
+            return Ok(ClientReply::of(reply));
         }
-        let mut is_interrupted = false;
-        loop {
-            if !is_interrupted && self.incoming.take_interrupt() {
-                is_interrupted = true;
-                self.shard.push(Input::Interrupted {
-                    session: self.session,
-                });
-            }
-            let reply = async { std::io::Result::Ok(Some(pending.reply().await)) };
-            let client = async {
-                let arrived = self.incoming.read_early(&self.stream).await;
-                arrived.map(|()| None)
-            };
-            if let Some(reply) = future::or(reply, client).await? {
-                return Ok(ClientAnswer {
-                    reply,
-                    is_interrupted,
-                });
-            }
-        }
+        let (shard, session) = (Rc::clone(&self.shard), self.session);
+        let interrupt = || shard.push(Input::Interrupted { session });
+        let (reply, is_interrupted) = self.interruptible(pending.reply(), interrupt).await?;
+        Ok(ClientReply {
+            reply,
+            is_interrupted,
+        })
     }
 
-    /// Answers a request, and an INTERRUPT that has come meanwhile.
-    async fn answer(&mut self, request: Ask) -> std::io::Result<()> {
-        let may_doubt = self.knows_doubt && is_commit(&request);
-        let answer = self.ask(request).await?;
-        let mut response = response_to(answer.reply);
+    /// Waits for `reply`, and calls `interrupt` if the client sends an INTERRUPT. Also returns
+    /// whether it has. Fails if the client disconnects.
+    async fn interruptible<T>(
+        &mut self,
+        reply: impl Future<Output = T>,
+        interrupt: impl Fn(),
+    ) -> std::io::Result<(T, bool)> {
+        let mut is_interrupted = false;
+        let client = async {
+            self.next_interrupt().await?;
+            is_interrupted = true;
+            interrupt();
+            self.until_disconnect().await
+        };
+        let reply = future::or(async { Ok(reply.await) }, client).await?;
+        Ok((reply, is_interrupted))
+    }
+
+    /// Responds to a request, and to an INTERRUPT that has arrived meanwhile.
+    async fn respond(&mut self, request: ShardRequest) -> std::io::Result<()> {
+        let reports_unknown_outcome = self.knows_unknown_outcome && is_commit(&request);
+        let outcome = self.submit_and_wait(request).await?;
+        let mut response = Response::of_reply(outcome.reply);
         if let Response::TypedFailure { code, .. } = &mut response
             && *code == FailureCode::OutcomeUnknown as u64
-            && may_doubt
+            && reports_unknown_outcome
         {
             *code = FailureCode::LeadershipLost as u64;
         }
         self.write(response).await?;
-        if answer.is_interrupted {
+        if outcome.is_interrupted {
             self.write(Response::Empty).await?;
         }
         Ok(())
     }
 
     async fn prepare(&mut self, sql: String, with_tail: bool) -> std::io::Result<()> {
-        let answer = self
-            .ask(Ask::Sql(Work::Prepare {
+        let outcome = self
+            .submit_and_wait(ShardRequest::Sql(Work::Prepare {
                 sql: shared_sql(sql).await,
                 allow_tail: with_tail,
             }))
             .await?;
-        let response = match answer.reply {
-            Ok(Reply::Prepared {
-                statement,
-                parameters,
-                tail,
-            }) => Response::Statement {
-                database: 0,
-                id: statement.0,
-                parameters: u64::from(parameters),
-                tail: with_tail.then_some(tail as u64),
-            },
-            other => response_to(other),
-        };
+        let mut response = Response::of_reply(outcome.reply);
+        if let Response::Statement { tail, .. } = &mut response {
+            *tail = tail.filter(|_| with_tail);
+        }
         self.write(response).await?;
-        if answer.is_interrupted {
+        if outcome.is_interrupted {
             self.write(Response::Empty).await?;
         }
         Ok(())
@@ -510,20 +525,19 @@ impl ClientConnection {
         };
         let mut has_sent_rows = false;
         loop {
-            let ClientAnswer {
+            let ClientReply {
                 reply,
                 mut is_interrupted,
-            } = self.ask(Ask::Sql(work)).await?;
+            } = self.submit_and_wait(ShardRequest::Sql(work)).await?;
             let more = matches!(&reply, Ok(Reply::Rows(batch)) if !batch.complete);
             let is_stopped = is_interrupted && matches!(&reply, Err(error) if error.is_interrupt());
             if !more && !is_stopped {
-                // The interrupt, if there was one, came too late, and what became of the statement
-                // is told all the same.
-                let mut response = response_to(reply);
+                // Any interrupt came too late, so the client gets the statement's result.
+                let mut response = Response::of_reply(reply);
                 if let Response::TypedFailure { code, .. } = &mut response
                     && has_sent_rows
                 {
-                    *code = code_behind_rows(*code);
+                    *code = code_after_rows(*code);
                 }
                 self.write(response).await?;
                 if is_interrupted {
@@ -533,19 +547,21 @@ impl ClientConnection {
             }
             has_sent_rows |= more;
             if more {
-                // The rows are sent even after an interrupt: the client hears that the statement
-                // had come to them.
-                self.write(response_to(reply)).await?;
-                // A second INTERRUPT has an answer of its own.
+                // The rows are sent even after an interrupt, so the client learns how far the
+                // statement came.
+                self.write(Response::of_reply(reply)).await?;
+                // A second INTERRUPT gets its own response.
                 if !is_interrupted {
                     is_interrupted = self.incoming.is_interrupted(&self.stream).await?;
                 }
             }
             if is_interrupted {
-                // The answer to the interrupt stands in place of the rows that are left.
-                let ended = self.ask(Ask::Sql(Work::Interrupt)).await?;
+                // The response to the interrupt replaces the remaining rows.
+                let ended = self
+                    .submit_and_wait(ShardRequest::Sql(Work::Interrupt))
+                    .await?;
                 let has_failed = ended.reply.is_err();
-                self.write(response_to(ended.reply)).await?;
+                self.write(Response::of_reply(ended.reply)).await?;
                 if has_failed {
                     self.write(Response::Empty).await?;
                 }
@@ -556,45 +572,26 @@ impl ClientConnection {
     }
 }
 
-/// What the replica has answered.
-struct ClientAnswer {
+/// The reply to a client's request.
+struct ClientReply {
     reply: Result<Reply, Error>,
-    /// Whether the client has asked meanwhile for an end.
+    /// Whether the client has sent an INTERRUPT meanwhile.
     is_interrupted: bool,
+}
+
+impl ClientReply {
+    fn of(reply: Result<Reply, Error>) -> Self {
+        let is_interrupted = false;
+        Self {
+            reply,
+            is_interrupted,
+        }
+    }
 }
 
 fn prepared(statement: u32, parameters: Vec<ringlite_replica::rows::Value>) -> Source {
     Source::Prepared {
         statement: StatementId(statement),
         parameters,
-    }
-}
-
-fn response_to(reply: Result<Reply, Error>) -> Response {
-    match reply {
-        Ok(Reply::Opened) => Response::Database { id: 0 },
-        Ok(Reply::Executed(executed)) => Response::Result {
-            last_insert_rowid: executed.last_insert_rowid,
-            changes: executed.changes,
-        },
-        Ok(Reply::Rows(batch)) => Response::Rows(batch),
-        Ok(Reply::Digest(digest)) => Response::Digest {
-            applied: digest.applied.0,
-            page_count: u64::from(digest.page_count),
-            page_size: u64::from(digest.page_size),
-            digest: digest.digest,
-        },
-        Ok(Reply::Prepared { .. } | Reply::Joined { .. } | Reply::Batch { .. } | Reply::Done) => {
-            Response::Empty
-        }
-        Ok(Reply::NotCommitted) => Response::Failure {
-            code: CODE_NOT_COMMITTED,
-            message: "the write was not committed".into(),
-        },
-        Ok(Reply::Expired) => Response::Failure {
-            code: CODE_EXPIRED,
-            message: "the write id has expired".into(),
-        },
-        Err(error) => Response::from(error),
     }
 }

@@ -3,73 +3,69 @@
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use super::admission::{Admission, Place};
-use super::http::HttpCaller;
-use super::{Gateway, dqlite, greet_peer};
-use crate::executor::{self, Closed, Receiver, Sender};
-use crate::peers::handshake::Hello;
-use crate::tls::{Detached, Stream};
+use event_listener::Event;
 
-/// So many callers of HTTP may wait until one of their threads takes them.
-const HTTP_CALLERS_WAITING_MAX: usize = 1_024;
+use super::admission::{Admission, Place};
+use super::http::HttpFactory;
+use super::{Gateway, dqlite, greet_peer};
+use crate::peers::handshake::Hello;
+use ringlite_runtime::executor::{self, Closed, Receiver, Sender};
+use ringlite_runtime::tls::{Detached, Stream};
 
 /// A connection on its way to another executor.
 pub(super) enum MovedConnection {
-    /// The connection of another node, which has said hello.
+    /// The connection of another node, after its hello.
     Peer {
         stream: Detached,
-        asks: Box<Hello>,
+        hello: Box<Hello>,
         place: Place,
     },
-    /// The connection of a client, with a request for the shard there.
+    /// A dqlite client's connection, with a request for the receiving shard.
     Client(Box<dqlite::MovedClient>),
 }
 
-/// The doors of all shards of the node of this process, once it is known how many there are. Clones
-/// are of the same node.
+/// The channels to the executors of a node's shards, which exist once their number is known. Clones
+/// share them.
 #[derive(Clone, Default)]
 pub(crate) struct Handoff {
     shards: Arc<OnceLock<Box<[Sender<MovedConnection>]>>>,
-    /// Where callers of HTTP go, if they are served.
-    http: Arc<OnceLock<flume::Sender<HttpCaller>>>,
+    /// Set when HTTP is enabled, which notifies the event.
+    http: Arc<(OnceLock<HttpFactory>, Event)>,
     pub(super) admission: Arc<Admission>,
 }
 
-/// Where connections come to the executor of one shard.
+/// The receiving end of one shard's channel.
 pub(crate) struct HandoffReceiver(Receiver<MovedConnection>);
 
 impl Handoff {
-    /// Makes the doors of so many shards, in their order. To be called once.
+    /// Creates a channel for each shard, in order. To be called once.
     pub(crate) fn make(&self, shards: u32) -> Vec<HandoffReceiver> {
         let (outer, inner): (Vec<_>, Vec<_>) = (0..shards).map(|_| executor::channel()).unzip();
         let made = self.shards.set(outer.into());
-        debug_assert!(made.is_ok(), "a node has its shards for life");
+        debug_assert!(made.is_ok(), "the number of shards never changes");
         inner.into_iter().map(HandoffReceiver).collect()
     }
 
-    /// From now on callers of HTTP come here. To be called once.
-    pub(crate) fn open_http(&self) -> flume::Receiver<HttpCaller> {
-        let (callers, coming) = flume::bounded(HTTP_CALLERS_WAITING_MAX);
-        let made = self.http.set(callers);
+    /// Enables HTTP. To be called once.
+    pub(crate) fn open_http(&self, factory: HttpFactory) {
+        let made = self.http.0.set(factory);
         debug_assert!(made.is_ok(), "HTTP is served once");
-        coming
+        self.http.1.notify(usize::MAX);
     }
 
-    /// What counts the connections.
+    /// The node's connection counts and limits.
     pub(crate) fn admission(&self) -> Arc<Admission> {
         Arc::clone(&self.admission)
     }
 
-    pub(super) fn serves_http(&self) -> bool {
-        self.http
-            .get()
-            .is_some_and(|callers| !callers.is_disconnected())
-    }
-
-    /// Sends a caller of HTTP to whoever serves him. If too many wait his connection is closed.
-    pub(super) fn send_http(&self, caller: HttpCaller) {
-        if let Some(callers) = self.http.get() {
-            drop(callers.try_send(caller));
+    /// Waits until HTTP is enabled.
+    pub(super) async fn http_factory(&self) -> &HttpFactory {
+        loop {
+            let enabled = self.http.1.listen();
+            if let Some(factory) = self.http.0.get() {
+                return factory;
+            }
+            enabled.await;
         }
     }
 
@@ -81,7 +77,7 @@ impl Handoff {
 }
 
 impl HandoffReceiver {
-    /// Serves the connections that come, for ever.
+    /// Serves arriving connections until the executor ends.
     pub(crate) async fn serve(self, gateway: Rc<Gateway>) {
         while let Some(moved) = self.0.recv().await {
             executor::spawn(arrive(moved, Rc::clone(&gateway))).detach();
@@ -93,13 +89,13 @@ async fn arrive(moved: MovedConnection, gateway: Rc<Gateway>) {
     let ended = match moved {
         MovedConnection::Peer {
             stream,
-            asks,
+            hello,
             place,
         } => match Stream::attach(stream) {
-            Ok(stream) => greet_peer(stream, gateway, asks, place).await,
+            Ok(stream) => greet_peer(stream, gateway, hello, place).await,
             Err(error) => Err(error),
         },
-        MovedConnection::Client(moved) => dqlite::go_on(moved, gateway).await,
+        MovedConnection::Client(moved) => dqlite::resume(moved, gateway).await,
     };
     if let Err(error) = ended {
         debug!("a connection ended: {error}");

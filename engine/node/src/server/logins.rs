@@ -13,16 +13,16 @@ use std::time::{Duration, Instant};
 use ringlite_replica::{BusyReason, Error};
 use throttle::{Admission, Credentials, Throttle};
 
-use super::denial_log::{DenialLog, make_room};
-use crate::executor;
-use crate::machine::cores::WorkerCores;
-use crate::printable::shorten;
-use crate::users::{PasswordError, Passwords, Refused, Users};
-use crate::wire::Principal;
+use super::denial_log::{DenialLog, evict_if_full};
+use ringlite_protocol::Principal;
+use ringlite_runtime::executor;
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::printable::shorten;
+use ringlite_sql::users::{PasswordError, Passwords, Refused, Users};
 
 /// A failed login takes at least this long, whether or not the user exists.
-const REFUSED_AFTER: Duration = Duration::from_millis(250);
-/// How often a login that waits for its check asks the throttle again.
+const FAILURE_DELAY: Duration = Duration::from_millis(250);
+/// How often a login that waits for its check hello the throttle again.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a login waits behind guesses from its address.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -34,8 +34,9 @@ const TOO_MANY_GUESSES: Error = Error::busy(BusyReason::WrongPasswords);
 
 /// Authenticates the clients of one executor.
 pub struct Logins {
-    pub refusals: DenialLog,
-    passwords: Passwords,
+    /// Logs failed logins and denied requests, at a limited rate.
+    pub denials: DenialLog,
+    passwords: Arc<Passwords>,
     users: Arc<Users>,
     hasher: RandomState,
     addresses: RefCell<HashMap<IpAddr, Rc<Address>>>,
@@ -43,8 +44,11 @@ pub struct Logins {
 
 /// A login request.
 pub struct Login {
+    /// The client's address, by which wrong passwords are counted.
     pub address: IpAddr,
+    /// The user name.
     pub user: String,
+    /// The password in clear text.
     pub password: String,
 }
 
@@ -66,13 +70,25 @@ struct Attempt<'a> {
 impl Logins {
     /// Passwords are checked on `cores`.
     pub fn new(users: Arc<Users>, cores: WorkerCores) -> Self {
+        Self::sharing(users, Arc::new(Passwords::new(cores)))
+    }
+
+    /// Shares the hashing thread and the verified passwords with other executors.
+    pub fn sharing(users: Arc<Users>, passwords: Arc<Passwords>) -> Self {
         Self {
-            refusals: DenialLog::new(Arc::clone(&users)),
-            passwords: Passwords::new(cores),
+            denials: DenialLog::new(Arc::clone(&users)),
+            passwords,
             users,
             hasher: RandomState::new(),
             addresses: RefCell::default(),
         }
+    }
+
+    /// The user, if this password has been verified before. It needs no hashing and no throttle.
+    pub fn known(&self, name: String, password: &str) -> Option<Principal> {
+        let (id, hash) = self.users.password_of(&name)?;
+        let is_correct = self.passwords.check_known(&hash, password)?;
+        is_correct.then_some(Principal::User { name, id })
     }
 
     /// The user with this name and password, or `None` if the cluster has no users.
@@ -99,8 +115,8 @@ impl Logins {
         };
         let name = shorten(&name, NAME_CHARACTERS_MAX);
         let who = format!("user {name:?} from {}", login.address);
-        self.refusals.tell(&who, &reason);
-        executor::sleep(REFUSED_AFTER.saturating_sub(arrived.elapsed())).await;
+        self.denials.record(&who, &reason);
+        executor::sleep(FAILURE_DELAY.saturating_sub(arrived.elapsed())).await;
         Err(error)
     }
 
@@ -163,7 +179,7 @@ impl Logins {
         let now = Instant::now();
         let mut addresses = self.addresses.borrow_mut();
         if !addresses.contains_key(&address) {
-            make_room(&mut addresses, |known| {
+            evict_if_full(&mut addresses, |known| {
                 Rc::strong_count(known) > 1 || known.throttle.borrow().has_wrong_guesses(now)
             });
         }

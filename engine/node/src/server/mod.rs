@@ -1,53 +1,59 @@
-//! The port of a node: it listens, learns from the first bytes who calls, and has the caller
-//! served.
+//! A node's port: accepts connections, and recognises their protocol by the first bytes.
 //!
-//! Clients of dqlite are served by `dqlite`. Other nodes are handed to the shard that they want.
+//! `dqlite` serves clients of that protocol, `http` passes on HTTP connections, and `link` serves
+//! followers. A peer's connection moves to the shard that it names.
 
 mod admission;
 mod denial_log;
 mod dqlite;
 mod handoff;
 pub mod http;
+mod large_messages;
+mod link;
 pub mod logins;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admission::GREETING_TIME_MAX;
+pub use admission::Place;
 pub(crate) use admission::{Admission, databases_max};
-use admission::{GREETING_TIME_MAX, Place};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
 use handoff::MovedConnection;
 pub(crate) use handoff::{Handoff, HandoffReceiver};
 use logins::Logins;
 
-use crate::executor::{self, TcpListener, TcpStream, in_time};
-use crate::machine::cores::WorkerCores;
 use crate::peers::discovery::Seeking;
 use crate::peers::formation::{self, SharedIdentity};
 use crate::peers::handshake::{HELLO_BYTES, Hello, PEER_MAGIC, Purpose, Verdict};
 use crate::shard::Shard;
 use crate::shard::handles::Shards;
-use crate::tls::{NO_TLS_HERE, Stream, Tls, begins_tls};
-use crate::users::Users;
-use crate::wire::FailureCode;
+use ringlite_protocol::FailureCode;
+use ringlite_runtime::executor::{self, TcpListener, TcpStream, with_timeout};
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::tls::{NO_TLS_ALERT, Stream, Tls, is_tls_handshake};
+use ringlite_sql::users::Users;
 
-/// What the connections of an executor are served with: at a first start there is no shard until
-/// the cluster has formed.
+/// The state that the connections of one executor share. At a node's first start, there is no shard
+/// until the cluster has formed.
 pub(crate) struct Gateway {
     pub(crate) identity: SharedIdentity,
-    /// The node's search for its cluster, while that goes on.
+    /// The node's discovery of its cluster, while that is in progress.
     pub(crate) seeking: Seeking,
     /// The shard of this executor.
     pub(crate) shard: RefCell<Option<Rc<Shard>>>,
     /// All shards of the node.
     pub(crate) shards: Shards,
-    /// The ways by which connections get to the executors of other shards.
+    /// Moves connections to the executors of other shards.
     pub(crate) handoff: Handoff,
     pub(crate) tls: Option<Arc<Tls>>,
+    cores: WorkerCores,
     logins: Logins,
     pools: dqlite::Pools,
+    pub(crate) links: link::Links,
+    http: OnceCell<Rc<dyn http::HttpService>>,
 }
 
 impl Gateway {
@@ -60,8 +66,11 @@ impl Gateway {
         cores: WorkerCores,
     ) -> Rc<Self> {
         Rc::new(Self {
-            logins: Logins::new(Arc::clone(shards.users()), cores),
+            logins: Logins::new(Arc::clone(shards.users()), cores.clone()),
+            cores,
             pools: dqlite::Pools::default(),
+            links: link::Links::default(),
+            http: OnceCell::new(),
             identity,
             seeking: Seeking::default(),
             shard: RefCell::default(),
@@ -71,23 +80,24 @@ impl Gateway {
         })
     }
 
-    /// A connection from `address` has ended. Somebody has to mend a refusal.
-    fn tell_end(&self, address: &str, error: &std::io::Error) {
+    /// Logs the end of a connection from `address`. A denial is logged for the operator, who may
+    /// have to correct it.
+    fn log_end(&self, address: &str, error: &std::io::Error) {
         match error.kind() {
             std::io::ErrorKind::PermissionDenied => {
                 let who = format!("a connection from {address}");
-                self.logins.refusals.tell(&who, &error.to_string());
+                self.logins.denials.record(&who, &error.to_string());
             }
             _ => debug!("a connection ended: {error}"),
         }
     }
 
-    /// What a client hears while there is no shard.
+    /// The error for clients while there is no shard.
     fn not_started(&self) -> &'static str {
         let identity = self.identity.borrow();
         match (identity.cluster, identity.joins) {
             (Some(_), _) => "not leader: this node is starting",
-            (None, true) if self.seeking.goes_on() => {
+            (None, true) if self.seeking.is_active() => {
                 "not leader: this node is discovering the other nodes (--discover); see its log"
             }
             (None, true) => "not leader: this node is waiting to join its cluster",
@@ -98,13 +108,13 @@ impl Gateway {
 
 /// The sockets where a node listens.
 pub(crate) struct Listeners {
-    /// For whoever calls.
+    /// For all protocols.
     pub(crate) all: Vec<std::net::TcpListener>,
-    /// For callers of HTTP alone.
+    /// For HTTP only.
     pub(crate) http: Vec<std::net::TcpListener>,
 }
 
-/// Accepts connections for ever.
+/// Accepts connections until the executor ends.
 pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
     let admission = Arc::clone(&gateway.handoff.admission);
     let for_all = listeners.all.len();
@@ -114,7 +124,7 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
         Err(error) => return error!("cannot accept connections: {error}"),
     };
     loop {
-        admission.room().await;
+        admission.until_capacity().await;
         match listener.accept().await {
             Ok((stream, number)) => {
                 let (gateway, place) = (Rc::clone(&gateway), admission.accepted());
@@ -124,14 +134,13 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
                     if let Err(error) =
                         greet(stream, number >= for_all, Rc::clone(&gateway), place).await
                     {
-                        gateway.tell_end(&address, &error);
+                        gateway.log_end(&address, &error);
                     }
                 };
                 executor::spawn(served).detach();
             }
             Err(error) => {
-                // Most likely the process is out of descriptors, and some connection has to end
-                // first.
+                // The process is probably out of file descriptors, until some connection ends.
                 warn!("cannot accept a connection: {error}");
                 executor::sleep(Duration::from_millis(100)).await;
             }
@@ -139,12 +148,12 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Rc<Gateway>) {
     }
 }
 
-/// Why a connection is not served.
-fn refused(why: &'static str) -> std::io::Error {
+/// The error for a connection that is denied.
+fn denied(why: &'static str) -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::PermissionDenied, why)
 }
 
-/// Learns from the first word who calls.
+/// Recognises the protocol of a new connection, and serves it.
 async fn greet(
     socket: TcpStream,
     is_for_http: bool,
@@ -152,8 +161,8 @@ async fn greet(
     place: Place,
 ) -> std::io::Result<()> {
     socket.set_nodelay()?;
-    admission::notice_death(&socket)?;
-    let greeting = in_time(
+    admission::enable_keepalive(&socket)?;
+    let greeting = with_timeout(
         GREETING_TIME_MAX,
         read_greeting(socket, gateway.tls.as_ref(), gateway.shards.users()),
     );
@@ -161,39 +170,39 @@ async fn greet(
     match greeting {
         Greeting::Client { .. } | Greeting::Peer(_) if is_for_http => {
             let why = "this port speaks HTTP only (--http): use the port of --listen";
-            dqlite::refuse(&mut stream, FailureCode::Error, why).await?;
-            Err(refused("it sent a non-HTTP request to the HTTP port"))
+            dqlite::reject(&mut stream, FailureCode::Error, why).await?;
+            Err(denied("it sent a non-HTTP request to the HTTP port"))
         }
-        Greeting::Peer(asks) => Box::pin(greet_peer(stream, gateway, asks, place)).await,
+        Greeting::Peer(hello) => Box::pin(greet_peer(stream, gateway, hello, place)).await,
         Greeting::Plain { word } if http::begins(word) => {
             http::reject(stream, http::PLAIN_REFUSED).await?;
-            Err(refused("it does not use TLS"))
+            Err(denied("it does not use TLS"))
         }
         Greeting::Http { word } => http::hand_over(stream, word, &gateway, place).await,
         Greeting::Plain { .. } => {
             let why = "this port speaks TLS only: connect with the certificate of the CA that \
                        signed this node's certificate (--tls-ca)";
-            dqlite::refuse(&mut stream, FailureCode::Auth, why).await?;
-            Err(refused("it does not use TLS"))
+            dqlite::reject(&mut stream, FailureCode::Auth, why).await?;
+            Err(denied("it does not use TLS"))
         }
-        Greeting::Client { version } => match place.becomes_client() {
-            Err(refusal) => dqlite::refuse(&mut stream, FailureCode::Busy, refusal).await,
+        Greeting::Client { version } => match place.count_as_client() {
+            Err(refusal) => dqlite::reject(&mut stream, FailureCode::Busy, refusal).await,
             Ok(()) => dqlite::serve(stream, version, gateway, place).await,
         },
     }
 }
 
-/// What a connection begins with.
+/// The start of a connection.
 enum Greeting {
     Client {
         version: u64,
     },
     Peer(Box<Hello>),
-    /// Of HTTP, by its first bytes.
+    /// HTTP, with its first bytes.
     Http {
         word: [u8; 8],
     },
-    /// Without TLS, where that is needed.
+    /// Plaintext, although TLS is required.
     Plain {
         word: [u8; 8],
     },
@@ -207,25 +216,25 @@ async fn read_greeting(
     let mut bytes = [0; HELLO_BYTES];
     let mut word = [0; PEER_MAGIC.len()];
     socket.read_exact(&mut word).await?;
-    let mut stream = match (tls, begins_tls(&word)) {
+    let mut stream = match (tls, is_tls_handshake(&word)) {
         (Some(tls), true) => {
-            // In a box, so that other connections do not have room for it.
+            // Boxed, so that the tasks of plaintext connections stay small.
             let mut stream = Box::pin(Stream::accept(socket, &word, tls)).await?;
             stream.read_exact(&mut word).await?;
             stream
         }
         (None, true) => {
-            socket.write_all(&NO_TLS_HERE).await?;
-            return Err(refused("it uses TLS, but this node has no --tls-cert"));
+            socket.write_all(&NO_TLS_ALERT).await?;
+            return Err(denied("it uses TLS, but this node has no --tls-cert"));
         }
-        // Whoever says that he is a node would be taken for one, and have every right.
+        // Without TLS any client could claim to be a node, and would get all permissions.
         (Some(tls), false) if !tls.allows_plain() || users.has_any() => {
             return Ok((Stream::plain(socket), Greeting::Plain { word }));
         }
         (_, false) => Stream::plain(socket),
     };
     if word == PEER_MAGIC && !stream.is_protected() && users.has_any() {
-        return Err(refused(
+        return Err(denied(
             "the cluster has users, but this node has no --tls-cert",
         ));
     }
@@ -238,50 +247,53 @@ async fn read_greeting(
     }
     bytes[..word.len()].copy_from_slice(&word);
     stream.read_exact(&mut bytes[word.len()..]).await?;
-    let asks = Hello::decode(&bytes)
+    let hello = Hello::decode(&bytes)
         .map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))?;
     if let Some(tls) = tls {
-        stream.check_node(&asks.address, tls).await?;
+        stream.check_node(&hello.address, tls).await?;
     }
-    Ok((stream, Greeting::Peer(Box::new(asks))))
+    Ok((stream, Greeting::Peer(Box::new(hello))))
 }
 
 async fn greet_peer(
     stream: Stream,
     gateway: Rc<Gateway>,
-    asks: Box<Hello>,
+    hello: Box<Hello>,
     place: Place,
 ) -> std::io::Result<()> {
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
-        let answer = formation::answer_while_forming(&gateway.identity.borrow(), &asks);
-        let answer = gateway.seeking.complete(answer);
-        return stream.write_all(&answer.encode()).await;
+        let response = formation::respond_while_forming(&gateway.identity.borrow(), &hello);
+        let response = gateway.seeking.complete(response);
+        return stream.write_all(&response.encode()).await;
     };
-    let wanted = u32::from(asks.shard);
+    let wanted = u32::from(hello.shard);
     if wanted != shard.place().number && wanted < shard.place().count {
         let moved = MovedConnection::Peer {
             stream: stream.detach()?,
-            asks,
+            hello,
             place,
         };
         // A shard that has stopped closes the connection.
         let _ = gateway.handoff.send(wanted, moved);
         return Ok(());
     }
-    // A hello for a shard that does not exist is refused by this one.
-    let answer = shard.answer_peer(&asks);
-    // The link exists before the answer lets the peer send, so that what it says can be answered.
-    let accepted = (answer.verdict == Verdict::Welcome && asks.purpose == Purpose::Link)
-        .then(|| shard.accept_peer(&asks));
-    stream.write_all(&answer.encode()).await?;
+    // This shard rejects a hello for one that does not exist.
+    let response = shard.respond_to_peer(&hello);
+    // The link is created before the response lets the peer send, so that its messages can be
+    // answered.
+    let accepted = (response.verdict == Verdict::Accepted && hello.purpose == Purpose::Link)
+        .then(|| shard.accept_peer(&hello));
+    stream.write_all(&response.encode()).await?;
     if let Some(incoming) = accepted {
-        shard.hear_peer(stream, asks.sender, &incoming).await;
-    } else if answer.verdict == Verdict::Welcome && asks.purpose == Purpose::Snapshot {
-        let understood = asks.format_level_max();
+        shard
+            .receive_from_peer(stream, hello.sender, &incoming)
+            .await;
+    } else if response.verdict == Verdict::Accepted && hello.purpose == Purpose::Snapshot {
+        let understood = hello.format_level_max();
         shard.receive_snapshot(stream, understood).await;
-    } else if answer.verdict == Verdict::Welcome && asks.purpose == Purpose::Pages {
-        shard.give_pages(stream).await?;
+    } else if response.verdict == Verdict::Accepted && hello.purpose == Purpose::Pages {
+        shard.serve_pages(stream).await?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Gives backups consistent states of databases, concurrently with writes.
 //!
-//! A copy is of one applied index. Its pages are located at the start, and then read in slices,
-//! which bounds memory, by threads that may block on the disk.
+//! A backup has the state at one applied index. Its pages are located at the start, and then read
+//! on the blocking pool in slices, which bounds memory.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,40 +14,42 @@ use ringlite_replica::{
 use ringlite_vfs::Pin;
 
 use super::Shard;
-use crate::executor;
-use crate::sql::PinnedPages;
-use crate::wire::backup_head::BackupHead;
+use ringlite_protocol::backup_head::BackupHead;
+use ringlite_runtime::executor;
+use ringlite_sql::{PinnedPages, Sql};
 
-/// About how long a slice is, in bytes.
+/// The approximate size of a slice.
 const SLICE_BYTES: usize = 256 << 10;
 
 /// All databases of a shard, pinned at one applied index.
 pub struct PinnedShard {
+    /// The applied index.
     pub applied: LogIndex,
+    /// The term of the entry at that index, if it is still known.
     pub applied_term: Option<u64>,
+    /// The pinned state of each database.
     pub databases: Vec<(DatabaseId, Pin)>,
 }
 
-impl Shard {
+impl PinnedShard {
     /// Pins the committed state of every database.
-    pub(super) fn pin_databases(&self) -> Result<PinnedShard> {
+    pub(super) fn pin(replica: &Replica, sql: &Sql) -> Result<Self> {
         let incomplete = || Error::busy(BusyReason::DatabaseIncomplete);
-        let all = self.with_replica(Replica::all_databases);
-        let sql = self.sql.borrow();
+        let all = replica.all_databases();
         let pins = all.ok_or_else(incomplete)?.into_iter().map(|status| {
             let pin = sql.database(status.id)?.pin(&status.commit_point);
             Ok((status.id, pin.map_err(|_| incomplete())?))
         });
-        let applied = self.with_replica(|replica| replica.status().applied);
-        Ok(PinnedShard {
+        let applied = replica.status().applied;
+        Ok(Self {
             applied,
-            applied_term: self.with_replica(|replica| replica.term_at(applied)),
+            applied_term: replica.term_at(applied),
             databases: pins.collect::<Result<_>>()?,
         })
     }
 }
 
-/// A copy under way.
+/// A backup in progress.
 pub(crate) struct Backup {
     pages: Arc<PinnedPages>,
     head: BackupHead,
@@ -55,14 +57,14 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// Begins a copy of the database of this name: on the leader, of a state that has everything
-    /// acknowledged before the call; with `local`, of what this node has applied.
+    /// Starts a backup of a database. On the leader, it has every write that was acknowledged
+    /// before the call. With `local`, it has the state that this node has applied.
     pub(crate) async fn begin(shard: Rc<Shard>, name: &str, local: bool) -> Result<Self> {
         if !local {
             let session = shard.new_session();
             let confirm = Request::Admin(Admin::Confirm);
             shard
-                .ask(session, SessionOptions::default(), confirm)
+                .submit(session, SessionOptions::default(), confirm)
                 .reply()
                 .await?;
         }
@@ -92,12 +94,12 @@ impl Backup {
         })
     }
 
-    /// What the copy is of.
+    /// The index and the size of the backup.
     pub(crate) fn head(&self) -> BackupHead {
         self.head
     }
 
-    /// Whether everything was read.
+    /// Whether all pages have been read.
     pub(crate) fn is_complete(&self) -> bool {
         self.next_page > self.head.page_count
     }
@@ -105,8 +107,8 @@ impl Backup {
     /// The next pages, read on another thread.
     ///
     /// # Errors
-    /// If the state is not to be had any more: the database was dropped, or was rolled back with
-    /// this node's leadership. Then the copy has to be begun anew.
+    /// The state is no longer available: the database was dropped, or was rolled back when this
+    /// node lost leadership. The backup must then be restarted.
     pub(crate) async fn next_slice(&mut self) -> Result<Vec<u8>> {
         let (pages, first) = (Arc::clone(&self.pages), self.next_page);
         let slice = executor::unblock(move || pages.slice(first, SLICE_BYTES)).await?;

@@ -7,27 +7,29 @@ use std::time::{Duration, Instant};
 use ringlite_replica::Input;
 use ringlite_replica::deltas::{Bases, Reader};
 
-use super::Shard;
-use crate::executor;
+use super::replica_handle::ReplicaHandle;
+use crate::peers::Peers;
+use ringlite_runtime::executor;
+use ringlite_sql::Sql;
 
 /// The part of a file around a cold base that is read with it.
 const WINDOW_BYTES: u64 = 512 << 10;
-/// A follower warms its cache with so many windows at once, and then with one per interval.
+/// A follower warms its cache with a burst of this many windows, and then with one per interval.
 const WINDOWS_MAX: u32 = 256;
 const WINDOW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A token bucket for warming the page cache.
 ///
-/// A follower reads its files only for bases, so they are often cold although they fit into memory.
-/// Waiting for a few reads then saves bandwidth for good. If the bucket runs empty, they do not
-/// fit.
-pub(super) struct Warming {
+/// A follower reads its files only for bases, so they are often not cached although they fit in
+/// memory. Waiting for a few reads then saves bandwidth permanently. An empty bucket indicates that
+/// the files do not fit.
+struct Warming {
     /// When the bucket will be full again.
     full_at: Cell<Instant>,
 }
 
 impl Warming {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         Self {
             full_at: Cell::new(Instant::now()),
         }
@@ -43,28 +45,42 @@ impl Warming {
     }
 }
 
-impl Shard {
-    /// Answers at once, unless the disk has to be read.
-    pub(super) fn read_bases(self: &Rc<Self>, bases: Bases) {
+pub(super) struct BaseReader {
+    warming: Warming,
+    replica: ReplicaHandle,
+    peers: Rc<Peers>,
+}
+
+impl BaseReader {
+    pub(super) fn new(replica: &ReplicaHandle, peers: &Rc<Peers>) -> Self {
+        Self {
+            warming: Warming::new(),
+            replica: replica.clone(),
+            peers: Rc::clone(peers),
+        }
+    }
+
+    /// Gives the replica the bases: immediately, unless the disk has to be read.
+    pub(super) fn read(&self, sql: &Sql, bases: Bases) {
         let (reader, reach) = (bases.reader, bases.reader.reach());
         let Reader::ColdFollower {
             leader,
             whole_bytes,
         } = reader
         else {
-            let read = self.sql.borrow().base_reader(bases, reach);
-            return self.answer(Input::BasesRead(read()));
+            let read = sql.base_reader(bases, reach);
+            return self.replica.step(Input::BasesRead(read()));
         };
         let started = Instant::now();
-        let mut windows = self.sql.borrow().cold_windows(&bases, WINDOW_BYTES);
+        let mut windows = sql.cold_windows(&bases, WINDOW_BYTES);
         windows.truncate(self.warming.take(windows.len(), started));
-        let read = self.sql.borrow().base_reader(bases, reach);
-        let shard = Rc::clone(self);
+        let read = sql.base_reader(bases, reach);
+        let (replica, peers) = (self.replica.clone(), Rc::clone(&self.peers));
         executor::spawn(async move {
             let mut bases = executor::unblock(read).await;
-            let transfer_time = shard.peers.transfer_time(leader, whole_bytes);
+            let transfer_time = peers.transfer_time(leader, whole_bytes);
             bases.is_link_faster = windows.is_empty() && transfer_time < started.elapsed();
-            shard.push(Input::BasesRead(bases));
+            replica.push(Input::BasesRead(bases));
             for (database, offset) in windows {
                 let prefetch = move || {
                     database.prefetch(offset, WINDOW_BYTES as usize);

@@ -7,59 +7,59 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use super::TICK;
-use crate::boot_clock::uptime;
+use ringlite_runtime::boot_clock::uptime;
 
 /// Counts the ticks of one shard.
 pub(super) struct Clock {
-    /// Until when ticks were given.
-    given: Cell<Duration>,
-    at_once_max: u32,
+    /// The time up to which ticks have been taken.
+    taken_until: Cell<Duration>,
+    burst_max: u32,
 }
 
 impl Clock {
-    /// A clock that gives at most so many ticks at once: what a longer stall has lost is not made
-    /// up for.
-    pub(super) fn new(at_once_max: u32) -> Self {
+    /// A clock that yields at most `burst_max` ticks at a time. The further ticks of a longer stall
+    /// are dropped.
+    pub(super) fn new(burst_max: u32) -> Self {
         Self {
-            given: Cell::new(uptime()),
-            at_once_max,
+            taken_until: Cell::new(uptime()),
+            burst_max,
         }
     }
 
-    /// The ticks that have passed since they were taken last.
+    /// Takes the ticks that have elapsed since the last call.
     pub(super) fn take(&self) -> u32 {
         self.take_at(uptime())
     }
 
     fn take_at(&self, now: Duration) -> u32 {
         let passed = self.passed_at(now);
-        if passed > self.at_once_max {
-            self.given.set(now);
-            return self.at_once_max;
+        if passed > self.burst_max {
+            self.taken_until.set(now);
+            return self.burst_max;
         }
-        self.given.set(self.given.get() + TICK * passed);
+        self.taken_until.set(self.taken_until.get() + TICK * passed);
         passed
     }
 
-    /// How many ticks wait to be taken.
+    /// The number of elapsed ticks that have not been taken.
     pub(super) fn passed(&self) -> u32 {
         self.passed_at(uptime())
     }
 
     fn passed_at(&self, now: Duration) -> u32 {
-        let since = now.saturating_sub(self.given.get());
+        let since = now.saturating_sub(self.taken_until.get());
         u32::try_from(since.as_nanos() / TICK.as_nanos()).unwrap_or(u32::MAX)
     }
 
-    /// When so many ticks from those that were given last will have passed.
+    /// The time that is `ticks` after the last tick taken.
     pub(super) fn end_of(&self, ticks: u64) -> Duration {
         let ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
-        self.given.get() + TICK * ticks
+        self.taken_until.get() + TICK * ticks
     }
 
-    /// How long until so many wait.
+    /// The time left until `ticks` can be taken.
     pub(super) fn until(&self, ticks: u32) -> Duration {
-        (self.given.get() + TICK * ticks).saturating_sub(uptime())
+        (self.taken_until.get() + TICK * ticks).saturating_sub(uptime())
     }
 }
 
@@ -67,24 +67,24 @@ impl Clock {
 mod tests {
     use super::*;
 
-    const AT_ONCE_MAX: u32 = 25;
+    const BURST_MAX: u32 = 25;
 
     #[test]
-    fn every_tick_is_given_once() {
-        let clock = Clock::new(AT_ONCE_MAX);
-        let start = clock.given.get();
-        let mut given = 0;
+    fn every_tick_is_taken_once() {
+        let clock = Clock::new(BURST_MAX);
+        let start = clock.taken_until.get();
+        let mut taken = 0;
         for passed in [3, 9, 10, 14, 15, 29, 40, 140] {
-            given += clock.take_at(start + Duration::from_millis(passed));
-            assert_eq!(u64::from(given), passed / 10);
+            taken += clock.take_at(start + Duration::from_millis(passed));
+            assert_eq!(u64::from(taken), passed / 10);
         }
     }
 
     #[test]
-    fn of_a_long_stall_so_many_are_given_and_no_more_later() {
-        let clock = Clock::new(AT_ONCE_MAX);
-        let end = clock.given.get() + Duration::from_secs(3_600);
-        assert_eq!(clock.take_at(end), AT_ONCE_MAX);
+    fn a_long_stall_yields_one_burst_and_the_rest_is_dropped() {
+        let clock = Clock::new(BURST_MAX);
+        let end = clock.taken_until.get() + Duration::from_secs(3_600);
+        assert_eq!(clock.take_at(end), BURST_MAX);
         assert_eq!(clock.take_at(end + TICK / 2), 0);
         assert_eq!(clock.take_at(end + TICK), 1);
     }

@@ -13,80 +13,118 @@ use ringlite_replica::{
 use super::Shard;
 use super::backup::{Backup, PinnedShard};
 use super::long_work::LongWork;
-use super::pending_requests::Asker;
+use super::pending_requests::Requester;
 use super::readers::ReadDatabase;
-use crate::executor::{self, Hold, Receiver, Sender};
-use crate::stages::StageTimes;
-use crate::wire::DatabaseEntry;
-use crate::wire::backup_head::BackupHead;
+use ringlite_protocol::DatabaseEntry;
+use ringlite_protocol::backup_head::BackupHead;
+use ringlite_runtime::executor::{self, Receiver, Sender, TaskStall};
+use ringlite_runtime::slow_commits::SlowCommits;
+use ringlite_runtime::stages::StageTimes;
+use ringlite_runtime::statements::RunningStatement;
 
-/// What other threads ask of a shard's executor.
+/// A command for a shard's event loop.
 #[expect(
     clippy::large_enum_variant,
     reason = "nearly every command is the large one"
 )]
 pub enum ShardCommand {
-    Ask {
+    /// A request for the replica.
+    Request {
+        /// Identifies the request until it is answered.
         id: RequestId,
+        /// The options of the session that the request opens, if it opens one.
         options: SessionOptions,
+        /// What to do.
         request: Request,
-        asker: Asker,
+        /// Who gets the reply.
+        requester: Requester,
     },
     /// A [`Request::CatchUp`].
     CatchUp {
+        /// The index to reach. Without one, the leader is asked for its commit index.
         index: Option<LogIndex>,
+        /// Receives the result.
         reply: flume::Sender<Result<Reply>>,
     },
-    /// Nobody awaits the answer to this request any more.
-    Unheard(RequestId),
+    /// The caller of this request has left.
+    Abandoned(RequestId),
+    /// The caller of this read has left.
+    CancelRead(RequestId),
+    /// Ends a session, and rolls back its transaction.
     CloseSession(SessionId),
+    /// Interrupts a session's running statement.
     Interrupt(SessionId),
     /// Opens a database for readers on other threads.
     Read {
+        /// The database's name.
         name: String,
+        /// Receives the database.
         reply: flume::Sender<Result<Arc<ReadDatabase>>>,
     },
+    /// Requests the replica's status.
     Status(flume::Sender<Status>),
+    /// Requests the times of the stages of a commit.
     Stages(flume::Sender<Vec<StageTimes>>),
+    /// Requests the causes of the slowest commits.
+    SlowCommits(flume::Sender<SlowCommits>),
+    /// Requests the statements and transactions that are taking long.
     LongWork(flume::Sender<Vec<LongWork>>),
-    LongestHold(flume::Sender<Hold>),
+    /// Requests the running statements and the lock holders.
+    RunningStatements(flume::Sender<Vec<RunningStatement>>),
+    /// Cancels the one with this id, and replies whether it was found.
+    CancelStatement(u64, flume::Sender<bool>),
+    /// Requests the longest time that a task has blocked the event loop.
+    LongestHold(flume::Sender<TaskStall>),
+    /// Requests the counts of pages that were logged as deltas.
     DeltaCounts(flume::Sender<DeltaCounts>),
+    /// Requests the shard's format level, and the levels that its members support.
     FormatLevels(flume::Sender<FormatLevels>),
+    /// Requests the list of the shard's databases.
     Databases(flume::Sender<Vec<DatabaseEntry>>),
     /// Checks that a node which wants to join has file descriptors for this shard's databases.
     CheckNewcomer {
+        /// How many databases the node can open, if it has said so.
         databases_max: Option<u16>,
+        /// Receives the verdict.
         reply: flume::Sender<Result<()>>,
     },
+    /// A backup at the leader, with all acknowledged writes.
     Backup {
+        /// The database's name.
         database: String,
-        pieces: flume::Sender<Result<BackupPiece>>,
+        /// Receives the backup.
+        chunks: flume::Sender<Result<BackupChunk>>,
     },
     /// A backup of what this node has applied, with or without a leader.
     LocalBackup {
+        /// The database's name.
         database: String,
-        pieces: flume::Sender<Result<BackupPiece>>,
+        /// Receives the backup.
+        chunks: flume::Sender<Result<BackupChunk>>,
     },
     /// Pins what this node has applied, for the continuous backup.
     PinDatabases(flume::Sender<Result<PinnedShard>>),
-    /// Asks for the term of a log entry.
+    /// Requests the term of a log entry.
     TermAt(LogIndex, flume::Sender<Option<u64>>),
     /// Replies when the disk has taken the chunks of restores that have arrived so far.
     AwaitRestoreWrites(flume::Sender<()>),
-    /// Ends the transactions that have used rights which are revoked.
-    RightsChanged,
-    /// Looks at what the shards of the node have published for each other.
+    /// Ends the transactions that have used revoked permissions.
+    PermissionsChanged,
+    /// Reads the state that the node's shards have published for each other.
     Follow,
+    /// Ends the event loop.
     Stop,
 }
 
-/// What a copy that another thread has asked for consists of: a head, then pages.
-pub enum BackupPiece {
+/// A part of a backup: first the head, then pages.
+pub enum BackupChunk {
+    /// Describes the database and its position in the log.
     Head(BackupHead),
+    /// Consecutive pages.
     Pages(Vec<u8>),
 }
 
-/// Hands commands to a shard.
+/// Sends commands to a shard.
 pub type Commands = Sender<ShardCommand>;
 
 /// Sends a command, and waits for its response.
@@ -102,30 +140,34 @@ pub async fn query<T>(
     response.recv_async().await.map_err(|_| Error::Stopped)
 }
 
-/// Refuses commands while there is no shard, until it is told to stop.
-pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
+/// Rejects commands while there is no shard. Returns at the stop command.
+pub(crate) async fn reject_until_stopped(commands: &Receiver<ShardCommand>) {
     while let Some(command) = commands.recv().await {
         match command {
             ShardCommand::Stop => return,
-            ShardCommand::Ask {
-                asker: Asker { reply, .. },
+            ShardCommand::Request {
+                requester: Requester { reply, .. },
                 ..
             }
             | ShardCommand::CatchUp { reply, .. } => {
                 drop(reply.send(Err(Error::NotLeader { leader: None })));
             }
-            ShardCommand::Backup { pieces, .. } | ShardCommand::LocalBackup { pieces, .. } => {
-                drop(pieces.send(Err(Error::NotLeader { leader: None })));
+            ShardCommand::Backup { chunks, .. } | ShardCommand::LocalBackup { chunks, .. } => {
+                drop(chunks.send(Err(Error::NotLeader { leader: None })));
             }
             ShardCommand::Read { reply, .. } => {
                 drop(reply.send(Err(Error::NotLeader { leader: None })));
             }
-            ShardCommand::Unheard(_)
+            ShardCommand::Abandoned(_)
+            | ShardCommand::CancelRead(_)
             | ShardCommand::CloseSession(_)
             | ShardCommand::Interrupt(_)
             | ShardCommand::Status(_)
             | ShardCommand::Stages(_)
+            | ShardCommand::SlowCommits(_)
             | ShardCommand::LongWork(_)
+            | ShardCommand::RunningStatements(_)
+            | ShardCommand::CancelStatement(..)
             | ShardCommand::LongestHold(_)
             | ShardCommand::DeltaCounts(_)
             | ShardCommand::FormatLevels(_)
@@ -134,36 +176,45 @@ pub(crate) async fn refuse_until_stopped(commands: &Receiver<ShardCommand>) {
             | ShardCommand::TermAt(..)
             | ShardCommand::AwaitRestoreWrites(_)
             | ShardCommand::CheckNewcomer { .. }
-            // A shard looks at that when it starts.
-            | ShardCommand::RightsChanged
+            // A shard reads that state when it starts.
+            | ShardCommand::PermissionsChanged
             | ShardCommand::Follow => {}
         }
     }
 }
 
 impl Shard {
-    /// Does what other threads ask, until it is told to stop.
+    /// Executes the commands of other threads. Returns at the stop command.
     pub async fn serve(self: &Rc<Self>, commands: &Receiver<ShardCommand>) {
         while let Some(command) = commands.recv().await {
             match command {
-                ShardCommand::Ask {
+                ShardCommand::Request {
                     id,
                     options,
                     request,
-                    asker,
-                } => self.ask_remotely(id, options, request, asker),
+                    requester,
+                } => self.submit_remotely(id, options, request, requester),
                 ShardCommand::CatchUp { index, reply } => {
                     let (id, options) = (self.new_request(SessionId(0)), SessionOptions::default());
-                    self.ask_remotely(id, options, Request::CatchUp { index }, Asker::of(reply));
+                    self.submit_remotely(
+                        id,
+                        options,
+                        Request::CatchUp { index },
+                        Requester::of(reply),
+                    );
                 }
-                ShardCommand::Unheard(request) => self.push(Input::Unheard { request }),
+                ShardCommand::Abandoned(request) => self.push(Input::Abandoned { request }),
+                ShardCommand::CancelRead(request) => self.push(Input::ReadCancelled { request }),
                 ShardCommand::CloseSession(session) => self.push(Input::SessionClosed { session }),
                 ShardCommand::Interrupt(session) => self.push(Input::Interrupted { session }),
                 ShardCommand::Read { name, reply } => drop(reply.send(self.read_database(&name))),
                 ShardCommand::Status(reply) => drop(reply.send(self.status())),
                 ShardCommand::Stages(reply) => drop(reply.send(self.stages())),
+                ShardCommand::SlowCommits(reply) => drop(reply.send(self.slow_commits())),
                 ShardCommand::LongWork(reply) => drop(reply.send(self.long_work())),
-                ShardCommand::LongestHold(reply) => drop(reply.send(executor::longest_hold())),
+                ShardCommand::RunningStatements(to) => drop(to.send(self.running_statements())),
+                ShardCommand::CancelStatement(id, to) => _ = to.send(self.cancel_statement(id)),
+                ShardCommand::LongestHold(reply) => drop(reply.send(executor::longest_stall())),
                 ShardCommand::DeltaCounts(reply) => {
                     let _ = reply.send(self.with_replica(Replica::delta_counts));
                 }
@@ -171,12 +222,12 @@ impl Shard {
                     drop(reply.send(self.with_replica(Replica::format_levels)));
                 }
                 ShardCommand::Databases(reply) => drop(reply.send(self.databases())),
-                ShardCommand::Backup { database, pieces } => {
-                    let backup = back_up(Rc::clone(self), database, false, pieces);
+                ShardCommand::Backup { database, chunks } => {
+                    let backup = back_up(Rc::clone(self), database, false, chunks);
                     executor::spawn(backup).detach();
                 }
-                ShardCommand::LocalBackup { database, pieces } => {
-                    let backup = back_up(Rc::clone(self), database, true, pieces);
+                ShardCommand::LocalBackup { database, chunks } => {
+                    let backup = back_up(Rc::clone(self), database, true, chunks);
                     executor::spawn(backup).detach();
                 }
                 ShardCommand::PinDatabases(reply) => drop(reply.send(self.pin_databases())),
@@ -186,7 +237,7 @@ impl Shard {
                 ShardCommand::AwaitRestoreWrites(reply) => {
                     let shard = Rc::clone(self);
                     let written = async move {
-                        shard.restores_are_written().await;
+                        shard.wait_for_restores().await;
                         let _ = reply.send(());
                     };
                     executor::spawn(written).detach();
@@ -198,7 +249,7 @@ impl Shard {
                     let checked = self.with_replica(|at| at.check_newcomer(false, databases_max));
                     drop(reply.send(checked));
                 }
-                ShardCommand::RightsChanged => self.revoke_rights(),
+                ShardCommand::PermissionsChanged => self.revoke_permissions(),
                 ShardCommand::Follow => self.follow_other_shards(),
                 ShardCommand::Stop => return,
             }
@@ -206,23 +257,23 @@ impl Shard {
     }
 }
 
-/// Copies a database for another thread, which takes the pieces as fast as it can.
+/// Streams a backup to another thread, which sets the pace.
 async fn back_up(
     shard: Rc<Shard>,
     database: String,
     is_local: bool,
-    pieces: flume::Sender<Result<BackupPiece>>,
+    chunks: flume::Sender<Result<BackupChunk>>,
 ) {
     let copied = async {
         let mut backup = Backup::begin(shard, &database, is_local).await?;
-        let mut piece = BackupPiece::Head(backup.head());
-        // Whoever has asked may have gone away.
-        while pieces.send_async(Ok(piece)).await.is_ok() && !backup.is_complete() {
-            piece = BackupPiece::Pages(backup.next_slice().await?);
+        let mut chunk = BackupChunk::Head(backup.head());
+        // The caller may have left.
+        while chunks.send_async(Ok(chunk)).await.is_ok() && !backup.is_complete() {
+            chunk = BackupChunk::Pages(backup.next_slice().await?);
         }
         Ok(())
     };
     if let Err(error) = copied.await {
-        let _ = pieces.send_async(Err(error)).await;
+        let _ = chunks.send_async(Err(error)).await;
     }
 }

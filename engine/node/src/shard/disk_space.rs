@@ -1,45 +1,74 @@
-//! Measures the free disk space, and reports a disk that is nearly full or hangs.
+//! Measures the free disk space, and reports a disk that is nearly full, is slow or hangs.
 
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use ringlite_replica::{DiskSpace, Input, Replica};
+use ringlite_log::Log;
+use ringlite_replica::{DiskSpace, Input, Replica, ShardPlace};
 
-use super::Shard;
+use super::handles::Shards;
+use super::replica_handle::ReplicaHandle;
 
 /// A disk is nearly full with this much free space, or a twentieth of a smaller disk.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 
-/// What a shard has last reported about disks.
-#[derive(Default)]
-pub(super) struct DiskReport {
+/// Monitors a shard's disk, and remembers its last reports so that only changes are logged.
+pub(super) struct DiskMonitor {
     is_nearly_full: Cell<bool>,
     hangs: Cell<bool>,
+    slow_episodes: Cell<u64>,
     /// The leader's limit on writes, because a disk is full here or elsewhere.
     limit: RefCell<Option<String>>,
+    place: ShardPlace,
+    node: u64,
+    log: Rc<Log>,
+    replica: ReplicaHandle,
+    shards: Shards,
 }
 
-impl Shard {
+impl DiskMonitor {
+    pub(super) fn new(
+        place: ShardPlace,
+        node: u64,
+        log: &Rc<Log>,
+        replica: &ReplicaHandle,
+        shards: &Shards,
+    ) -> Self {
+        Self {
+            is_nearly_full: Cell::new(false),
+            hangs: Cell::new(false),
+            slow_episodes: Cell::new(0),
+            limit: RefCell::default(),
+            place,
+            node,
+            log: Rc::clone(log),
+            replica: replica.clone(),
+            shards: shards.clone(),
+        }
+    }
+
     /// Passes the state of the disk to the replica and the log, at the start and with each tick.
-    pub(super) fn measure_disk(&self) {
+    pub(super) fn measure(&self) {
         let is_exhausted = self.log.is_exhausted();
-        (self.handle().is_log_exhausted).store(is_exhausted, Ordering::Relaxed);
+        (self.shards.at(self.place).is_log_exhausted).store(is_exhausted, Ordering::Relaxed);
         self.report_hanging_disk(is_exhausted);
+        self.report_slow_disk();
         let Some((free_bytes, reserve_bytes)) = self.free_and_reserve_bytes() else {
             return;
         };
-        let was_full = self.disk_report.is_nearly_full.get();
+        let was_full = self.is_nearly_full.get();
         let is_full = free_bytes <= reserve_bytes * if was_full { 2 } else { 1 };
         let space = match is_full {
             _ if is_exhausted => DiskSpace::Exhausted,
             true => DiskSpace::Reserve(free_bytes),
             false => DiskSpace::Free(free_bytes - reserve_bytes),
         };
-        self.answer(Input::DiskSpace(space));
+        self.replica.step(Input::DiskSpace(space));
         self.log
-            .set_budget(space.log_budget_bytes(self.place().count));
-        self.disk_report.is_nearly_full.set(is_full);
-        if is_full != was_full && self.place().is_first() {
+            .set_budget(space.log_budget_bytes(self.place.count));
+        self.is_nearly_full.set(is_full);
+        if is_full != was_full && self.place.is_first() {
             self.report_own_disk(is_full, 2 * reserve_bytes);
         }
         self.report_write_limit();
@@ -57,7 +86,7 @@ impl Shard {
         let warning = is_full.then(|| {
             format!(
                 "the disk of node {} is nearly full: it needs {} MiB of free space",
-                self.peers.identity().node,
+                self.node,
                 required_bytes.div_ceil(1 << 20)
             )
         });
@@ -67,12 +96,24 @@ impl Shard {
         }
     }
 
+    fn report_slow_disk(&self) {
+        let episodes = self.replica.with(Replica::slow_disk_episodes);
+        if self.slow_episodes.replace(episodes) != episodes {
+            warn!(
+                "{}the disk of node {} stays slower than those of the other voters, so it \
+                 transfers leadership; check the disk",
+                self.place.prefix(),
+                self.node
+            );
+        }
+    }
+
     fn report_hanging_disk(&self, is_exhausted: bool) {
-        let hangs = self.with_replica(Replica::disk_hangs);
-        if self.disk_report.hangs.replace(hangs) == hangs {
+        let hangs = self.replica.with(Replica::disk_hangs);
+        if self.hangs.replace(hangs) == hangs {
             return;
         }
-        let (prefix, node) = (self.place().prefix(), self.peers.identity().node);
+        let (prefix, node) = (self.place.prefix(), self.node);
         let (problem, remedy) = match is_exhausted {
             true => ("the disk has no space for the log", "free some space"),
             false => (
@@ -94,14 +135,14 @@ impl Shard {
     }
 
     fn report_write_limit(&self) {
-        let limit = self.with_replica(Replica::write_limit);
-        if *self.disk_report.limit.borrow() == limit {
+        let limit = self.replica.with(Replica::write_limit);
+        if *self.limit.borrow() == limit {
             return;
         }
-        let prefix = self.place().prefix();
+        let prefix = self.place.prefix();
         let warning = limit.iter().map(|limit| format!("{prefix}{limit}"));
         let source = format!("{prefix}write limit");
         self.shards.set_warnings(&source, warning.collect());
-        self.disk_report.limit.replace(limit);
+        self.limit.replace(limit);
     }
 }

@@ -1,42 +1,49 @@
 //! Reads, asynchronously on the event loop, the data that a suspended statement needs from disk.
 
 use std::os::fd::BorrowedFd;
-use std::rc::Rc;
 
+use ringlite_runtime::executor;
+use ringlite_sql::Paused;
 use ringlite_vfs::Missing;
 
-use super::Shard;
-use crate::executor;
-use crate::sql::Paused;
-use crate::sql::workers::Back;
-
-/// So often the core has something read for a run before the run leaves it: enough for a search in
-/// a tree, while a scan goes on where waiting disturbs nobody. Its client is not listened to
-/// meanwhile.
+/// The event loop fetches this many pages for a run before the run moves to a worker. That is
+/// enough for a B-tree search, while a scan continues where its waiting delays no other request.
+/// The run's client connection is not read during a fetch.
 const FETCHES_MAX: u8 = 4;
 
-impl Shard {
-    /// A run has left the core. If all it lacks is a page, it comes back when the page cache has
-    /// that: two changes of the thread would cost about as much as the read.
-    pub(super) fn go_on_away(self: &Rc<Self>, mut paused: Paused) {
+/// A run that is paused only because a page is not cached. Fetching the page on the event loop
+/// saves two thread switches, which would cost about as much as the read.
+pub(super) struct Fetch {
+    paused: Paused,
+    missing: Missing,
+}
+
+/// Where a paused run continues.
+pub(super) enum Continuation {
+    AfterFetch(Fetch),
+    OnWorker(Paused),
+}
+
+impl Continuation {
+    pub(super) fn of(mut paused: Paused) -> Self {
         match paused.missing() {
             Some(missing) if paused.fetches < FETCHES_MAX => {
                 paused.fetches += 1;
-                executor::spawn(Rc::clone(self).fetch(paused, missing)).detach();
+                Self::AfterFetch(Fetch { paused, missing })
             }
-            _ => self.give_to_workers(paused),
+            _ => Self::OnWorker(paused),
         }
     }
+}
 
-    async fn fetch(self: Rc<Self>, paused: Paused, missing: Missing) {
-        // SAFETY: the descriptor is one of the connection of the paused run, which is in the middle
-        // of a read of it, so that it is open for as long as the run is paused, which is longer
-        // than this borrows it.
-        let file = unsafe { BorrowedFd::borrow_raw(missing.file) };
-        // If this fails, the run's own read does too, and tells its client.
-        let _ = executor::read_at(file, missing.bytes, missing.offset).await;
-        self.come_back(Back::WantsCore(paused));
-        // A client waits, and the page is here.
-        self.turn();
+impl Fetch {
+    /// Reads the page into the kernel's page cache, and returns the run.
+    pub(super) async fn read(self) -> Paused {
+        // SAFETY: the descriptor belongs to the paused run's connection, which is in the middle of
+        // reading from it. So it stays open while the run is paused, which outlasts this borrow.
+        let file = unsafe { BorrowedFd::borrow_raw(self.missing.file) };
+        // If this fails, the run's own read also fails, and reports the error to its client.
+        let _ = executor::read_at(file, self.missing.bytes, self.missing.offset).await;
+        self.paused
     }
 }

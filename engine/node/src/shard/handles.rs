@@ -1,6 +1,6 @@
-//! The shards of a node, as the threads of the process reach them.
+//! The handles through which any thread reaches a node's shards.
 //!
-//! Shards share nothing on the way of a commit: each has its own executor, Raft group, log and
+//! Shards share nothing on the commit path: each has its own executor, Raft group, log and
 //! databases.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,21 +12,30 @@ use ringlite_replica::request::Account;
 use ringlite_replica::{ClusterSettings, Guidance, Result, ShardPlace, shard_of};
 
 use super::commands::{Commands, ShardCommand, query};
+use super::link::LeaderLink;
 use super::positions::Positions;
 use super::readers::Readers;
 use super::watches::Watchers;
-use crate::sql::functions::Functions;
-use crate::status::{BackupStatus, NodeStatus, WebhookStatus};
-use crate::users::{Rights, Users};
-use crate::wire::read_level::ReadLevel;
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_protocol::status::{BackupStatus, NodeStatus, WebhookStatus};
+use ringlite_runtime::statements::Totals;
+use ringlite_sql::functions::Functions;
+use ringlite_sql::users::{Permissions, Users};
 
-/// A shard as other threads reach it.
+/// The handle of one shard.
 #[derive(Clone)]
 pub struct ShardHandle {
+    /// Reaches the shard's event loop.
     pub commands: Commands,
+    /// Runs reads on other threads.
     pub readers: Arc<Readers>,
+    /// Forwards requests to the shard's leader.
+    pub link: Arc<LeaderLink>,
+    /// How far the shard has applied its log, for those who wait for a position.
     pub positions: Arc<Positions>,
+    /// For the metrics.
     pub follower_reads: Arc<FollowerReadCounts>,
+    /// Those who wait for changes of the shard's databases.
     pub watchers: Arc<Watchers>,
     /// Whether the disk has no space for the log.
     pub(crate) is_log_exhausted: Arc<AtomicBool>,
@@ -35,7 +44,9 @@ pub struct ShardHandle {
 /// The reads that have waited for a follower to catch up.
 #[derive(Default)]
 pub struct FollowerReadCounts {
+    /// Those that then ran on the follower.
     pub released: AtomicU64,
+    /// Those that went to the leader instead.
     pub forwarded: AtomicU64,
 }
 
@@ -44,6 +55,7 @@ impl ShardHandle {
     pub fn new(commands: Commands, readers: Arc<Readers>, cluster: u128, shard: u32) -> Self {
         Self {
             commands,
+            link: Arc::new(LeaderLink::new(Arc::clone(readers.leadership()))),
             readers,
             positions: Arc::new(Positions::new(cluster, shard)),
             follower_reads: Arc::default(),
@@ -88,25 +100,26 @@ impl ShardHandle {
     }
 }
 
-/// All shards of the node of this process, once it is known how many there are: a node that joins
-/// learns it from its cluster. Clones are of the same node.
+/// All shards of a node, once their number is known: a joining node learns it from its cluster.
+/// Clones share them.
 #[derive(Clone, Default)]
 pub struct Shards(Arc<Known>);
 
 #[derive(Default)]
 struct Known {
     handles: OnceLock<Box<[ShardHandle]>>,
-    /// What the first shard has told the others.
+    /// The membership and leader that the first shard has published for the others.
     guidance: Mutex<Option<Guidance>>,
     /// The settings in effect; `None` until the first shard has read its log.
     settings: Mutex<Option<ClusterSettings>>,
     /// The voters that each shard but the first needs.
     voters: Mutex<BTreeMap<u32, BTreeSet<NodeId>>>,
     users: Arc<Users>,
-    /// Where the members are reached.
+    /// The members' addresses.
     members: Mutex<Arc<[String]>>,
     is_superseded: AtomicBool,
     functions: Functions,
+    statement_totals: Arc<Totals>,
     /// The current warnings of each source.
     warnings: Mutex<BTreeMap<String, Vec<String>>>,
     backup: OnceLock<Box<dyn Fn() -> BackupStatus + Send + Sync>>,
@@ -126,7 +139,11 @@ impl Shards {
         &self.0.functions
     }
 
-    /// What an operator should correct.
+    pub(crate) fn statement_totals(&self) -> &Arc<Totals> {
+        &self.0.statement_totals
+    }
+
+    /// The current problems that an operator should correct.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::from_iter(lock(&self.0.warnings).values().flatten().cloned());
         if self.0.backup.get().is_some_and(|it| it().error.is_some()) {
@@ -158,20 +175,31 @@ impl Shards {
     }
 
     fn restrict_backup(&self, status: &mut BackupStatus, account: Account) {
-        if status.error.is_some() && !self.users().rights(account, None).has(Rights::READ) {
+        if status.error.is_some()
+            && !self
+                .users()
+                .permissions(account, None)
+                .has(Permissions::READ)
+        {
             status.error = Some("see the node's log".into());
         }
     }
 
-    /// Removes all that names a database in which the account has no permission.
+    /// Removes all that names a database in which the account has no permission. Only operators
+    /// see statements, since they include those of other users.
     pub fn restrict(&self, status: &mut NodeStatus, account: Account) {
-        let is_visible = |name: &str| self.users().rights(account, Some(name)) != Rights::NONE;
+        let is_visible =
+            |name: &str| self.users().permissions(account, Some(name)) != Permissions::NONE;
         for shard in status.shards.iter_mut().chain([&mut status.first]) {
             shard.databases.retain(|name| is_visible(name));
         }
         if let Some(long_work) = &mut status.long_work {
             long_work.retain(|work| is_visible(&work.database));
         }
+        let operates =
+            |name: &str| (self.users().permissions(account, Some(name))).has(Permissions::OPERATE);
+        (status.running_statements).retain(|it| operates(&it.database));
+        status.statement_totals.retain(|it| operates(&it.database));
         if let Some(backup) = &mut status.backup {
             self.restrict_backup(backup, account);
         }
@@ -188,11 +216,17 @@ impl Shards {
     }
 
     fn restrict_webhook(&self, status: &mut WebhookStatus, account: Account) {
-        if status.error.is_some() && !self.users().rights(account, None).has(Rights::READ) {
+        if status.error.is_some()
+            && !self
+                .users()
+                .permissions(account, None)
+                .has(Permissions::READ)
+        {
             status.error = Some("see the node's log".into());
         }
     }
 
+    /// Publishes the status of this node's webhook delivery.
     pub fn set_webhook(&self, status: WebhookStatus) {
         *lock(&self.0.webhook) = Some(status);
     }
@@ -212,12 +246,12 @@ impl Shards {
         self.0.is_superseded.store(is_superseded, Ordering::Relaxed);
     }
 
-    /// Who may do what.
+    /// The users and their permissions.
     pub fn users(&self) -> &Arc<Users> {
         &self.0.users
     }
 
-    /// Where the members are reached, as the first shard knows it.
+    /// The members' addresses, as the first shard knows them.
     pub fn members(&self) -> Arc<[String]> {
         Arc::clone(&lock(&self.0.members))
     }
@@ -226,7 +260,7 @@ impl Shards {
         *lock(&self.0.members) = addresses.collect();
     }
 
-    /// Makes the shards known, in their order. To be called once.
+    /// Registers the shards, in order. To be called once.
     pub fn set(&self, handles: Vec<ShardHandle>) {
         let told = self.0.handles.set(handles.into());
         debug_assert!(told.is_ok(), "a node has its shards for life");
@@ -243,10 +277,10 @@ impl Shards {
         all.get(shard_of(database, all.len() as u32) as usize)
     }
 
-    /// Tells all of them to stop: a node lives as long as all of its shards.
+    /// Stops all shards. A node runs only while all of them do.
     pub fn stop(&self) {
         for shard in self.all().unwrap_or_default() {
-            // A shard that has stopped by itself needs no telling.
+            // The shard may already have stopped.
             drop(shard.commands.send(ShardCommand::Stop));
         }
     }
@@ -259,12 +293,12 @@ impl Shards {
         }
     }
 
-    /// What the first shard has told the others last.
+    /// The first shard's latest guidance for the others.
     pub(crate) fn guidance(&self) -> Option<Guidance> {
         lock(&self.0.guidance).clone()
     }
 
-    /// Tells all shards but the first what that one has decided.
+    /// Publishes the first shard's guidance to the others.
     pub(crate) fn guide(&self, guidance: Guidance) {
         *lock(&self.0.guidance) = Some(guidance);
         self.notify_followers();
@@ -304,7 +338,7 @@ impl Shards {
 
 fn notify<'a>(shards: impl Iterator<Item = &'a ShardHandle>) {
     for shard in shards {
-        // A shard that has stopped follows nobody.
+        // The shard may already have stopped.
         drop(shard.commands.send(ShardCommand::Follow));
     }
 }

@@ -1,20 +1,33 @@
-//! One iteration of a shard's event loop: performs the steps that the replica's driver returns.
+//! A shard's event loop, whose iterations perform the steps that the replica's driver returns, and
+//! its ticks.
 
 use std::rc::Rc;
 use std::time::Instant;
 
+use ringlite_raft::IoId;
 use ringlite_replica::{DatabaseEffect, Effect, Input, Replica, Step};
 
 use super::Shard;
-use crate::executor;
-use crate::sql::Started;
-use crate::sql::workers::Back;
+use super::timer::Timer;
+use ringlite_runtime::executor;
 
 impl Shard {
-    /// Takes one turn. Returns whether there is work for another one, which comes after what other
-    /// tasks have to do.
-    pub(super) fn turn(self: &Rc<Self>) -> bool {
-        if self.halted.borrow().is_some() {
+    pub(super) async fn run_event_loop(self: Rc<Self>) {
+        // A sole voter accepts requests before the first tick.
+        self.disk.measure();
+        loop {
+            if self.iterate() {
+                // Let the log writer and the links run first.
+                futures_lite::future::yield_now().await;
+            }
+            self.activity.iteration_requested().await;
+        }
+    }
+
+    /// Runs one iteration. Returns whether there is work for another, which runs after the
+    /// executor's other tasks.
+    pub(super) fn iterate(self: &Rc<Self>) -> bool {
+        if self.halted.is_raised() {
             return false;
         }
         self.take_ticks();
@@ -28,90 +41,106 @@ impl Shard {
                     executor::note(name_of(&effect));
                     self.perform(effect);
                 }
-                Step::TakeReturn => self.take_return(),
+                Step::TakeReturn => self.process_returned(),
                 Step::Capture => {
-                    executor::note("taking note of what was committed");
-                    let news = self.sql.borrow_mut().take_news();
-                    news.for_each(|input| self.answer(input));
+                    executor::note("capturing committed pages");
+                    let events = self.sql.borrow_mut().take_events();
+                    events.for_each(|input| self.replica.step(input));
                 }
                 Step::End {
-                    goes_on,
-                    heard_leader,
+                    continues,
+                    leader_commit,
                 } => {
-                    executor::note("handing over to disk and network");
-                    // Before anything leaves by which another node may come to lead.
-                    self.publish_lead();
+                    executor::note("submitting writes and messages");
+                    // This must precede any message that could let another node become leader.
+                    self.publisher.publish_lease(&self.clock);
                     self.with_replica(|replica| self.peers.rank(replica, begun));
                     self.peers.flush_all();
                     self.writer.flush();
-                    if let Some(commit) = heard_leader {
+                    if let Some(commit) = leader_commit {
                         // Messages from a backlog describe the past.
                         let leader = self.with_replica(Replica::leader_id);
                         let since = leader.and_then(|leader| self.peers.backlog_since(leader));
                         self.readers.leader_reported(begun, since, commit);
                     }
-                    if goes_on {
-                        self.work.raise();
+                    if continues {
+                        self.activity.request_iteration();
                     }
                     self.publish();
-                    self.resume_judged();
-                    self.watch_writers();
-                    executor::expect_answers(self.with_replica(|at| at.awaits_round()));
-                    return goes_on;
+                    self.times.set_newly_durable(false);
+                    self.resume_large_commits();
+                    self.chunk_writers.pause_applying_while_busy();
+                    executor::expect_replies(self.with_replica(Replica::awaits_round));
+                    return continues;
                 }
             }
         }
     }
 
-    /// A run that has left the core has something to tell in the next turn.
-    pub(super) fn come_back(&self, back: Back) {
-        self.came_back.borrow_mut().push_back(back);
-        self.driver.borrow_mut().push_return();
+    /// The log is durable up to `io`. The messages that waited for that are sent immediately,
+    /// before anything is applied.
+    pub(super) fn persisted(&self, io: IoId) {
+        for (to, message) in self.driver.borrow_mut().persisted(io) {
+            self.peers.send(to, &message);
+            self.peers.flush(to);
+        }
+        self.times.set_newly_durable(true);
+        self.activity.mark_busy();
+        self.activity.request_iteration();
     }
 
-    /// Tells the replica what has become of a run that has come back.
-    fn take_return(self: &Rc<Self>) {
-        let back = self.came_back.borrow_mut().pop_front();
-        let input = match back {
-            None => None,
-            Some(Back::Returned(returned)) => {
-                let ran = self.sql.borrow_mut().take_back(returned);
-                ran.map(Input::Ran)
+    /// Gives the replica its ticks, and runs the periodic checks. The loop must end when the shard
+    /// halts: with leases only iterations consume ticks, and a halted shard has no iterations.
+    pub(super) async fn run_timer(self: Rc<Self>) {
+        let heartbeat_ticks = self.with_replica(Replica::heartbeat_ticks);
+        let mut timer = Timer::new(Rc::clone(&self.activity), heartbeat_ticks);
+        while !self.halted.is_raised() {
+            self.members.report_own_removal();
+            let has_requests = !self.waiters.borrow().is_empty();
+            timer.wait(&self.clock, self.status(), has_requests).await;
+            self.repairs.start_new();
+            self.disk.measure();
+            (self.capture_support).update(&self.replica, &self.peers, &self.shards);
+            self.readers.expire_waiting();
+            let is_replicating = self.readers.is_replicating();
+            (self.watches).check_replication(&self.handle().watchers, is_replicating);
+            self.paused_runs.tick();
+            if self.has_leases {
+                self.iterate();
+                continue;
             }
-            Some(Back::WantsCore(paused)) => {
-                let visited = self.sql.borrow_mut().visit(paused);
-                visited.map(|visited| match visited {
-                    Started::Ran(ran) => Input::Ran(ran),
-                    Started::Left {
-                        paused, captures, ..
-                    } => {
-                        self.go_on_away(paused);
-                        Input::Captured { captures }
-                    }
-                })
+            for _ in 0..self.clock.take() {
+                self.writer.tick();
+                self.replica.push_quietly(Input::Tick);
             }
-            Some(Back::Panicked) => {
-                self.halt("a statement panicked on a worker thread: this is a bug".into());
-                None
-            }
-        };
-        if let Some(input) = input {
-            self.answer(input);
         }
+    }
+
+    /// With leases, an iteration begins with the ticks that have elapsed.
+    fn take_ticks(&self) {
+        if !self.has_leases {
+            return;
+        }
+        let ticks = self.clock.take();
+        for _ in 0..ticks {
+            self.writer.tick();
+        }
+        self.driver.borrow_mut().push_ticks_first(ticks);
     }
 }
 
-/// What an effect is, in words for operators.
+/// Describes an effect for the report of an event-loop stall.
 fn name_of(effect: &Effect) -> &'static str {
     match effect {
         Effect::Run { .. } | Effect::EndIdle { .. } => "SQL",
-        Effect::Reply { .. } => "an answer",
+        Effect::Reply { .. } => "a response",
         Effect::Send { .. } => "messages to other nodes",
         Effect::Append { .. } => "the log",
-        Effect::Backfill { .. } | Effect::RestartWal { .. } => "a database file",
-        Effect::Database(DatabaseEffect::Apply { .. }) => "changes of the leader",
+        Effect::Checkpoint { .. } => "a database file",
+        Effect::RestartWal { .. } => "a WAL restart",
+        Effect::Database(DatabaseEffect::Apply { .. }) => "applying the leader's changes",
         Effect::Database(_) => "a database",
         Effect::InstallSnapshot { .. } => "a snapshot",
-        _ => "a turn",
+        _ => "an iteration",
     }
 }

@@ -1,29 +1,73 @@
 //! What a shard publishes about its leader, for all other threads.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
+use event_listener::{Event, EventListener};
+use ringlite_raft::{NodeId, Term};
 use ringlite_replica::{Error, NodeAddress};
+
+/// After a leadership transfer the former leader responds within this time, which spares a retry.
+const FORMER_LEADER_GRACE_MAX: Duration = Duration::from_millis(100);
 
 /// The leader of a shard, as far as this node knows.
 #[derive(Default)]
 pub struct Leadership {
     leader: Mutex<Option<NodeAddress>>,
+    /// The leader's id, or 0.
+    leader_id: AtomicU64,
+    term: AtomicU64,
     is_serving: AtomicBool,
     is_stopped: AtomicBool,
-    /// Dropped at the next change of the two flags.
-    watchers: Mutex<Vec<flume::Sender<()>>>,
+    changed: Event,
+    changed_at: Mutex<Option<Instant>>,
+    election_timeout: OnceLock<Duration>,
 }
 
 impl Leadership {
-    /// The leader, if one is known.
-    pub fn leader(&self) -> Option<NodeAddress> {
-        let leader = self.leader.lock();
-        leader.unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn set_election_timeout(&self, timeout: Duration) {
+        self.election_timeout.get_or_init(|| timeout);
     }
 
+    /// How long a request waits for a former leader before it is retried. A frozen one never
+    /// responds, so this is short compared with the election timeout.
+    pub fn former_leader_grace(&self) -> Duration {
+        let short = self.election_timeout.get().map(|it| *it * 2 / 5);
+        FORMER_LEADER_GRACE_MAX.min(short.unwrap_or(Duration::MAX))
+    }
+
+    /// The leader, if one is known.
+    pub fn leader(&self) -> Option<NodeAddress> {
+        lock(&self.leader).clone()
+    }
+
+    /// The leader's id, if one is known.
+    pub fn leader_id(&self) -> Option<NodeId> {
+        let id = self.leader_id.load(Ordering::Acquire);
+        (id != 0).then_some(NodeId(id))
+    }
+
+    /// Publishes the leader.
     pub fn set_leader(&self, leader: Option<NodeAddress>) {
-        *self.leader.lock().unwrap_or_else(PoisonError::into_inner) = leader;
+        let id = leader.as_ref().map_or(0, |leader| leader.id.0);
+        *lock(&self.leader) = leader;
+        self.leader_id.store(id, Ordering::Release);
+        self.notify();
+    }
+
+    /// The term in which this node knows a leader, or 0. The node has sent no message of a later
+    /// term, so a request that carries this term confirms that leader as a heartbeat would.
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::SeqCst)
+    }
+
+    /// Must precede all messages of the iteration.
+    pub(crate) fn set_term(&self, term: Option<Term>) {
+        let term = term.map_or(0, |term| term.0);
+        if self.term.load(Ordering::Relaxed) != term {
+            self.term.store(term, Ordering::SeqCst);
+        }
     }
 
     /// Whether the shard leads and serves.
@@ -33,7 +77,7 @@ impl Leadership {
 
     pub(crate) fn set_serving(&self, is_serving: bool) {
         if self.is_serving.swap(is_serving, Ordering::AcqRel) != is_serving {
-            self.watchers().clear();
+            self.notify();
         }
     }
 
@@ -43,21 +87,24 @@ impl Leadership {
     }
 
     pub(crate) fn set_stopped(&self) {
+        self.set_term(None);
         self.is_stopped.store(true, Ordering::Release);
-        self.watchers().clear();
+        self.notify();
     }
 
-    /// A channel that is disconnected when the shard next gains or loses leadership, or stops.
-    pub fn next_change(&self) -> flume::Receiver<()> {
-        let (watcher, changed) = flume::bounded(0);
-        let mut watchers = self.watchers();
-        watchers.retain(|watcher| !watcher.is_disconnected());
-        watchers.push(watcher);
-        changed
+    fn notify(&self) {
+        *lock(&self.changed_at) = Some(Instant::now());
+        self.changed.notify(usize::MAX);
     }
 
-    fn watchers(&self) -> MutexGuard<'_, Vec<flume::Sender<()>>> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Completes when the leader next changes, or the shard begins or ceases to serve, or stops.
+    pub fn next_change(&self) -> EventListener {
+        self.changed.listen()
+    }
+
+    /// The time since the last such change.
+    pub fn stable_for(&self) -> Duration {
+        lock(&self.changed_at).map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// The error for a request that belongs on another node.
@@ -66,4 +113,8 @@ impl Leadership {
             leader: self.leader(),
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

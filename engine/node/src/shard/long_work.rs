@@ -1,82 +1,102 @@
 //! Moves large transactions into the log, and reports the progress of long-running ones.
 
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_replica::{Offer, Replica};
+use ringlite_replica::{Input, Offer, Replica};
 
-use super::Shard;
-use crate::executor;
-use crate::sql::Verb;
-pub(super) use crate::status::LongWork;
+use super::halt::Halt;
+use super::replica_handle::ReplicaHandle;
+pub(super) use ringlite_protocol::status::LongWork;
+use ringlite_runtime::executor;
+use ringlite_sql::{Sql, Verb};
 
 /// How often the shard checks whether its background writers have caught up.
 const WRITERS_POLL: Duration = Duration::from_millis(1);
 
-impl Shard {
-    /// Reads frames of a large transaction on another thread.
-    pub(super) fn read_frames(self: &Rc<Self>, offer: Offer, frames: Range<usize>) {
-        let read = self.sql.borrow().read_frames(offer, frames);
-        let shard = Rc::clone(self);
-        executor::spawn(async move { shard.push(executor::unblock(read).await) }).detach();
+/// Reads frames of a large transaction on the blocking pool, and passes them to the replica.
+pub(super) fn read_frames(sql: &Sql, replica: &ReplicaHandle, offer: Offer, frames: Range<usize>) {
+    let read = sql.read_frames(offer, frames);
+    let replica = replica.clone();
+    executor::spawn(async move { replica.push(executor::unblock(read).await) }).detach();
+}
+
+/// Backpressure from the threads that write the chunks of large transactions to temporary files.
+pub(super) struct ChunkWriters {
+    /// Whether a task is waiting for those threads.
+    is_waiting: Cell<bool>,
+    replica: ReplicaHandle,
+    sql: Rc<RefCell<Sql>>,
+}
+
+impl ChunkWriters {
+    pub(super) fn new(replica: &ReplicaHandle, sql: &Rc<RefCell<Sql>>) -> Rc<Self> {
+        Rc::new(Self {
+            is_waiting: Cell::new(false),
+            replica: replica.clone(),
+            sql: Rc::clone(sql),
+        })
     }
 
-    /// Holds back applying while other threads write the pieces that this turn has applied.
-    pub(super) fn watch_writers(self: &Rc<Self>) {
-        if !self.sql.borrow().are_writers_busy() || self.watches_writers.replace(true) {
+    /// Stops applying entries while the threads write the chunks that this iteration has applied.
+    pub(super) fn pause_applying_while_busy(self: &Rc<Self>) {
+        if !self.sql.borrow().are_writers_busy() || self.is_waiting.replace(true) {
             return;
         }
-        self.driver.borrow_mut().set_writers_busy(true);
-        let shard = Rc::clone(self);
+        self.replica.pause_applying();
+        let writers = Rc::clone(self);
         executor::spawn(async move {
-            while shard.sql.borrow().are_writers_busy() {
+            while writers.sql.borrow().are_writers_busy() {
                 executor::sleep(WRITERS_POLL).await;
             }
-            shard.watches_writers.set(false);
-            shard.driver.borrow_mut().set_writers_busy(false);
-            shard.work.raise();
+            writers.is_waiting.set(false);
+            writers.replica.resume_applying();
         })
         .detach();
     }
+}
 
-    /// Lets the runs go on that have waited before a large commit.
-    pub(super) fn resume_judged(&self) {
-        let judged = self.sql.borrow_mut().take_judged();
-        for paused in judged {
-            self.give_to_workers(paused);
-        }
+/// Waits until the received chunks of all restores are on disk, and reports failed restores to the
+/// replica.
+pub(super) async fn wait_for_restores(sql: &RefCell<Sql>, replica: &ReplicaHandle, halt: &Halt) {
+    while !halt.is_raised() && sql.borrow().has_queued_chunks() {
+        executor::sleep(WRITERS_POLL).await;
     }
+    for restore in sql.borrow().failed_restores() {
+        replica.push(Input::RestoreFailed { restore });
+    }
+}
 
-    /// The long work of this node in the shard's databases.
-    pub(crate) fn long_work(&self) -> Vec<LongWork> {
-        let writes = self.sql.borrow().long_writes();
-        let mut all = Vec::new();
-        for database in self.with_replica(Replica::databases) {
-            if self.with_replica(|replica| replica.is_filing_large(database.id)) {
-                all.push(LongWork {
-                    database: database.name.clone(),
-                    what: Verb::Other.name().to_owned(),
-                    stage: LongWork::CHECKPOINTING.to_owned(),
-                    ..LongWork::default()
-                });
+/// The long-running transactions and checkpoints in a shard's databases.
+pub(super) fn list(replica: &Replica, sql: &Sql) -> Vec<LongWork> {
+    let writes = sql.long_writes();
+    let mut all = Vec::new();
+    for database in replica.databases() {
+        if replica.is_checkpointing_large(database.id) {
+            all.push(LongWork {
+                database: database.name.clone(),
+                what: Verb::Other.name().to_owned(),
+                stage: LongWork::CHECKPOINTING.to_owned(),
+                ..LongWork::default()
+            });
+        }
+        let sent_bytes = replica.bytes_sent(database.id);
+        let write = writes.iter().find(|write| write.database == database.id);
+        all.extend(write.map(|write| {
+            LongWork {
+                database: database.name,
+                what: write.verb.name().to_owned(),
+                stage: sent_bytes
+                    .map_or(LongWork::RUNNING, |_| LongWork::REPLICATING)
+                    .to_owned(),
+                seconds: Some(write.time.as_secs()),
+                read_bytes: Some(write.read_bytes),
+                written_bytes: Some(write.written_bytes),
+                sent_bytes,
             }
-            let sent_bytes = self.with_replica(|replica| replica.bytes_sent(database.id));
-            let write = writes.iter().find(|write| write.database == database.id);
-            all.extend(write.map(|write| {
-                LongWork {
-                    database: database.name,
-                    what: write.verb.name().to_owned(),
-                    stage: sent_bytes
-                        .map_or(LongWork::RUNNING, |_| LongWork::REPLICATING)
-                        .to_owned(),
-                    seconds: Some(write.time.as_secs()),
-                    read_bytes: Some(write.read_bytes),
-                    written_bytes: Some(write.written_bytes),
-                    sent_bytes,
-                }
-            }));
-        }
-        all
+        }));
     }
+    all
 }

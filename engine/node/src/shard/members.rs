@@ -3,113 +3,111 @@
 mod capture;
 mod duplicate_cluster;
 mod recovered;
-mod settings;
+pub(super) mod settings;
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+pub(super) use capture::CaptureSupport;
+pub(super) use duplicate_cluster::DuplicateDetector;
+pub(super) use recovered::RecoveredMembers;
 use ringlite_raft::NodeId;
-use ringlite_replica::{
-    ClusterNews, Error, Input, NodeAddress, Replica,
-    member::Member,
-    request::{Request, SessionOptions},
-};
+use ringlite_replica::{Input, Replica, member::Member};
 
-use super::{Shard, TICK};
-use crate::client::ClientError;
-use crate::executor;
-use crate::peers::Incoming;
+use super::TICK;
+use super::halt::Halt;
+use super::handles::Shards;
+use super::replica_handle::ReplicaHandle;
 use crate::peers::handshake::Hello;
 use crate::peers::joining::{self, Introduction};
 use crate::peers::link::{self, PeerLink};
 use crate::peers::seeds::Seeds;
-use crate::storage;
-use crate::tls::Stream;
+use crate::peers::{Incoming, Peers};
+use ringlite_client::ClientError;
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Stream;
 
-/// How often a node without a leader looks for the others where it was told to.
-const LOOK_FOR_MEMBERS_EVERY: Duration = Duration::from_secs(1);
+/// How often a node without a leader searches its seed addresses for the other members.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Shard {
-    /// This node as the configuration has it; `None` if it is no member.
-    pub(crate) fn own_member(&self) -> Option<Member> {
-        self.with_replica(Replica::own_member)
+/// Reports changes of this node's address or options to the leader, over the network. No other
+/// member is contacted, because a recovered one is the leader of another cluster.
+pub(super) async fn introduce_to_leader(
+    replica: &ReplicaHandle,
+    peers: &Peers,
+    introduction: &Introduction,
+) -> Result<(), ClientError> {
+    let leader = Vec::from_iter(replica.leader(peers).map(|leader| leader.address));
+    joining::introduce(peers.identity(), introduction, &leader, peers.tls()).await?;
+    Ok(())
+}
+
+/// Keeps the links in line with the configuration, and passes their events to the replica.
+pub(super) struct Members {
+    /// The member list that was last logged.
+    logged: RefCell<String>,
+    has_logged_removal: Cell<bool>,
+    has_new_links: Cell<bool>,
+    replica: ReplicaHandle,
+    peers: Rc<Peers>,
+    shards: Shards,
+    halt: Halt,
+}
+
+impl Members {
+    pub(super) fn new(
+        replica: &ReplicaHandle,
+        peers: &Rc<Peers>,
+        shards: &Shards,
+        halt: &Halt,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            logged: RefCell::default(),
+            has_logged_removal: Cell::new(false),
+            has_new_links: Cell::new(false),
+            replica: replica.clone(),
+            peers: Rc::clone(peers),
+            shards: shards.clone(),
+            halt: halt.clone(),
+        })
     }
 
-    /// The node that leads and serves. Its address comes from the link with it, which knows of a
-    /// move before the log does; a spare gets no log at all.
-    pub fn leader(&self) -> Option<NodeAddress> {
-        let driver = self.driver.borrow();
-        let leader = driver.replica().serving_leader()?;
-        let known = || driver.replica().leader();
-        self.peers.address_of(leader).or_else(known)
-    }
-
-    /// Tells the leader, whichever node that is, what has changed about this node.
-    pub(crate) async fn introduce(
-        &self,
-        introduction: &Introduction,
-    ) -> std::result::Result<(), ClientError> {
-        let identity = self.peers.identity();
-        if self.with_replica(Replica::leader_id) == Some(NodeId(identity.node)) {
-            // The request does not go by way of this node's address, which may be what has changed.
-            let wanted = Request::Members(introduction.wanted(identity));
-            let asked = self.ask(self.new_session(), SessionOptions::default(), wanted);
-            let refused = |error: Error| ClientError::Failure {
-                code: u64::try_from(error.code()).unwrap_or(1),
-                message: error.to_string(),
-            };
-            return asked.reply().await.map(drop).map_err(refused);
-        }
-        self.introduce_to_leader(introduction).await
-    }
-
-    /// The same over the network. Only the leader is asked, and no other member: one that was
-    /// recovered leads another cluster.
-    async fn introduce_to_leader(&self, introduction: &Introduction) -> Result<(), ClientError> {
-        let identity = self.peers.identity();
-        let leader = self.leader().map(|leader| leader.address);
-        let leader: Vec<String> = leader.into_iter().collect();
-        let tls = self.peers.tls();
-        joining::introduce(identity, introduction, &leader, tls).await?;
-        Ok(())
-    }
-
-    /// Takes note of the members, and links with new ones.
-    pub(super) fn set_members(self: &Rc<Self>, members: &[Member]) {
-        if self.place().is_first() {
-            let addresses = members.iter().map(|member| member.address.clone());
-            self.shards.set_members(addresses);
-            self.publish_settings();
-        } else {
+    /// Adopts a new configuration, and connects to its new members.
+    pub(super) fn set(self: &Rc<Self>, members: &[Member]) {
+        if !self.peers.place().is_first() {
             executor::spawn(Rc::clone(self).publish_voters()).detach();
         }
         let described = members
             .iter()
             .map(|member| format!("{} ({})", member.node_address(), member.role));
         let described = described.collect::<Vec<_>>().join(", ");
-        // Members also change in ways that no operator reads about.
-        if *self.members_told.borrow() != described {
-            info!("{}the members are {described}", self.place().prefix());
-            self.members_told.replace(described);
+        // The configuration also changes in details that are not logged.
+        if *self.logged.borrow() != described {
+            info!("{}the members are {described}", self.peers.place().prefix());
+            self.logged.replace(described);
         }
-        let format_level = self.with_replica(Replica::format_level);
+        let format_level = self.replica.with(Replica::format_level);
         if self.peers.set_format_level(format_level) {
             info!(
                 "{}the format level has risen to {format_level}: versions of Ringlite that do not \
                  support it are rejected",
-                self.place().prefix()
+                self.peers.place().prefix()
             );
         }
-        let members: Vec<_> = members.iter().map(storage::KnownMember::from).collect();
+        let members: Vec<_> = members
+            .iter()
+            .map(ringlite_log::KnownMember::from)
+            .collect();
         self.run_links(self.peers.set(&members));
     }
 
     /// Publishes the voters that this shard needs, until its configuration is committed.
     async fn publish_voters(self: Rc<Self>) {
-        while !self.has_halted() {
-            let voters = self.with_replica(Replica::needed_voters);
-            self.shards.set_voters(self.place().number, &voters);
-            let raft = self.with_replica(Replica::consensus);
+        while !self.halt.is_raised() {
+            let voters = self.replica.with(Replica::needed_voters);
+            self.shards.set_voters(self.peers.place().number, &voters);
+            let raft = self.replica.with(Replica::consensus);
             if raft.configuration_index <= raft.commit {
                 return;
             }
@@ -117,69 +115,65 @@ impl Shard {
         }
     }
 
-    /// Takes what the other shards of the node have published for this one.
-    pub(crate) fn follow_other_shards(&self) {
-        if self.place().is_first() {
-            let voters = ClusterNews::VotersOfOtherShards(self.shards.voters());
-            self.push(Input::Cluster(voters));
-        } else {
-            self.follow_settings();
-            self.follow();
+    /// Logs once that this node was removed from the cluster. Called with each tick.
+    pub(super) fn report_own_removal(&self) {
+        if self.replica.with(Replica::is_removed) && !self.has_logged_removal.replace(true) {
+            let prefix = self.peers.place().prefix();
+            warn!(
+                "{prefix}this node was removed from the cluster: it no longer serves requests \
+                 and can be stopped; to bring it back, start it with an empty data directory \
+                 and --join"
+            );
         }
     }
 
-    /// Hands leadership over, if this node has it and somebody can take it, and waits for the end
-    /// of that.
-    pub(crate) async fn hand_over_leadership(&self) {
-        self.answer(Input::HandOver);
-        self.work.raise();
-        while self.with_replica(Replica::is_handing_over) && self.halted.borrow().is_none() {
-            executor::sleep(TICK / 10).await;
-        }
-    }
-
-    /// Takes note that a peer has dialled which is welcome.
-    pub(crate) fn accept_peer(self: &Rc<Self>, asks: &Hello) -> Rc<Incoming> {
-        let (incoming, new) = self.peers.accept(asks);
-        self.push(Input::PeerConnected {
-            peer: asks.sender,
-            format_level_max: asks.format_level_max(),
+    /// Registers the link of a peer whose hello was accepted.
+    pub(super) fn accept(&self, hello: &Hello) -> Rc<Incoming> {
+        let (incoming, new) = self.peers.accept(hello);
+        self.replica.push(Input::PeerConnected {
+            peer: hello.sender,
+            format_level_max: hello.format_level_max(),
         });
         self.run_links(new);
         incoming
     }
 
-    /// Takes the messages of a peer that was accepted, until its connection ends.
-    pub(crate) async fn hear_peer(&self, stream: Stream, from: NodeId, incoming: &Rc<Incoming>) {
-        let take = |message| {
+    /// Receives the messages of an accepted peer until its connection ends.
+    pub(super) async fn receive(&self, stream: Stream, from: NodeId, incoming: &Rc<Incoming>) {
+        let deliver = |message| {
             self.peers.received(from, &message);
-            self.push(Input::Receive { from, message });
+            self.replica.push(Input::Receive { from, message });
         };
-        link::receive(stream, from, incoming, take).await;
-        // The peer may have dialled another connection meanwhile.
+        link::receive(stream, from, incoming, deliver).await;
+        // The peer may have opened another connection in the meantime.
         if self.peers.ended(from, incoming) {
             // Raft starts over with a probe.
             self.peers.discard_appends(from);
-            self.push(Input::PeerLost { peer: from });
+            self.replica.push(Input::PeerLost { peer: from });
         }
     }
 
-    /// Runs new links. One of them may be with the leader, whose address is then published anew.
-    pub(super) fn run_links(self: &Rc<Self>, links: impl IntoIterator<Item = Rc<PeerLink>>) {
+    /// Starts the tasks of new links.
+    pub(super) fn run_links(&self, links: impl IntoIterator<Item = Rc<PeerLink>>) {
         for link in links {
             executor::spawn_urgent(link.run(Rc::clone(&self.peers))).detach();
-            self.published.set(None);
+            self.has_new_links.set(true);
         }
     }
 
-    /// Looks for the members there while no leader is known: all of them may have moved since they
-    /// heard of each other.
-    pub(crate) async fn look_for_members(self: Rc<Self>, seeds: Seeds) {
-        while self.halted.borrow().is_none() {
-            executor::sleep(LOOK_FOR_MEMBERS_EVERY).await;
-            if self.with_replica(Replica::leader_id).is_none() {
+    /// Whether a link was started since the last call.
+    pub(super) fn take_has_new_links(&self) -> bool {
+        self.has_new_links.take()
+    }
+
+    /// Searches the seed addresses for members whenever no leader is known, since all members may
+    /// have changed their addresses since they were last in contact.
+    pub(super) async fn search(&self, seeds: &Seeds) {
+        while !self.halt.is_raised() {
+            executor::sleep(SEARCH_INTERVAL).await;
+            if self.replica.with(Replica::leader_id).is_none() {
                 for seed in seeds.look_up().await {
-                    self.run_links(self.peers.look_at(&seed).await);
+                    self.run_links(self.peers.probe(&seed).await);
                 }
             }
         }

@@ -1,87 +1,94 @@
 //! Requests single pages from another node, to repair corrupt ones.
 
+use std::cell::RefCell;
 use std::io::{Error, ErrorKind, Result};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ringlite_raft::LogIndex;
-use ringlite_replica::{DatabaseId, NodeAddress};
-use ringlite_vfs::PageNumber;
+use ringlite_replica::{BusyReason, DatabaseId, NodeAddress, Replica};
+use ringlite_sql::{PinnedPages, Sql};
+use ringlite_vfs::{PageNumber, PageSize};
 
-use crate::executor;
+use super::replica_handle::ReplicaHandle;
+use crate::peers::Peers;
 use crate::peers::frame::Frame;
 use crate::peers::handshake::Purpose;
-use crate::shard::Shard;
-use crate::tls::Stream;
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Stream;
 
-/// What one may ask for at once, in bytes of pages.
-pub(crate) const ASKED_BYTES_MAX: usize = 1 << 20;
-/// How long the next frame may take, and how long a node may take to apply what it is asked for.
+/// The most bytes of pages in one request.
+pub(super) const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The timeout for the next frame, and for a node to apply the requested index.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two looks whether that is applied.
-const LOOK_AFTER: Duration = Duration::from_millis(10);
+/// How often the applied index is checked while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Which pages are asked for.
+/// A request for pages of one database.
 #[derive(Clone, Debug)]
-pub(crate) struct AskedPages {
-    pub(crate) database: DatabaseId,
-    /// The pages are to contain this entry.
-    pub(crate) index_min: LogIndex,
-    /// At most [`ASKED_BYTES_MAX`] bytes of pages.
-    pub(crate) numbers: Vec<PageNumber>,
+pub(super) struct PageRequest {
+    pub(super) database: DatabaseId,
+    /// The pages must include the changes of this entry.
+    pub(super) index_min: LogIndex,
+    /// At most [`REQUEST_BYTES_MAX`] bytes of pages.
+    pub(super) numbers: Vec<PageNumber>,
 }
 
-/// Pages of a database in the state at one entry.
+/// Pages of a database, as of one log entry.
 #[derive(Debug)]
-pub(crate) struct GivenPages {
+pub(super) struct FetchedPages {
     /// The index of the newest entry that they contain.
-    pub(crate) applied: LogIndex,
-    /// Pages that the other node does not have are left out.
-    pub(crate) pages: Vec<(PageNumber, Bytes)>,
+    pub(super) applied: LogIndex,
+    /// Pages that the other node does not have are omitted.
+    pub(super) pages: Vec<(PageNumber, Bytes)>,
 }
 
-/// Asks another node for pages.
+/// Requests pages from another node.
 ///
 /// # Errors
-/// It cannot be reached, or does not have the database at that index soon.
-pub(crate) async fn ask_for_pages(
-    shard: &Shard,
-    of: &NodeAddress,
-    asked: AskedPages,
-) -> Result<GivenPages> {
-    let mut stream = shard.peers().dial(of, Purpose::Pages).await?;
-    // The other node may take `TIMEOUT` to apply the entry before it answers.
+/// The node is unreachable, or does not have the database at that index in time.
+pub(super) async fn fetch_pages(
+    peers: &Peers,
+    from: &NodeAddress,
+    request: PageRequest,
+) -> Result<FetchedPages> {
+    let mut stream = peers.dial(from, Purpose::Pages).await?;
+    // The other node may take `TIMEOUT` to apply the entry before it responds.
     stream.set_read_timeout(Some(2 * TIMEOUT));
     stream.set_write_timeout(Some(TIMEOUT));
-    let AskedPages {
+    let PageRequest {
         database,
         index_min,
         numbers,
-    } = asked;
-    let ask = Frame::AskPages {
+    } = request;
+    let frame = Frame::AskPages {
         database,
         index_min,
         numbers,
     };
-    stream.write_all(&ask.encode()).await?;
+    stream.write_all(&frame.encode()).await?;
     match Frame::read(&mut stream).await? {
         Frame::Pages { applied, pages, .. } if applied >= index_min => {
-            Ok(GivenPages { applied, pages })
+            Ok(FetchedPages { applied, pages })
         }
-        Frame::Refused { reason } => Err(refused(reason)),
-        _ => Err(refused("unexpected message".into())),
+        Frame::Refused { reason } => Err(aborted(reason)),
+        _ => Err(aborted("unexpected message".into())),
     }
 }
 
-async fn read_pages(shard: &Shard, asked: AskedPages) -> Result<Frame> {
-    shard.await_applied(asked.index_min).await?;
-    let id = asked.database;
-    let (pages, page_size) = shard.pin_pages(id).map_err(Error::other)?;
-    if asked.numbers.len() * page_size.as_usize() > ASKED_BYTES_MAX {
-        return Err(refused("too many pages requested".into()));
+async fn read_pages(
+    request: PageRequest,
+    replica: &ReplicaHandle,
+    sql: &RefCell<Sql>,
+) -> Result<Frame> {
+    await_applied(replica, request.index_min).await?;
+    let pinned = replica.with(|replica| pin_pages(request.database, replica, &sql.borrow()));
+    let (pages, page_size) = pinned.map_err(Error::other)?;
+    if request.numbers.len() * page_size.as_usize() > REQUEST_BYTES_MAX {
+        return Err(aborted("too many pages requested".into()));
     }
     let applied = pages.applied();
-    let read = executor::unblock(move || pages.read(&asked.numbers));
+    let read = executor::unblock(move || pages.read(&request.numbers));
     Ok(Frame::Pages {
         applied,
         page_size,
@@ -89,51 +96,68 @@ async fn read_pages(shard: &Shard, asked: AskedPages) -> Result<Frame> {
     })
 }
 
-impl Shard {
-    /// Answers a node that asks for pages.
-    ///
-    /// # Errors
-    /// The connection ends, or what it brings is no question.
-    pub(crate) async fn give_pages(&self, mut stream: Stream) -> Result<()> {
-        stream.set_read_timeout(Some(TIMEOUT));
-        stream.set_write_timeout(Some(TIMEOUT));
-        let Frame::AskPages {
-            database,
-            index_min,
-            numbers,
-        } = Frame::read(&mut stream).await?
-        else {
-            return Err(refused("not a page request".into()));
-        };
-        let asked = AskedPages {
-            database,
-            index_min,
-            numbers,
-        };
-        let answer = read_pages(self, asked).await;
-        let answer = answer.unwrap_or_else(|error| Frame::Refused {
-            reason: error.to_string(),
-        });
-        stream.write_all(&answer.encode()).await
-    }
-
-    /// Waits until everything up to `index` is applied here. Whoever asks tries another node if
-    /// that takes long.
-    pub(crate) async fn await_applied(&self, index: LogIndex) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.with_replica(|replica| replica.serves_at().0) < index {
-            if Instant::now() >= deadline {
-                return Err(Error::new(
-                    ErrorKind::TimedOut,
-                    format!("this node has not applied the log up to {index} yet"),
-                ));
-            }
-            executor::sleep(LOOK_AFTER).await;
-        }
-        Ok(())
-    }
+/// Pins the pages of a database at the applied index, so that any thread can read them.
+///
+/// # Errors
+/// This node does not have the database, or not all of it yet.
+fn pin_pages(
+    id: DatabaseId,
+    replica: &Replica,
+    sql: &Sql,
+) -> ringlite_replica::Result<(PinnedPages, PageSize)> {
+    let incomplete = || ringlite_replica::Error::busy(BusyReason::DatabaseIncomplete);
+    let status = replica.database_of(id).ok_or_else(incomplete)?;
+    let page_size = sql.database(id)?.page_size();
+    let pages = sql.pin_pages(id, &status.commit_point, replica.serves_at().0)?;
+    Ok((pages, page_size))
 }
 
-fn refused(reason: String) -> Error {
+/// Responds to a node that requests pages.
+///
+/// # Errors
+/// The connection fails, or does not carry a page request.
+pub(super) async fn serve(
+    mut stream: Stream,
+    replica: &ReplicaHandle,
+    sql: &RefCell<Sql>,
+) -> Result<()> {
+    stream.set_read_timeout(Some(TIMEOUT));
+    stream.set_write_timeout(Some(TIMEOUT));
+    let Frame::AskPages {
+        database,
+        index_min,
+        numbers,
+    } = Frame::read(&mut stream).await?
+    else {
+        return Err(aborted("not a page request".into()));
+    };
+    let request = PageRequest {
+        database,
+        index_min,
+        numbers,
+    };
+    let response = read_pages(request, replica, sql).await;
+    let response = response.unwrap_or_else(|error| Frame::Refused {
+        reason: error.to_string(),
+    });
+    stream.write_all(&response.encode()).await
+}
+
+/// Waits until this node has applied `index`. After a timeout, the repair tries another node.
+pub(super) async fn await_applied(replica: &ReplicaHandle, index: LogIndex) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while replica.with(|replica| replica.serves_at().0) < index {
+        if Instant::now() >= deadline {
+            return Err(Error::new(
+                ErrorKind::TimedOut,
+                format!("this node has not applied the log up to {index} yet"),
+            ));
+        }
+        executor::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn aborted(reason: String) -> Error {
     Error::new(ErrorKind::ConnectionAborted, reason)
 }

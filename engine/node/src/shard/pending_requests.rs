@@ -1,4 +1,4 @@
-//! Who waits for the answers to requests.
+//! The requests that a shard has not replied to, and their callers.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -6,44 +6,51 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use ringlite_raft::LogIndex;
+use ringlite_raft::{LogIndex, NodeId, Term};
 use ringlite_replica::{
     Error, ErrorKind, Input, Replica, Result,
     request::{Reply, Request, RequestId, SessionId, SessionOptions, TransactionState},
 };
 
 use super::Shard;
-use crate::executor::Signal;
-use crate::sql::borrowed_connection::Lent;
+use ringlite_runtime::executor::Signal;
+use ringlite_runtime::slow_commits::Trace;
+use ringlite_sql::borrowed_connection::BorrowedConnection;
 
-/// A request that was not answered yet.
+/// A request without a reply.
 pub(super) struct Waiting {
-    pub(super) asked: Instant,
-    /// Whether it has committed something, which the answer waits for.
+    pub(super) received_at: Instant,
+    pub(super) trace: Trace,
+    /// Whether it has committed something that its reply waits for.
     pub(super) commits: bool,
+    /// Whether it has done that without leaving the event loop.
+    pub(super) is_timed: bool,
     pub(super) waiter: Waiter,
 }
 
 impl From<Waiter> for Waiting {
     fn from(waiter: Waiter) -> Self {
+        let received_at = Instant::now();
         Self {
-            asked: Instant::now(),
+            received_at,
+            trace: Trace::new(received_at),
             commits: false,
+            is_timed: false,
             waiter,
         }
     }
 }
 
-/// Receives the answer to one request.
+/// Receives the reply to one request.
 pub(super) enum Waiter {
     /// A task of this executor.
     Local(Rc<ReplySlot>),
-    Remote(Asker),
+    Remote(Requester),
 }
 
 impl Waiter {
-    /// Returns whether there is somebody left who takes the answer.
-    fn answer(self, reply: Result<Reply>, transaction: TransactionState) -> bool {
+    /// Returns whether the caller is still waiting.
+    fn deliver(self, reply: Result<Reply>, transaction: TransactionState) -> bool {
         match self {
             Self::Local(slot) => {
                 slot.reply.replace(Some(reply));
@@ -51,81 +58,84 @@ impl Waiter {
                 slot.changed.raise();
                 true
             }
-            Self::Remote(asker) => asker.answer(reply, transaction),
+            Self::Remote(requester) => requester.deliver(reply, transaction),
         }
     }
 }
 
-/// A thread or task elsewhere that waits for an answer.
-pub struct Asker {
+/// A caller on another thread.
+pub struct Requester {
+    /// Receives the reply.
     pub reply: flume::Sender<Result<Reply>>,
-    /// Takes the connection that was asked for, if one was.
-    pub borrower: Option<flume::Sender<Lent>>,
-    /// Others who wait for the same answer.
-    pub shared: Option<Arc<SharedAnswer>>,
-    /// What becomes of its session, for those who want to know.
+    /// Receives the borrowed connection, if the request is for one.
+    pub borrower: Option<flume::Sender<BorrowedConnection>>,
+    /// Other callers that wait for the same reply.
+    pub shared: Option<Arc<SharedReply>>,
+    /// Receives the session's state after the reply.
     pub session: Option<Arc<SessionNotes>>,
 }
 
-/// What the last answer has told of a session. Threads that share one may take their answers in any
-/// order, so that whoever answers notes it.
+/// The state of a session as of its last reply. The shard updates it, because the threads that
+/// share a session may receive their replies in any order.
 #[derive(Default)]
 pub struct SessionNotes {
-    /// Whether a transaction is open in it.
+    /// Whether a transaction is open.
     pub in_transaction: AtomicBool,
-    /// Whether it may have something that no other one has, as a transaction, a temporary table or
+    /// Whether it may differ from a new session, for example by a transaction, a temporary table or
     /// an attached database.
     pub has_state: AtomicBool,
 }
 
-/// Tells the same answer to all that wait for it, also to those who come later.
-pub struct SharedAnswer(Mutex<Told>);
+/// Delivers one reply to several callers, including those that subscribe after it has arrived.
+pub struct SharedReply(Mutex<Delivery>);
 
 #[derive(Default)]
-struct Told {
+struct Delivery {
     waiting: Vec<flume::Sender<Result<Reply>>>,
-    answer: Option<Result<Reply>>,
-    /// Is done when the answer is there.
+    reply: Option<Result<Reply>>,
+    /// Runs when the reply arrives.
     then: Option<Box<dyn FnOnce() + Send>>,
 }
 
-impl SharedAnswer {
-    /// An answer after which something is to be done, on the shard's core: it must not wait.
+impl SharedReply {
+    /// `then` runs on the shard's event loop when the reply arrives, and must not block.
     pub fn and_then(then: impl FnOnce() + Send + 'static) -> Self {
-        Self(Mutex::new(Told {
+        Self(Mutex::new(Delivery {
             then: Some(Box::new(then)),
-            ..Told::default()
+            ..Delivery::default()
         }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Told> {
+    fn lock(&self) -> MutexGuard<'_, Delivery> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn tell(&self, waiting: flume::Sender<Result<Reply>>) {
-        let mut told = self.lock();
-        match &told.answer {
-            // Whoever waited may have gone away.
-            Some(answer) => drop(waiting.send(answer.clone())),
-            None => told.waiting.push(waiting),
+    /// Sends the reply to `waiting`, now or when it arrives.
+    pub fn subscribe(&self, waiting: flume::Sender<Result<Reply>>) {
+        let mut delivery = self.lock();
+        match &delivery.reply {
+            // The caller may have left.
+            Some(reply) => drop(waiting.send(reply.clone())),
+            None => delivery.waiting.push(waiting),
         }
     }
 
-    fn give(&self, answer: &Result<Reply>) {
-        let mut told = self.lock();
-        told.answer = Some(answer.clone());
-        for waiting in told.waiting.drain(..) {
-            drop(waiting.send(answer.clone()));
+    fn deliver(&self, reply: &Result<Reply>) {
+        let mut delivery = self.lock();
+        delivery.reply = Some(reply.clone());
+        for waiting in delivery.waiting.drain(..) {
+            drop(waiting.send(reply.clone()));
         }
-        let then = told.then.take();
-        drop(told);
+        let then = delivery.then.take();
+        drop(delivery);
         if let Some(then) = then {
             then();
         }
     }
 }
 
-impl Asker {
+impl Requester {
+    /// A caller that only needs the reply.
     pub fn of(reply: flume::Sender<Result<Reply>>) -> Self {
         Self {
             reply,
@@ -135,8 +145,8 @@ impl Asker {
         }
     }
 
-    fn answer(self, reply: Result<Reply>, transaction: TransactionState) -> bool {
-        // After these the session is over, and its asker looks at what was open in it.
+    fn deliver(self, reply: Result<Reply>, transaction: TransactionState) -> bool {
+        // These errors end the session, and the caller needs to know what was open in it.
         let is_over = matches!(
             reply,
             Err(Error::NotLeader { .. } | Error::NoDatabaseOpened)
@@ -148,7 +158,7 @@ impl Asker {
                 .store(in_transaction, Ordering::Relaxed);
         }
         if let Some(shared) = self.shared {
-            shared.give(&reply);
+            shared.deliver(&reply);
         }
         self.reply.send(reply).is_ok()
     }
@@ -158,23 +168,22 @@ impl Asker {
 pub(super) struct ReplySlot {
     pub(super) reply: RefCell<Option<Result<Reply>>>,
     pub(super) transaction: Cell<TransactionState>,
-    /// Whether the answer will take its time.
+    /// Whether the request waits for the write lock or runs on a worker.
     pub(super) is_slow: Cell<bool>,
-    /// Raised when either of the two changes.
+    /// Raised when the reply arrives, or the request becomes slow.
     pub(super) changed: Signal,
 }
 
-/// A question to the replica that was not answered yet.
+/// The future reply to a request of this executor.
 pub struct Pending(pub(super) Rc<ReplySlot>);
 
 impl Pending {
-    /// What the answer has told of the session's transaction.
+    /// The session's transaction, as the reply has reported it.
     pub fn transaction(&self) -> TransactionState {
         self.0.transaction.get()
     }
 
-    /// Waits for the answer, or until it is known that the answer will take its time: then this is
-    /// `None`, once.
+    /// Waits for the reply. Returns `None` as soon as the request is known to be slow.
     pub(crate) async fn reply_unless_slow(&self) -> Option<Result<Reply>> {
         loop {
             if let Some(reply) = self.0.reply.take() {
@@ -187,8 +196,8 @@ impl Pending {
         }
     }
 
-    /// Waits for the answer.
-    pub(crate) async fn reply(&self) -> Result<Reply> {
+    /// Waits for the reply.
+    pub async fn reply(&self) -> Result<Reply> {
         loop {
             if let Some(reply) = self.0.reply.take() {
                 return reply;
@@ -199,26 +208,60 @@ impl Pending {
 }
 
 impl Shard {
-    /// Makes a session for a connection.
+    /// Allocates the id of a connection's session.
     pub(crate) fn new_session(&self) -> SessionId {
         self.sessions_opened.set(self.sessions_opened.get() + 1);
         SessionId(self.sessions_opened.get())
     }
 
-    pub(super) fn new_request(&self, session: SessionId) -> RequestId {
-        self.requests_asked.set(self.requests_asked.get() + 1);
+    pub(crate) fn new_request(&self, session: SessionId) -> RequestId {
+        self.requests_submitted
+            .set(self.requests_submitted.get() + 1);
         RequestId {
             session,
-            serial: self.requests_asked.get(),
+            serial: self.requests_submitted.get(),
         }
     }
 
-    /// Asks the replica for a session.
-    pub fn ask(&self, session: SessionId, options: SessionOptions, request: Request) -> Pending {
-        let id = self.new_request(session);
+    /// Submits a request of a session.
+    pub fn submit(&self, session: SessionId, options: SessionOptions, request: Request) -> Pending {
+        self.submit_with_id(self.new_request(session), options, request)
+    }
+
+    /// Submits a request of a session that numbers its own requests.
+    pub fn submit_with_id(
+        &self,
+        id: RequestId,
+        options: SessionOptions,
+        request: Request,
+    ) -> Pending {
         self.wait_for(
             id,
-            Input::Asked {
+            Input::Request {
+                id,
+                options,
+                request,
+            },
+        )
+    }
+
+    /// Submits a request that `sender` has forwarded while it was in a term.
+    pub(crate) fn submit_forwarded(
+        &self,
+        id: RequestId,
+        options: SessionOptions,
+        request: Request,
+        (by, term): (NodeId, Term),
+    ) -> Pending {
+        // Immediately, so that the next iteration starts no heartbeat round for it.
+        self.step(Input::Forwarded {
+            request: id,
+            by,
+            term,
+        });
+        self.wait_for(
+            id,
+            Input::Request {
                 id,
                 options,
                 request,
@@ -231,7 +274,7 @@ impl Shard {
         let id = self.new_request(SessionId(0));
         self.wait_for(
             id,
-            Input::DigestAsked {
+            Input::DigestRequested {
                 id,
                 database,
                 index_min,
@@ -247,31 +290,31 @@ impl Shard {
             .borrow_mut()
             .insert(id, Waiter::Local(Rc::clone(&slot)).into());
         self.push(input);
-        if self.halted.borrow().is_some() {
-            // No turn will take it.
-            self.refuse_all();
+        if self.halted.is_raised() {
+            // No iteration will process it.
+            self.reject_all();
         }
         Pending(slot)
     }
 
-    /// Asks the replica for a session of another thread, which gets the answer by a channel.
-    pub(crate) fn ask_remotely(
+    /// Submits a request of another thread, which gets the reply through a channel.
+    pub(crate) fn submit_remotely(
         &self,
         id: RequestId,
         options: SessionOptions,
         request: Request,
-        asker: Asker,
+        requester: Requester,
     ) {
-        let waiting = Waiter::Remote(asker).into();
+        let waiting = Waiter::Remote(requester).into();
         self.waiters.borrow_mut().insert(id, waiting);
-        self.push(Input::Asked {
+        self.push(Input::Request {
             id,
             options,
             request,
         });
     }
 
-    /// Gives the answer to whoever waits for it.
+    /// Delivers a reply to its caller.
     pub(super) fn deliver(
         &self,
         request: RequestId,
@@ -287,45 +330,49 @@ impl Shard {
                 leader: self.leader(),
             }),
             Err(error) if error.kind() == ErrorKind::WriteLockTimeout => {
-                let told = self.sql.borrow().what_holds(request.session);
-                Err(told.unwrap_or(error))
+                let sql = self.sql.borrow();
+                sql.fail_lock_wait(request.session, waiting.received_at);
+                Err(sql.lock_holder_error(request.session).unwrap_or(error))
             }
             reply => reply,
         };
-        if let Waiter::Remote(asker) = &waiting.waiter
-            && let Some(session) = &asker.session
+        if let Waiter::Remote(requester) = &waiting.waiter
+            && let Some(session) = &requester.session
         {
             let has_state = self.sql.borrow().has_state(request.session);
             session.has_state.store(has_state, Ordering::Relaxed);
         }
+        if waiting.is_timed && reply.is_ok() {
+            self.times.replied(waiting.received_at);
+        }
         if waiting.commits && reply.is_ok() {
-            self.times.answered(waiting.asked);
+            self.times.attribute(waiting.received_at, waiting.trace);
         }
         match self.with_replica(Replica::serves_at) {
             (applied, true) => self.handle().positions.acknowledge(Some(applied.0)),
             // The iteration that has committed a write may also have ended the leadership.
             (applied, false) => self.handle().positions.raise(applied.0),
         }
-        let is_heard = waiting.waiter.answer(reply, transaction);
-        if !is_heard && transaction == TransactionState::Begun {
-            self.answer(Input::Unheard { request });
+        let is_received = waiting.waiter.deliver(reply, transaction);
+        if !is_received && transaction == TransactionState::Begun {
+            self.step(Input::Abandoned { request });
         }
     }
 
-    /// Whether anybody still waits for the answer to a request.
+    /// Whether the caller of a request is still waiting.
     pub(super) fn is_awaited(&self, request: RequestId) -> bool {
         let waiters = self.waiters.borrow();
         waiters
             .get(&request)
             .is_some_and(|waiting| match &waiting.waiter {
-                // Whoever awaits the answer has the other share.
+                // The caller holds the other reference.
                 Waiter::Local(slot) => Rc::strong_count(slot) > 1,
-                Waiter::Remote(asker) => !asker.reply.is_disconnected(),
+                Waiter::Remote(requester) => !requester.reply.is_disconnected(),
             })
     }
 
-    /// Whoever waits for the answer to `request` may look after its client meanwhile.
-    pub(super) fn tell_slow(&self, request: RequestId) {
+    /// Notifies the caller that its request is slow, so that it can watch its client's connection.
+    pub(super) fn mark_slow(&self, request: RequestId) {
         if let Some(waiting) = self.waiters.borrow().get(&request)
             && let Waiter::Local(slot) = &waiting.waiter
         {
@@ -334,16 +381,16 @@ impl Shard {
         }
     }
 
-    /// Tells everybody who waits what the end of this node means for the request.
-    pub(super) fn refuse_all(&self) {
+    /// Replies to all pending requests when the node stops.
+    pub(super) fn reject_all(&self) {
         let replies = self.driver.borrow_mut().stop();
         for (request, reply) in replies {
             self.deliver(request, reply, TransactionState::None);
         }
-        // The replica was not asked for these, or they have changed nothing.
+        // These have not reached the replica, or have changed nothing.
         for (_, waiting) in self.waiters.borrow_mut().drain() {
             let none = TransactionState::None;
-            waiting.waiter.answer(Err(Error::Stopped), none);
+            waiting.waiter.deliver(Err(Error::Stopped), none);
         }
     }
 }

@@ -6,7 +6,7 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::{Error, Result};
 use rusqlite::ffi;
 
-use crate::wire::position::Position;
+use ringlite_protocol::position::Position;
 
 /// Updated before each acknowledgement: by the shard while it leads, and otherwise by whichever
 /// thread has forwarded the write.
@@ -46,6 +46,8 @@ impl Positions {
         self.acknowledged.fetch_max(index, SeqCst);
     }
 
+    /// The position that covers every write acknowledged so far.
+    ///
     /// # Errors
     /// The leader reports no positions.
     pub fn newest(&self) -> Result<Position> {

@@ -1,10 +1,9 @@
-//! Readers in this process: reads at the levels `leader` and `local` run on the thread that asks,
-//! over the in-memory WAL that they share with the shard. They see what is committed, and never
-//! wait for the shard's core.
+//! Reads of this node's copy, outside the event loop. They run on the calling thread or a reader
+//! thread, over the in-memory WAL that they share with the shard, and see only committed data.
 //!
-//! The shard publishes at the end of its turns what a reader has to know: what is applied, whether
-//! it leads, and how current its data is. How far each database is committed its connections
-//! know by themselves (`ringlite_vfs::Database::show_committed`).
+//! At the end of each iteration, the shard publishes the applied index, whether it leads, and how
+//! current its data is. The connections know each database's committed position themselves
+//! (`ringlite_vfs::Database::show_committed`).
 
 mod freshness;
 mod interrupts;
@@ -19,9 +18,10 @@ use std::time::{Duration, Instant};
 
 use freshness::Freshness;
 use interrupts::Interrupts;
+use ringlite_replica::request::StopReason;
 use ringlite_replica::{
     BusyReason, DatabaseId, Error, Result,
-    request::{Batch, BatchAnswer, Nanoseconds, RequestId, SessionId},
+    request::{Batch, Nanoseconds, RequestId, SessionId, StatementResult},
     rows::{RowBatch, Value},
     writes::WriteIds,
 };
@@ -29,47 +29,47 @@ use threads::{JOBS_MAX, Threads};
 
 use super::leadership::Leadership;
 use super::watches::Watch;
-use crate::boot_clock;
-use crate::deadline;
-use crate::machine::cores::WorkerCores;
-use crate::machine::memory::Reservation;
-use crate::sql::direct::Direct;
-use crate::sql::reader::{ReadFailure, ReadStopper, Reader};
-use crate::sql::settings::Environment;
-use crate::sql::{Access, RunLimits};
-use crate::wire::read_level::ReadLevel;
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_runtime::boot_clock;
+use ringlite_runtime::deadline;
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_sql::direct::Direct;
+use ringlite_sql::memory::Reservation;
+use ringlite_sql::reader::{ReadFailure, ReadStopper, Reader};
+use ringlite_sql::settings::Environment;
+use ringlite_sql::{Access, RunLimits};
 
-/// Connections of one database that are kept for later reads.
+/// The idle connections that are kept for each database.
 const READERS_KEPT: usize = 16;
-/// A read whose connection was rolled back under it begins anew so often.
+/// How often a read starts, if rollbacks invalidate its connection.
 const ATTEMPTS: usize = 3;
 
-/// One database as readers share it.
+/// A database, with the connections that read it.
 pub struct ReadDatabase {
     id: DatabaseId,
     handle: ringlite_vfs::Database,
     environment: Environment,
     watch: Arc<Watch>,
     idle: Mutex<Vec<SharedReader>>,
-    /// What each connection is at.
-    places: Mutex<Vec<Weak<Place>>>,
+    /// The current read of each connection.
+    slots: Mutex<Vec<Weak<ReadSlot>>>,
 }
 
-/// A connection that one read after the other has.
+/// A connection that successive reads use.
 struct SharedReader {
     reader: Reader,
-    place: Arc<Place>,
+    slot: Arc<ReadSlot>,
 }
 
-/// What a connection is at, as other threads see it.
-struct Place {
+/// The current read of a connection, which other threads can stop.
+struct ReadSlot {
     stopper: ReadStopper,
     /// The read, and since when it runs.
     read: Mutex<Option<(RequestId, Instant)>>,
 }
 
-/// A read that can be ended from another thread as long as this lives.
-struct Running(Arc<Place>);
+/// Other threads can stop the read while this exists.
+struct Running(Arc<ReadSlot>);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -77,7 +77,7 @@ impl Drop for Running {
     }
 }
 
-/// Ends a read on another thread when whoever awaits it has gone.
+/// Interrupts a read on another thread when its future is dropped.
 struct AwaitedRead {
     database: Arc<ReadDatabase>,
     read: RequestId,
@@ -85,12 +85,12 @@ struct AwaitedRead {
 
 impl Drop for AwaitedRead {
     fn drop(&mut self) {
-        let stop = |stopper: &ReadStopper| stopper.interrupt();
-        self.database.stop(|read, _| read == self.read, stop);
+        self.database.interrupt(self.read);
     }
 }
 
 impl ReadDatabase {
+    /// A database without readers yet: their connections are opened on demand.
     pub fn new(
         id: DatabaseId,
         handle: ringlite_vfs::Database,
@@ -103,7 +103,7 @@ impl ReadDatabase {
             environment,
             watch,
             idle: Mutex::default(),
-            places: Mutex::default(),
+            slots: Mutex::default(),
         }
     }
 
@@ -112,11 +112,12 @@ impl ReadDatabase {
         self.id
     }
 
-    /// Tells of its changes. Unlike the database, it may be kept while waiting.
+    /// Notifies of its changes. Unlike the database, it may be held while waiting.
     pub fn watch(&self) -> &Arc<Watch> {
         &self.watch
     }
 
+    /// Where its readers put temporary files.
     pub fn temporary_directory(&self) -> Arc<Path> {
         Arc::clone(&self.environment.temporary_directory)
     }
@@ -126,18 +127,24 @@ impl ReadDatabase {
         self.handle.damage().is_some()
     }
 
-    /// Stops what runs, if it is meant.
-    fn stop(&self, is_meant: impl Fn(RequestId, Instant) -> bool, stop: impl Fn(&ReadStopper)) {
-        for place in lock(&self.places).iter().filter_map(Weak::upgrade) {
-            // Held meanwhile, so that it is no later read that is stopped.
-            let read = lock(&place.read);
-            if read.is_some_and(|(read, since)| is_meant(read, since)) {
-                stop(&place.stopper);
+    /// Interrupts a read, if it is running.
+    pub fn interrupt(&self, read: RequestId) {
+        self.stop(|running, _| running == read, ReadStopper::interrupt);
+    }
+
+    /// Stops the running reads that `is_selected` selects.
+    fn stop(&self, is_selected: impl Fn(RequestId, Instant) -> bool, stop: impl Fn(&ReadStopper)) {
+        for slot in lock(&self.slots).iter().filter_map(Weak::upgrade) {
+            // The lock prevents a later read from being stopped instead.
+            let read = lock(&slot.read);
+            if read.is_some_and(|(read, since)| is_selected(read, since)) {
+                stop(&slot.stopper);
             }
         }
     }
 
-    /// A connection for a read. One that a roll-back has ended would still tell of its old schema.
+    /// A connection for a read. One that a rollback has invalidated would still report its old
+    /// schema.
     fn take_reader(&self) -> Result<SharedReader> {
         while let Some(idle) = { lock(&self.idle).pop() } {
             if !idle.reader.is_ended() {
@@ -146,14 +153,14 @@ impl ReadDatabase {
         }
         let mut reader = Reader::connect(self.id, &self.handle)?;
         reader.follow(&self.environment)?;
-        let place = Arc::new(Place {
+        let slot = Arc::new(ReadSlot {
             stopper: reader.stopper(),
             read: Mutex::default(),
         });
-        let mut places = lock(&self.places);
-        places.retain(|place| place.strong_count() > 0);
-        places.push(Arc::downgrade(&place));
-        Ok(SharedReader { reader, place })
+        let mut slots = lock(&self.slots);
+        slots.retain(|slot| slot.strong_count() > 0);
+        slots.push(Arc::downgrade(&slot));
+        Ok(SharedReader { reader, slot })
     }
 
     fn put_back(&self, reader: SharedReader) {
@@ -164,9 +171,9 @@ impl ReadDatabase {
         }
     }
 
-    /// A roll-back has ended a connection, and those that were there then.
+    /// Drops the connections that a rollback has invalidated.
     fn forget_ended(&self) {
-        // They go, and with them a share of a life of the WAL that is over.
+        // This releases their references to the WAL's previous epoch.
         lock(&self.idle).retain(|idle| !idle.reader.is_ended());
     }
 }
@@ -174,13 +181,12 @@ impl ReadDatabase {
 impl SharedReader {
     fn begin(&mut self, read: RequestId, access: Option<Access>) -> Running {
         self.reader.run_for(access);
-        *lock(&self.place.read) = Some((read, Instant::now()));
-        Running(Arc::clone(&self.place))
+        *lock(&self.slot.read) = Some((read, Instant::now()));
+        Running(Arc::clone(&self.slot))
     }
 }
 
-/// A read that waits for an index to be applied. If this is dropped, the read hears that it was
-/// not.
+/// A read that waits for an index to be applied. Dropping this makes the read fail.
 struct WaitingRead {
     session: SessionId,
     index_min: u64,
@@ -188,21 +194,21 @@ struct WaitingRead {
     applied: flume::Sender<()>,
 }
 
-/// What a shard tells its readers.
+/// The state that a shard publishes for its readers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Published {
     pub(crate) applied: u64,
     pub(crate) serving: bool,
 }
 
-/// What the readers of a shard share.
+/// The state that the readers of a shard share.
 pub struct Readers {
     applied: AtomicU64,
     leadership: Arc<Leadership>,
     freshness: Freshness,
-    /// Until when nobody else can lead, in ns of the shard's clock.
+    /// Until when no other node can lead, in nanoseconds of the boot clock.
     alone_until: AtomicU64,
-    /// Nobody else keeps one for longer than a read takes: it has the database's file open.
+    /// Others hold one only during a read, because it keeps the database's file open.
     databases: Mutex<HashMap<String, Arc<ReadDatabase>>>,
     interrupts: Interrupts,
     write_ids: WriteIds,
@@ -215,6 +221,7 @@ pub struct Readers {
 }
 
 impl Readers {
+    /// `read_time` limits how long a read may hold its snapshot.
     pub fn new(limits: RunLimits, read_time: Duration, cores: WorkerCores) -> Self {
         Self {
             applied: AtomicU64::new(0),
@@ -259,15 +266,15 @@ impl Readers {
         }
     }
 
-    /// Nobody else can lead until then.
+    /// Publishes the time until which no other node can lead.
     pub(crate) fn leads_alone_until(&self, time: Duration) {
         let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.alone_until.store(time, Ordering::Release);
     }
 
-    /// Whether nobody else can lead at this moment: what is committed here is then all that any
-    /// node has acknowledged before this was asked, and stays so however late it is read. That is a
-    /// time and no flag, since a core that stands still takes no flag back.
+    /// Whether no other node can lead at this moment. This node's committed data then includes
+    /// every write that was acknowledged before the call, however late it is read. It compares with
+    /// a deadline, because a stalled event loop could not clear a flag.
     pub fn leads_alone(&self) -> bool {
         match self.alone_until.load(Ordering::Acquire) {
             0 => false,
@@ -306,31 +313,30 @@ impl Readers {
         &self.write_ids
     }
 
-    /// Who leads, as far as the shard knows.
+    /// The leader, as far as the shard knows.
     pub fn leadership(&self) -> &Arc<Leadership> {
         &self.leadership
     }
 
-    /// Publishes where the shard stands. The databases' read-only connections see what is applied
-    /// before this is called.
+    /// Publishes the shard's state. The read-only connections must already see the applied entries.
     pub(crate) fn publish(&self, now: Published) {
         self.leadership.set_serving(now.serving);
         self.applied.store(now.applied, Ordering::Release);
         self.freshness.applied(now.applied);
-        // A read says that it waits before it looks for the last time. So either it sees what was
-        // published, or it is seen here.
+        // A read registers as waiting before its last check. So either it sees the new index, or
+        // this function sees the read.
         fence(Ordering::SeqCst);
         self.keep_waiting(|waiting| {
             let is_applied = waiting.index_min <= now.applied;
             if is_applied {
-                // The read may have been given up.
+                // The read may have been cancelled.
                 let _ = waiting.applied.send(());
             }
             !is_applied
         });
     }
 
-    /// Tells those who have waited for too long. Called with each tick.
+    /// Fails the reads that have waited too long. Called at each tick.
     pub(crate) fn expire_waiting(&self) {
         self.keep_waiting(|waiting| Instant::now() < waiting.deadline);
     }
@@ -344,7 +350,7 @@ impl Readers {
         }
     }
 
-    /// Nothing is read any more.
+    /// Stops all reads.
     pub fn stop(&self) {
         self.leadership.set_stopped();
         for (_, database) in lock(&self.databases).drain() {
@@ -353,25 +359,27 @@ impl Readers {
         lock(&self.waiting).clear();
     }
 
+    /// The database of this name, if it has been opened for readers.
     pub fn find(&self, name: &str) -> Option<Arc<ReadDatabase>> {
         lock(&self.databases).get(name).cloned()
     }
 
+    /// Makes a database available to [`Readers::find`].
     pub fn insert(&self, name: &str, database: Arc<ReadDatabase>) {
         lock(&self.databases).insert(name.to_owned(), database);
     }
 
-    /// Ends what has been read of a database for this long.
-    pub(crate) fn end_reads(&self, id: DatabaseId, time: Duration) {
+    /// Ends the reads of a database that have run for at least `time`.
+    pub(crate) fn end_reads(&self, id: DatabaseId, time: Duration, reason: StopReason) {
         for database in lock(&self.databases).values() {
             if database.id == id {
                 let is_old = |_, since: Instant| since.elapsed() >= time;
-                database.stop(is_old, ReadStopper::end_snapshot);
+                database.stop(is_old, |read| read.end_snapshot(reason));
             }
         }
     }
 
-    /// Ends what is being read for a session.
+    /// Interrupts the reads of a session.
     pub fn interrupt(&self, session: SessionId) {
         self.interrupts.record(session);
         lock(&self.waiting).retain(|waiting| waiting.session != session);
@@ -381,12 +389,21 @@ impl Readers {
         }
     }
 
-    /// A database is gone, and its name may be given to another one.
+    /// Calls `visit` for each connection.
+    pub(super) fn for_each_stopper(&self, mut visit: impl FnMut(&ReadStopper)) {
+        for database in lock(&self.databases).values() {
+            for slot in lock(&database.slots).iter().filter_map(Weak::upgrade) {
+                visit(&slot.stopper);
+            }
+        }
+    }
+
+    /// Removes a dropped database, whose name may be reused.
     pub(crate) fn forget(&self, id: DatabaseId) {
         lock(&self.databases).retain(|_, database| database.id != id);
     }
 
-    /// A snapshot has taken the place of all databases.
+    /// Removes all databases, because a snapshot has replaced them.
     pub(crate) fn replace_all(&self) {
         lock(&self.databases).clear();
     }
@@ -409,7 +426,7 @@ impl Readers {
         }
     }
 
-    /// Runs one statement that gives rows for the program of this process, on this thread.
+    /// Runs one query of the embedding application, on this thread.
     pub fn query(
         &self,
         session: SessionId,
@@ -430,52 +447,52 @@ impl Readers {
         (read, access): (RequestId, Option<Access>),
         level: ReadLevel,
         database: &ReadDatabase,
-        ask: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
+        run: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
     ) -> Result<T> {
         if let Some(applied) = self.admit(read, level)? {
             applied.recv().map_err(|_| self.not_applied(read))?;
         }
-        match self.read_committed((read, access), database, ask) {
-            Ok(answer) => {
+        match self.read_committed((read, access), database, run) {
+            Ok(result) => {
                 self.confirm(level)?;
-                answer
+                result
             }
-            Err(ReadFailure::Writes) => Err(self.refuse_write()),
+            Err(ReadFailure::Writes) => Err(self.reject_write()),
             Err(ReadFailure::Connection(error)) => Err(error),
         }
     }
 
-    /// Reads what is committed now.
+    /// Reads the data that is committed now.
     fn read_committed<T>(
         &self,
         (read, access): (RequestId, Option<Access>),
         database: &ReadDatabase,
-        ask: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
+        run: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>,
     ) -> std::result::Result<Result<T>, ReadFailure> {
         for _ in 0..ATTEMPTS {
             let mut reader = database.take_reader().map_err(ReadFailure::Connection)?;
             let running = reader.begin(read, access.clone());
-            let answered = match self.check_interrupt(read) {
-                Ok(()) => ask(&mut reader.reader, &self.limits),
+            let received = match self.check_interrupt(read) {
+                Ok(()) => run(&mut reader.reader, &self.limits),
                 Err(error) => Ok(Err(error)),
             };
             drop(running);
-            match answered {
+            match received {
                 Err(ReadFailure::Connection(_)) if reader.reader.is_ended() => {
                     database.forget_ended();
                 }
                 Err(failure) => return Err(failure),
-                answered => {
+                received => {
                     database.put_back(reader);
-                    return answered;
+                    return received;
                 }
             }
         }
         Err(ReadFailure::Connection(self.leadership.not_leader()))
     }
 
-    /// Runs one statement on this thread, on what is committed now, if it only reads and asks
-    /// nothing that its session alone knows. Else this is `None`, and nothing was done.
+    /// Runs one statement on this thread, on committed data. Returns `None`, and does nothing, if
+    /// the statement writes or depends on its session's state.
     pub fn query_plain(
         &self,
         session: SessionId,
@@ -485,10 +502,10 @@ impl Readers {
         bytes_max: usize,
     ) -> Option<Result<RowBatch>> {
         let read = (self.interrupts.new_read(session), None);
-        let ask = |reader: &mut Reader, limits: &RunLimits| {
+        let run = |reader: &mut Reader, limits: &RunLimits| {
             reader.query(sql, parameters, bytes_max, limits, false)
         };
-        let read = self.read_committed(read, database, ask).ok()?;
+        let read = self.read_committed(read, database, run).ok()?;
         match self.leadership.is_stopped() {
             true => Some(Err(Error::Stopped)),
             false => Some(read),
@@ -504,11 +521,11 @@ impl Readers {
         parameters: Vec<Value>,
         bytes_max: usize,
     ) -> Option<Result<RowBatch>> {
-        let ask = move |reader: &mut Reader, limits: &RunLimits| {
+        let run = move |reader: &mut Reader, limits: &RunLimits| {
             (reader.query(&sql, &parameters, bytes_max, limits, false)).map(Ok)
         };
         match self
-            .read_async((session, None), ReadLevel::LOCAL, database, ask)
+            .read_async((session, None), ReadLevel::LOCAL, database, run)
             .await
         {
             Err(error) if error.is_interrupt() => Some(Err(error)),
@@ -516,22 +533,38 @@ impl Readers {
         }
     }
 
-    /// Runs `work` in a transaction that reads, on this thread. It may run again.
+    /// The id of a session's next read.
+    pub fn new_read(&self, session: SessionId) -> RequestId {
+        self.interrupts.new_read(session)
+    }
+
+    /// Waits, without a thread, until this node's copy meets `level`.
+    pub async fn reach(&self, session: SessionId, level: ReadLevel) -> Result<()> {
+        self.admit_async(self.new_read(session), level).await
+    }
+
+    async fn admit_async(&self, read: RequestId, level: ReadLevel) -> Result<()> {
+        match self.admit(read, level)? {
+            Some(applied) => (applied.recv_async().await).map_err(|_| self.not_applied(read)),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs `work` in a read transaction, on this thread. It may be retried.
     pub fn transact<T>(
         &self,
-        session: SessionId,
+        read: RequestId,
         level: ReadLevel,
         database: &ReadDatabase,
         mut work: impl FnMut(&Direct) -> Result<T>,
     ) -> Result<T> {
-        let read = self.interrupts.new_read(session);
         if let Some(applied) = self.admit(read, level)? {
             applied.recv().map_err(|_| self.not_applied(read))?;
         }
         for _ in 0..ATTEMPTS {
             let mut shared = database.take_reader()?;
             let running = shared.begin(read, None);
-            let SharedReader { reader, place } = shared;
+            let SharedReader { reader, slot } = shared;
             let worked = match reader.begin(self.limits) {
                 Ok(direct) => {
                     let worked = self.check_interrupt(read).and_then(|()| work(&direct));
@@ -543,7 +576,7 @@ impl Readers {
             match worked {
                 (Err(_), Some(reader)) if reader.is_ended() => database.forget_ended(),
                 (worked, reader) => {
-                    let reader = reader.map(|reader| SharedReader { reader, place });
+                    let reader = reader.map(|reader| SharedReader { reader, slot });
                     reader.into_iter().for_each(|at| database.put_back(at));
                     return worked;
                 }
@@ -552,7 +585,7 @@ impl Readers {
         Err(self.leadership.not_leader())
     }
 
-    /// [`Readers::query`] on another thread, and for anybody.
+    /// [`Readers::query`] on another thread, for any account.
     pub async fn query_async(
         self: &Arc<Self>,
         reader: (SessionId, Option<Access>),
@@ -590,34 +623,19 @@ impl Readers {
         access: Option<Access>,
         database: Arc<ReadDatabase>,
         batch: Batch,
-    ) -> Result<Option<Vec<(BatchAnswer, Nanoseconds)>>> {
+    ) -> Result<Option<Vec<(StatementResult, Nanoseconds)>>> {
         let level = ReadLevel::Local {
             index_min: 0,
             staleness_max: None,
         };
-        let ask = move |reader: &mut Reader, limits: &RunLimits| match reader
+        let run = move |reader: &mut Reader, limits: &RunLimits| match reader
             .batch(batch.clone(), limits)
         {
             Err(ReadFailure::Writes) => Ok(Ok(None)),
-            answers => Ok(answers?.map(Some)),
+            results => Ok(results?.map(Some)),
         };
-        self.read_async((SessionId(0), access), level, database, ask)
+        self.read_async((SessionId(0), access), level, database, run)
             .await
-    }
-
-    /// Runs something of the program on a thread of the node's, as it may block.
-    pub async fn run_beside<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T> {
-        let (answer, answered) = flume::bounded(1);
-        self.threads.run(Box::new(move || {
-            // Whoever asked may have gone away.
-            if !answer.is_disconnected() {
-                drop(answer.send(work()));
-            }
-        }))?;
-        answered.recv_async().await.map_err(|_| Error::Stopped)
     }
 
     async fn read_async<T: Send + 'static>(
@@ -625,42 +643,36 @@ impl Readers {
         (session, access): (SessionId, Option<Access>),
         level: ReadLevel,
         database: Arc<ReadDatabase>,
-        ask: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>
+        run: impl Fn(&mut Reader, &RunLimits) -> std::result::Result<Result<T>, ReadFailure>
         + Send
         + 'static,
     ) -> Result<T> {
         let read = self.interrupts.new_read(session);
-        // The wait takes no thread: others need it that can be answered at once.
-        if let Some(applied) = self.admit(read, level)? {
-            let applied = applied.recv_async().await;
-            applied.map_err(|_| self.not_applied(read))?;
-        }
-        // This is dropped after the receiver of the answer, which the thread looks at before it
-        // begins.
+        self.admit_async(read, level).await?;
+        // This is dropped after the result's receiver, which the thread checks before it starts.
         let _awaited = AwaitedRead {
             database: Arc::clone(&database),
             read,
         };
-        let (answer, answered) = flume::bounded(1);
+        let (result, received) = flume::bounded(1);
         let readers = Arc::clone(self);
         self.threads.run(Box::new(move || {
             // From here on `AwaitedRead` finds the read.
-            let ask = |reader: &mut Reader, limits: &RunLimits| match answer.is_disconnected() {
+            let run = |reader: &mut Reader, limits: &RunLimits| match result.is_disconnected() {
                 true => Ok(Err(Error::interrupted())),
-                false => ask(reader, limits),
+                false => run(reader, limits),
             };
-            let rows = readers.read((read, access), level, &database, ask);
-            // Whoever asked may have gone away.
-            drop(answer.send(rows));
+            let rows = readers.read((read, access), level, &database, run);
+            // The caller may have left.
+            drop(result.send(rows));
         }))?;
-        answered.recv_async().await.map_err(|_| Error::Stopped)?
+        received.recv_async().await.map_err(|_| Error::Stopped)?
     }
 
-    /// Whether a read at this level may begin: at once, or as soon as it is told that what it asks
-    /// for is applied.
+    /// Checks that a read at this level may start. If it has to wait for an index, returns the
+    /// channel that reports its arrival.
     fn admit(&self, read: RequestId, level: ReadLevel) -> Result<Option<flume::Receiver<()>>> {
         match level {
-            ReadLevel::Linearizable | ReadLevel::Leader => self.confirm(level).map(|()| None),
             // The caller has caught up.
             ReadLevel::After(_) => Ok(None),
             ReadLevel::Local {
@@ -670,6 +682,7 @@ impl Readers {
                 self.check_freshness(staleness_max)?;
                 self.wait_for(read, index_min)
             }
+            _ => self.confirm(level).map(|()| None),
         }
     }
 
@@ -684,7 +697,7 @@ impl Readers {
         }
         self.check_interrupt(read)?;
         if waiting.len() >= JOBS_MAX {
-            // Whoever asked may have gone away.
+            // The caller may have left.
             waiting.retain(|waiting| !waiting.applied.is_disconnected());
         }
         if waiting.len() >= JOBS_MAX {
@@ -695,21 +708,21 @@ impl Readers {
         if is_applied() {
             return Ok(None);
         }
-        let (applied, told) = flume::bounded(1);
-        let patience = match self.limits.statement_time {
+        let (applied, arrival) = flume::bounded(1);
+        let timeout = match self.limits.statement_time {
             Duration::ZERO => self.read_time,
             time => time,
         };
         waiting.push(WaitingRead {
             session: read.session,
             index_min,
-            deadline: deadline::after(patience),
+            deadline: deadline::after(timeout),
             applied,
         });
-        Ok(Some(told))
+        Ok(Some(arrival))
     }
 
-    /// Why a read is not told that what it asks for is applied.
+    /// The error of a read whose index was not applied.
     fn not_applied(&self, read: RequestId) -> Error {
         match self.leadership.is_stopped() {
             false if self.interrupts.covers(read) => Error::interrupted(),
@@ -718,7 +731,7 @@ impl Readers {
         }
     }
 
-    /// Whether what was read may be told at this level.
+    /// Checks that the result of a read may be returned at this level.
     fn confirm(&self, level: ReadLevel) -> Result<()> {
         if self.leadership.is_stopped() {
             return Err(Error::Stopped);
@@ -730,7 +743,7 @@ impl Readers {
         }
     }
 
-    fn refuse_write(&self) -> Error {
+    fn reject_write(&self) -> Error {
         if self.leadership.is_serving() {
             Error::misuse(
                 rusqlite::ffi::SQLITE_READONLY,
@@ -750,10 +763,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use super::*;
 
-    /// A core that stands still could not take it back.
+    /// A stalled event loop could not withdraw it.
     #[test]
-    fn a_lead_ends_in_time_though_nobody_says_so() {
-        let cores = WorkerCores::beside(None, &[0]);
+    fn exclusive_leadership_expires_without_being_withdrawn() {
+        let cores = WorkerCores::excluding(None, &[0]);
         let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores);
         assert!(!readers.leads_alone());
         readers.leads_alone_until(boot_clock::uptime() + Duration::from_millis(200));

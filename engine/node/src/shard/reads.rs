@@ -1,95 +1,60 @@
-//! Publishes a shard's state to the reader threads.
+//! A shard's side of the reads and watches that run on other threads.
 
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use ringlite_replica::{
     Error, Replica, Result,
-    request::{Account, Reply},
+    request::{Account, Reply, Request, SessionId, SessionOptions},
 };
 
 use super::Shard;
-use super::readers::{Published, ReadDatabase};
-use crate::sql::Access;
-use crate::wire::read_level::ReadLevel;
+use super::readers::ReadDatabase;
+use ringlite_protocol::read_level::ReadLevel;
+use ringlite_sql::Access;
 
-/// What a client may read at once at a level below `linearizable`: it is one message.
+/// The largest result of a read at a level below `linearizable`, which is sent as one message.
 const READ_BYTES_MAX: usize = 64 << 20;
+/// How often a follower requests the commit index for one append. The next tick brings it anyway.
+const COMMIT_REQUESTS_MAX: usize = 4;
 
 impl Shard {
-    /// Tells the readers on other threads where the shard stands.
+    /// Publishes the shard's state to other threads, at the end of an iteration.
     pub(super) fn publish(&self) {
-        let position = self.with_replica(Replica::log_position);
-        self.readers.write_ids().publish(position);
-        let now = self.with_replica(|at| {
-            let (applied, serving) = at.serves_at();
-            (applied, serving, at.leader_id())
-        });
-        let (applied, serving, _) = now;
-        let before = self.published.replace(Some(now));
+        let (applied, serving) = self.with_replica(Replica::serves_at);
         if serving {
-            self.trust_users();
+            self.users.mark_current();
         }
-        if before.is_none_or(|before| (before.1, before.2) != (now.1, now.2)) {
-            self.publish_leader();
+        // A new link may be to the leader, and have a newer address for it.
+        if self.members.take_has_new_links() {
+            self.publisher.invalidate();
         }
-        if before != Some(now) {
-            let published = Published {
-                applied: applied.0,
-                serving,
-            };
-            self.readers.publish(published);
-            self.handle().watchers.applied.raise(applied.0);
-            (self.sql.borrow()).set_format_level(self.with_replica(Replica::format_level));
-            (self.sql.borrow()).set_cluster(self.handle().positions.cluster());
-        }
+        self.publisher.publish(&self.sql.borrow());
         self.watches.publish(applied);
         if !serving && self.handle().watchers.exist() {
-            self.watches
-                .note_log(self.with_replica(Replica::last_unapplied));
+            let unapplied = self.with_replica(Replica::last_unapplied);
+            self.watches.set_unapplied(unapplied);
         }
-        self.guide();
+        self.publisher.guide_other_shards();
     }
 
-    /// Tells readers until when nobody else can lead.
-    pub(super) fn publish_lead(&self) {
-        let until = match self.with_replica(Replica::leads_alone_for) {
-            0 => Duration::ZERO,
-            u64::MAX => Duration::MAX,
-            ticks => self.clock.end_of(ticks),
-        };
-        self.readers.leads_alone_until(until);
-    }
-
-    fn publish_leader(&self) {
-        let leader = self.leader();
-        if leader == self.readers.leadership().leader() {
-            return;
-        }
-        info!(
-            "{}{}",
-            self.place().prefix(),
-            leader.as_ref().map_or_else(
-                || "no leader is known".to_owned(),
-                |leader| format!("{leader} leads")
-            )
-        );
-        self.readers.leadership().set_leader(leader);
-    }
-
-    /// Tells the other shards of the node what they are to follow, if that has changed.
-    fn guide(&self) {
-        let place = self.place();
-        if place.count == 1 || !place.is_first() {
-            return;
-        }
-        let stamp = self.with_replica(Replica::guidance_stamp);
-        if stamp.is_some() && self.guided.replace(stamp) != stamp {
-            self.shards.guide(self.with_replica(Replica::guidance));
+    /// While there are watchers, a follower requests the commit index after each append. It would
+    /// otherwise learn it only with the next append or tick.
+    pub(super) async fn follow_commits(self: Rc<Self>) {
+        loop {
+            self.watches.appended().await;
+            for _ in 0..COMMIT_REQUESTS_MAX {
+                let index = self.with_replica(Replica::last_unapplied);
+                let request = Request::CatchUp { index };
+                let submit = || self.submit(SessionId(0), SessionOptions::default(), request);
+                if index.is_none() || submit().reply().await.is_err() {
+                    break;
+                }
+            }
         }
     }
 
-    /// Runs one statement that reads, at a level below `linearizable`, on another thread.
+    /// Runs one read-only statement on a reader thread, at a level below `linearizable`.
     pub async fn read(
         &self,
         account: Account,

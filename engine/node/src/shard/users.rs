@@ -1,52 +1,69 @@
 //! Publishes committed changes of users, before they are acknowledged and before the next request
 //! runs.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, Input, ShardPlace, rows::Value};
+use ringlite_replica::{DatabaseEffect, DatabaseId, Effect, Error, rows::Value};
 
-use super::Shard;
 use super::commands::ShardCommand;
-use crate::client::{Client, ClientOptions};
-use crate::executor;
-use crate::sql::RunLimits;
-use crate::sql::reader::{ReadFailure, Reader};
-use crate::status::RaftState;
-use crate::users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
+use super::halt::Halt;
+use super::handles::Shards;
+use super::replica_handle::ReplicaHandle;
+use crate::peers::Peers;
+use ringlite_client::{Client, ClientOptions};
+use ringlite_protocol::status::RaftState;
+use ringlite_runtime::executor;
+use ringlite_sql::reader::{ReadFailure, Reader};
+use ringlite_sql::users::{HAS_TABLES, READ_ALL, Table, USERS_DATABASE};
+use ringlite_sql::{RunLimits, Sql};
 
-/// How often a node that may have missed the first user looks whether it has caught up.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
-/// How long the leader may take to say how far it is.
+/// How often a node that may have missed the first user checks whether it has caught up.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout for requesting the leader's commit index.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// More than the users of any cluster take.
+/// More than the users of any cluster need.
 const TABLE_BYTES_MAX: usize = 64 << 20;
 
-/// The database of the users, if it is one of this shard.
+/// Tracks the user database, if it belongs to this shard.
 pub(super) struct UsersDatabase {
     id: Cell<Option<DatabaseId>>,
-    /// Whether what is committed there does not count yet: what a start replays does at its end.
-    is_awaited: Cell<bool>,
+    /// Whether this node's copy may be out of date, and so is not published yet. That is the case
+    /// at least until the replay at startup has ended.
+    may_be_stale: Cell<bool>,
+    replica: ReplicaHandle,
+    sql: Rc<RefCell<Sql>>,
+    peers: Rc<Peers>,
+    shards: Shards,
+    halt: Halt,
 }
 
 impl UsersDatabase {
-    pub(super) fn new(place: ShardPlace) -> Self {
-        Self {
+    pub(super) fn new(
+        replica: &ReplicaHandle,
+        sql: &Rc<RefCell<Sql>>,
+        peers: &Rc<Peers>,
+        shards: &Shards,
+        halt: &Halt,
+    ) -> Rc<Self> {
+        Rc::new(Self {
             id: Cell::default(),
-            is_awaited: Cell::new(place.owns(USERS_DATABASE)),
-        }
+            may_be_stale: Cell::new(peers.place().owns(USERS_DATABASE)),
+            replica: replica.clone(),
+            sql: Rc::clone(sql),
+            peers: Rc::clone(peers),
+            shards: shards.clone(),
+            halt: halt.clone(),
+        })
     }
-}
 
-impl Shard {
-    /// Whether an effect may change who the users are. To be asked before it is performed.
-    pub(super) fn changes_users(&self, effect: &Effect) -> bool {
-        let watched = &self.users_database;
-        let is_theirs = |id: DatabaseId| watched.id.get() == Some(id);
+    /// Whether an effect may change the users. Must be called before the effect is performed.
+    pub(super) fn is_changed_by(&self, effect: &Effect) -> bool {
+        let is_users = |id: DatabaseId| self.id.get() == Some(id);
         match effect {
-            Effect::RemoveDatabase { database } if is_theirs(*database) => {
-                watched.id.set(None);
+            Effect::RemoveDatabase { database } if is_users(*database) => {
+                self.id.set(None);
                 true
             }
             Effect::Database(effect) => match effect {
@@ -55,56 +72,59 @@ impl Shard {
                 | DatabaseEffect::FinishRestore { id, name, .. }
                     if name == USERS_DATABASE =>
                 {
-                    watched.id.set(Some(*id));
+                    self.id.set(Some(*id));
                     true
                 }
-                DatabaseEffect::ShowCommitted { database, .. } => is_theirs(*database),
-                DatabaseEffect::Apply { change, .. } => is_theirs(change.database),
+                DatabaseEffect::ShowCommitted { database, .. } => is_users(*database),
+                DatabaseEffect::Apply { change, .. } => is_users(change.database),
                 _ => false,
             },
             _ => false,
         }
     }
 
-    /// Everything that was known to be committed is applied. Where there are no users, the first
-    /// may have been added since this node was there last: others wait until that is known.
-    pub(crate) fn begin_with_users(self: &Rc<Self>) {
-        if !self.users_database.is_awaited.get() {
+    /// Called once all entries known to be committed are applied. If there are no users, the first
+    /// one may have been added while this node was down, so clients wait until the node has caught
+    /// up.
+    pub(super) fn load(self: &Rc<Self>) {
+        if !self.may_be_stale.get() {
             return;
         }
         match self.read_users() {
             Ok(None) if self.shards.users().is_protected() => {
-                executor::spawn(Rc::clone(self).catch_up_with_users()).detach();
+                executor::spawn(Rc::clone(self).catch_up()).detach();
             }
-            _ => self.trust_users(),
+            _ => self.mark_current(),
         }
     }
 
-    /// From now on everybody has the rights that are committed here.
-    pub(super) fn trust_users(&self) {
-        if self.users_database.is_awaited.replace(false) {
-            self.learn_users();
+    /// Puts the users and permissions that are committed on this node into effect.
+    pub(super) fn mark_current(&self) {
+        if self.may_be_stale.replace(false) {
+            self.publish();
         }
     }
 
-    /// Waits until this node has applied what the leader has committed. Should it become the leader
-    /// itself, it has.
-    async fn catch_up_with_users(self: Rc<Self>) {
+    /// Waits until this node has applied the leader's commit index. Becoming leader also ends the
+    /// wait.
+    async fn catch_up(self: Rc<Self>) {
         let mut committed = None;
-        while self.users_database.is_awaited.get() && !self.has_halted() {
+        while self.may_be_stale.get() && !self.halt.is_raised() {
             match committed {
                 None => committed = self.committed_at_leader().await,
-                Some(index) if self.status().applied.0 >= index => return self.trust_users(),
+                Some(index) if self.replica.with(|replica| replica.status().applied.0) >= index => {
+                    return self.mark_current();
+                }
                 Some(_) => {}
             }
-            executor::sleep(LOOK_AGAIN_AFTER).await;
+            executor::sleep(POLL_INTERVAL).await;
         }
     }
 
     async fn committed_at_leader(&self) -> Option<u64> {
-        let address = self.leader()?.address;
+        let address = self.replica.leader(&self.peers)?.address;
         let tls = self.peers.tls().cloned();
-        let asked = executor::unblock(move || {
+        let request = executor::unblock(move || {
             let options = ClientOptions {
                 connect_timeout: LEADER_TIMEOUT,
                 request_timeout: LEADER_TIMEOUT,
@@ -112,14 +132,14 @@ impl Shard {
             };
             Client::dial_to(&address, options, tls)?.node_status()
         });
-        let status = asked.await.ok()?;
-        let shard = status.shard(self.place().number as usize)?;
+        let status = request.await.ok()?;
+        let shard = status.shard(self.peers.place().number as usize)?;
         (shard.role == RaftState::Leader).then_some(shard.commit_index)
     }
 
-    /// Takes note of who the users are.
-    pub(super) fn learn_users(&self) {
-        if self.users_database.is_awaited.get() {
+    /// Reads the users, and publishes them to all shards of the node.
+    pub(super) fn publish(&self) {
+        if self.may_be_stale.get() {
             return;
         }
         match self.read_users() {
@@ -132,8 +152,8 @@ impl Shard {
                 }
                 self.shards.users().set(table);
                 for shard in self.shards.all().unwrap_or_default() {
-                    // One that has stopped serves nobody.
-                    drop(shard.commands.send(ShardCommand::RightsChanged));
+                    // A stopped shard has no sessions to check.
+                    drop(shard.commands.send(ShardCommand::PermissionsChanged));
                 }
             }
             Err(error) => error!(
@@ -143,21 +163,14 @@ impl Shard {
         }
     }
 
-    /// Nobody waits for a lock of somebody who can do nothing with it.
-    pub(super) fn revoke_rights(&self) {
-        for session in self.sql.borrow().sessions_without_rights() {
-            self.push(Input::RightsRevoked { session });
-        }
-    }
-
-    /// The users that there are; `None`: there have never been any.
+    /// Reads the users. `None` if there have never been any.
     fn read_users(&self) -> Result<Option<Table>, Error> {
-        let Some(id) = self.users_database.id.get() else {
+        let Some(id) = self.id.get() else {
             return Ok(None);
         };
         let handle = match self.sql.borrow().database(id) {
             Ok(database) => database.clone(),
-            // It is gone.
+            // The database was dropped.
             Err(_) => return Ok(None),
         };
         let mut reader = Reader::connect(id, &handle)?;
@@ -167,7 +180,7 @@ impl Shard {
                 Err(ReadFailure::Connection(error)) => Err(error),
                 Err(ReadFailure::Writes) => unreachable!("the statement reads"),
             };
-        // Somebody's own database may have the name.
+        // An application's own database may have the same name.
         match read(HAS_TABLES)?.rows.first().map(Vec::as_slice) {
             Some([Value::Integer(2)]) => read(READ_ALL).map(|rows| Some(Table::from_rows(&rows))),
             _ => Ok(None),

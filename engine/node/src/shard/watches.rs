@@ -2,27 +2,22 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use event_listener::{Event, EventListener, Listener as _};
 use ringlite_raft::LogIndex;
-use ringlite_replica::request::{Request, SessionId, SessionOptions};
-use ringlite_replica::{DatabaseEffect, DatabaseId, Replica};
+use ringlite_replica::{DatabaseEffect, DatabaseId};
 
-use super::Shard;
-use crate::executor::Signal;
+use ringlite_runtime::executor::Signal;
 
-/// How often a follower requests the commit index for one append. The next tick brings it anyway.
-const REQUESTS_MAX: usize = 4;
 /// The index of a copy that was dropped or replaced, or whose node has stopped.
 const ENDED: u64 = u64::MAX;
 /// A node that has not been replicating for this long is cut off. A failover takes less.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
-/// An index that only rises, and those who wait for that.
+/// A monotonic index, whose increases can be awaited.
 #[derive(Default)]
 pub struct Watch {
     index: AtomicU64,
@@ -77,13 +72,14 @@ impl Rise {
     /// `None` if it has occurred.
     fn listen(&self) -> Option<EventListener> {
         let listener = self.watch.risen.listen();
-        let is_calm = self.watch.alarms.load(Ordering::SeqCst) == self.alarms;
+        let has_no_alarm = self.watch.alarms.load(Ordering::SeqCst) == self.alarms;
         self.watch
             .index()
-            .filter(|now| is_calm && *now <= self.index)
+            .filter(|now| has_no_alarm && *now <= self.index)
             .map(|_| listener)
     }
 
+    /// Waits until the event occurs.
     pub async fn wait(&self) {
         while let Some(listener) = self.listen() {
             listener.await;
@@ -101,7 +97,7 @@ impl Rise {
     }
 }
 
-/// What a shard shares with all who watch its databases.
+/// The state that a shard shares with the watchers of its databases.
 #[derive(Default)]
 pub struct Watchers {
     /// The applied index.
@@ -110,16 +106,17 @@ pub struct Watchers {
     is_cut_off: AtomicBool,
 }
 
-/// While one exists, a follower learns of commits at once.
+/// While one exists, a follower learns of commits immediately.
 pub struct Watcher(#[expect(dead_code, reason = "only its count matters")] Arc<()>);
 
 impl Watchers {
+    /// Registers a watcher until the result is dropped.
     pub fn join(&self) -> Watcher {
         Watcher(Arc::clone(&self.count))
     }
 
-    /// Whether this node has long received no changes from its cluster. A [`Rise`] that was created
-    /// before a negative result occurs when this changes.
+    /// Whether this node has received no changes from its cluster for a long time. If this returns
+    /// false, a [`Rise`] that was created before the call occurs when that changes.
     pub fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Ordering::SeqCst)
     }
@@ -138,7 +135,7 @@ pub(super) struct Watches {
     /// The end of a follower's log on disk, while that is not applied.
     unapplied: Cell<Option<LogIndex>>,
     appended: Signal,
-    /// Since when this node has not been replicating.
+    /// The time since which this node has not been replicating.
     stalled_since: Cell<Option<Instant>>,
 }
 
@@ -153,7 +150,7 @@ impl Watches {
         }))
     }
 
-    pub(super) fn note(&self, effect: &DatabaseEffect) {
+    pub(super) fn observe(&self, effect: &DatabaseEffect) {
         let database = match effect {
             DatabaseEffect::ShowCommitted { database, .. } => *database,
             DatabaseEffect::Apply { change, .. } => change.database,
@@ -165,14 +162,15 @@ impl Watches {
         }
     }
 
-    /// Readers see everything up to `applied` now.
+    /// Wakes the watchers of the changed databases, now that readers see everything up to
+    /// `applied`.
     pub(super) fn publish(&self, applied: LogIndex) {
         for database in self.changed.borrow_mut().drain(..) {
             self.of(database, applied).raise(applied.0);
         }
     }
 
-    pub(super) fn note_log(&self, unapplied: Option<LogIndex>) {
+    pub(super) fn set_unapplied(&self, unapplied: Option<LogIndex>) {
         if self.unapplied.replace(unapplied) != unapplied && unapplied.is_some() {
             self.appended.raise();
         }
@@ -180,41 +178,27 @@ impl Watches {
 
     /// Ends the watch of one database, or all.
     pub(super) fn end(&self, database: Option<DatabaseId>) {
-        let is_meant = |id: &DatabaseId| database.is_none_or(|meant| meant == *id);
-        self.changed.borrow_mut().retain(|id| !is_meant(id));
+        let is_selected = |id: &DatabaseId| database.is_none_or(|selected| selected == *id);
+        self.changed.borrow_mut().retain(|id| !is_selected(id));
         let mut all = self.all.borrow_mut();
-        all.extract_if(|id, _| is_meant(id))
+        all.extract_if(|id, _| is_selected(id))
             .for_each(|(_, watch)| watch.end());
     }
-}
 
-impl Shard {
+    /// Waits until a follower's log has new entries that are not applied.
+    pub(super) async fn appended(&self) {
+        self.appended.wait().await;
+    }
+
     /// Wakes all watchers when this node becomes cut off. Called with each tick.
-    pub(super) fn check_replication(&self) {
-        let (watches, watchers) = (&self.watches, &self.handle().watchers);
-        let since = (!self.readers.is_replicating())
-            .then(|| watches.stalled_since.get().unwrap_or_else(Instant::now));
-        watches.stalled_since.set(since);
+    pub(super) fn check_replication(&self, watchers: &Watchers, is_replicating: bool) {
+        let since =
+            (!is_replicating).then(|| self.stalled_since.get().unwrap_or_else(Instant::now));
+        self.stalled_since.set(since);
         let is_cut_off = since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
         if !watchers.is_cut_off.swap(is_cut_off, Ordering::SeqCst) && is_cut_off {
             watchers.applied.alarm();
-            watches.all.borrow().values().for_each(|it| it.alarm());
-        }
-    }
-
-    /// While anybody watches, a follower requests the commit index after each append. It would
-    /// otherwise learn it only with the next append or tick.
-    pub(super) async fn follow_commits(self: Rc<Self>) {
-        loop {
-            self.watches.appended.wait().await;
-            for _ in 0..REQUESTS_MAX {
-                let index = self.with_replica(Replica::last_unapplied);
-                let request = Request::CatchUp { index };
-                let ask = || self.ask(SessionId(0), SessionOptions::default(), request);
-                if index.is_none() || ask().reply().await.is_err() {
-                    break;
-                }
-            }
+            self.all.borrow().values().for_each(|watch| watch.alarm());
         }
     }
 }

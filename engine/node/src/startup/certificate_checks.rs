@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::error::{NodeError, settings};
-use crate::executor;
 use crate::shard::handles::Shards;
-use crate::tls::{Tls, utc};
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::{Tls, utc};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 /// How long before its expiry a certificate is reported.
@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The same while there is a defect.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Refuses to create a node with a certificate that its peers would reject. An existing node
+/// Rejects the creation of a node with a certificate that its peers would reject. An existing node
 /// starts, since its data may be needed, and [`watch`] reports the defect.
 pub(super) fn check_at_start(tls: &Tls, address: &str, data: &Path) -> Result<(), NodeError> {
     match tls.check_for_node(address) {

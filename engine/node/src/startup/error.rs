@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::storage::StorageError;
+use ringlite_log::StorageError;
 
 /// The reason why a node failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]

@@ -1,26 +1,26 @@
-//! The extensions of SQLite that the operator lists, the same on all nodes of a cluster.
+//! The configured SQLite extensions, which must be the same on all nodes of a cluster.
 //!
-//! A function that differs between nodes breaks no replication, because pages are replicated. But
-//! an index on an expression, or a generated column, that one node has computed would not fit what
-//! another one computes later. So nodes whose lists differ do not talk to each other.
+//! A function that differs between nodes does not break replication, because pages are replicated.
+//! But an expression index or a generated column that one node has computed would not match another
+//! node's later results. So nodes with different lists reject each other's connections.
 
 use ringlite_vfs::Extension;
 use xxhash_rust::xxh3::Xxh3;
 
-/// A list of extensions as it was read at the start.
+/// The list of extensions, as read at startup.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extensions {
-    /// In the order in which they are loaded, by absolute paths.
+    /// In load order, with absolute paths.
     pub(crate) list: Vec<Extension>,
-    /// Of the names, entry points and contents of the libraries, in order; 0 for an empty list.
+    /// A hash of the libraries' names, entry points and contents, in order; 0 for an empty list.
     pub(crate) digest: u64,
 }
 
 impl Extensions {
-    /// Finds the libraries and takes their digest.
+    /// Finds the libraries and computes their digest.
     ///
     /// # Errors
-    /// What cannot be read, and why.
+    /// A message that names the unreadable library and the cause.
     pub(crate) fn read(list: Vec<Extension>) -> Result<Self, String> {
         if list.is_empty() {
             return Ok(Self::default());
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_is_of_names_entry_points_contents_and_order() {
+    fn the_digest_covers_names_entry_points_contents_and_order() {
         let directory = tempfile::tempdir().unwrap();
         let library = |name: &str, content: &str| {
             let path = directory.path().join(name);
@@ -71,8 +71,8 @@ mod tests {
         let (a, b) = (library("a.so", "1"), library("b.so", "2"));
         let elsewhere = library("elsewhere/a.so", "1");
         let changed = library("changed/a.so", "3");
-        let mut entered = a.clone();
-        entered.entry_point = Some("init".into());
+        let mut with_entry_point = a.clone();
+        with_entry_point.entry_point = Some("init".into());
         assert_eq!(digest(&[]), 0);
         assert_eq!(digest(&[&a]), digest(&[&elsewhere]));
         let all = [
@@ -82,7 +82,7 @@ mod tests {
             digest(&[&a, &b]),
             digest(&[&b, &a]),
             digest(&[&changed]),
-            digest(&[&entered]),
+            digest(&[&with_entry_point]),
         ];
         for (position, one) in all.iter().enumerate() {
             assert!(!all[..position].contains(one), "{all:?}");

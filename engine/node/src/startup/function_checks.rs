@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Client, ClientOptions};
-use crate::executor;
 use crate::shard::handles::Shards;
-use crate::status::NodeStatus;
-use crate::tls::Tls;
+use ringlite_client::{Client, ClientOptions};
+use ringlite_protocol::status::NodeStatus;
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Tls;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Compares the members until the node stops. Each member reports what the others lack, so a node
-/// without functions has nothing to do.
+/// Compares the members' functions until the node stops. Each member reports the functions that the
+/// others lack, so a node without functions has nothing to do.
 pub(super) async fn watch(shards: Shards, own_address: String, tls: Option<Arc<Tls>>) {
     let own = shards.functions().signatures();
     while !own.is_empty() {

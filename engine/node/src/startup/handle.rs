@@ -9,21 +9,23 @@ use futures_lite::future::block_on;
 use ringlite_replica::{Error, NodeAddress, Result, Status};
 
 use super::error::NodeError;
-use crate::deadline;
-use crate::machine::cores::WorkerCores;
 use crate::server::Admission;
 use crate::server::http::HttpAccess;
 use crate::shard::commands::{Commands, ShardCommand, query};
 use crate::shard::handles::Shards;
-use crate::tls::Tls;
+use ringlite_runtime::deadline;
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::tls::Tls;
 
-/// A node as other parts of its process reach it, which do not keep it alive.
+/// A handle by which other threads reach a node. It does not keep the node running.
 #[derive(Clone)]
 pub struct NodeHandle {
-    /// Those of its first shard, which forms the cluster and lives as long as the node.
+    /// The command channel of the first shard, which forms the cluster and lives as long as the
+    /// node.
     pub(super) commands: Commands,
+    /// The node's shards.
     pub shards: Shards,
-    /// Counts the sessions of this process.
+    /// The counter from which sessions in this process take their ids.
     pub sessions: Arc<AtomicU64>,
     /// Counts the connections.
     pub admission: Arc<Admission>,
@@ -31,15 +33,18 @@ pub struct NodeHandle {
     pub address: String,
     /// The data directory.
     pub data: PathBuf,
+    /// The TLS configuration, if TLS is enabled.
     pub tls: Option<Arc<Tls>>,
-    /// For threads beside the shards.
+    /// The cores for threads other than the shards'.
     pub cores: WorkerCores,
+    /// The allowed HTTP hosts and origins.
     pub http_access: Arc<HttpAccess>,
     /// The SQLite extensions that the node loads.
     pub extensions: Arc<[ringlite_vfs::Extension]>,
 }
 
 impl NodeHandle {
+    /// Whether the first shard has stopped.
     pub fn has_stopped(&self) -> bool {
         self.commands.is_closed()
     }
@@ -49,15 +54,16 @@ impl NodeHandle {
         block_on(self.status_async())
     }
 
+    /// As [`Self::status`], without blocking.
     pub async fn status_async(&self) -> Option<Status> {
         query(&self.commands, ShardCommand::Status).await.ok()
     }
 
     pub(super) fn shard_statuses(&self) -> Result<Vec<Status>> {
-        block_on(self.ask_all(ShardCommand::Status))
+        block_on(self.query_all(ShardCommand::Status))
     }
 
-    /// Waits until each shard has a leader that serves.
+    /// Waits until each shard has a leader that is serving.
     pub(super) fn wait_for_all_leaders(
         &self,
         timeout: Duration,
@@ -65,8 +71,8 @@ impl NodeHandle {
         let start = Instant::now();
         loop {
             let statuses = self.shard_statuses();
-            let is_led = |status: &Status| status.leader.is_some();
-            if statuses.is_ok_and(|statuses| statuses.iter().all(is_led)) {
+            let has_leader = |status: &Status| status.leader.is_some();
+            if statuses.is_ok_and(|statuses| statuses.iter().all(has_leader)) {
                 return Ok(());
             }
             if start.elapsed() >= timeout || self.has_stopped() {
@@ -78,19 +84,25 @@ impl NodeHandle {
         }
     }
 
-    /// Asks each shard, in order.
-    pub async fn ask_all<T>(
+    /// Queries each shard, in order.
+    ///
+    /// # Errors
+    /// A shard is not running.
+    pub async fn query_all<T>(
         &self,
-        question: fn(flume::Sender<T>) -> ShardCommand,
+        command: fn(flume::Sender<T>) -> ShardCommand,
     ) -> Result<Vec<T>> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for shard in self.shards.all().ok_or(Error::Stopped)? {
-            answers.push(query(&shard.commands, question).await?);
+            responses.push(query(&shard.commands, command).await?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
-    /// Gives up as soon as the leader is not wanted any more.
+    /// Waits until the first shard has a leader, and returns it.
+    ///
+    /// # Errors
+    /// The timeout expires, the node stops, or `is_wanted` returns false.
     pub fn wait_for_leader(
         &self,
         timeout: Duration,

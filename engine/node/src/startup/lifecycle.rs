@@ -1,4 +1,4 @@
-//! The life of a node on the executors of its shards, from its data directory to its end.
+//! The task cycle of a node on its shards' executors, from forming the cluster to stopping.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -19,32 +19,33 @@ use tracing::Span;
 use super::certificate_checks;
 use super::error::{NodeError, settings, stopped};
 use super::settings::ShardSettings;
-use crate::client::ClientError;
-use crate::executor::{self, Receiver, Spin};
-use crate::machine::awake::{self, Awake};
-use crate::machine::cores::WorkerCores;
 use crate::peers::Peers;
 use crate::peers::discovery::Discovery;
 use crate::peers::formation;
 use crate::peers::joining::{self, Introduction};
 use crate::peers::seeds::Seeds;
 use crate::server::{self, Gateway, Handoff, HandoffReceiver, Listeners};
-use crate::shard::commands::{Commands, ShardCommand, refuse_until_stopped};
+use crate::shard::commands::{Commands, ShardCommand, reject_until_stopped};
 use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::readers::Readers;
 use crate::shard::{self, Shard};
-use crate::sql::{self, Sql};
-use crate::storage::{self, DataDirectory, Hint, Identity, ManifestFile};
-use crate::tls::Tls;
+use ringlite_client::ClientError;
+use ringlite_log::{DataDirectory, Hint, Identity, ManifestFile};
+use ringlite_runtime::executor::{self, Receiver, Spin};
+use ringlite_runtime::machine::awake::{self, Awake};
+use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::tls::Tls;
+use ringlite_sql::Sql;
 
-/// How long a stop may take to move what is committed into the database files.
+/// How long a stop may take to checkpoint the committed data into the database files.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two attempts to tell the leader what has changed about this node.
-const INTRODUCE_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// After so many ticks the first voter of a new cluster stands, and the others in steps of as many.
+/// The delay between two attempts to report this node's details to the leader.
+const INTRODUCE_RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The first voter of a new cluster starts an election after this many ticks, and each further
+/// voter this many ticks later than the one before.
 const FIRST_TIMEOUT_TICKS: u32 = 5;
 
-/// What the shards of a node are made with.
+/// The configuration that all shards of a node start with.
 #[derive(Clone)]
 pub(super) struct ShardSetup {
     pub(super) introduction: Introduction,
@@ -54,23 +55,23 @@ pub(super) struct ShardSetup {
     /// Where `VACUUM INTO` may write.
     pub(super) vacuum_directory: Option<PathBuf>,
     pub(super) extensions: Vec<Extension>,
-    /// The cores of the executors, taken in turn.
+    /// The cores of the executors, assigned round-robin.
     pub(super) cores: Vec<usize>,
-    /// The cores that this process may use, as the thread sees them that starts the node. An
-    /// executor's own thread sees only its own.
+    /// The process's allowed cores, read on the thread that starts the node, because a pinned
+    /// executor thread sees only its own core.
     pub(super) allowed_cores: Option<CpuSet>,
     pub(super) spin: Spin,
-    /// Whether cores are asked to stay awake while there is work.
+    /// Whether the cores are kept awake while there is work.
     pub(super) keep_awake: bool,
     /// All shards of the node, once they are known.
     pub(super) shards: Shards,
-    /// The ways by which connections get to the other shards.
+    /// The channels that pass connections to the other shards.
     pub(super) handoff: Handoff,
     pub(super) tls: Option<Arc<Tls>>,
 }
 
 impl ShardSetup {
-    /// What a shard shares with the threads that read beside it.
+    /// Creates the state that a shard shares with its reader threads.
     fn readers(&self) -> Readers {
         Readers::new(
             self.settings.limits,
@@ -80,13 +81,12 @@ impl ShardSetup {
     }
 
     pub(super) fn worker_cores(&self) -> WorkerCores {
-        WorkerCores::beside(self.allowed_cores, &self.cores)
+        WorkerCores::excluding(self.allowed_cores, &self.cores)
     }
 }
 
-/// The life of a node: that of its first shard, which forms the cluster and starts the others. It
-/// does not wait for their ends: as soon as this one serves nobody any more, its executor is to
-/// listen to nobody.
+/// Runs the node's first shard, which forms the cluster and starts the others. It does not wait for
+/// them to end, because its executor must stop listening as soon as this shard stops serving.
 pub(super) async fn run(
     directory: DataDirectory,
     setup: ShardSetup,
@@ -126,7 +126,7 @@ async fn form_and_run(
         Err(NodeError::Halted { .. }) => return Ok(()),
         formed => formed?,
     }
-    // Cores without a shard are for what runs beside the shards.
+    // The cores without a shard are left to the node's other threads.
     setup.cores.truncate(directory.place().count as usize);
     let mut handoff = setup.handoff.make(directory.place().count);
     executor::spawn(handoff.remove(0).serve(Rc::clone(gateway))).detach();
@@ -134,7 +134,7 @@ async fn form_and_run(
     run_shard(directory, &setup, gateway, commands, started).await
 }
 
-/// Tells all shards to stop when it is dropped: when one of them ends, also by a panic.
+/// Stops all shards when it is dropped, which happens when one of them ends or panics.
 struct StopsAll(Shards);
 
 impl Drop for StopsAll {
@@ -145,7 +145,7 @@ impl Drop for StopsAll {
 
 pub(super) type ShardThread = JoinHandle<std::result::Result<(), NodeError>>;
 
-/// The threads of the shards of a node behind the first. Clones are of the same node.
+/// The threads of all shards but the first. Clones refer to the same node.
 #[derive(Clone, Default)]
 pub(super) struct OtherShards(Arc<Mutex<Vec<ShardThread>>>);
 
@@ -161,8 +161,8 @@ impl OtherShards {
         let mut all = vec![first];
         let mut incoming = Vec::new();
         for _ in 1..directory.place().count {
-            let (commands, commanded) = executor::channel();
-            incoming.push(commanded);
+            let (commands, received) = executor::channel();
+            incoming.push(received);
             all.push(commands);
         }
         let cluster = directory.identity().cluster.unwrap_or(0);
@@ -170,8 +170,8 @@ impl OtherShards {
             ShardHandle::new(commands, Arc::new(setup.readers()), cluster, shard)
         });
         setup.shards.set(handles.collect());
-        let ways = incoming.into_iter().zip(handoff);
-        for (directory, (commands, arrivals)) in directory.shards().skip(1).zip(ways) {
+        let channels = incoming.into_iter().zip(handoff);
+        for (directory, (commands, arrivals)) in directory.shards().skip(1).zip(channels) {
             let number = directory.place().number;
             let (own_setup, started) = (setup.clone(), started.clone());
             let lock = directory.lock();
@@ -187,10 +187,10 @@ impl OtherShards {
         Ok(())
     }
 
-    /// Waits until all have stopped, once the first one has, which starts them.
+    /// Waits until all have stopped. The first shard, which starts them, must have ended.
     pub(super) fn wait(&self) -> std::result::Result<(), NodeError> {
         let threads = std::mem::take(&mut *self.lock());
-        let ends = threads.into_iter().map(end_of);
+        let ends = threads.into_iter().map(join_shard);
         ends.fold(Ok(()), std::result::Result::and)
     }
 
@@ -199,8 +199,8 @@ impl OtherShards {
     }
 }
 
-/// How the thread of a shard has ended, waited for.
-pub(super) fn end_of(thread: ShardThread) -> std::result::Result<(), NodeError> {
+/// Waits for a shard's thread, and returns its result.
+pub(super) fn join_shard(thread: ShardThread) -> std::result::Result<(), NodeError> {
     thread.join().unwrap_or_else(|_| {
         Err(NodeError::Halted {
             reason: "a shard's thread has panicked".into(),
@@ -208,35 +208,35 @@ pub(super) fn end_of(thread: ShardThread) -> std::result::Result<(), NodeError> 
     })
 }
 
-/// Lives the `life` of a shard on a thread of its own, which keeps the data directory from others
-/// until nothing is written there any more.
-pub(super) fn start_executor<Life>(
+/// Runs a shard's `task` on a new thread, which keeps the data directory locked until its last
+/// write has ended.
+pub(super) fn start_executor<Task>(
     setup: &ShardSetup,
     shard: u32,
     lock: Arc<File>,
-    life: impl FnOnce() -> Life + Send + 'static,
+    task: impl FnOnce() -> Task + Send + 'static,
 ) -> std::result::Result<ShardThread, NodeError>
 where
-    Life: Future<Output = std::result::Result<(), NodeError>> + 'static,
+    Task: Future<Output = std::result::Result<(), NodeError>> + 'static,
 {
     let name = format!("ringlite-s{shard}");
     let core = setup.cores[shard as usize % setup.cores.len()];
     let fails = move |reason: String| NodeError::Executor { core, reason };
-    let (beside, spin) = (setup.worker_cores(), setup.spin);
+    let (other_cores, spin) = (setup.worker_cores(), setup.spin);
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let held = Arc::clone(&lock);
-        let lives = async move {
+        let locked_task = async move {
             executor::hold(held.as_fd()).map_err(|error| fails(error.to_string()))?;
-            life().await
+            task().await
         };
-        let ended = executor::run_pinned(Some(core), beside, spin, lives);
+        let ended = executor::run_pinned(Some(core), other_cores, spin, locked_task);
         ended.map_err(|error| fails(error.to_string()))?
     });
     thread.map_err(|error| fails(error.to_string()))
 }
 
-/// What each log line of a node says of it, as a program may have several. Whoever has one turns
-/// the target off.
+/// The span that identifies the node in each log line, since an application may run several. One
+/// with a single node can disable the span's target.
 pub(super) fn span_of(identity: &Identity, data: &Path) -> Span {
     match identity.node {
         // It gets its id when it joins a cluster.
@@ -255,7 +255,7 @@ fn gateway_of(directory: &DataDirectory, setup: &ShardSetup) -> Rc<Gateway> {
     )
 }
 
-/// Makes the node a member of a cluster, if it is none yet.
+/// Makes the node a member of a cluster, unless it already is one.
 async fn form(
     directory: &mut DataDirectory,
     setup: &ShardSetup,
@@ -265,7 +265,7 @@ async fn form(
         return Ok(());
     }
     let (introduction, tls) = (&setup.introduction, setup.tls.as_ref());
-    let refused = |error: ClientError| NodeError::Join {
+    let rejected = |error: ClientError| NodeError::Join {
         reason: error.to_string(),
     };
     let formed = match &setup.seeds {
@@ -274,7 +274,7 @@ async fn form(
             .map_err(|error| settings(error.to_string()))?,
         Seeds::Named(seeds) => joining::join(directory.identity(), introduction, seeds, tls)
             .await
-            .map_err(refused)?,
+            .map_err(rejected)?,
         Seeds::Discovered { source, expected } => {
             let discovery = Discovery {
                 source,
@@ -283,7 +283,7 @@ async fn form(
                 tls,
             };
             let found = discovery.run(directory, &gateway.seeking).await?;
-            found.map_err(refused)?
+            found.map_err(rejected)?
         }
     };
     if formed.joins {
@@ -294,13 +294,13 @@ async fn form(
     Ok(())
 }
 
-/// Refuses commands while there is no shard, and ends when it is told to stop.
+/// Rejects commands until the shard has started. Returns if a stop is requested before that.
 async fn stopped_early<T>(commands: &Receiver<ShardCommand>) -> std::result::Result<T, NodeError> {
-    refuse_until_stopped(commands).await;
+    reject_until_stopped(commands).await;
     Err(stopped())
 }
 
-/// The life of a shard on its executor.
+/// Starts a shard, serves commands, and stops it.
 async fn run_shard(
     mut directory: DataDirectory,
     setup: &ShardSetup,
@@ -308,21 +308,28 @@ async fn run_shard(
     commands: &Receiver<ShardCommand>,
     started: flume::Sender<()>,
 ) -> std::result::Result<(), NodeError> {
+    let (place, node) = (directory.place(), NodeId(directory.identity().node));
+    let link = &setup.shards.at(place).link;
+    let leadership = setup.shards.at(place).readers.leadership();
+    leadership.set_election_timeout(setup.settings.timeouts.election);
+    link.start(node, place.number, setup.tls.clone());
     let starting = start_shard(&directory, setup, gateway);
     let shard = match futures_lite::future::or(starting, stopped_early(commands)).await {
         Ok(shard) => shard,
         Err(NodeError::Halted { .. }) => return Ok(()),
         Err(error) => return Err(error),
     };
-    // Whoever started the node may have gone away.
+    // The thread that started the node may no longer be waiting.
     let _ = started.send(());
+    let starts_http = executor::spawn(Rc::clone(gateway).start_http(Rc::clone(&shard)));
     let served = async {
         shard.serve(commands).await;
-        // The first shard gives up leadership before the others, which follow it: theirs would else
-        // come back.
-        shard.hand_over_leadership().await;
+        // The first shard transfers leadership before the others. They follow it, so their
+        // leadership would otherwise return to this node.
+        shard.transfer_leadership().await;
         setup.shards.stop();
         shard.flush(FLUSH_TIMEOUT).await;
+        futures_lite::future::zip(gateway.links.drain(), link.drain()).await;
         Ok(())
     };
     let halted = async {
@@ -332,6 +339,8 @@ async fn run_shard(
     };
     let ended = futures_lite::future::or(halted, served).await;
     shard.stop().await;
+    drop(starts_http);
+    gateway.close_http().await;
     if let Some(claim) = shard.claim() {
         directory.give_way(claim)?;
     }
@@ -341,9 +350,9 @@ async fn run_shard(
 fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
     let mut options = VfsOptions::new(directory.shard().databases(), directory.temporary());
     options.transaction_bytes_max = setup.settings.transaction_bytes;
-    if options.transaction_bytes_max != sql::TRANSACTION_BYTES_DEFAULT {
-        // What an operator has allowed holds also for transactions that cannot be sent ahead, as
-        // far as a node can bear them in memory.
+    if options.transaction_bytes_max != ringlite_sql::TRANSACTION_BYTES_DEFAULT {
+        // A configured limit also applies to transactions that cannot be replicated in chunks, up
+        // to the size that a node can hold in memory.
         options.whole_bytes_max = options.transaction_bytes_max.min(1 << 30);
     }
     options.page_pool_bytes = setup.settings.page_cache_bytes as usize;
@@ -359,6 +368,7 @@ fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Resu
     }
     sql.set_limits(setup.settings.limits);
     sql.set_functions(setup.shards.functions().clone());
+    sql.set_statement_totals(Arc::clone(setup.shards.statement_totals()));
     sql.set_place(directory.place());
     sql.set_users(Arc::clone(setup.shards.users()));
     Ok(sql)
@@ -371,7 +381,7 @@ async fn start_shard(
 ) -> std::result::Result<Rc<Shard>, NodeError> {
     let place = directory.place();
     let identity = directory.identity().clone();
-    // A node that has joined may have no log yet that tells of the other members.
+    // A node that has joined may not yet have a log that lists the other members.
     let recovered = directory.recover(!identity.joins && identity.members.len() == 1)?;
     let config = replica_config(&identity, setup, place)?;
     let replica = Replica::new(
@@ -386,7 +396,7 @@ async fn start_shard(
     .map_err(|error| settings(format!("the data directory is inconsistent: {error}")))?
     .with_writes(&recovered.manifest.writes);
     let sql = start_sql(directory, setup)?;
-    let (writer, log) = storage::start(directory, &recovered).await?;
+    let (writer, log) = ringlite_log::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
     let peers = Peers::new(identity, address, place.number, setup.tls.clone());
     let peers = peers.with_hints(directory);
@@ -402,14 +412,12 @@ async fn start_shard(
             writer,
             log,
             manifest,
+            staging: directory.shard().staging_area(),
         },
         peers,
         setup.shards.clone(),
         cores,
-        shard::Snapshots::new(
-            directory.shard().staging_area(),
-            setup.settings.snapshot_bytes_per_second,
-        ),
+        setup.settings.snapshot_bytes_per_second,
     )
     .map_err(|error| NodeError::Settings {
         what: format!("cannot start the worker threads: {error}"),
@@ -420,7 +428,7 @@ async fn start_shard(
     shard.open_databases();
     shard.skip(recovered.ended_databases()?);
     recovered.for_each_committed(|entry| shard.replay(&entry))?;
-    shard.begin_with_users();
+    shard.load_users();
     // No statement may run before the first shard has found the default for foreign keys.
     while setup.shards.settings().is_none() {
         executor::sleep(Duration::from_millis(1)).await;
@@ -429,12 +437,12 @@ async fn start_shard(
     shard.follow_other_shards();
     shard.start();
     gateway.shard.replace(Some(Rc::clone(&shard)));
-    meet_members(&shard, directory, setup);
+    contact_members(&shard, directory, setup);
     Ok(shard)
 }
 
-/// Has a shard that has started look for the other members, and tell them about its node.
-fn meet_members(shard: &Rc<Shard>, directory: &DataDirectory, setup: &ShardSetup) {
+/// Starts the tasks that search for the other members, and report this node's details to them.
+fn contact_members(shard: &Rc<Shard>, directory: &DataDirectory, setup: &ShardSetup) {
     if !setup.seeds.is_empty() {
         let seeds = setup.seeds.clone();
         executor::spawn(Rc::clone(shard).look_for_members(seeds)).detach();
@@ -472,12 +480,12 @@ fn replica_config(
     setup: &ShardSetup,
     place: ShardPlace,
 ) -> std::result::Result<Config, NodeError> {
-    // The keys of the hasher come from the operating system.
+    // The hasher's keys are random numbers from the operating system.
     let seed = RandomState::new().hash_one(());
     let mut raft = ringlite_raft::Config::new(NodeId(identity.node), Vec::new(), seed);
     if !identity.joins {
-        let founders = identity.members.iter().map(founder).collect();
-        raft.bootstrap = ringlite_raft::Configuration::new(founders)
+        let initial_members = identity.members.iter().map(initial_member).collect();
+        raft.bootstrap = ringlite_raft::Configuration::new(initial_members)
             .map_err(|error| settings(format!("invalid list of members: {error}")))?;
     }
     raft.format_level_max = identity.format_level_max;
@@ -485,9 +493,9 @@ fn replica_config(
         .settings
         .timeouts
         .apply(setup.settings.lease, &mut raft);
-    let before = |member: &&storage::KnownMember| member.id < identity.node;
-    let turn = identity.members.iter().filter(before).count() as u32;
-    raft.first_timeout_ticks = Some(FIRST_TIMEOUT_TICKS * (turn + 1));
+    let before = |member: &&ringlite_log::KnownMember| member.id < identity.node;
+    let rank = identity.members.iter().filter(before).count() as u32;
+    raft.first_timeout_ticks = Some(FIRST_TIMEOUT_TICKS * (rank + 1));
     let known = identity.members.iter().map(|member| NodeAddress {
         id: NodeId(member.id),
         address: member.address.clone(),
@@ -504,9 +512,9 @@ fn replica_config(
     Ok(config)
 }
 
-/// A member that was there when its cluster began.
-fn founder(member: &storage::KnownMember) -> ringlite_raft::Member {
-    let founder = Member {
+/// The configuration entry of one of the cluster's initial members.
+fn initial_member(member: &ringlite_log::KnownMember) -> ringlite_raft::Member {
+    let initial_member = Member {
         id: NodeId(member.id),
         role: MemberRole::Voter,
         address: member.address.clone(),
@@ -517,20 +525,20 @@ fn founder(member: &storage::KnownMember) -> ringlite_raft::Member {
         assigned: None,
     };
     ringlite_raft::Member {
-        id: founder.id,
-        role: founder.role,
-        context: founder.context(),
+        id: initial_member.id,
+        role: initial_member.role,
+        context: initial_member.context(),
     }
 }
 
-/// Tells the leader which address, failure domain and weight this node was started with. What the
-/// log here has of it may be old: a spare gets no more of it.
+/// Reports this node's address, failure domain and weight to the leader. The values in the local
+/// log may be stale, since a spare receives no entries.
 async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
     let mut has_warned = false;
     loop {
         match shard.introduce(&introduction).await {
             Ok(()) => return,
-            Err(error) if joining::may_pass(&error) => {
+            Err(error) if joining::is_retryable(&error) => {
                 let is_rejected = matches!(error, ClientError::Failure { code: 5, .. });
                 if is_rejected && !std::mem::replace(&mut has_warned, true) {
                     warn!("this node's settings are not in effect yet: {error}");
@@ -544,35 +552,35 @@ async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
                 return warn!("the cluster rejected this node's settings: {error}");
             }
         }
-        executor::sleep(INTRODUCE_AGAIN_AFTER).await;
+        executor::sleep(INTRODUCE_RETRY_AFTER).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sql::RunLimits;
+    use ringlite_sql::RunLimits;
 
     #[test]
-    fn a_thread_of_a_shard_that_panics_stops_the_others() {
-        let (commands, commanded) = executor::channel();
+    fn a_panic_on_one_shard_stops_the_others() {
+        let (commands, received) = executor::channel();
         let shards = Shards::default();
-        let cores = WorkerCores::beside(None, &[0]);
+        let cores = WorkerCores::excluding(None, &[0]);
         let readers = Readers::new(RunLimits::default(), Duration::ZERO, cores);
         shards.set(vec![ShardHandle::new(commands, Arc::new(readers), 0, 0)]);
-        // One that waits as a shard does, and one in which a task fails.
-        let waits = executor::spawn_here(move || async move {
-            let command = commanded.recv().await;
+        // One thread waits for commands as a shard does, and a task panics on the other.
+        let waiting = executor::spawn_thread_for_test(move || async move {
+            let command = received.recv().await;
             assert!(matches!(command, Some(ShardCommand::Stop)));
             Ok(())
         });
-        let panics = executor::spawn_here(move || async move {
+        let panics = executor::spawn_thread_for_test(move || async move {
             let _stops_all = StopsAll(shards);
             executor::spawn(async { panic!("on purpose") }).detach();
             std::future::pending::<std::result::Result<(), NodeError>>().await
         });
-        let ended = end_of(panics).unwrap_err();
+        let ended = join_shard(panics).unwrap_err();
         assert!(ended.to_string().contains("has panicked"), "{ended}");
-        end_of(waits).unwrap();
+        join_shard(waiting).unwrap();
     }
 }

@@ -10,14 +10,15 @@ use rustix::io::Errno;
 use super::error::NodeError;
 use crate::server::Listeners;
 
-/// How long a port that is in use is waited for.
+/// How long to wait for a port that is in use.
 ///
-/// The kernel takes an io_uring apart behind a process's end, and only then closes the sockets
-/// that it waited for: a node that is started right after it was killed finds its own port taken
-/// for some milliseconds.
+/// The kernel tears down an io_uring after its process has ended, and only then closes the sockets
+/// that the ring was waiting on. So a node that restarts right after being killed finds its own
+/// port in use for some milliseconds.
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Listens where `HOST:PORT` says. If that port is 0, the system chooses one for all addresses.
+/// Listens on all addresses of `HOST:PORT`. If the port is 0, the system chooses one for all of
+/// them.
 pub(super) fn listen(address: &str) -> std::result::Result<Vec<TcpListener>, NodeError> {
     let deadline = Instant::now() + PORT_TIMEOUT;
     loop {
@@ -37,8 +38,8 @@ pub(super) fn listen(address: &str) -> std::result::Result<Vec<TcpListener>, Nod
     }
 }
 
-/// Listens already if the system is to choose the port, which takes the place of the 0 that
-/// asks for one.
+/// If the port in the address is 0, listens now, and replaces the 0 with the port that the system
+/// has chosen.
 pub(super) fn listen_at_any_port(
     listen_at: &mut Option<String>,
 ) -> std::result::Result<Option<Vec<TcpListener>>, NodeError> {
@@ -56,8 +57,8 @@ pub(super) fn listen_at_any_port(
     }
 }
 
-/// Listens wherever a node is to be reached. `chosen` are there already, at a port that the system
-/// has chosen.
+/// Listens on all addresses of the node. `chosen` are the existing listeners on a port that the
+/// system has chosen.
 pub(super) fn listen_all(
     chosen: Option<Vec<TcpListener>>,
     address: Option<&str>,
@@ -85,7 +86,7 @@ pub(super) fn warn_if_unprotected(listeners: &Listeners) {
     }
 }
 
-/// Listens at each of these that this machine has.
+/// Listens on each of the addresses that this machine has.
 fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
     let mut listeners: Vec<TcpListener> = Vec::new();
     let mut places = Vec::new();
@@ -93,7 +94,7 @@ fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
     for address in addresses {
         let port = places.first().map_or(address.port(), SocketAddr::port);
         let place = SocketAddr::new(address.ip(), port);
-        // A name may stand in the file of hosts twice.
+        // A name may appear twice in the hosts file.
         if places.contains(&place) {
             continue;
         }
@@ -102,7 +103,7 @@ fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
                 places.push(listener.local_addr()?);
                 listeners.push(listener);
             }
-            Err(error) if is_elsewhere(&error) => missing = error,
+            Err(error) if is_unavailable(&error) => missing = error,
             Err(error) => return Err(error),
         }
     }
@@ -112,8 +113,8 @@ fn listen_at_all(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>> {
     }
 }
 
-/// Whether this machine has no such address: most likely it does without IPv6.
-fn is_elsewhere(error: &Error) -> bool {
+/// Whether the error means that this machine lacks the address, most likely because it has no IPv6.
+fn is_unavailable(error: &Error) -> bool {
     error.kind() == ErrorKind::AddrNotAvailable
         || Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT)
 }
@@ -128,7 +129,7 @@ mod tests {
 
     #[test]
     fn it_listens_at_each_address_that_the_machine_has() {
-        // 192.0.2.1 is an example of the documents, and no machine's.
+        // 192.0.2.1 is reserved for documentation, so no machine has it.
         let all = addresses(["127.0.0.1:0", "192.0.2.1:0", "127.0.0.2:0", "127.0.0.1:0"]);
         let listeners = listen_at_all(&all).unwrap();
         let places = listeners.iter().map(|it| it.local_addr().unwrap());
@@ -141,17 +142,17 @@ mod tests {
     }
 
     #[test]
-    fn one_address_that_is_taken_refuses_all() {
+    fn one_address_in_use_fails_all() {
         let taken = TcpListener::bind("127.0.0.2:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         let all = ["127.0.0.1", "127.0.0.2"].map(|ip| SocketAddr::new(ip.parse().unwrap(), port));
-        let refused = listen_at_all(&all).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::AddrInUse);
+        let error = listen_at_all(&all).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::AddrInUse);
     }
 
     #[test]
-    fn a_name_of_another_machine_is_refused() {
-        let refused = listen_at_all(&addresses(["192.0.2.1:0"])).unwrap_err();
-        assert_eq!(refused.kind(), ErrorKind::AddrNotAvailable);
+    fn an_address_of_another_machine_is_rejected() {
+        let error = listen_at_all(&addresses(["192.0.2.1:0"])).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::AddrNotAvailable);
     }
 }

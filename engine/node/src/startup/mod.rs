@@ -36,24 +36,24 @@ pub use self::settings::{BackupSettings, NodeSettings, ShardSettings};
 use self::shutdown::Stopping;
 pub use self::shutdown::{StopShards, StopStep};
 pub use self::timeouts::Timeouts;
-use crate::executor::{self, Spin};
-use crate::machine::{awake, requirements};
 use crate::peers::joining::Introduction;
 use crate::peers::seeds::{Seeds, Source};
 use crate::server::http::HttpAccess;
 use crate::server::{self, Handoff, Listeners};
 use crate::shard::handles::Shards;
-use crate::sql::functions::Functions;
-use crate::storage::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
-use crate::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_log::{DataDirectory, Identity, Owner, SEGMENT_BYTES};
+use ringlite_runtime::executor::{self, Spin};
+use ringlite_runtime::machine::{awake, requirements};
+use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_sql::functions::Functions;
 
 /// Set in the ids of sessions in this process; those of connections count from 1.
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
 /// How long a shard's thread polls before it sleeps, if waking a core takes about as long.
 const SPIN_ASLEEP: Duration = Duration::from_micros(50);
-/// How long a node alone waits for a leader, unless it is certain to become the leader itself.
-const SERVES_WITHIN: Duration = Duration::from_secs(10);
-const SERVES_POLL: Duration = Duration::from_millis(100);
+/// How long a single node waits for a leader, unless it is certain to become the leader itself.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const LEADER_POLL: Duration = Duration::from_millis(100);
 
 impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
@@ -81,7 +81,7 @@ impl NodeSettings {
         let identity = directory.identity();
         let _logs = lifecycle::span_of(identity, &self.data).entered();
         let seeds = discovered.unwrap_or_else(|| self.named_seeds(identity));
-        // A cluster of one serves at once, unless others have joined since it began.
+        // A single-node cluster serves immediately, unless others have joined since its bootstrap.
         let is_alone = !identity.joins && identity.members.len() == 1;
         if is_port_chosen && !is_alone {
             return Err(settings(
@@ -90,7 +90,7 @@ impl NodeSettings {
             ));
         }
         let cores = self.shard_cores(identity);
-        // So many executors there will be.
+        // Each shard reports its start.
         let shards = identity.shards as usize;
         let keep_awake = !self.save_power && awake::device().is_some();
         let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
@@ -118,21 +118,22 @@ impl NodeSettings {
         if !is_alone {
             return Ok(node);
         }
-        // A failed start drops its end; the reason is then in the thread's result.
+        // A shard that fails to start drops its sender, and its thread returns the reason.
         if (0..shards).any(|_| has_started.recv().is_err()) {
             return Err(node.wait().err().unwrap_or_else(stopped));
         }
-        serving(node, self.data)
+        wait_until_serving(node, self.data)
     }
 
-    /// The cores that the shards are pinned to, taken in turn.
+    /// The cores that the shards are pinned to, assigned round-robin.
     fn shard_cores(&self, identity: &Identity) -> Vec<usize> {
         let mut cores = match self.cores.is_empty() {
             false => self.cores.clone(),
             true => default_cores(&self.data, identity),
         };
         if !identity.joins {
-            // The others are for what runs beside. Who joins does not know yet how many there are.
+            // The remaining cores are for other threads. A joining node does not know the number of
+            // shards yet.
             cores.truncate(identity.shards as usize);
         }
         cores
@@ -159,7 +160,7 @@ impl NodeSettings {
         if *expected > RoleTargets::default().voters {
             self.shard.cluster.voters.get_or_insert(*expected);
         }
-        let source = source.parse().map_err(|why: String| settings(why))?;
+        let source = source.parse().map_err(|reason: String| settings(reason))?;
         let (Source::Addresses { name, .. } | Source::Services { name }) = &source;
         self.http_access.hosts.push(name.clone());
         Ok(Some(Seeds::Discovered {
@@ -168,7 +169,8 @@ impl NodeSettings {
         }))
     }
 
-    /// The members that the node was told of, or has given way to.
+    /// The addresses from `--join`, or else that of the older cluster to which this node has
+    /// yielded.
     fn named_seeds(&self, identity: &Identity) -> Seeds {
         Seeds::Named(match &identity.gave_way {
             Some(claim) if self.seeds.is_empty() => vec![claim.member.clone()],
@@ -176,7 +178,7 @@ impl NodeSettings {
         })
     }
 
-    /// Whether an empty directory gets its cluster from others.
+    /// Whether a node with an empty directory joins or discovers its cluster.
     fn looks_for_cluster(&self) -> bool {
         !self.seeds.is_empty() || self.discover.is_some()
     }
@@ -189,7 +191,7 @@ impl NodeSettings {
             weight: self.weight,
             databases_max: Some(u16::try_from(server::databases_max()).unwrap_or(u16::MAX)),
             is_read_replica: self.read_replica,
-            // They are recorded when the node runs as a member.
+            // The options are recorded later, once the node runs as a member.
             options: ClusterSettings::default(),
         }
     }
@@ -253,8 +255,8 @@ impl NodeSettings {
         Err(settings(format!("--read-replica {problem}")))
     }
 
-    /// Opens the data directory, or makes it, for a node that is reached at `own_address`;
-    /// `extensions` is the digest of those that it loads.
+    /// Opens or creates the data directory. `own_address` is the node's advertised address, and
+    /// `extensions` is the digest of the extensions that it loads.
     fn open_directory(
         &self,
         own_address: &str,
@@ -264,14 +266,14 @@ impl NodeSettings {
         let owner = Owner {
             node: self.node_id(),
             cluster: &self.members,
-            alone_at: (!joins).then_some(own_address),
+            bootstrap_address: (!joins).then_some(own_address),
             shards: self.shards,
         };
         let mut directory = DataDirectory::open(&self.data, &owner, SEGMENT_BYTES)?;
         directory.set_extensions(extensions);
         directory.set_format_level_max(self.format_level_max);
         let election = self.shard.timeouts.election.as_millis();
-        directory.promise(match self.shard.lease {
+        directory.set_lease_promise(match self.shard.lease {
             true => u32::try_from(election).unwrap_or(u32::MAX),
             false => 0,
         })?;
@@ -291,8 +293,8 @@ impl NodeSettings {
                 self.discover.as_ref().map_or("--join", |_| "--discover")
             );
         }
-        let takes_its_place = identity.gave_way.is_some();
-        if identity.joins && identity.cluster.is_none() && !joins && !takes_its_place {
+        let rejoins = identity.gave_way.is_some();
+        if identity.joins && identity.cluster.is_none() && !joins && !rejoins {
             return Err(settings(
                 "the node in this data directory has not joined its cluster yet: set --join \
                  HOST:PORT or --discover",
@@ -306,15 +308,15 @@ impl NodeSettings {
         if let Some(time) = self.spin {
             return Spin {
                 always: time,
-                for_answers: time,
+                for_replies: time,
             };
         }
         let spin_if = |sleeps| if sleeps { SPIN_ASLEEP } else { Duration::ZERO };
-        // Who shares the only core with the others would keep them from answering.
+        // On a single core, polling would keep other nodes of this machine from responding.
         let has_others = allowed_cores.is_none_or(|cores| cores.count() > 1);
         Spin {
             always: spin_if(!keep_awake),
-            for_answers: spin_if(has_others && !(keep_awake && awake::is_heeded())),
+            for_replies: spin_if(has_others && !(keep_awake && awake::is_effective())),
         }
     }
 
@@ -334,7 +336,7 @@ impl NodeSettings {
             }
         };
         let policy = TlsPolicy {
-            asks_clients: self.tls_require_client_cert,
+            requires_client_certificate: self.tls_require_client_cert,
             allows_plain: self.tls_allow_plain,
             is_node: true,
         };
@@ -361,7 +363,7 @@ impl NodeSettings {
         })
     }
 
-    /// No two members have one id or one address, and each can be reached at its own.
+    /// Checks that all addresses are valid, and that no two members share an id or an address.
     fn check_members(&self) -> std::result::Result<(), NodeError> {
         for seed in &self.seeds {
             check_address(seed).map_err(|reason| settings(format!("--join: {reason}")))?;
@@ -386,13 +388,13 @@ impl NodeSettings {
 
     /// The configured id.
     fn node_id(&self) -> Option<NodeId> {
-        // In a list of members one is 1, unless told otherwise.
+        // With a list of members, the default id is 1.
         let default = (!self.members.is_empty()).then_some(1);
         self.id.or(default).map(NodeId)
     }
 
-    /// The address by which clients and other nodes know this one; empty if it is to stay what it
-    /// is.
+    /// The address at which clients and other nodes reach this one. An empty one keeps the stored
+    /// address.
     fn own_address(&self) -> std::result::Result<String, NodeError> {
         let is_alone = self.members.is_empty() && !self.looks_for_cluster();
         if self.listen.is_none() && !is_alone {
@@ -427,7 +429,8 @@ impl NodeSettings {
     }
 }
 
-/// Starts the thread of the first shard, which starts the others. Each tells `started`.
+/// Starts the thread of the first shard, which starts the others. Each reports its start to
+/// `started`.
 fn launch(
     setup: &ShardSetup,
     directory: DataDirectory,
@@ -441,7 +444,7 @@ fn launch(
     let (own_setup, own) = (setup.clone(), commands.clone());
     let others = OtherShards::default();
     let lock = directory.lock();
-    let life = {
+    let task = {
         let others = others.clone();
         move || {
             lifecycle::run(
@@ -455,7 +458,7 @@ fn launch(
         }
     };
     Ok(RunningNode {
-        thread: Some(lifecycle::start_executor(setup, 0, lock, life)?),
+        thread: Some(lifecycle::start_executor(setup, 0, lock, task)?),
         others,
         listens_at,
         stopping: Stopping::default(),
@@ -481,15 +484,19 @@ fn will_have_leader(status: &Status) -> bool {
     status.leader.is_some() || (is_sole_member && status.debt.is_none())
 }
 
-/// Waits until a node serves that was alone when it started, or tells why it does not.
-fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode, NodeError> {
+/// Waits until a node that started as a single-node cluster is serving, or returns the reason why
+/// not.
+fn wait_until_serving(
+    node: RunningNode,
+    data: PathBuf,
+) -> std::result::Result<RunningNode, NodeError> {
     let is_alone = |status: &Status| status.members.len() == 1;
     if !node.handle.status().as_ref().is_some_and(is_alone) {
         return Ok(node);
     }
     let mut waiting_since = Instant::now();
     let waited = loop {
-        if node.handle.wait_for_all_leaders(SERVES_POLL).is_ok() {
+        if node.handle.wait_for_all_leaders(LEADER_POLL).is_ok() {
             return Ok(node);
         }
         // Such a node cannot become the leader yet, but can serve local reads.
@@ -497,7 +504,7 @@ fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode,
         if shards.any(|shard| shard.is_log_exhausted.load(Ordering::Relaxed)) {
             return Ok(node);
         }
-        if waiting_since.elapsed() < SERVES_WITHIN && !node.handle.has_stopped() {
+        if waiting_since.elapsed() < LEADER_TIMEOUT && !node.handle.has_stopped() {
             continue;
         }
         let waited = std::mem::replace(&mut waiting_since, Instant::now()).elapsed();
@@ -508,7 +515,7 @@ fn serving(node: RunningNode, data: PathBuf) -> std::result::Result<RunningNode,
         }
         warn!("still starting: the disk is slow or the machine is overloaded");
     };
-    // It has stopped, and tells why.
+    // The node has stopped, so return its error.
     if node.handle.has_stopped() {
         return Err(node.wait().err().unwrap_or_else(stopped));
     }

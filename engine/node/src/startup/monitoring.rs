@@ -4,11 +4,11 @@ use ringlite_replica::deltas::DeltaCounts;
 use ringlite_replica::request::Account;
 
 use super::handle::NodeHandle;
-use crate::machine::requirements::no_ring;
 use crate::shard::commands::ShardCommand;
-use crate::status::{NodeStatus, ShardStatus};
-use crate::tls::certificate_days_left;
-use crate::wire::DatabaseEntry;
+use ringlite_protocol::DatabaseEntry;
+use ringlite_protocol::status::{NodeStatus, ShardStatus};
+use ringlite_runtime::machine::requirements::io_uring_problem;
+use ringlite_runtime::tls::certificate_days_left;
 
 /// The source of a node's metrics.
 #[derive(Debug)]
@@ -17,6 +17,7 @@ pub struct Measurements {
     pub shards: Vec<ShardStatus>,
     /// The page deltas of each of these shards.
     pub deltas: Vec<DeltaCounts>,
+    /// The databases of all shards.
     pub databases: Vec<DatabaseEntry>,
 }
 
@@ -48,7 +49,8 @@ impl NodeHandle {
             first,
             shards,
             long_work: Some(self.shards.query(ShardCommand::LongWork).await.concat()),
-            slow_io: no_ring().map(str::to_owned),
+            running_statements: self.shards.running_statements().await,
+            slow_io: io_uring_problem().map(str::to_owned),
             certificate_days_left: certificate_days_left(self.tls.clone()).await,
             backup: self.shards.backup(Account::NODE),
             webhook: self.shards.webhook(Account::NODE),
@@ -58,6 +60,7 @@ impl NodeHandle {
         (status, databases)
     }
 
+    /// Collects the data for the node's metrics from all running shards.
     pub async fn measurements(&self) -> Measurements {
         Measurements {
             shards: self.shards.statuses().await,

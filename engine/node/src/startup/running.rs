@@ -7,7 +7,7 @@ use super::handle::NodeHandle;
 use super::lifecycle::{self, OtherShards, ShardThread};
 use super::shutdown::{StopShards, StopStep, Stopping};
 use crate::server::Handoff;
-use crate::server::http::HttpCaller;
+use crate::server::http::HttpFactory;
 
 /// A node that has been started. Dropping it stops the node and waits for its threads.
 pub struct RunningNode {
@@ -20,17 +20,19 @@ pub struct RunningNode {
 }
 
 impl RunningNode {
+    /// The handle by which other threads reach the node.
     pub fn handle(&self) -> &NodeHandle {
         &self.handle
     }
 
+    /// The address that the node listens on, if any.
     pub fn listens_at(&self) -> Option<SocketAddr> {
         self.listens_at
     }
 
-    /// Starts accepting HTTP connections, and returns them. To be called once.
-    pub fn open_http(&self) -> flume::Receiver<HttpCaller> {
-        self.handoff.open_http()
+    /// Starts accepting HTTP connections. To be called once.
+    pub fn open_http(&self, factory: HttpFactory) {
+        self.handoff.open_http(factory);
     }
 
     /// The steps of a stop that the HTTP thread performs. To be called once.
@@ -38,13 +40,13 @@ impl RunningNode {
         self.stopping.subscribe()
     }
 
-    /// Has a clean stop call `task` before the shards stop, which they do when it drops its
+    /// Makes a clean stop call `task` before the shards stop. They stop when the task drops its
     /// argument. The task must not block. To be called once.
     pub fn before_stop(&self, task: impl FnOnce(StopShards) + Send + 'static) {
         self.stopping.set_last_task(task);
     }
 
-    /// Has `task` run when the shards have stopped, for any reason. To be called once.
+    /// Runs `task` after the shards have stopped, for any reason. To be called once.
     pub fn after_stop(&self, task: impl FnOnce() -> Result<(), NodeError> + Send + 'static) {
         self.stopping.set_epilogue(Box::new(task));
     }
@@ -72,7 +74,7 @@ impl RunningNode {
         let Some(thread) = self.thread.take() else {
             return Ok(());
         };
-        let first = lifecycle::end_of(thread);
+        let first = lifecycle::join_shard(thread);
         let ended = self.others.wait().and(first);
         self.stopping.finish();
         ended.and(self.stopping.run_epilogue())

@@ -22,12 +22,14 @@ pub use self::sources::{CONFIG_VARIABLE, find};
 use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::shard;
-use crate::sql::functions::Function;
-use crate::sql::{self, RunLimits};
-use crate::tls::TlsFiles;
-use crate::typed_input;
+use ringlite_runtime::tls::TlsFiles;
+use ringlite_runtime::typed_input;
+use ringlite_sql::RunLimits;
+use ringlite_sql::functions::Function;
 
+/// The settings of a node.
 #[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "`SETTINGS` has the help of each setting")]
 pub struct NodeSettings {
     pub data: PathBuf,
     pub listen: Option<String>,
@@ -65,6 +67,7 @@ pub struct NodeSettings {
 }
 
 impl NodeSettings {
+    /// The default settings for a node with this data directory.
     pub fn new(data: &Path) -> Self {
         Self {
             data: data.to_owned(),
@@ -114,6 +117,7 @@ impl NodeSettings {
         Ok(())
     }
 
+    /// Sets the CA, and the node's certificate and key.
     pub fn set_tls(&mut self, files: TlsFiles) {
         let (authority, own) = files.into_paths();
         self.tls_ca = Some(authority);
@@ -131,6 +135,7 @@ impl NodeSettings {
 
 /// The settings that apply to each shard.
 #[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "`SETTINGS` has the help of each setting")]
 pub struct ShardSettings {
     pub cluster: ClusterSettings,
     pub timeouts: Timeouts,
@@ -152,7 +157,7 @@ impl Default for ShardSettings {
             cluster: ClusterSettings::default(),
             timeouts: Timeouts::default(),
             lease: false,
-            transaction_bytes: sql::TRANSACTION_BYTES_DEFAULT,
+            transaction_bytes: ringlite_sql::TRANSACTION_BYTES_DEFAULT,
             wal_bytes: ringlite_replica::WAL_BYTES_DEFAULT,
             page_cache_bytes: VfsOptions::PAGE_POOL_BYTES_DEFAULT as u64,
             log_window_bytes: ringlite_replica::LOG_WINDOW_BYTES_DEFAULT,
@@ -167,6 +172,7 @@ impl Default for ShardSettings {
 
 /// The settings of the webhook, which `ringlite serve` validates and applies.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[allow(missing_docs, reason = "`SETTINGS` has the help of each setting")]
 pub struct WebhookSettings {
     pub url: Option<String>,
     pub database: Option<String>,
@@ -176,6 +182,7 @@ pub struct WebhookSettings {
 
 /// The settings of the continuous backup, which `ringlite-archive` validates and applies.
 #[derive(Clone, PartialEq, Eq)]
+#[allow(missing_docs, reason = "`SETTINGS` has the help of each setting")]
 pub struct BackupSettings {
     pub destination: Option<String>,
     pub key_file: Option<PathBuf>,

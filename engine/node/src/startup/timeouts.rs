@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::error::{NodeError, settings};
 use crate::shard;
 
-/// The timeouts of consensus, in whole ticks.
+/// Raft's timeouts, which must be whole ticks.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// The time between two signs of life of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// The shortest silence after which another one is elected.
+    /// The shortest time without a heartbeat after which a follower starts an election.
     pub election: Duration,
 }
 
@@ -49,13 +49,13 @@ impl Timeouts {
         )))
     }
 
-    /// How long a lease is: over well before its voters elect another leader, however much their
-    /// clocks and the leader's differ within what is assumed of them.
+    /// The length of a lease. It ends well before its voters can elect another leader, at any clock
+    /// drift that the fault model allows.
     fn lease_ticks(self) -> u64 {
         (shard::ticks(self.election) - 1) * 4 / 5
     }
 
-    /// Writes the timeouts into the configuration of consensus.
+    /// Writes the timeouts into Raft's configuration.
     pub(super) fn apply(self, lease: bool, config: &mut ringlite_raft::Config) {
         let ticks = |time| u32::try_from(shard::ticks(time)).unwrap_or(u32::MAX / 4);
         config.heartbeat_ticks = ticks(self.heartbeat);

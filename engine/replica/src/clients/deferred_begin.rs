@@ -14,24 +14,26 @@ use std::collections::BTreeMap;
 use super::select_text::SelectText;
 use super::session::Session;
 use super::write_queue::Parked;
+use super::{Admission, Clients};
+use crate::DatabaseId;
+use crate::context::Context;
 use crate::request::{BatchUse, MayWrite, RequestId, SessionId, Source, Work};
-use crate::{DatabaseId, Effect, Replica};
 
-/// How long a transaction waits for its turn, or keeps it and idles, if it is not known to write.
-const PATIENCE_TICKS: u64 = 5;
-/// How long one keeps it that is known to write: a client may be slow.
+/// How long a transaction that is not known to write waits for the lock, or keeps it while idle.
+const BRIEF_WAIT_TICKS: u64 = 5;
+/// How long a transaction that is known to write keeps the lock while idle. Its client may be slow.
 const WRITER_IDLE_TICKS: u64 = 100;
-/// How many texts are remembered.
+/// The maximum number of texts that are remembered.
 const TEXTS_MAX: usize = 1_024;
-/// The habit of a text changes once its transactions have done the other thing about so often.
+/// The prediction for a text changes after about this many transactions have contradicted it.
 const WEIGHT_MAX: i8 = 4;
 
-/// What has become of transactions, by the text that they began with.
+/// Predicts whether a transaction writes, from earlier ones that began with the same text.
 #[derive(Debug, Default)]
 pub(super) struct WritePredictor(BTreeMap<SelectText, i8>);
 
 impl WritePredictor {
-    /// Whether such a transaction is likely to write; `None` if there was none yet.
+    /// Whether such a transaction is likely to write; `None` for an unknown text.
     fn writes(&self, text: SelectText) -> Option<bool> {
         self.0.get(&text).map(|weight| *weight > 0)
     }
@@ -40,132 +42,140 @@ impl WritePredictor {
         if self.0.len() >= TEXTS_MAX && !self.0.contains_key(&text) {
             self.0.clear();
         }
-        // A conflict costs more than a moment's wait.
+        // A conflict costs more than a brief wait.
         let change = if has_written { 2 } else { -1 };
         let weight = self.0.entry(text).or_default();
         *weight = (*weight + change).clamp(-WEIGHT_MAX, WEIGHT_MAX);
     }
 }
 
-impl Replica {
-    /// Keeps the first SELECT of a transaction until its turn to write has come, if it is to wait
-    /// for that; gives it back if it can run.
-    pub(super) fn wait_for_turn(&mut self, id: RequestId, work: Work) -> Option<Work> {
-        let session = self.clients.sessions.get_mut(&id.session);
+impl Clients {
+    /// Queues the first SELECT of a transaction for the write lock, if it should wait for that.
+    /// Returns the work if it can run now.
+    pub(super) fn wait_before_read(
+        &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+        id: RequestId,
+        work: Work,
+    ) -> Option<Work> {
+        let session = self.sessions.get_mut(&id.session);
         let Some(text) = session.and_then(|session| session.opens_with(&work)) else {
             return Some(work);
         };
-        if self.clients.predictor.writes(text) == Some(false) {
+        if self.predictor.writes(text) == Some(false) {
             return Some(work);
         }
-        if self.may_write(id.session) {
-            self.take_turn(id.session);
+        if self.may_write(context, admission, id.session) {
+            self.reserve_lock(id.session);
             return Some(work);
         }
-        let Some(session) = self.clients.sessions.get(&id.session) else {
+        let Some(session) = self.sessions.get(&id.session) else {
             return Some(work);
         };
-        if self.clients.queues.admits(id.session, &session.databases) {
-            // Nobody writes: it is the disk, or the members, that writers wait for.
+        if self.queues.admits(id.session, &session.databases) {
+            // The lock is free. Writers are waiting for the disk or the members instead.
             return Some(work);
         }
-        self.park(id, work, Some(text));
+        self.park(context, id, work, Some(text));
         None
     }
 
-    /// Its session keeps the turn to write beyond the run that comes.
-    fn take_turn(&mut self, id: SessionId) {
-        let Some(session) = self.clients.sessions.get_mut(&id) else {
+    /// Reserves the write lock for a session's transaction, beyond its next run.
+    fn reserve_lock(&mut self, id: SessionId) {
+        let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
         if let Some(transaction) = &mut session.transaction {
-            transaction.keeps_turn = true;
-            self.clients.queues.hold(id, &session.databases);
+            transaction.reserves_lock = true;
+            self.queues.hold(id, &session.databases);
         }
     }
 
-    /// The turn of a transaction has come that has waited to read. Meanwhile it may have turned out
-    /// that such ones do not write.
-    pub(super) fn turn_to_read(&mut self, parked: Parked, text: SelectText) {
-        if self.clients.predictor.writes(text) != Some(false) {
-            self.take_turn(parked.request.session);
+    /// Runs a first SELECT that has reached the front of the write queue. Meanwhile the prediction
+    /// may have changed to read-only.
+    pub(super) fn read_with_lock(
+        &mut self,
+        context: &mut Context,
+        parked: Parked,
+        text: SelectText,
+    ) {
+        if self.predictor.writes(text) != Some(false) {
+            self.reserve_lock(parked.request.session);
         }
-        self.read(parked);
+        self.run_parked(context, parked, MayWrite::OnEventLoop);
     }
 
-    fn read(&mut self, parked: Parked) {
-        if let Some(session) = self.clients.sessions.get_mut(&parked.request.session) {
-            session.runs(&parked.work);
-        }
-        self.effects.push_back(Effect::Run {
-            request: parked.request,
-            work: parked.work,
-            may_write: MayWrite::OnCore,
-        });
-    }
-
-    /// A transaction that began with this text has written, or is over without.
+    /// Records that a transaction which began with this text has written, or has ended without a
+    /// write.
     pub(super) fn learn(&mut self, text: SelectText, has_written: bool) {
-        self.clients.predictor.note(text, has_written);
+        self.predictor.note(text, has_written);
     }
 
-    /// Ends the patience of those who wait to read, and of others with those who only read.
-    pub(super) fn pass_turns(&mut self) {
-        let now = self.now;
-        let predictor = &self.clients.predictor;
-        let impatient = self.clients.queues.take_if(|parked| {
-            let patience = match predictor.writes(parked.opens_with?) {
+    /// Runs the first SELECTs that have waited long enough, and takes the lock from idle
+    /// transactions that have only read.
+    pub(super) fn expire_reservations(&mut self, context: &mut Context, admission: &Admission<'_>) {
+        let now = context.now;
+        let predictor = &self.predictor;
+        let timed_out = self.queues.take_if(|parked| {
+            let limit_ticks = match predictor.writes(parked.opens_with?) {
                 Some(true) => parked.wait_ticks,
-                _ => PATIENCE_TICKS.min(parked.wait_ticks),
+                _ => BRIEF_WAIT_TICKS.min(parked.wait_ticks),
             };
-            Some(parked.deadline + patience <= now + parked.wait_ticks)
+            Some(parked.deadline + limit_ticks <= now + parked.wait_ticks)
         });
-        for parked in impatient {
-            self.read(parked);
+        for parked in timed_out {
+            self.run_parked(context, parked, MayWrite::OnEventLoop);
         }
         let mut idle = Vec::new();
-        for (_, id) in self.clients.queues.holders() {
-            let session = self.clients.sessions.get(&id);
-            let Some((session, text)) = session.and_then(|at| Some((at, at.only_keeps_turn()?)))
+        for (_, id) in self.queues.holders() {
+            let session = self.sessions.get(&id);
+            let Some((session, text)) = session.and_then(|at| Some((at, at.unused_reservation()?)))
             else {
                 continue;
             };
-            let patience = match self.clients.predictor.writes(text) {
+            let limit_ticks = match self.predictor.writes(text) {
                 Some(true) => WRITER_IDLE_TICKS,
-                _ => PATIENCE_TICKS,
+                _ => BRIEF_WAIT_TICKS,
             };
             if session.held == 0
-                && session.last_active_tick + patience <= now
-                && self.is_waited_for(&session.databases)
+                && session.last_active_tick + limit_ticks <= now
+                && self.is_waited_for(context, admission, &session.databases)
             {
                 idle.push(id);
             }
         }
         for id in idle {
-            if let Some(session) = self.clients.sessions.get_mut(&id)
+            if let Some(session) = self.sessions.get_mut(&id)
                 && let Some(transaction) = &mut session.transaction
             {
-                transaction.keeps_turn = false;
-                self.clients.queues.release(id, &session.databases);
+                transaction.reserves_lock = false;
+                self.queues.release(id, &session.databases);
             }
         }
     }
 
-    /// Whether somebody waits for whoever writes in one of these databases: another writer, or the
-    /// WAL, which has to begin anew.
-    pub(super) fn is_waited_for(&self, databases: &[DatabaseId]) -> bool {
-        self.clients.queues.longest(databases) > 0
-            || databases.iter().any(|database| self.is_parked(*database))
+    /// Whether another writer or a WAL restart waits for the write lock of one of these databases.
+    pub(super) fn is_waited_for(
+        &self,
+        context: &Context,
+        admission: &Admission<'_>,
+        databases: &[DatabaseId],
+    ) -> bool {
+        self.queues.longest(databases) > 0
+            || databases
+                .iter()
+                .any(|database| admission.is_paused(context, *database))
     }
 }
 
 impl Session {
-    /// Takes note of the text that the open transaction begins with, if `work` is its first SELECT
-    /// and nothing else has told yet whether it writes.
+    /// Records and returns the text that the open transaction begins with, if `work` is its first
+    /// SELECT and it is still unknown whether it writes.
     fn opens_with(&mut self, work: &Work) -> Option<SelectText> {
         let is_undecided = self.options.repeats_reads
-            && !self.standing.has_snapshot
-            && !self.standing.has_write_lock;
+            && !self.connection_state.has_snapshot
+            && !self.connection_state.has_write_lock;
         let transaction = self.transaction.as_mut().filter(|_| is_undecided)?;
         let text = match work.unrecorded() {
             Work::Execute(source) | Work::Query { source, .. } => match source {
@@ -182,11 +192,11 @@ impl Session {
         text
     }
 
-    /// The text that its transaction began with, if that has its turn to write and has only read.
-    fn only_keeps_turn(&self) -> Option<SelectText> {
+    /// The text that its transaction began with, if that has reserved the write lock but only read.
+    fn unused_reservation(&self) -> Option<SelectText> {
         let writes = self.long_run().is_some_and(|run| run.writes);
-        let transaction = self.transaction.filter(|at| at.keeps_turn)?;
-        let only_reads = !writes && !self.standing.has_write_lock;
+        let transaction = self.transaction.filter(|at| at.reserves_lock)?;
+        let only_reads = !writes && !self.connection_state.has_write_lock;
         transaction.opens_with.filter(|_| only_reads)
     }
 }
@@ -196,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_known_by_what_its_transactions_have_done() {
+    fn the_prediction_follows_earlier_transactions() {
         let mut predictor = WritePredictor::default();
         let text = SelectText::of("SELECT 1").unwrap();
         assert_eq!(predictor.writes(text), None);
@@ -210,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_texts_are_remembered() {
+    fn the_number_of_texts_is_bounded() {
         let mut predictor = WritePredictor::default();
         for number in 0..3 * TEXTS_MAX {
             let text = SelectText::of(&format!("select {number}")).unwrap();

@@ -5,10 +5,11 @@
 
 use ringlite_raft::{FormatLevel, LogIndex};
 
-use crate::Replica;
-use crate::request::{Reply, RequestId, Until};
+use crate::context::Context;
+use crate::members::PeerLevels;
+use crate::request::RequestId;
 
-/// How long a read waits for its index to be applied. A WAL restart suspends applying.
+/// How long a read waits for its index to be applied.
 const APPLY_TICKS_MAX: u64 = 2;
 /// Further reads are forwarded.
 const WAITING_MAX: usize = 4_096;
@@ -31,7 +32,7 @@ struct WaitingRead {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct FollowerReads {
+pub(crate) struct FollowerReads {
     waiting: Vec<WaitingRead>,
     /// Whether a tick has passed since the last request. It may be lost, or the leader far away, so
     /// another one does not wait for its response.
@@ -44,108 +45,111 @@ pub(super) struct FollowerReads {
 }
 
 impl FollowerReads {
-    /// Forgets the reads, and returns their requests.
+    /// Removes all reads, and returns their requests.
     pub(super) fn withdraw(&mut self) -> impl Iterator<Item = RequestId> {
         self.waiting.drain(..).map(|read| read.id)
     }
-}
 
-impl Replica {
-    /// Takes a [`Request::CatchUp`](crate::request::Request::CatchUp) while this node does not
-    /// serve as the leader.
-    pub(super) fn catch_up_as_follower(&mut self, id: RequestId, index: Option<LogIndex>) {
-        let reads = &self.clients.follower_reads;
-        if reads.is_closed || self.applied < reads.missed || reads.waiting.len() >= WAITING_MAX {
-            return self.refuse(id, self.not_leader());
+    /// Queues a [`Request::CatchUp`](crate::request::Request::CatchUp) on a node that does not
+    /// serve as the leader. Returns false if the read has to be forwarded instead.
+    pub(crate) fn add_read(
+        &mut self,
+        context: &Context,
+        id: RequestId,
+        index: Option<LogIndex>,
+    ) -> bool {
+        if self.is_closed || context.applied < self.missed || self.waiting.len() >= WAITING_MAX {
+            return false;
         }
-        let in_flight = reads.waiting.iter().find_map(|read| match read.stage {
+        let in_flight = self.waiting.iter().find_map(|read| match read.stage {
             Stage::Requested(_) if mutation!(ReadJoinsEarlierRequest) => Some(read.stage),
             _ => None,
         });
-        self.clients.follower_reads.waiting.push(WaitingRead {
+        self.waiting.push(WaitingRead {
             id,
             stage: in_flight.unwrap_or(Stage::Arrived),
             index: index.unwrap_or(LogIndex::MAX),
-            deadline: self.now + u64::from(self.config.raft.election_timeout_ticks_max),
+            deadline: context.now + u64::from(context.config.raft.election_timeout_ticks_max),
         });
+        true
     }
 
     /// Whether reads wait for a request that should be sent now.
     pub(crate) fn needs_read_index(&self) -> bool {
-        let reads = &self.clients.follower_reads;
-        let mut stages = reads.waiting.iter().map(|read| read.stage);
+        let mut stages = self.waiting.iter().map(|read| read.stage);
         match stages.clone().any(|at| matches!(at, Stage::Requested(_))) {
-            true => reads.is_request_slow,
+            true => self.is_request_slow,
             false => stages.any(|stage| stage == Stage::Arrived),
         }
     }
 
-    /// At the end of an iteration: sends that request, or rejects the reads.
-    pub(crate) fn request_read_index(&mut self) {
+    /// Sends that request at the end of an iteration. If it cannot, it returns the reads to
+    /// forward.
+    pub(crate) fn request_read_index(
+        &mut self,
+        context: &mut Context,
+        levels: &PeerLevels,
+    ) -> Vec<RequestId> {
         if !self.needs_read_index() {
-            return;
+            return Vec::new();
         }
-        let level = (self.raft.leader()).and_then(|leader| self.format_level_max_of(leader));
-        let is_supported =
-            level.min(Some(self.config.raft.format_level_max)) >= Some(FormatLevel::FOLLOWER_READS);
-        let request = is_supported.then(|| self.raft.request_read_index());
+        let level =
+            (context.raft.leader()).and_then(|leader| levels.format_level_max_of(context, leader));
+        let is_supported = level.min(Some(context.config.raft.format_level_max))
+            >= Some(FormatLevel::FOLLOWER_READS);
+        let request = is_supported.then(|| context.raft.request_read_index());
         let Some(request) = request.flatten() else {
-            return self.refuse_reads(|read| read.stage != Stage::Applying);
+            return self.take_reads(|read| read.stage != Stage::Applying);
         };
-        let reads = &mut self.clients.follower_reads;
-        reads.is_request_slow = false;
-        for read in &mut reads.waiting {
+
+        self.is_request_slow = false;
+        for read in &mut self.waiting {
             if read.stage == Stage::Arrived {
                 read.stage = Stage::Requested(request);
             }
         }
+        Vec::new()
     }
 
-    pub(crate) fn read_index_received(&mut self, request: u64, index: LogIndex) {
-        for read in &mut self.clients.follower_reads.waiting {
+    pub(crate) fn read_index_received(&mut self, context: &Context, request: u64, index: LogIndex) {
+        for read in &mut self.waiting {
             if matches!(read.stage, Stage::Requested(first) if first <= request) {
                 read.stage = Stage::Applying;
                 read.index = read.index.min(index);
-                read.deadline = self.now + APPLY_TICKS_MAX;
+                read.deadline = context.now + APPLY_TICKS_MAX;
             }
         }
     }
 
-    /// Releases the reads whose index is applied. Their replies follow the effects that apply it.
-    pub(crate) fn release_follower_reads(&mut self) {
-        let waiting = &mut self.clients.follower_reads.waiting;
-        let is_ready = |read: &mut WaitingRead| {
-            read.index <= self.applied
+    /// Removes the reads whose index is applied.
+    pub(crate) fn take_ready_reads(&mut self, context: &Context) -> Vec<RequestId> {
+        let applied = context.applied;
+        self.take_reads(|read| {
+            read.index <= applied
                 || read.stage == Stage::Applying && mutation!(FollowerReadBeforeApply)
-        };
-        for read in waiting.extract_if(.., is_ready).collect::<Vec<_>>() {
-            self.answer(read.id, Ok(Reply::Done), Until::Now);
-        }
+        })
     }
 
-    /// With each tick.
-    pub(crate) fn expire_follower_reads(&mut self) {
-        let (now, reads) = (self.now, &mut self.clients.follower_reads);
-        reads.is_request_slow = true;
-        for read in &reads.waiting {
+    /// On each tick: removes the reads that have timed out.
+    pub(crate) fn take_expired_reads(&mut self, context: &Context) -> Vec<RequestId> {
+        let now = context.now;
+        self.is_request_slow = true;
+        for read in &self.waiting {
             if read.stage == Stage::Applying && read.deadline <= now {
-                reads.missed = reads.missed.max(read.index);
+                self.missed = self.missed.max(read.index);
             }
         }
-        self.refuse_reads(|read| read.deadline <= now);
+        self.take_reads(|read| read.deadline <= now)
     }
 
-    /// The node is stopping: all reads go to the leader from now on.
-    pub(crate) fn close_follower_reads(&mut self) {
-        self.clients.follower_reads.is_closed = true;
-        self.refuse_reads(|_| true);
+    /// Removes all reads, and accepts no more, because the node is stopping.
+    pub(crate) fn close_reads(&mut self) -> Vec<RequestId> {
+        self.is_closed = true;
+        self.take_reads(|_| true)
     }
 
-    fn refuse_reads(&mut self, is_meant: impl Fn(&WaitingRead) -> bool) {
-        let waiting = &mut self.clients.follower_reads.waiting;
-        let refused = waiting.extract_if(.., |read| is_meant(read));
-        for read in refused.collect::<Vec<_>>() {
-            self.refuse(read.id, self.not_leader());
-        }
+    fn take_reads(&mut self, matches: impl Fn(&WaitingRead) -> bool) -> Vec<RequestId> {
+        let taken = self.waiting.extract_if(.., |read| matches(read));
+        taken.map(|read| read.id).collect()
     }
 }

@@ -1,36 +1,39 @@
 //! The gate, which holds each response until it is safe to release.
 //!
-//! A reply leaves when (a) the commit index has reached the newest entry in the snapshot that it
-//! saw, and (b) leadership was confirmed at or after its request arrived. An entry that was
-//! proposed after the arrival gives both with its commit; otherwise a ReadIndex round gives (b)
-//! (Raft thesis, section 6.4).
+//! A reply is released when (a) the commit index has reached the newest entry in its read snapshot,
+//! and (b) leadership was confirmed at or after its request arrived. The commit of an entry that
+//! was proposed after the arrival gives both. Otherwise a ReadIndex round gives (b) (Raft thesis,
+//! section 6.4). A request that a follower has forwarded counts as that follower's response to such
+//! a round, because it reports the follower's term at a time after the call began.
 //!
-//! A refusal says that nothing was done, and waits for nothing. A script commits one statement
-//! after the other, and may be refused in between, while it waits for a thread or for the write
-//! lock. So the gate knows what each request has written until its reply leaves. Who has written
-//! anything hears that the outcome is unknown.
+//! A rejection means that the request had no effect, and is released immediately. But a script
+//! commits one statement after another, and may be rejected in between, while it waits for a thread
+//! or for the write lock. So the gate tracks each request's writes until its reply is released, and
+//! reports an unknown outcome instead of a rejection if there were any.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ringlite_raft::{LogIndex, ReadId, Role};
+use ringlite_raft::{LogIndex, NodeId, ReadId, Role, Term};
 use ringlite_vfs::WalPosition;
 
-use super::INTERNAL_SERIAL;
 use super::retries::Retries;
-use crate::databases::SnapshotContent;
+use super::{Clients, INTERNAL_SERIAL};
+use crate::context::Context;
+use crate::databases::{Catalogue, SnapshotContent};
 use crate::positions::Positions;
 use crate::request::{Reply, RequestId, SessionId, TransactionState, Until};
-use crate::{DatabaseId, Effect, Error, Replica};
+use crate::speculation::Speculation;
+use crate::{DatabaseId, Effect, Error};
 
-/// What a request has written.
+/// The commits of a request.
 #[derive(Debug, Default)]
 struct Written {
-    /// The ends of the last of its commits.
+    /// The end of its last commit in each database.
     ends: Positions,
-    /// The end of the first, which can reach the log before them.
+    /// The end of its first commit, which can reach the log before the others.
     first: Option<(DatabaseId, WalPosition)>,
-    /// Whether something of it is in the log: should leadership be lost, the next leader may commit
-    /// it or not. What is only in the batch is lost with leadership.
+    /// Whether any of them is in the log. If leadership is lost, the next leader may or may not
+    /// commit that. Commits that are only in the batch are lost with leadership.
     is_in_log: bool,
 }
 
@@ -39,41 +42,53 @@ struct Written {
 struct Held {
     request: RequestId,
     reply: Result<Reply, Error>,
-    /// Who has begun the transaction that keeps the reply's snapshot in use: its later statements
-    /// need no confirmation of their own once this reply has left.
+    /// The request that began the transaction which holds the reply's snapshot. Once this reply is
+    /// released, later statements of that transaction need no confirmation of their own.
     confirms: Option<RequestId>,
 }
 
-/// The reply of a run, with what it has seen.
+/// The result of a run, as it reaches the gate.
+pub(super) struct RunReply {
+    pub(super) request: RequestId,
+    pub(super) reply: Result<Reply, Error>,
+    /// The databases in which the run has seen a commit that is not captured yet.
+    pub(super) ahead: Vec<DatabaseId>,
+    pub(super) needs_confirmation: bool,
+}
+
+/// The reply of a run, with the positions that it has read.
 #[derive(Debug)]
 struct Seen {
     held: Held,
     positions: Positions,
-    /// The databases whose position there is ahead of the captures.
+    /// The databases in which its position is ahead of the captures.
     ahead: Vec<DatabaseId>,
     needs_confirmation: bool,
 }
 
-/// Every reply that waits, and what it waits for.
+/// All replies that wait, by the event that they wait for.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
-    /// The requests that have written something, until their replies leave.
+    /// The requests that have written something, until their replies are released.
     written: BTreeMap<RequestId, Written>,
     /// Replies that have seen a commit which was not captured yet.
     ahead: Vec<Seen>,
-    /// Replies that have seen what is in the batch.
+    /// Replies that have seen a commit in the batch.
     by_batch: Vec<Seen>,
     /// Replies that wait for leadership to be confirmed, and then for an entry.
     by_round: BTreeMap<ReadId, Vec<(LogIndex, Held)>>,
-    /// By the entry to be committed; the number keeps replies for one entry in order.
+    /// Replies by the entry whose commit they await. The number keeps those for one entry in order.
     by_commit: BTreeMap<(LogIndex, u64), Held>,
     held_count: u64,
-    /// The last round that was sent. Each has a fresh id, so that no late answer to an earlier one
-    /// can count.
+    /// The last round that was sent. Each has a new id, so that a late response to an earlier one
+    /// cannot count.
     last_round: ReadId,
-    /// The round that was sent for the requests that are being taken, and whether it has confirmed
-    /// leadership already.
+    /// The round that was sent for the requests now being handled, and whether it has confirmed
+    /// leadership yet.
     round: Option<(ReadId, bool)>,
+    /// Requests whose sender and this node are a quorum in this term, until their replies are
+    /// released.
+    confirmed_by_sender: BTreeSet<RequestId>,
 }
 
 impl Gate {
@@ -85,7 +100,7 @@ impl Gate {
             && self.by_commit.is_empty()
     }
 
-    /// The requests that have written something and whose replies have not left.
+    /// The requests that have written something and whose replies are not released yet.
     pub(super) fn writers(&self) -> impl Iterator<Item = &RequestId> {
         self.written.keys()
     }
@@ -95,14 +110,14 @@ impl Gate {
         self.written.contains_key(&request)
     }
 
-    /// A commit of this request is in the batch.
+    /// Records that a commit of this request is in the batch.
     pub(crate) fn captured(&mut self, by: RequestId, database: DatabaseId, end: WalPosition) {
         let written = self.written.entry(by).or_default();
         written.ends.raise(database, end);
         written.first.get_or_insert((database, end));
     }
 
-    /// What this request asks for is in the log.
+    /// Records that an entry was proposed for this request.
     pub(super) fn proposed(&mut self, by: RequestId) {
         self.written.entry(by).or_default().is_in_log = true;
     }
@@ -117,8 +132,9 @@ impl Gate {
     }
 }
 
-/// The reply for an error which says that nothing was done, unless something was.
-fn denial(
+/// The reply for an error that means "no effect". If the request did have an effect, the reply
+/// reports an unknown outcome instead.
+fn rejection_reply(
     retries: &Retries,
     request: RequestId,
     has_written: bool,
@@ -128,58 +144,72 @@ fn denial(
         return Err(error);
     }
     match error.is_interrupt() && retries.id_of(request).is_some() {
-        // A retry would resume what was cancelled or has timed out.
+        // A retry would resume a request that was cancelled or has timed out.
         true => Ok(Reply::Expired),
         false => Err(Error::OutcomeUnknown),
     }
 }
 
-/// What the rest of the replica asks of the gate.
-impl Replica {
-    /// Answers a request with what no run has given.
-    pub(crate) fn answer(&mut self, request: RequestId, reply: Result<Reply, Error>, until: Until) {
+impl Clients {
+    /// Responds to a request with a reply that does not come from a run.
+    pub(crate) fn respond(
+        &mut self,
+        context: &mut Context,
+        request: RequestId,
+        reply: Result<Reply, Error>,
+        until: Until,
+    ) {
         let (index, needs_confirmation) = match until {
             Until::Now => (LogIndex::ZERO, false),
             Until::Confirmed => (LogIndex::ZERO, true),
-            Until::AllOfTheLog => (self.raft.last(), true),
+            Until::AllOfTheLog => (context.raft.last(), true),
             Until::Committed(index) => (index, false),
         };
-        if let Some(session) = self.clients.sessions.get_mut(&request.session) {
+        if let Some(session) = self.sessions.get_mut(&request.session) {
             session.held += 1;
+            if session.unpark(request) {
+                self.freed.push_back(request.session);
+            }
         }
         let held = Held {
             request,
             reply,
             confirms: None,
         };
-        self.hold(held, index, needs_confirmation);
+        self.hold(context, held, index, needs_confirmation);
     }
 
-    /// Answers a request with what its run has given. In the databases `ahead` the run has seen
-    /// more than was captured.
-    pub(super) fn answer_run(
+    /// Responds to a request with the result of its run.
+    pub(super) fn respond_to_run(
         &mut self,
-        request: RequestId,
-        reply: Result<Reply, Error>,
-        ahead: Vec<DatabaseId>,
-        needs_confirmation: bool,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        speculation: &Speculation,
+        run: RunReply,
     ) {
-        let session = self.clients.sessions.get_mut(&request.session);
+        let RunReply {
+            request,
+            reply,
+            ahead,
+            needs_confirmation,
+        } = run;
+        let session = self.sessions.get_mut(&request.session);
         let Some(session) = session.filter(|_| request.serial != INTERNAL_SERIAL) else {
-            self.clients.gate.written.remove(&request);
+            self.gate.written.remove(&request);
+            self.gate.confirmed_by_sender.remove(&request);
             return;
         };
-        let written = self.clients.gate.written.get(&request);
+        let written = self.gate.written.get(&request);
         let has_written = written.is_some();
         let reply = match reply {
-            // SQLite looks for an interrupt once more when it has carried a COMMIT out.
+            // SQLite checks for an interrupt once more after it has executed a COMMIT.
             Err(error) if error.denies_request() || error.is_interrupt() => {
-                denial(&self.clients.retries, request, has_written, error)
+                rejection_reply(&self.retries, request, has_written, error)
             }
             reply => reply,
         };
         session.held += 1;
-        let mut positions = session.standing.snapshots.clone();
+        let mut positions = session.connection_state.snapshots.clone();
         if let Some(written) = written {
             positions.raise_all(&written.ends);
         }
@@ -191,49 +221,54 @@ impl Replica {
             },
             positions,
             ahead,
-            // The entry of what the request has written confirms leadership too.
+            // The commit of the request's own entry confirms leadership too.
             needs_confirmation: needs_confirmation && !has_written,
         };
         match seen.ahead.is_empty() {
-            true => self.hold_seen(seen),
-            false => self.clients.gate.ahead.push(seen),
+            true => self.hold_seen(context, catalogue, speculation, seen),
+            false => self.gate.ahead.push(seen),
         }
     }
 
-    /// Ends a request early, or before it has begun, with an error that says that nothing was done.
-    /// If something was, its outcome is unknown.
-    pub(crate) fn refuse(&mut self, request: RequestId, error: Error) {
+    /// Ends a request early, or before it has begun, with an error that means "no effect". If it
+    /// did have an effect, its outcome is reported as unknown.
+    pub(crate) fn reject(&mut self, context: &mut Context, request: RequestId, error: Error) {
         if request.serial == INTERNAL_SERIAL {
-            self.clients.gate.written.remove(&request);
+            self.gate.written.remove(&request);
             return;
         }
         let until = match error {
-            // What ends the database may not be committed yet.
-            Error::DatabaseGone { .. } if self.serving => Until::AllOfTheLog,
+            // The entry that drops or replaces the database may not be committed yet.
+            Error::DatabaseGone { .. } if context.serving => Until::AllOfTheLog,
             _ => Until::Now,
         };
-        let has_written = self.clients.gate.has_written(request);
-        let reply = denial(&self.clients.retries, request, has_written, error);
-        self.answer(request, reply, until);
+        let has_written = self.gate.has_written(request);
+        let reply = rejection_reply(&self.retries, request, has_written, error);
+        self.respond(context, request, reply, until);
     }
 
-    /// A database ends: a commit in it that was not captured by now will be in no entry. Refuses
-    /// the requests whose replies have seen one.
-    pub(super) fn refuse_ahead_in(&mut self, database: DatabaseId, error: &Error) {
-        let ahead = &mut self.clients.gate.ahead;
+    /// Rejects the requests whose replies have seen an uncaptured commit in a database that is
+    /// being dropped or replaced. Such a commit will never be in an entry.
+    pub(super) fn reject_ahead_in(
+        &mut self,
+        context: &mut Context,
+        database: DatabaseId,
+        error: &Error,
+    ) {
+        let ahead = &mut self.gate.ahead;
         let waiting = ahead.extract_if(.., |seen| seen.ahead.contains(&database));
         for seen in waiting.collect::<Vec<_>>() {
-            self.refuse(seen.held.request, error.clone());
+            self.reject(context, seen.held.request, error.clone());
         }
     }
 
-    /// The batch will never be an entry, and no reply that waits will leave: refuses their
-    /// requests.
-    pub(super) fn refuse_held(&mut self, error: &Error) {
-        let gate = &mut self.clients.gate;
+    /// Rejects all requests whose replies wait, because the batch will never become an entry.
+    pub(super) fn reject_held(&mut self, context: &mut Context, error: &Error) {
+        let gate = &mut self.gate;
         let is_lost = |written: &Written| !written.is_in_log || mutation!(UnknownToldAsRefused);
         gate.written.retain(|_, written| !is_lost(written));
         gate.round = None;
+        gate.confirmed_by_sender.clear();
         let by_round = std::mem::take(&mut gate.by_round).into_values().flatten();
         let by_batch = std::mem::take(&mut gate.by_batch).into_iter();
         let mut held: Vec<_> = by_batch.map(|seen| seen.held).collect();
@@ -241,14 +276,21 @@ impl Replica {
         held.extend(by_round.map(|(_, held)| held));
         held.extend(gate.ahead.drain(..).map(|seen| seen.held));
         for held in held {
-            self.refuse(held.request, error.clone());
+            self.reject(context, held.request, error.clone());
         }
     }
 
-    /// Lets replies go on whose snapshots are captured up to `position`; all of them if there is
-    /// none, because the run that committed has ended.
-    pub(super) fn look_ahead_again(&mut self, database: DatabaseId, position: Option<WalPosition>) {
-        let ahead = &mut self.clients.gate.ahead;
+    /// Advances the replies whose snapshots are captured up to `position`. Without a position it
+    /// advances all of them, because the run that committed has ended.
+    pub(super) fn recheck_ahead(
+        &mut self,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        speculation: &Speculation,
+        database: DatabaseId,
+        position: Option<WalPosition>,
+    ) {
+        let ahead = &mut self.gate.ahead;
         for seen in ahead.iter_mut() {
             if position.is_none() || seen.positions.get(database) <= position {
                 seen.ahead.retain(|ahead| *ahead != database);
@@ -256,91 +298,111 @@ impl Replica {
         }
         let captured = ahead.extract_if(.., |seen| seen.ahead.is_empty());
         for seen in captured.collect::<Vec<_>>() {
-            self.hold_seen(seen);
+            self.hold_seen(context, catalogue, speculation, seen);
         }
     }
 
-    /// Something of the batch is in the log: what these databases had committed by then.
-    pub(crate) fn batch_sealed(&mut self, ends: &Positions) {
-        for written in self.clients.gate.written.values_mut() {
+    /// Records that the batch's commits up to `ends` are now in the log.
+    pub(crate) fn batch_sealed(
+        &mut self,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        speculation: &Speculation,
+        ends: &Positions,
+    ) {
+        for written in self.gate.written.values_mut() {
             let mut all = written.ends.iter().chain(written.first);
             written.is_in_log |= all.any(|(database, end)| ends.get(database) >= Some(end));
         }
-        for seen in std::mem::take(&mut self.clients.gate.by_batch) {
+        for seen in std::mem::take(&mut self.gate.by_batch) {
             match mutation!(AnsweredBeforeCommit) {
-                true => self.release(seen.held),
-                false => self.hold_seen(seen),
+                true => self.release(context, seen.held),
+                false => self.hold_seen(context, catalogue, speculation, seen),
             }
         }
     }
 
-    /// The commit index has reached `up_to`.
-    pub(crate) fn release_committed(&mut self, up_to: LogIndex) {
-        let waiting = self.clients.gate.by_commit.split_off(&(up_to.next(), 0));
-        for held in std::mem::replace(&mut self.clients.gate.by_commit, waiting).into_values() {
-            self.release(held);
+    /// Releases the replies that wait for entries up to `up_to`.
+    pub(crate) fn release_committed(&mut self, context: &mut Context, up_to: LogIndex) {
+        let waiting = self.gate.by_commit.split_off(&(up_to.next(), 0));
+        for held in std::mem::replace(&mut self.gate.by_commit, waiting).into_values() {
+            self.release(context, held);
         }
     }
 
-    /// Has leadership confirmed for requests that have arrived and may need it, before they are
-    /// run: until [`Replica::end_round`] what is taken are these. Returns whether a round is to be
-    /// sent.
-    pub(crate) fn begin_round(&mut self) -> bool {
-        let answers_alone =
-            self.config.raft.lease_ticks > 0 || self.raft.configuration().voter_count() == 1;
-        if answers_alone || !self.serving || self.raft.role() != Role::Leader {
+    /// Sends a round of heartbeats for the requests that have arrived, before they run. It covers
+    /// the requests that are handled until [`Clients::end_round`]. Returns whether it sent one.
+    pub(crate) fn begin_round(&mut self, context: &mut Context) -> bool {
+        let needs_no_round =
+            context.config.raft.lease_ticks > 0 || context.raft.configuration().voter_count() == 1;
+        if needs_no_round || !context.serving || context.raft.role() != Role::Leader {
             return false;
         }
-        self.send_round();
-        self.clients.gate.round = Some((self.clients.gate.last_round, false));
+        self.send_round(context);
+        self.gate.round = Some((self.gate.last_round, false));
         true
     }
 
-    /// What is taken from now on has come after the round was sent.
+    /// Records that the requests handled from now on arrived after the round was sent.
     pub(crate) fn end_round(&mut self) {
-        self.clients.gate.round = None;
+        self.gate.round = None;
     }
 
     /// Sends the round that replies wait for.
-    pub(crate) fn send_round(&mut self) {
-        let id = self.clients.gate.next_round();
-        self.clients.gate.last_round = id;
-        self.raft.step(ringlite_raft::Input::ReadIndex { id });
+    pub(crate) fn send_round(&mut self, context: &mut Context) {
+        let id = self.gate.next_round();
+        self.gate.last_round = id;
+        context.raft.step(ringlite_raft::Input::ReadIndex { id });
     }
 
-    /// A round has confirmed leadership.
-    pub(crate) fn round_confirmed(&mut self, id: ReadId) {
-        if let Some((round, is_confirmed)) = &mut self.clients.gate.round {
+    /// Advances the replies that wait for this round, which has confirmed leadership.
+    pub(crate) fn round_confirmed(&mut self, context: &mut Context, id: ReadId) {
+        if let Some((round, is_confirmed)) = &mut self.gate.round {
             *is_confirmed |= *round == id;
         }
-        for (index, held) in self.clients.gate.by_round.remove(&id).unwrap_or_default() {
-            self.hold(held, index, false);
+        for (index, held) in self.gate.by_round.remove(&id).unwrap_or_default() {
+            self.hold(context, held, index, false);
         }
     }
 
-    /// Whether clients wait for the answers to a round, and for nothing else.
-    pub fn awaits_round(&self) -> bool {
-        self.clients.gate.by_commit.is_empty() && !self.clients.gate.by_round.is_empty()
+    /// Handles an [`Input::Forwarded`](crate::Input::Forwarded).
+    pub(crate) fn forwarded(
+        &mut self,
+        context: &Context,
+        request: RequestId,
+        by: NodeId,
+        term: Term,
+    ) {
+        if context.serving && context.raft.is_confirmed_by(by, term) {
+            self.gate.confirmed_by_sender.insert(request);
+        }
     }
 
-    /// Whether the session is in a transaction whose snapshot needs no other confirmation.
+    pub(crate) fn is_confirmed_by_sender(&self, request: RequestId) -> bool {
+        self.gate.confirmed_by_sender.contains(&request)
+    }
+
+    pub(crate) fn awaits_round(&self) -> bool {
+        self.gate.by_commit.is_empty() && !self.gate.by_round.is_empty()
+    }
+
+    /// Whether the session is in a transaction whose snapshot needs no further confirmation.
     pub(crate) fn is_confirmed(&self, session: SessionId) -> bool {
-        let transaction = self
-            .clients
-            .sessions
-            .get(&session)
-            .and_then(|at| at.transaction);
+        let transaction = self.sessions.get(&session).and_then(|at| at.transaction);
         transaction.is_some_and(|at| at.is_confirmed)
     }
-}
 
-/// How a reply gets through.
-impl Replica {
-    /// Holds the reply of a run that has seen nothing but what was captured.
-    fn hold_seen(&mut self, seen: Seen) {
+    /// Holds the reply of a run that has seen only captured commits.
+    fn hold_seen(
+        &mut self,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        speculation: &Speculation,
+        seen: Seen,
+    ) {
         let contents = seen.positions.iter().map(|(database, position)| {
-            let is_in_batch = self.speculation.batch().changes(database);
-            let state = self.databases.catalogue().get(database);
+            let is_in_batch = speculation.batch().changes(database);
+            let state = catalogue.get(database);
             state.map_or(SnapshotContent::Committed, |state| {
                 state.content_of(position, is_in_batch)
             })
@@ -350,56 +412,64 @@ impl Replica {
             SnapshotContent::UpTo(index) => index,
             SnapshotContent::Batch => {
                 assert!(
-                    !self.speculation.batch().is_empty(),
-                    "a snapshot is of known commits"
+                    !speculation.batch().is_empty(),
+                    "a snapshot holds only known commits"
                 );
-                // The entry that it waits for will confirm leadership, too.
-                self.clients.gate.by_batch.push(Seen {
+                // The commit of the entry that it waits for confirms leadership too.
+                self.gate.by_batch.push(Seen {
                     needs_confirmation: false,
                     ..seen
                 });
                 return;
             }
         };
-        self.hold(seen.held, index, seen.needs_confirmation);
+        self.hold(context, seen.held, index, seen.needs_confirmation);
     }
 
-    /// Holds a reply until the entry `index` is committed, and leadership is confirmed if it needs
-    /// that.
-    fn hold(&mut self, held: Held, index: LogIndex, needs_confirmation: bool) {
-        let is_committed = index <= self.applied;
-        let needs_round = needs_confirmation && !(mutation!(ReadWithoutRound) && is_committed);
-        let round = match self.clients.gate.round {
+    /// Holds a reply until the entry `index` is committed and, if needed, leadership is confirmed.
+    fn hold(
+        &mut self,
+        context: &mut Context,
+        held: Held,
+        index: LogIndex,
+        needs_confirmation: bool,
+    ) {
+        let is_committed = index <= context.applied;
+        let needs_round = needs_confirmation
+            && !self.is_confirmed_by_sender(held.request)
+            && !(mutation!(ReadWithoutRound) && is_committed);
+        let round = match self.gate.round {
             Some((_, true)) => None,
             Some((sent, false)) => Some(sent),
-            None => Some(self.clients.gate.next_round()),
+            None => Some(self.gate.next_round()),
         };
         if let Some(round) = round.filter(|_| needs_round) {
             let index = match mutation!(UncommittedRead) {
                 true => LogIndex::ZERO,
                 false => index,
             };
-            let waiting = self.clients.gate.by_round.entry(round).or_default();
+            let waiting = self.gate.by_round.entry(round).or_default();
             waiting.push((index, held));
         } else if is_committed {
-            self.release(held);
+            self.release(context, held);
         } else {
-            self.clients.gate.held_count += 1;
-            let place = (index, self.clients.gate.held_count);
-            self.clients.gate.by_commit.insert(place, held);
+            self.gate.held_count += 1;
+            let place = (index, self.gate.held_count);
+            self.gate.by_commit.insert(place, held);
         }
     }
 
-    /// Lets a reply go: what it waited for has happened.
-    fn release(&mut self, held: Held) {
-        self.clients.gate.written.remove(&held.request);
-        self.clients.retries.released(held.request);
+    /// Releases a reply whose conditions are met.
+    fn release(&mut self, context: &mut Context, held: Held) {
+        self.gate.written.remove(&held.request);
+        self.gate.confirmed_by_sender.remove(&held.request);
+        self.retries.released(held.request);
         let mut transaction = TransactionState::None;
-        if let Some(session) = self.clients.sessions.get_mut(&held.request.session) {
-            session.released(held.confirms, self.now);
+        if let Some(session) = self.sessions.get_mut(&held.request.session) {
+            session.released(held.confirms, context.now);
             transaction = session.transaction_after(held.request);
         }
-        self.effects.push_back(Effect::Reply {
+        context.effects.push_back(Effect::Reply {
             request: held.request,
             reply: held.reply,
             transaction,

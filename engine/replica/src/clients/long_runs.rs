@@ -1,35 +1,37 @@
 //! Long-running statements, which continue on a worker thread while the other requests of their
 //! session wait.
 //!
-//! Such a run may commit at any moment, and what it commits is seen by others before the run's end
-//! is known. Three rules keep the gate right:
+//! Such a run may commit at any moment, and other sessions can see its commit before its end is
+//! reported. Three rules keep the gate correct:
 //!
-//! 1. A run that has begun to write counts as the holder of its databases' write locks until it has
-//!    come back, and no run begins to write while it is away. So whatever is captured meanwhile is
-//!    its own, whoever's run the capture came with.
-//! 2. Every capture goes into the batch before the reply that came with it goes to the gate.
+//! 1. A run that has begun to write holds its databases' write locks until it returns, and no run
+//!    begins to write while it is on a worker. So every commit that is captured meanwhile is the
+//!    holder's, even if another run returned the capture.
+//! 2. Every capture enters the batch before the reply that came with it reaches the gate.
 //! 3. A commit is visible a moment before it can be captured. A reply whose snapshot is ahead of
 //!    all captures waits for the next one.
 //!
-//! A session that has attached databases comes back to the core for the moment of each commit,
-//! which is captured there as a whole: no entry can hold a part of it.
+//! A session with attached databases returns to the event loop for each commit, which is captured
+//! there atomically, so that no entry holds only a part of it.
 
-use ringlite_raft::FormatLevel;
-use ringlite_vfs::Capture;
+use ringlite_vfs::WalPosition;
 
-use super::session::{LongRun, Session};
-use crate::databases::DatabaseState;
+use super::session::{LongRun, Session, Waiting};
+use super::{Admission, Clients};
+use crate::context::Context;
+use crate::databases::{Catalogue, DatabaseState};
 use crate::error::BusyReason;
 use crate::request::{Reply, RequestId, SessionId, StopReason, Work};
-use crate::{DatabaseId, DiskSpace, Effect, Error, Replica};
+use crate::speculation::Speculation;
+use crate::{DatabaseId, DiskSpace, Effect, Error};
 
-/// How long a reader may keep even a full WAL from being restarted, in ticks.
+/// How long a reader may block the checkpoint of even a full WAL, in ticks.
 const FULL_GRACE_TICKS: u64 = 100;
 
-/// How long a transaction of the program may do nothing while leadership waits to leave, in ticks.
-const HANDOVER_IDLE_TICKS: u64 = 2;
+/// How long an application's transaction may idle during a leadership transfer, in ticks.
+const TRANSFER_IDLE_TICKS: u64 = 2;
 
-fn stood_still() -> Error {
+fn idled_too_long() -> Error {
     Error::misuse(
         rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
         "the transaction idled too long while it held the write lock, and was rolled back to \
@@ -37,102 +39,74 @@ fn stood_still() -> Error {
     )
 }
 
-impl Replica {
-    /// A run has left the core.
-    pub(crate) fn left(&mut self, request: RequestId, writes: bool) {
-        let since_tick = self.now;
-        let Some(session) = self.clients.sessions.get_mut(&request.session) else {
+impl Clients {
+    /// Records that a run has moved to a worker.
+    pub(crate) fn moved_to_worker(&mut self, context: &Context, request: RequestId, writes: bool) {
+        let since_tick = context.now;
+        let Some(session) = self.sessions.get_mut(&request.session) else {
             return;
         };
-        let writes = writes && !(mutation!(LentNotWriting) && session.is_lent());
-        session.left(LongRun {
+        let writes = writes && !(mutation!(LentNotWriting) && session.is_borrowed());
+        session.moved_to_worker(LongRun {
             request,
             since_tick,
             writes,
         });
         let databases = session.databases.clone();
         if writes {
-            self.clients.queues.hold(request.session, &databases);
-        } else if !session.has_turn() {
-            // It may have been let go to write, and does not.
-            self.clients.queues.release(request.session, &databases);
+            self.queues.hold(request.session, &databases);
+        } else if !session.holds_lock() {
+            // It may have been given the write lock, and not have used it.
+            self.queues.release(request.session, &databases);
         }
     }
 
-    /// Takes the captures that the run of `finder` returned, or that were taken between runs.
-    pub(crate) fn all_captured(
-        &mut self,
-        captures: Vec<(DatabaseId, Capture)>,
-        finder: Option<RequestId>,
-    ) {
-        if captures.len() > 1 {
-            self.speculation.note_joint();
-        }
-        for (database, capture) in captures {
-            self.captured(database, capture, finder);
-        }
-    }
-
-    /// Takes what committed in a database, found by the run of `finder` or by nobody's.
-    pub(crate) fn captured(
-        &mut self,
-        database: DatabaseId,
-        mut capture: Capture,
-        finder: Option<RequestId>,
-    ) {
-        if self.format_level() < FormatLevel::WRITE_IDS {
-            capture.notes.clear();
-        }
-        let position = capture.commit_point.position;
-        // The sessions of a database have ended with it, and what they have sent is void.
-        let follows_sent = capture.follows_sent && self.databases.catalogue().is_lasting(database);
-        self.databases
-            .large
-            .captured(database, follows_sent, self.now);
-        self.speculation.add(database, capture);
-        self.look_ahead_again(database, Some(position));
-        let writer_away = || {
-            let holder = self.clients.queues.holder(database)?;
-            let long_run = self.clients.sessions.get(&holder)?.long_run()?;
-            Some(long_run.request)
-        };
-        if let Some(request) = writer_away().or(finder) {
-            self.clients.gate.captured(request, database, position);
-        }
-    }
-
-    /// Whether a run that is away may commit something, or one that has just been let go on.
-    pub(crate) fn may_commit_away(&self) -> bool {
-        let mut sessions = self.clients.sessions.values();
+    /// Whether a run may still commit something: a writer on a worker, or one that has just
+    /// resumed.
+    pub(crate) fn long_run_may_commit(&self) -> bool {
+        let mut sessions = self.sessions.values();
         let writes = |run: &LongRun| run.writes;
         let is_any = sessions.any(|session| session.long_run().is_some_and(writes));
-        let goes_on = |request: &RequestId| {
-            let session = self.clients.sessions.get(&request.session);
+        let continues = |request: &RequestId| {
+            let session = self.sessions.get(&request.session);
             session.is_some_and(Session::is_running)
         };
-        is_any || self.clients.gate.writers().any(goes_on)
+        is_any || self.gate.writers().any(continues)
     }
 
-    /// Takes connections back that threads of the program have and do not use, if others wait to
-    /// write, leadership waits to leave, or an operator says so.
-    pub(super) fn end_idle_lending(&mut self) {
-        for (_, id) in self.clients.queues.holders() {
-            let session = self.clients.sessions.get(&id);
-            let Some(session) = session.filter(|session| session.is_lent()) else {
+    /// Takes back borrowed connections that are idle, if other writers or a leadership transfer
+    /// wait for them, or an operator has cancelled their transaction.
+    pub(super) fn reclaim_idle_connections(
+        &self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+    ) {
+        for (_, id) in self.queues.holders() {
+            let session = self.sessions.get(&id);
+            let Some(session) = session.filter(|session| session.is_borrowed()) else {
                 continue;
             };
-            let (ticks, why) = if session.is_to_stop {
+            let (ticks, why) = if session.is_cancelled {
                 (0, Error::stopped_by_operator())
-            } else if self.is_handing_over() {
-                (HANDOVER_IDLE_TICKS, self.not_leader())
-            } else if session.transaction.is_none() || self.is_waited_for(&session.databases) {
-                // Where it has begun no transaction before, threads of the program wait among
-                // themselves.
-                (self.config.write_idle_ticks, stood_still())
+            } else if session.ending.is_begun() {
+                // The closure's caller has left. The stop may have come between two statements.
+                context.effects.push_back(Effect::StopRun {
+                    session: id,
+                    reason: StopReason::Interrupted,
+                });
+                (0, idled_too_long())
+            } else if admission.is_transferring() {
+                (TRANSFER_IDLE_TICKS, context.not_leader())
+            } else if session.transaction.is_none()
+                || self.is_waited_for(context, admission, &session.databases)
+            {
+                // If no transaction was open when the connection was borrowed, application threads
+                // wait for it among themselves, outside the write queue.
+                (context.config.write_idle_ticks, idled_too_long())
             } else {
                 continue;
             };
-            self.effects.push_back(Effect::EndIdle {
+            context.effects.push_back(Effect::EndIdle {
                 session: id,
                 ticks,
                 why,
@@ -140,157 +114,250 @@ impl Replica {
         }
     }
 
-    /// Keeps a request until its session is free for it; gives it back if it is.
-    pub(super) fn wait_for_session(&mut self, id: RequestId, work: Work) -> Option<Work> {
-        let waiting_max = self.config.write_queue_max;
-        let Some(session) = self.clients.sessions.get_mut(&id.session) else {
+    /// Queues a request while its session is busy. Returns the work if it can run now.
+    pub(super) fn wait_for_session(
+        &mut self,
+        context: &mut Context,
+        id: RequestId,
+        work: Work,
+    ) -> Option<Work> {
+        let waiting_max = context.config.write_queue_max;
+        let Some(session) = self.sessions.get_mut(&id.session) else {
             return Some(work);
         };
         if session.is_free_for(id, &work) {
             return Some(work);
         }
-        // What ends a transaction is not refused.
+        // A request that ends a transaction is never rejected.
         if session.waiting.len() >= waiting_max && !matches!(work, Work::Abandon(_)) {
-            self.refuse(id, Error::busy(BusyReason::SessionQueueFull));
+            self.reject(context, id, Error::busy(BusyReason::SessionQueueFull));
         } else {
-            session.waiting.push_back((id, work));
+            session.waiting.push_back(Waiting {
+                request: id,
+                work,
+                blocked_since: session.parked.map(|_| context.now),
+            });
         }
         None
     }
 
-    /// Stops what a session runs, and what it waits for the write lock with.
-    pub(crate) fn interrupt(&mut self, id: SessionId) {
-        let Some(session) = self.clients.sessions.get(&id) else {
+    /// Stops a session's run, and its requests that wait for the write lock.
+    pub(crate) fn interrupt(&mut self, context: &mut Context, id: SessionId) {
+        let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
         if session.long_run().is_some() {
-            self.effects.push_back(Effect::StopRun {
+            context.effects.push_back(Effect::StopRun {
                 session: id,
                 reason: StopReason::Interrupted,
             });
         }
-        for parked in self.clients.queues.withdraw(id) {
-            self.refuse_waiting(parked.request, Error::interrupted());
+        let blocked = session.take_blocked();
+        for parked in self.queues.withdraw(id) {
+            self.reject_waiting(context, parked.request, Error::interrupted());
+        }
+        for request in blocked {
+            self.reject(context, request, Error::interrupted());
         }
         // An earlier attempt may have committed, so the error must not deny that.
-        self.answer_retries(id, &Ok(Reply::Expired));
+        self.respond_to_retries(context, id, &Ok(Reply::Expired));
     }
 
-    /// An operator wants an end of what writes in a database; false if nothing does.
-    pub(crate) fn stop_writer(&mut self, database: DatabaseId) -> bool {
-        let holder = self.clients.queues.holder(database);
-        let Some(session) = holder.and_then(|id| self.clients.sessions.get_mut(&id)) else {
+    /// Handles an [`Input::ReadCancelled`](crate::Input::ReadCancelled).
+    pub(crate) fn cancel_read(&mut self, context: &mut Context, request: RequestId) {
+        let Some(session) = self.sessions.get_mut(&request.session) else {
+            return;
+        };
+        if session.long_run().is_some_and(|run| run.request == request) {
+            context.effects.push_back(Effect::StopRun {
+                session: request.session,
+                reason: StopReason::Interrupted,
+            });
+        } else if let Some(at) = session.waiting.iter().position(|at| at.request == request) {
+            session.waiting.remove(at);
+            self.reject(context, request, Error::interrupted());
+        }
+    }
+
+    /// Cancels the writer of a database for an operator. Returns false if there is none.
+    pub(crate) fn stop_writer(&mut self, context: &mut Context, database: DatabaseId) -> bool {
+        let holder = self.queues.holder(database);
+        holder.is_some_and(|id| self.stop_holder(context, id))
+    }
+
+    /// The sessions that hold write locks, once for each database.
+    pub(crate) fn lock_holders(&self) -> impl Iterator<Item = SessionId> {
+        self.queues.holders().map(|(_, id)| id)
+    }
+
+    /// Cancels a session's transaction for an operator. Returns false if it holds no write lock.
+    pub(crate) fn stop_holder(&mut self, context: &mut Context, id: SessionId) -> bool {
+        let is_holder = self.lock_holders().any(|holder| holder == id);
+        let Some(session) = self.sessions.get_mut(&id).filter(|_| is_holder) else {
             return false;
         };
-        session.is_to_stop = true;
-        self.stop_writers();
+        session.is_cancelled = true;
+        self.stop_writers(context);
         true
     }
 
-    /// Stops what those sessions run, and rolls their transactions back when they can be.
-    pub(super) fn stop_writers(&mut self) {
-        let holders: Vec<_> = self.clients.queues.holders().collect();
+    /// Stops the runs of cancelled sessions, and rolls back their transactions as soon as possible.
+    pub(super) fn stop_writers(&mut self, context: &mut Context) {
+        let holders: Vec<_> = self.queues.holders().collect();
         for (_, id) in holders {
-            let session = self.clients.sessions.get_mut(&id);
-            let Some(session) = session.filter(|session| session.is_to_stop) else {
+            let session = self.sessions.get_mut(&id);
+            let Some(session) = session.filter(|session| session.is_cancelled) else {
                 continue;
             };
             if session.long_run().is_some() {
-                self.effects.push_back(Effect::StopRun {
+                context.effects.push_back(Effect::StopRun {
                     session: id,
                     reason: StopReason::Operator,
                 });
             } else if session.held == 0 && !session.is_running() {
                 session.ending.end_transaction(Error::stopped_by_operator());
-                self.run_internally(id, Work::Abort);
+                self.run_internally(context, id, Work::Abort);
             }
         }
     }
 
-    /// A long run has come back, of a session that had these databases.
-    pub(super) fn after_long_run(&mut self, id: SessionId, databases: &[DatabaseId]) {
-        let session = self.clients.sessions.get(&id);
+    /// Handles the return of a long run, whose session had these databases.
+    pub(super) fn after_long_run(
+        &mut self,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        speculation: &Speculation,
+        id: SessionId,
+        databases: &[DatabaseId],
+    ) {
+        let session = self.sessions.get(&id);
         if session.is_some_and(|session| session.ending.is_begun()) {
-            self.wind_up_session(id);
+            self.end_session_safely(context, id);
         }
         for database in databases {
-            let holder = self.clients.queues.holder(*database);
-            let writer = holder.and_then(|holder| self.clients.sessions.get(&holder)?.long_run());
+            let holder = self.queues.holder(*database);
+            let writer = holder.and_then(|holder| self.sessions.get(&holder)?.long_run());
             if writer.is_none() {
-                self.look_ahead_again(*database, None);
+                self.recheck_ahead(context, catalogue, speculation, *database, None);
             }
         }
     }
 
-    /// Ends readers that have held their snapshot for too long while the WAL of their database has
-    /// to restart. It ends all readers once the WAL or the log has reached its limit.
-    pub(crate) fn expire_snapshots(&mut self) {
-        let is_exhausted = self.own_space() == DiskSpace::Exhausted;
-        let config = &self.config;
-        let ticks_left = |state: &DatabaseState| match state {
-            // They are in nobody's way.
-            _ if !state.is_blocked() => None,
+    /// Aborts readers that have held their snapshot for too long while their database's WAL needs a
+    /// checkpoint. Once the WAL or the log has reached its limit, all readers get only a short
+    /// grace period.
+    pub(crate) fn expire_snapshots(&mut self, context: &mut Context, catalogue: &Catalogue) {
+        let is_exhausted = context.disk_space == DiskSpace::Exhausted;
+        let config = &context.config;
+        let timeout = (config.snapshot_ticks, StopReason::SnapshotTooOld);
+        let grace = match FULL_GRACE_TICKS < config.snapshot_ticks {
+            true => (FULL_GRACE_TICKS, StopReason::BlocksCheckpoint),
+            false => timeout,
+        };
+        let limit_of = |state: &DatabaseState| match state.bytes_held_by_readers() {
             // Nothing is written until the checkpoint is done, so the WAL never reaches its limit.
-            _ if is_exhausted => Some(FULL_GRACE_TICKS),
-            _ if state.excess_bytes() >= config.wal_bytes_hard => Some(FULL_GRACE_TICKS),
-            _ if state.wal_bytes() >= config.wal_bytes_max => Some(config.snapshot_ticks),
+            _ if is_exhausted && state.is_blocked() => Some(grace),
+            bytes if bytes >= config.wal_bytes_hard => Some(grace),
+            bytes if bytes.max(state.bytes_blocked_by_readers()) >= config.wal_bytes_max => {
+                Some(timeout)
+            }
             _ => None,
         };
-        for (database, state) in self.databases.catalogue().iter() {
-            if let Some(ticks) = ticks_left(state) {
-                self.effects.push_back(Effect::EndReads { database, ticks });
+        for (database, state) in catalogue.iter() {
+            if let Some((ticks, reason)) = limit_of(state) {
+                context.effects.push_back(Effect::EndReads {
+                    database,
+                    ticks,
+                    reason,
+                });
             }
         }
         let mut idle = Vec::new();
-        for (id, session) in &self.clients.sessions {
+        for (id, session) in &self.sessions {
             let states = session.databases.iter();
-            let states = states.filter_map(|id| self.databases.catalogue().get(*id));
-            let Some(ticks) = states.filter_map(ticks_left).min() else {
+            let states = states.filter_map(|id| catalogue.get(*id));
+            let Some((ticks, reason)) = states.filter_map(limit_of).min_by_key(|it| it.0) else {
                 continue;
             };
-            let oldest = self.now.saturating_sub(ticks);
+            let oldest = context.now.saturating_sub(ticks);
             if let Some(long_run) = session.long_run() {
                 let since = session.snapshot_since_tick.unwrap_or(long_run.since_tick);
                 if !long_run.writes && since < oldest {
-                    self.effects.push_back(Effect::StopRun {
+                    context.effects.push_back(Effect::StopRun {
                         session: *id,
-                        reason: StopReason::SnapshotTooOld,
+                        reason,
                     });
                 }
-            } else if session
-                .snapshot_since_tick
-                .is_some_and(|since| since < oldest)
-                && !session.standing.has_write_lock
+            } else if session.snapshot_since_tick.is_some_and(|since| since < oldest)
+                && !session.connection_state.has_write_lock
                 && session.held == 0
-                // The end of what it waited for may have ended its transaction.
+                // The end of a transaction that it waited for may have ended its own.
                 && !session.is_running()
             {
-                idle.push(*id);
+                idle.push((*id, reason));
             }
         }
-        for id in idle {
-            // A write that waits is a part of the transaction, and its answer tells of the end.
-            let waiting = self.clients.queues.withdraw(id);
-            if waiting.is_empty()
-                && let Some(session) = self.clients.sessions.get_mut(&id)
-            {
-                session.ending.end_transaction(Error::snapshot_too_old());
-            }
-            self.run_internally(id, Work::Abort);
-            for parked in waiting {
-                self.refuse(parked.request, Error::snapshot_too_old());
-            }
+        for (id, reason) in idle {
+            self.end_idle_snapshot(context, id, reason);
         }
     }
 
-    /// Leadership is lost: the requests of long runs, whose results will not be told, and of what
-    /// waits for them.
+    /// Rolls back the read transaction of a session that is not running.
+    fn end_idle_snapshot(&mut self, context: &mut Context, id: SessionId, reason: StopReason) {
+        let error = match reason {
+            StopReason::BlocksCheckpoint => Error::snapshot_blocks_checkpoint(),
+            _ => Error::snapshot_too_old(),
+        };
+        // A waiting write belongs to the transaction, so its reply reports the rollback.
+        let parked = self.queues.withdraw(id).into_iter();
+        let mut waiting = Vec::from_iter(parked.map(|parked| parked.request));
+        waiting.extend(
+            self.sessions
+                .get_mut(&id)
+                .into_iter()
+                .flat_map(Session::take_blocked),
+        );
+        if waiting.is_empty()
+            && let Some(session) = self.sessions.get_mut(&id)
+        {
+            session.ending.end_transaction(error.clone());
+        }
+        self.run_internally(context, id, Work::Abort);
+        for request in waiting {
+            self.reject(context, request, error.clone());
+        }
+    }
+
+    /// After a loss of leadership: removes and returns the requests of long runs, whose results
+    /// will not be reported, and the requests that wait for them.
     pub(super) fn forget_long_runs(&mut self) -> Vec<RequestId> {
         let mut requests = Vec::new();
-        for session in self.clients.sessions.values_mut() {
-            requests.extend(session.waiting.drain(..).map(|(request, _)| request));
+        for session in self.sessions.values_mut() {
+            requests.extend(session.waiting.drain(..).map(|at| at.request));
             requests.extend(session.forget_long_run());
         }
         requests
+    }
+
+    /// Handles a commit that was just added to the batch: replies that have seen it advance, and
+    /// the gate attributes it to the long run that holds the write lock, or else to `finder`.
+    pub(crate) fn commit_captured(
+        &mut self,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        speculation: &Speculation,
+        database: DatabaseId,
+        position: WalPosition,
+        finder: Option<RequestId>,
+    ) {
+        self.recheck_ahead(context, catalogue, speculation, database, Some(position));
+        let long_writer = || {
+            let holder = self.queues.holder(database)?;
+            let long_run = self.sessions.get(&holder)?.long_run()?;
+            Some(long_run.request)
+        };
+        if let Some(request) = long_writer().or(finder) {
+            self.gate.captured(request, database, position);
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! Client sessions, write locks and responses.
 //!
-//! Other modules use the methods defined here to end sessions and to answer requests. They do not
-//! access sessions, queues or the gate.
+//! Other modules use the methods of [`Clients`] to end sessions and to respond to requests. They
+//! cannot access sessions, queues or the gate.
 
+mod admission;
 mod deferred_begin;
 mod follower_reads;
 mod gate;
@@ -18,18 +19,19 @@ mod write_queue;
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::DatabaseId;
-use crate::Replica;
+use crate::context::Context;
 use crate::request::{RequestId, SessionId, SessionOptions};
+pub(crate) use admission::Admission;
 use deferred_begin::WritePredictor;
 use follower_reads::FollowerReads;
 use gate::Gate;
 use retries::Retries;
-pub(crate) use serving::INTERNAL_SERIAL;
+pub(crate) use serving::{INTERNAL_SERIAL, internal_request};
 use session::Session;
 use termination::CloseReasons;
 use write_queue::WriteQueues;
 
-/// What a replica knows of its clients.
+/// The state of a replica's clients.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     sessions: BTreeMap<SessionId, Session>,
@@ -39,7 +41,7 @@ pub(crate) struct Clients {
     queues: WriteQueues,
     predictor: WritePredictor,
     gate: Gate,
-    follower_reads: FollowerReads,
+    pub(crate) follower_reads: FollowerReads,
     retries: Retries,
     /// Sessions whose run has ended while other requests waited for it.
     freed: VecDeque<SessionId>,
@@ -51,24 +53,29 @@ impl Clients {
         self.sessions.len()
     }
 
-    /// Whether a session has a database open, or has still to be told why it has none any more.
+    /// Whether a session has a database open, or has yet to be notified of why it was closed.
     pub(crate) fn has_session(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session) || self.close_reasons.has(session)
     }
 
-    /// Whether somebody holds the write lock of a database.
+    /// Whether a session holds the write lock of a database.
     pub(crate) fn is_writing_in(&self, database: DatabaseId) -> bool {
         self.queues.holder(database).is_some()
     }
 
-    /// Whether a session has a run that has left the core.
-    pub(crate) fn is_away(&self, session: SessionId) -> bool {
+    /// The databases that a session has open.
+    pub(crate) fn databases_of(&self, session: SessionId) -> &[DatabaseId] {
+        self.sessions.get(&session).map_or(&[], |it| &it.databases)
+    }
+
+    /// Whether a session has a run on another thread.
+    pub(crate) fn has_long_run(&self, session: SessionId) -> bool {
         let session = self.sessions.get(&session);
         session.is_some_and(|session| session.long_run().is_some())
     }
 
     /// Whether no reply waits.
-    pub(crate) fn are_answered(&self) -> bool {
+    pub(crate) fn holds_no_replies(&self) -> bool {
         self.gate.is_empty()
     }
 
@@ -77,35 +84,33 @@ impl Clients {
         self.gate.needs_round()
     }
 
-    /// What a request asks for is in the log.
+    /// Records that an entry was proposed for this request.
     pub(crate) fn proposed(&mut self, by: RequestId) {
         self.gate.proposed(by);
     }
 
-    /// Other databases have taken the place of all that there were.
+    /// Resets the write locks after a snapshot has replaced all databases.
     pub(crate) fn databases_replaced(&mut self) {
         self.queues = WriteQueues::default();
     }
-}
 
-impl Replica {
-    /// Checks what must hold of clients between two turns.
-    pub(crate) fn check_clients(&self) {
+    /// Checks the invariants that hold between two iterations.
+    pub(crate) fn check_clients(&self, context: &Context) {
         let Clients {
             sessions,
             queues,
             gate,
             opening,
             ..
-        } = &self.clients;
+        } = self;
         for (id, session) in sessions {
             let next = session.next_waiting();
-            assert!(next.is_none(), "a request of session {id} waits for nobody");
+            assert!(next.is_none(), "session {id} has a request that could run");
         }
         for (database, holder) in queues.holders() {
             let session = sessions.get(&holder);
             assert!(
-                session.is_some_and(Session::has_turn),
+                session.is_some_and(Session::holds_lock),
                 "{database}: session {holder} does not write"
             );
         }
@@ -118,22 +123,22 @@ impl Replica {
                 "session {id} may write in some of its databases only"
             );
         }
-        // While no reply waits, each of them is still at work.
+        // If no reply waits, each of these requests must still be running or queued.
         for request in gate.writers().filter(|_| gate.is_empty()) {
             let session = sessions.get(&request.session);
             let long_run = session.and_then(Session::long_run);
             assert!(
                 long_run.is_some_and(|run| run.request == *request) || queues.has(*request),
-                "{request:?} has an end, and what it has committed is kept"
+                "{request:?} has ended, but the gate still tracks its commits"
             );
         }
         let nothing = sessions.is_empty()
             && gate.is_empty()
             && gate.writers().next().is_none()
-            && self.clients.retries.is_empty()
+            && self.retries.is_empty()
             && opening.is_empty();
         assert!(
-            self.serving || nothing,
+            context.serving || nothing,
             "clients of an earlier leadership are left"
         );
     }

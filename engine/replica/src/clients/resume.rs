@@ -6,87 +6,121 @@
 
 use super::session::Session;
 use super::write_queue::{Parked, Ticket};
-use crate::request::{MayWrite, SessionId};
-use crate::{Effect, Replica};
+use super::{Admission, Clients};
+use crate::Effect;
+use crate::context::Context;
+use crate::request::{MayWrite, RequestId, SessionId};
+use crate::writes::WriteTable;
 
-impl Replica {
-    /// Lets one request go on that has waited and need wait no longer; false if there is none. To
-    /// be called until then before another request of a client is taken, which would else overtake
-    /// these.
-    pub(crate) fn resume(&mut self) -> bool {
-        if let Some(session) = self.clients.freed.pop_front() {
-            self.next_of_session(session);
-        } else if let Some((id, options, request)) = self.next_held_back() {
-            self.asked(id, options, request);
-        } else if let Some(position) = self.next_retry() {
-            self.resume_retry(position);
-        } else if let Some(ticket) = self.next_writer() {
-            self.resume_writer(ticket);
+impl Clients {
+    /// Resumes the requests of one session whose run has ended. Returns false if there is none.
+    pub(crate) fn resume_session(
+        &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+    ) -> bool {
+        let Some(session) = self.freed.pop_front() else {
+            return false;
+        };
+        self.next_of_session(context, admission, session);
+        true
+    }
+
+    /// Resumes one retry, or else one request that waits for the write lock. Returns false if none
+    /// can resume.
+    pub(crate) fn resume_write(
+        &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+        writes: &WriteTable,
+    ) -> bool {
+        if let Some(position) = self.next_retry(admission) {
+            self.resume_retry(context, admission, writes, position);
+        } else if let Some(ticket) = self.next_writer(context, admission) {
+            self.resume_writer(context, ticket);
         } else {
             return false;
         }
         true
     }
 
-    /// Whether [`Replica::resume`] has something to do.
-    pub(crate) fn can_resume(&self) -> bool {
-        let is_held_back = self.members.has_held_back();
-        !self.clients.freed.is_empty()
-            || is_held_back
-            || self.next_retry().is_some()
-            || self.next_writer().is_some()
+    /// Whether one of those two functions has work to do.
+    pub(crate) fn has_resumable(&self, context: &Context, admission: &Admission<'_>) -> bool {
+        !self.freed.is_empty()
+            || self.next_retry(admission).is_some()
+            || self.next_writer(context, admission).is_some()
     }
 
-    /// A run has ended: the next request that waited for the session goes on.
-    fn next_of_session(&mut self, id: SessionId) {
-        // One that is refused begins nothing, whose end would come here again.
-        while let Some(session) = self.clients.sessions.get_mut(&id)
+    /// Resumes the requests that have waited for a session's run to end.
+    fn next_of_session(&mut self, context: &mut Context, admission: &Admission<'_>, id: SessionId) {
+        // A rejected request starts no run whose end would lead back here, hence the loop.
+        while let Some(session) = self.sessions.get_mut(&id)
             && let Some(next) = session.next_waiting()
-            && let Some((request, work)) = session.waiting.remove(next)
+            && let Some(next) = session.waiting.remove(next)
         {
-            self.run(request, work);
+            session.resumed = next.blocked_since.map(|since| (next.request, since));
+            self.run(context, admission, next.request, next.work);
         }
     }
 
-    /// The writer that has waited longest, of those whose turn has come.
-    fn next_writer(&self) -> Option<Ticket> {
-        if self.clients.queues.is_empty() {
+    /// The writer that has waited longest, among those that can take the lock now.
+    fn next_writer(&self, context: &Context, admission: &Admission<'_>) -> Option<Ticket> {
+        if self.queues.is_empty() {
             return None;
         }
-        let has_room = self.has_room();
-        // Before leadership leaves, what is done in part comes to its end.
-        if !has_room && !self.is_handing_over() {
+        let has_capacity = admission.has_capacity(context);
+        // Partly committed requests must finish before leadership is transferred.
+        if !has_capacity && !admission.is_transferring() {
             return None;
         }
-        self.clients.queues.next(|parked| {
-            let may_run = has_room || self.clients.gate.has_written(parked.request);
-            may_run && self.can_run(parked)
+        self.queues.next(|parked| {
+            let may_run = has_capacity || self.gate.has_written(parked.request);
+            may_run && self.can_run(context, admission, parked)
         })
     }
 
-    fn resume_writer(&mut self, ticket: Ticket) {
-        let Some(parked) = self.clients.queues.admit(ticket) else {
+    fn resume_writer(&mut self, context: &mut Context, ticket: Ticket) {
+        let Some(parked) = self.queues.admit(ticket) else {
             return;
         };
-        if let Some(text) = parked.opens_with {
-            return self.turn_to_read(parked, text);
+        match parked.opens_with {
+            Some(text) => self.read_with_lock(context, parked, text),
+            None => self.run_parked(context, parked, MayWrite::Anywhere),
         }
-        if let Some(session) = self.clients.sessions.get_mut(&parked.request.session) {
+    }
+
+    /// Starts a request that has left the write queue.
+    pub(super) fn run_parked(
+        &mut self,
+        context: &mut Context,
+        parked: Parked,
+        may_write: MayWrite,
+    ) {
+        if let Some(session) = self.sessions.get_mut(&parked.request.session) {
+            session.unpark(parked.request);
+            session.dequeued = Some(parked.request);
             session.runs(&parked.work);
         }
-        self.effects.push_back(Effect::Run {
+        context.effects.push_back(Effect::Run {
             request: parked.request,
             work: parked.work,
-            may_write: MayWrite::Anywhere,
+            may_write,
         });
     }
 
-    /// Whether a request that waits for its turn could go on when that has come: its session is
-    /// free for it, and all of its databases have room.
-    fn can_run(&self, parked: &Parked) -> bool {
-        let session = self.clients.sessions.get(&parked.request.session);
+    /// Whether a request that is about to run comes from the write queue.
+    pub(crate) fn has_waited_for_lock(&self, request: RequestId) -> bool {
+        let session = self.sessions.get(&request.session);
+        session.is_some_and(|session| session.dequeued == Some(request))
+    }
+
+    /// Whether a queued request could run if it got the lock: its session is free, and all of its
+    /// databases have capacity.
+    fn can_run(&self, context: &Context, admission: &Admission<'_>, parked: &Parked) -> bool {
+        let session = self.sessions.get(&parked.request.session);
         let is_free = |session: &Session| session.is_free_for(parked.request, &parked.work);
         let mut databases = parked.databases.iter();
-        session.is_none_or(is_free) && databases.all(|database| self.has_room_in(*database))
+        session.is_none_or(is_free)
+            && databases.all(|database| admission.has_capacity_in(context, *database))
     }
 }

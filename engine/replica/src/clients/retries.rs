@@ -7,14 +7,15 @@
 //! - One of this term that has not arrived yet is fenced.
 //! - One that has arrived is awaited, and so is the commit of its records.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use bytes::Bytes;
-use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Role};
+use ringlite_raft::{FormatLevel, Role};
 
-use crate::request::{RecordedWork, Reply, RequestId, SessionId, Standing, Until, Work};
-use crate::writes::{Attempt, Lookup, Owner, Records, WriteId, WriteTag};
-use crate::{BusyReason, Error, Replica};
+use super::{Admission, Clients};
+use crate::context::Context;
+use crate::request::{ConnectionState, RecordedWork, Reply, RequestId, SessionId, Until, Work};
+use crate::writes::{Attempt, Lookup, Owner, WriteId, WriteTable, WriteTag};
+use crate::{BusyReason, Error};
 
 /// How many writers can be fenced in one term. Beyond that, retries report an unknown outcome.
 const FENCES_MAX: usize = 1 << 16;
@@ -22,7 +23,7 @@ const FENCES_MAX: usize = 1 << 16;
 /// The tagged requests of this leadership.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// The admitted attempts, until their replies leave.
+    /// The admitted attempts, until their replies are released.
     running: BTreeMap<RequestId, Running>,
     /// Sessions between two batches of rows of a tagged write, which commits when it ends.
     streaming: BTreeMap<SessionId, Owner>,
@@ -47,13 +48,13 @@ struct Waiting {
     deadline: u64,
     /// The request that was running the earlier attempt, if one was.
     earlier: Option<RequestId>,
-    /// The loan of a connection that may hold the earlier attempt. Its tags are not visible here
-    /// before they are captured.
-    loan: Option<RequestId>,
+    /// The request whose borrowed connection may hold the earlier attempt. Its tags are not visible
+    /// here before they are captured.
+    borrower: Option<RequestId>,
 }
 
 impl Retries {
-    /// The reply to a request leaves.
+    /// Records that the reply to a request was released.
     pub(super) fn released(&mut self, request: RequestId) {
         self.running.remove(&request);
     }
@@ -67,8 +68,8 @@ impl Retries {
     }
 
     /// A run of this request has ended.
-    pub(super) fn ran(&mut self, request: RequestId, standing: &Standing) {
-        if !standing.has_write_lock || standing.in_transaction {
+    pub(super) fn ran(&mut self, request: RequestId, connection_state: &ConnectionState) {
+        if !connection_state.has_write_lock || connection_state.in_transaction {
             self.streaming.remove(&request.session);
         } else if let Some(id) = self.id_of(request) {
             self.streaming.insert(request.session, id.owner);
@@ -79,15 +80,21 @@ impl Retries {
         self.streaming.remove(&session);
     }
 
-    /// Removes waiting attempts, by their session and deadline.
-    pub(super) fn withdraw(&mut self, is_meant: impl Fn(SessionId, u64) -> bool) -> Vec<RequestId> {
+    /// Removes waiting attempts, by their session.
+    pub(super) fn withdraw(&mut self, matches: impl Fn(SessionId) -> bool) -> Vec<RequestId> {
         let mut withdrawn = Vec::new();
         self.waiting.retain(|waiting| {
-            let is_meant = is_meant(waiting.request.session, waiting.deadline);
-            withdrawn.extend(is_meant.then_some(waiting.request));
-            !is_meant
+            let matches = matches(waiting.request.session);
+            withdrawn.extend(matches.then_some(waiting.request));
+            !matches
         });
         withdrawn
+    }
+
+    /// Removes a waiting attempt. Returns whether there was one.
+    pub(super) fn withdraw_request(&mut self, request: RequestId) -> bool {
+        let position = self.waiting.iter().position(|at| at.request == request);
+        position.and_then(|at| self.waiting.remove(at)).is_some()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -110,99 +117,118 @@ impl Retries {
     }
 }
 
-impl Replica {
-    /// Takes an attempt of a write at the serving leader.
-    pub(super) fn write_once(&mut self, request: RequestId, work: Work, tag: WriteTag) {
-        // Raft may have stepped down in this turn, and then already has the next term.
-        let raft = self.raft.status();
+impl Clients {
+    /// Handles an attempt of a write at the serving leader.
+    pub(crate) fn write_once(
+        &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+        writes: &WriteTable,
+        request: RequestId,
+        work: Work,
+        tag: WriteTag,
+    ) {
+        // Raft may have stepped down in this iteration, and then already has the next term.
+        let raft = context.raft.status();
         if raft.role != Role::Leader || (tag.term != raft.term && !mutation!(TagOfAnyTermRuns)) {
-            return self.refuse(request, Error::NotLeader { leader: None });
+            return self.reject(context, request, Error::NotLeader { leader: None });
         }
         let is_retry = tag.is_retry();
-        if self.format_level() < FormatLevel::WRITE_IDS {
+        if context.format_level() < FormatLevel::WRITE_IDS {
             return match (is_retry, tag.key) {
-                (true, _) => self.answer(request, Ok(Reply::Expired), Until::Now),
-                (false, Some(_)) => self.refuse(request, self.keys_unsupported()),
-                (false, None) => self.run(request, work),
+                (true, _) => self.respond(context, request, Ok(Reply::Expired), Until::Now),
+                (false, Some(_)) => {
+                    self.reject(context, request, keys_unsupported(context, admission));
+                }
+                (false, None) => self.run(context, admission, request, work),
             };
         }
         let needs_fence = is_retry && tag.shares_term && !mutation!(RetryDoesNotFence);
-        if needs_fence && !self.clients.retries.fence(&tag) {
-            return self.answer(request, Ok(Reply::Expired), Until::Now);
+        if needs_fence && !self.retries.fence(&tag) {
+            return self.respond(context, request, Ok(Reply::Expired), Until::Now);
         }
-        self.admit(Waiting {
-            request,
-            work,
-            tag,
-            deadline: self.now + self.config.write_wait_ticks,
-            earlier: None,
-            loan: needs_fence.then(|| self.loan_beside(request)).flatten(),
-        });
-    }
-
-    fn keys_unsupported(&self) -> Error {
-        if self.common_format_level() >= FormatLevel::WRITE_IDS {
-            return Error::busy(BusyReason::FormatLevelRising);
-        }
-        let what = format!(
-            "idempotency keys require format level {}, and the cluster is at level {}: upgrade and \
-             start all members, or send the request without a key",
-            FormatLevel::WRITE_IDS,
-            self.format_level()
+        self.admit(
+            context,
+            admission,
+            writes,
+            Waiting {
+                request,
+                work,
+                tag,
+                deadline: context.now + context.config.write_wait_ticks,
+                earlier: None,
+                borrower: needs_fence
+                    .then(|| self.borrower_of_lock(request))
+                    .flatten(),
+            },
+            self.retries.waiting.len(),
         );
-        Error::misuse(rusqlite::ffi::SQLITE_ERROR, what)
     }
 
-    /// The request whose lent connection holds the write lock of this request's database.
-    fn loan_beside(&self, request: RequestId) -> Option<RequestId> {
-        let database = self.clients.sessions.get(&request.session)?.databases[0];
-        let holder = self.clients.queues.holder(database)?;
-        let holder = self.clients.sessions.get(&holder)?;
-        Some(holder.long_run().filter(|_| holder.is_lent())?.request)
+    /// The request whose borrowed connection holds the write lock of this request's database.
+    fn borrower_of_lock(&self, request: RequestId) -> Option<RequestId> {
+        let database = self.sessions.get(&request.session)?.databases[0];
+        let holder = self.queues.holder(database)?;
+        let holder = self.sessions.get(&holder)?;
+        Some(holder.long_run().filter(|_| holder.is_borrowed())?.request)
     }
 
-    fn admit(&mut self, mut attempt: Waiting) {
+    /// Runs or looks up an attempt, unless it has to wait at this position in the queue.
+    fn admit(
+        &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+        writes: &WriteTable,
+        mut attempt: Waiting,
+        position: usize,
+    ) {
         let (request, tag, id) = (attempt.request, attempt.tag, attempt.tag.id());
-        if self.clients.retries.is_fenced(&tag) {
-            return self.answer(request, Ok(Reply::Expired), Until::Now);
+        if self.retries.is_fenced(&tag) {
+            return self.respond(context, request, Ok(Reply::Expired), Until::Now);
         }
         if tag.attempt == Attempt::First && tag.key.is_none() {
-            return self.run_recorded(request, attempt.work, id, None);
+            return self.run_recorded(context, admission, request, attempt.work, id, None);
         }
-        let mut running = self.clients.retries.running.iter();
+        let mut running = self.retries.running.iter();
         attempt.earlier = running.find(|(_, at)| at.id == id).map(|(at, _)| *at);
-        if self.must_wait(&attempt) && !mutation!(RetryOvertakes) {
-            if self.clients.retries.waiting.len() >= self.config.write_queue_max {
-                return self.refuse(request, earlier_attempt_runs());
+        let mut ahead = self.retries.waiting.range(..position);
+        let is_behind = ahead.any(|at| at.request.session == request.session);
+        if (is_behind || self.must_wait(admission, &attempt)) && !mutation!(RetryOvertakes) {
+            if self.retries.waiting.len() >= context.config.write_queue_max {
+                return self.reject(context, request, earlier_attempt_runs());
             }
-            return self.clients.retries.waiting.push_back(attempt);
+            return self.retries.waiting.insert(position, attempt);
         }
-        let progress = match (self.writes.lookup(id, tag.after), tag.attempt) {
+        let progress = match (writes.lookup(id, tag.after), tag.attempt) {
             (Lookup::Found(progress), _) => Some(progress.to_vec()),
             // A key that was evicted counts as new.
             (Lookup::Absent, Attempt::Retry) | (_, Attempt::First) => None,
             (Lookup::Absent, _) => {
-                return self.answer(request, Ok(Reply::NotCommitted), Until::Confirmed);
+                return self.respond(context, request, Ok(Reply::NotCommitted), Until::Confirmed);
             }
-            (Lookup::Expired, _) => return self.answer(request, Ok(Reply::Expired), Until::Now),
+            (Lookup::Expired, _) => {
+                return self.respond(context, request, Ok(Reply::Expired), Until::Now);
+            }
         };
-        self.run_recorded(request, attempt.work, id, progress);
+        self.run_recorded(context, admission, request, attempt.work, id, progress);
     }
 
-    fn must_wait(&self, attempt: &Waiting) -> bool {
-        let (retries, owner) = (&self.clients.retries, attempt.tag.id().owner);
-        let is_out = |loan: RequestId| {
-            let session = self.clients.sessions.get(&loan.session);
-            session.is_some_and(|at| at.long_run().is_some_and(|run| run.request == loan))
+    fn must_wait(&self, admission: &Admission<'_>, attempt: &Waiting) -> bool {
+        let (retries, owner) = (&self.retries, attempt.tag.id().owner);
+        let is_still_borrowed = |borrower: RequestId| {
+            let session = self.sessions.get(&borrower.session);
+            session.is_some_and(|at| at.long_run().is_some_and(|run| run.request == borrower))
         };
         (attempt.earlier).is_some_and(|earlier| retries.running.contains_key(&earlier))
-            || attempt.loan.is_some_and(is_out)
+            || attempt.borrower.is_some_and(is_still_borrowed)
             || retries.streaming.values().any(|at| *at == owner)
-            || self.speculation.has_record(owner)
+            || admission.has_uncommitted_record(owner)
     }
 
     fn run_recorded(
         &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
         request: RequestId,
         work: Work,
         id: WriteId,
@@ -210,10 +236,14 @@ impl Replica {
     ) {
         if !matches!(work, Work::Execute(_) | Work::Query { .. } | Work::Batch(_)) {
             let what = "only statements can have a write id";
-            return self.refuse(request, Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what));
+            return self.reject(
+                context,
+                request,
+                Error::misuse(rusqlite::ffi::SQLITE_MISUSE, what),
+            );
         }
         let is_resumed = progress.is_some();
-        let running = &mut self.clients.retries.running;
+        let running = &mut self.retries.running;
         running.insert(request, Running { id, is_resumed });
         let recorded = RecordedWork {
             work,
@@ -221,68 +251,77 @@ impl Replica {
             progress,
             has_changed_session: false,
         };
-        self.run(request, Work::Recorded(Box::new(recorded)));
+        self.run(
+            context,
+            admission,
+            request,
+            Work::Recorded(Box::new(recorded)),
+        );
     }
 
-    /// The position of the first waiting attempt whose earlier attempts are settled.
-    pub(super) fn next_retry(&self) -> Option<usize> {
-        let mut waiting = self.clients.retries.waiting.iter();
-        waiting.position(|attempt| !self.must_wait(attempt))
+    /// The position of the first waiting attempt whose earlier attempts are settled. Those of one
+    /// session stay in order.
+    pub(super) fn next_retry(&self, admission: &Admission<'_>) -> Option<usize> {
+        let mut sessions = BTreeSet::new();
+        self.retries.waiting.iter().position(|attempt| {
+            sessions.insert(attempt.request.session) && !self.must_wait(admission, attempt)
+        })
     }
 
-    pub(super) fn resume_retry(&mut self, position: usize) {
-        let Some(attempt) = self.clients.retries.waiting.remove(position) else {
+    pub(super) fn resume_retry(
+        &mut self,
+        context: &mut Context,
+        admission: &Admission<'_>,
+        writes: &WriteTable,
+        position: usize,
+    ) {
+        let Some(attempt) = self.retries.waiting.remove(position) else {
             return;
         };
-        match self.is_flushing() {
-            true => self.refuse(attempt.request, Error::Stopped),
-            false => self.admit(attempt),
+        match context.is_flushing {
+            true => self.reject(context, attempt.request, Error::Stopped),
+            false => self.admit(context, admission, writes, attempt, position),
         }
     }
 
     /// Ends the waiting attempts of a session.
-    pub(super) fn answer_retries(&mut self, session: SessionId, reply: &Result<Reply, Error>) {
-        for request in self.clients.retries.withdraw(|at, _| at == session) {
-            self.answer(request, reply.clone(), Until::Now);
+    pub(super) fn respond_to_retries(
+        &mut self,
+        context: &mut Context,
+        session: SessionId,
+        reply: &Result<Reply, Error>,
+    ) {
+        for request in self.retries.withdraw(|at| at == session) {
+            self.respond(context, request, reply.clone(), Until::Now);
         }
     }
 
-    /// Rejects the attempts that have waited for too long.
-    pub(super) fn expire_retries(&mut self) {
-        let now = self.now;
-        for request in self.clients.retries.withdraw(|_, deadline| deadline <= now) {
-            self.refuse(request, earlier_attempt_runs());
+    /// Rejects the attempts that have waited for too long, and those that must not overtake them.
+    pub(super) fn expire_retries(&mut self, context: &mut Context) {
+        let waiting = self.retries.waiting.iter();
+        let expired = waiting.filter(|attempt| attempt.deadline <= context.now);
+        let sessions: BTreeSet<_> = expired.map(|attempt| attempt.request.session).collect();
+        for request in self.retries.withdraw(|at| sessions.contains(&at)) {
+            self.reject(context, request, earlier_attempt_runs());
         }
     }
 
-    /// A tagged request is about to drop its database, which commits no pages. A record without
-    /// progress keeps a retry from dropping a later database of that name.
-    pub(super) fn record_deletion(&mut self, request: RequestId) {
-        let id = self.clients.retries.id_of(request);
-        let Some(id) = id.filter(|_| self.takes_proposals()) else {
-            return;
-        };
-        self.seal_batch();
-        let mut records = Records::default();
-        records.add(id, Vec::new());
-        let payload = self.with_records(self.raft.last().next(), Bytes::new(), records);
-        self.propose_all(vec![(EntryKind::Data, payload)]);
+    pub(crate) fn write_id_of(&self, request: RequestId) -> Option<WriteId> {
+        self.retries.id_of(request)
     }
+}
 
-    /// Starts the table of writes if the entry that raised the format level is applied.
-    pub(crate) fn start_write_table(&mut self) {
-        if self.writes.start_index().is_some() {
-            return;
-        }
-        let is_raised = |index: &LogIndex| {
-            let configuration = self.raft.configuration_at(*index);
-            configuration.is_some_and(|at| at.format_level() >= FormatLevel::WRITE_IDS)
-        };
-        let newest_first = (0..=self.applied.0).rev().map(LogIndex);
-        if let Some(index) = newest_first.take_while(is_raised).last() {
-            self.writes.start(index);
-        }
+fn keys_unsupported(context: &Context, admission: &Admission<'_>) -> Error {
+    if admission.level_of_all_members(context) >= FormatLevel::WRITE_IDS {
+        return Error::busy(BusyReason::FormatLevelRising);
     }
+    let what = format!(
+        "idempotency keys require format level {}, and the cluster is at level {}: upgrade and \
+             start all members, or send the request without a key",
+        FormatLevel::WRITE_IDS,
+        context.format_level()
+    );
+    Error::misuse(rusqlite::ffi::SQLITE_ERROR, what)
 }
 
 fn earlier_attempt_runs() -> Error {

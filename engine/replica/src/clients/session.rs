@@ -2,17 +2,19 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ringlite_syntax::statement_text::is_single_read;
+
 use super::select_text::SelectText;
 use super::termination::Termination;
 use crate::DatabaseId;
 use crate::request::{
-    RequestId, SessionOptions, Source, Standing, StatementId, TransactionState, Work,
+    ConnectionState, RequestId, SessionOptions, Source, StatementId, TransactionState, Work,
 };
 
-/// What a session runs, or is about to run.
+/// The work that a session runs, or is about to run.
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    /// Whether it makes the connection to the database.
+    /// Whether it opens the connection to the database.
     pub(super) connects: bool,
     /// Whether it may be more than one statement.
     is_script: bool,
@@ -20,10 +22,10 @@ pub(super) struct Run {
     rolls_back: bool,
     /// The SELECT that it prepares.
     prepares: Option<SelectText>,
-    /// Whether a thread of the program has the connection.
-    lends: bool,
-    /// Set when it has left the core.
-    pub(super) away: Option<LongRun>,
+    /// Whether an application thread has borrowed the connection.
+    is_borrowed: bool,
+    /// Set once it has moved to another thread.
+    pub(super) on_worker: Option<LongRun>,
 }
 
 impl Run {
@@ -31,47 +33,48 @@ impl Run {
         Self {
             connects: matches!(work, Work::Connect { .. }),
             is_script: may_be_script(work.unrecorded()),
-            lends: matches!(work, Work::Lend),
+            is_borrowed: matches!(work, Work::Borrow),
             rolls_back: matches!(work, Work::Abort | Work::Abandon(_)),
             prepares: match work {
                 Work::Prepare { sql, .. } => SelectText::of(sql),
                 _ => None,
             },
-            away: None,
+            on_worker: None,
         }
     }
 }
 
-/// The transaction that a session is in.
+/// A session's open transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transaction {
-    /// The request that has begun it.
+    /// The request that began it.
     begun_by: RequestId,
-    /// Whether that request goes on. While it waits for the write lock nobody else gets in there.
+    /// Whether that request is still in progress. While it waits for the write lock, no other
+    /// request may run in the transaction.
     is_beginning: bool,
     /// Whether leadership was confirmed since it took its snapshot.
     pub(super) is_confirmed: bool,
-    /// Its first statement, if that is a SELECT which did not tell whether it writes.
+    /// Its first statement, if that is a SELECT, which leaves open whether it writes.
     pub(super) opens_with: Option<SelectText>,
-    /// Whether it has its turn to write although it may have only read.
-    pub(super) keeps_turn: bool,
+    /// Whether it has reserved the write lock, although it may only have read.
+    pub(super) reserves_lock: bool,
     /// Whether it has held the write lock.
     has_written: bool,
 }
 
-/// What has ended with a run.
+/// The consequences of a finished run.
 pub(super) struct Ended {
     pub(super) run: Run,
-    /// Whether the transaction has ended that was open before.
+    /// Whether the transaction that was open before it has ended.
     pub(super) transaction: bool,
-    /// What the transaction began with, if it has written for the first time (true), or has ended
-    /// without (false).
-    pub(super) habit: Option<(SelectText, bool)>,
+    /// The transaction's first SELECT, if it has just written for the first time (true), or has
+    /// ended without a write (false).
+    pub(super) observation: Option<(SelectText, bool)>,
     /// Whether the run's snapshot needs a confirmation of leadership.
     pub(super) needs_confirmation: bool,
 }
 
-/// A run that left the core.
+/// A run that has moved to another thread.
 #[derive(Debug)]
 pub(super) struct LongRun {
     pub(super) request: RequestId,
@@ -80,28 +83,44 @@ pub(super) struct LongRun {
     pub(super) writes: bool,
 }
 
+/// A request that waits for its session.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    pub(super) request: RequestId,
+    pub(super) work: Work,
+    /// The tick of its arrival, if an earlier request was then waiting for the write lock.
+    pub(super) blocked_since: Option<u64>,
+}
+
 /// A session with an open database.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) options: SessionOptions,
     /// Its own database, and those that it has attached.
     pub(super) databases: Vec<DatabaseId>,
-    pub(super) standing: Standing,
+    pub(super) connection_state: ConnectionState,
     pub(super) transaction: Option<Transaction>,
-    /// Replies that wait at the gate.
+    /// The number of its replies that wait at the gate.
     pub(super) held: u32,
     pub(super) last_active_tick: u64,
-    /// Since when its connection has held a snapshot.
+    /// The tick at which its connection took its snapshot.
     pub(super) snapshot_since_tick: Option<u64>,
-    /// It runs one thing at a time.
+    /// A session has one run at a time.
     run: Option<Run>,
     /// Those of its prepared statements that are SELECTs.
     pub(super) selects: BTreeMap<StatementId, SelectText>,
-    /// The requests that wait for what it runs.
-    pub(super) waiting: VecDeque<(RequestId, Work)>,
+    /// The requests that wait for its run, or behind `parked`.
+    pub(super) waiting: VecDeque<Waiting>,
+    /// Its request that waits for the write lock. Later ones must not overtake it: a `COMMIT` or
+    /// `ROLLBACK` would end the transaction that it belongs to.
+    pub(super) parked: Option<RequestId>,
+    /// The last request that has left the write queue to run.
+    pub(super) dequeued: Option<RequestId>,
+    /// A request that has waited behind `parked`, and since when. That counts for its lock timeout.
+    pub(super) resumed: Option<(RequestId, u64)>,
     pub(super) ending: Termination,
-    /// An operator wants an end of what it writes now.
-    pub(super) is_to_stop: bool,
+    /// Whether an operator has cancelled its current write.
+    pub(super) is_cancelled: bool,
 }
 
 impl Session {
@@ -110,7 +129,7 @@ impl Session {
         Self {
             options,
             databases: vec![database],
-            standing: Standing::default(),
+            connection_state: ConnectionState::default(),
             transaction: None,
             held: 0,
             last_active_tick: now,
@@ -118,8 +137,11 @@ impl Session {
             run: Some(Run::of(&Work::Connect { database, options })),
             selects: BTreeMap::new(),
             waiting: VecDeque::new(),
+            parked: None,
+            dequeued: None,
+            resumed: None,
             ending: Termination::default(),
-            is_to_stop: false,
+            is_cancelled: false,
         }
     }
 
@@ -127,57 +149,88 @@ impl Session {
         self.run.is_some()
     }
 
-    /// What it runs, if that has left the core.
+    /// Its run, if that is on another thread.
     pub(super) fn long_run(&self) -> Option<&LongRun> {
-        self.run.as_ref()?.away.as_ref()
+        self.run.as_ref()?.on_worker.as_ref()
     }
 
-    /// Whether a thread of the program has its connection.
-    pub(super) fn is_lent(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.lends)
+    /// Whether an application thread has borrowed its connection.
+    pub(super) fn is_borrowed(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.is_borrowed)
     }
 
-    /// Nobody waits any more for what has left the core: its request.
+    /// Stops waiting for its long run, and returns that run's request.
     pub(super) fn forget_long_run(&mut self) -> Option<RequestId> {
-        Some(self.run.as_mut()?.away.take()?.request)
+        Some(self.run.as_mut()?.on_worker.take()?.request)
     }
 
-    /// Whether this request may run now. What abandons another one may when that might.
+    /// Whether this request may run now. [`Work::Abandon`] keeps its place behind the abandoned
+    /// request, unless that has already begun its transaction.
     pub(super) fn is_free_for(&self, request: RequestId, work: &Work) -> bool {
-        let request = match work {
-            Work::Abandon(abandoned) => *abandoned,
-            _ => request,
-        };
+        if matches!(work, Work::Abandon(abandoned) if self.was_begun_by(*abandoned)) {
+            return !self.is_running();
+        }
+        if self.parked.is_some_and(|parked| parked != request) && !self.may_overtake(work) {
+            return false;
+        }
         let is_taken = |at: Transaction| at.is_beginning && at.begun_by != request;
         !self.is_running() && !self.transaction.is_some_and(is_taken)
     }
 
-    /// The place of the first request that waits for the session and may run now.
-    pub(super) fn next_waiting(&self) -> Option<usize> {
-        let mut waiting = self.waiting.iter();
-        waiting.position(|(request, work)| self.is_free_for(*request, work))
+    /// Whether work need not wait behind a request that waits for the write lock.
+    fn may_overtake(&self, work: &Work) -> bool {
+        match work.unrecorded() {
+            Work::Continue | Work::Interrupt => true,
+            Work::Query {
+                source: Source::Text { sql, .. },
+                ..
+            } => self.transaction.is_none() && is_single_read(sql),
+            _ => false,
+        }
     }
 
-    /// Takes note of what is about to run.
+    /// Removes the requests that wait for the write lock behind another one.
+    pub(super) fn take_blocked(&mut self) -> Vec<RequestId> {
+        let mut blocked = Vec::new();
+        self.waiting.retain(|at| {
+            let is_blocked = self.parked.is_some() && !matches!(at.work, Work::Abandon(_));
+            blocked.extend(is_blocked.then_some(at.request));
+            !is_blocked
+        });
+        blocked
+    }
+
+    /// Records that a request no longer waits for the write lock. Returns whether others can run.
+    pub(super) fn unpark(&mut self, request: RequestId) -> bool {
+        self.parked.take_if(|parked| *parked == request).is_some() && !self.waiting.is_empty()
+    }
+
+    /// The position of the first waiting request that may run now.
+    pub(super) fn next_waiting(&self) -> Option<usize> {
+        let mut waiting = self.waiting.iter();
+        waiting.position(|at| self.is_free_for(at.request, &at.work))
+    }
+
+    /// Records the work that is about to run.
     pub(super) fn runs(&mut self, work: &Work) {
         self.run = Some(Run::of(work));
     }
 
-    /// What it runs has left the core.
-    pub(crate) fn left(&mut self, long_run: LongRun) {
-        self.run.get_or_insert_default().away = Some(long_run);
+    /// Records that its run has moved to another thread.
+    pub(crate) fn moved_to_worker(&mut self, long_run: LongRun) {
+        self.run.get_or_insert_default().on_worker = Some(long_run);
     }
 
-    /// Whether it writes, or keeps its turn to.
-    pub(super) fn has_turn(&self) -> bool {
+    /// Whether it writes, or has reserved the write lock.
+    pub(super) fn holds_lock(&self) -> bool {
         let writes = match self.long_run() {
             Some(long_run) => long_run.writes,
-            None => self.standing.has_write_lock,
+            None => self.connection_state.has_write_lock,
         };
-        writes || self.transaction.is_some_and(|at| at.keeps_turn)
+        writes || self.transaction.is_some_and(|at| at.reserves_lock)
     }
 
-    /// It has compiled a statement.
+    /// Records a statement that it has prepared.
     pub(super) fn prepared(&mut self, statement: StatementId) {
         match self.run.as_ref().and_then(|run| run.prepares) {
             Some(text) => self.selects.insert(statement, text),
@@ -185,63 +238,72 @@ impl Session {
         };
     }
 
-    /// Takes note of where its connection stands after a run of `request`, in which something of
-    /// its databases was committed or not.
+    /// Records the connection's state after a run of `request`. `has_committed` says whether the
+    /// run returned commits of its databases.
     pub(crate) fn ran(
         &mut self,
         request: RequestId,
-        standing: Standing,
+        connection_state: ConnectionState,
         has_committed: bool,
         now: u64,
     ) -> Ended {
         let run = self.run.take().unwrap_or_default();
-        let goes_on = standing.in_transaction && !standing.was_outside;
-        let writes = standing.has_write_lock || has_committed;
+        let continues = connection_state.in_transaction && !connection_state.was_outside;
+        let writes = connection_state.has_write_lock || has_committed;
         let mut before = self.transaction;
-        let mut habit = None;
+        let mut observation = None;
         if let Some(transaction) = &mut before {
-            transaction.is_confirmed &= !standing.is_renewed;
-            let is_told = transaction.has_written || goes_on && !writes;
+            transaction.is_confirmed &= !connection_state.is_renewed;
+            let is_observed = transaction.has_written || continues && !writes;
             transaction.has_written |= writes;
-            habit = transaction.opens_with.filter(|_| !is_told);
+            observation = transaction.opens_with.filter(|_| !is_observed);
         }
         let is_confirmed = before.is_some_and(|at| at.is_confirmed);
         let ended = Ended {
-            transaction: before.is_some() && !goes_on,
-            habit: habit.map(|text| (text, writes)),
-            // A script can end the transaction and begin another one, which has a snapshot of its
-            // own.
-            needs_confirmation: !is_confirmed || run.is_script,
+            transaction: before.is_some() && !continues,
+            observation: observation.map(|text| (text, writes)),
+            // A script that has ended the transaction may have read a newer snapshot afterwards.
+            needs_confirmation: !is_confirmed || run.is_script && !continues,
             run,
         };
-        let begun = standing.in_transaction.then_some(Transaction {
+        let begun = connection_state.in_transaction.then_some(Transaction {
             begun_by: request,
             is_beginning: true,
             is_confirmed: false,
             opens_with: None,
-            keeps_turn: false,
-            has_written: standing.has_write_lock,
+            reserves_lock: false,
+            has_written: connection_state.has_write_lock,
         });
-        self.transaction = before.filter(|_| goes_on).or(begun);
+        self.transaction = before.filter(|_| continues).or(begun);
         self.snapshot_since_tick = match self.snapshot_since_tick {
             Some(since)
-                if standing.has_snapshot && !ended.run.is_script && !standing.is_renewed =>
+                if connection_state.has_snapshot
+                    && !ended.run.is_script
+                    && !connection_state.is_renewed =>
             {
                 Some(since)
             }
-            _ => standing.has_snapshot.then_some(now),
+            _ => connection_state.has_snapshot.then_some(now),
         };
-        self.standing = standing;
-        self.is_to_stop &= self.has_turn();
+        self.connection_state = connection_state;
+        self.is_cancelled &= self.holds_lock();
         ended
     }
 
-    /// Whether this request has begun the open transaction.
+    /// Whether this request has begun the open transaction, or may still begin one.
+    pub(super) fn may_have_transaction(&self, request: RequestId) -> bool {
+        self.was_begun_by(request)
+            || self.is_running()
+            || self.parked == Some(request)
+            || self.waiting.iter().any(|at| at.request == request)
+    }
+
+    /// Whether this request began the open transaction.
     pub(super) fn was_begun_by(&self, request: RequestId) -> bool {
         self.transaction.is_some_and(|at| at.begun_by == request)
     }
 
-    /// What an answer to `request` tells of the transaction, if it leaves now.
+    /// The transaction state that a reply to `request` reports if it is released now.
     pub(super) fn transaction_after(&self, request: RequestId) -> TransactionState {
         let is_ending = self.run.as_ref().is_some_and(|run| run.rolls_back);
         match self.transaction.filter(|_| !is_ending) {
@@ -251,8 +313,8 @@ impl Session {
         }
     }
 
-    /// A request has ended. If it has begun the open transaction, others may go on in there: true
-    /// then.
+    /// Records the end of a request. Returns true if it began the open transaction, in which other
+    /// requests may then run.
     pub(super) fn request_ended(&mut self, request: RequestId) -> bool {
         match &mut self.transaction {
             Some(transaction) if transaction.begun_by == request => {
@@ -263,14 +325,16 @@ impl Session {
         }
     }
 
-    /// Who has begun the transaction that holds the snapshot of a reply given now.
+    /// The request that began the transaction which holds the current snapshot.
     pub(super) fn snapshot_begun_by(&self) -> Option<RequestId> {
-        let holder = self.transaction.filter(|_| self.standing.has_snapshot);
+        let holder = self
+            .transaction
+            .filter(|_| self.connection_state.has_snapshot);
         holder.map(|at| at.begun_by)
     }
 
-    /// A reply left the gate. It confirms leadership for the transaction that this request has
-    /// begun, if that is still open.
+    /// Records that the gate has released a reply. That confirms leadership for the transaction
+    /// that `confirms` began, if it is still open.
     pub(super) fn released(&mut self, confirms: Option<RequestId>, now: u64) {
         self.held = self.held.saturating_sub(1);
         self.last_active_tick = now;
@@ -282,8 +346,8 @@ impl Session {
     }
 }
 
-/// Whether `work` may be several statements. A semicolon in a literal or a comment counts as one
-/// between statements, which costs a confirmation and no more.
+/// Whether `work` may be several statements. A semicolon in a literal or a comment counts as a
+/// separator, which only costs an extra confirmation.
 fn may_be_script(work: &Work) -> bool {
     match work {
         Work::Execute(Source::Text { sql, from, .. }) => sql.get(*from..).is_none_or(|text| {

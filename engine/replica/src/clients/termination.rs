@@ -2,50 +2,52 @@
 
 use std::collections::BTreeMap;
 
+use super::Clients;
+use crate::context::Context;
 use crate::request::{RequestId, SessionId, StopReason, Work};
-use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica};
+use crate::{DatabaseEffect, DatabaseId, Effect, Error};
 
-/// How a session ends, or the transaction in it.
+/// Tracks why a session or its transaction is ending.
 #[derive(Debug, Default)]
 pub(super) struct Termination {
-    /// Why the open transaction was ended without being asked. In a session for one transaction,
-    /// why there is none any more.
+    /// Why the open transaction was ended without the client's request. In a session for one
+    /// transaction: why that is over.
     of_transaction: Option<Error>,
     /// Why the session itself ends.
     of_session: Option<Error>,
-    /// The session ends with the statement that it is in.
+    /// Whether the session ends as soon as its current statement does.
     is_begun: bool,
-    /// The client has left, so that nobody will hear of it.
-    is_deserted: bool,
+    /// Whether the client has left, so that no reason needs to be kept for it.
+    is_abandoned: bool,
 }
 
 impl Termination {
-    /// The open transaction was ended without being asked.
+    /// Records that the open transaction was ended without the client's request.
     pub(super) fn end_transaction(&mut self, why: Error) {
         self.of_transaction = Some(why);
     }
 
-    /// The one transaction of its session is over; the first reason counts.
+    /// Records that the session's only transaction is over. The first reason counts.
     pub(super) fn end_only_transaction(&mut self, why: impl FnOnce() -> Error) {
         self.of_transaction.get_or_insert_with(why);
     }
 
-    /// What the next request hears instead of an answer. In a session for one transaction every
-    /// later one hears it too.
-    pub(super) fn tell(&mut self, is_only_transaction: bool) -> Option<Error> {
+    /// The error that the next request gets instead of running. In a session for one transaction,
+    /// every later request gets it too.
+    pub(super) fn take_error(&mut self, is_only_transaction: bool) -> Option<Error> {
         match is_only_transaction {
             true => self.of_transaction.clone(),
             false => self.of_transaction.take(),
         }
     }
 
-    /// A database of the session is gone; the first one counts.
+    /// Records that one of the session's databases is gone. The first reason counts.
     pub(super) fn lose_database(&mut self, why: Error) {
         self.of_session.get_or_insert(why);
     }
 
-    /// The session's own database is gone, which is the next thing that its client hears, unless it
-    /// has still to hear of a doubt.
+    /// Records that the session's database is gone. Its client gets that error next, unless an
+    /// unknown outcome has yet to be reported.
     pub(super) fn end_with_database(&mut self, why: Error) {
         let why = match self.is_in_doubt() {
             true => Error::OutcomeUnknown,
@@ -55,9 +57,9 @@ impl Termination {
         self.of_session = Some(why);
     }
 
-    /// What was ended has committed something. Outside of a transaction SQLite commits a statement
-    /// that is ended between two of its rows: it was not rolled back, and must not be run again
-    /// without a look at the data.
+    /// Records that ending the statement has committed it. Outside a transaction, SQLite commits a
+    /// statement that is ended between two rows. It was not rolled back, so the client must check
+    /// the data before it retries.
     pub(super) fn has_committed(&mut self) {
         for why in [&mut self.of_transaction, &mut self.of_session] {
             if why.is_some() {
@@ -70,13 +72,13 @@ impl Termination {
         [&self.of_transaction, &self.of_session].contains(&&Some(Error::OutcomeUnknown))
     }
 
-    /// Whether the session ends as soon as the statement has that it is in.
+    /// Whether the session ends as soon as its current statement does.
     pub(super) fn is_begun(&self) -> bool {
         self.is_begun
     }
 }
 
-/// What clients have still to hear whose sessions have ended.
+/// The errors that have yet to be reported to the clients of ended sessions.
 #[derive(Debug, Default)]
 pub(super) struct CloseReasons(BTreeMap<SessionId, Error>);
 
@@ -85,157 +87,173 @@ impl CloseReasons {
         self.0.contains_key(&session)
     }
 
-    /// What the next request of a session hears instead of an answer.
-    pub(super) fn tell(&mut self, session: SessionId) -> Option<Error> {
+    /// Takes the error that the next request of a session gets.
+    pub(super) fn take_error(&mut self, session: SessionId) -> Option<Error> {
         self.0.remove(&session)
     }
 }
 
-/// What the other rooms ask.
-impl Replica {
-    /// Whatever a session asks next, this is what it hears.
-    pub(crate) fn leave_word(&mut self, session: SessionId, word: Error) {
-        self.clients.close_reasons.0.insert(session, word);
+impl Clients {
+    /// Sets the error that the next request of a session gets.
+    pub(crate) fn set_close_reason(&mut self, session: SessionId, reason: Error) {
+        self.close_reasons.0.insert(session, reason);
     }
 
-    /// Whether a session has still to be told why it has ended.
-    pub(crate) fn is_word_left(&self, session: SessionId) -> bool {
-        self.clients.close_reasons.has(session)
+    /// Whether a session has yet to be notified of why it ended.
+    pub(crate) fn has_close_reason(&self, session: SessionId) -> bool {
+        self.close_reasons.has(session)
     }
 
-    /// Ends every session on a database whose end is in the log. That is the next thing that each
-    /// is told, though not before it is committed.
-    pub(crate) fn end_sessions_of(&mut self, database: DatabaseId, error: &Error) {
-        let parked = self.clients.queues.remove(database).into_iter();
-        let mut unanswered: Vec<_> = parked.map(|parked| parked.request).collect();
-        self.refuse_ahead_in(database, error);
+    /// Ends every session on a database whose drop or replacement is in the log. Each gets `error`
+    /// next, but not before that entry is committed.
+    pub(crate) fn end_sessions_of(
+        &mut self,
+        context: &mut Context,
+        database: DatabaseId,
+        error: &Error,
+    ) {
+        let parked = self.queues.remove(database).into_iter();
+        let mut pending: Vec<_> = parked.map(|parked| parked.request).collect();
+        self.reject_ahead_in(context, database, error);
         let mut ended = Vec::new();
         let mut ending = Vec::new();
-        let sessions = self.clients.sessions.iter_mut();
+        let sessions = self.sessions.iter_mut();
         for (id, session) in sessions.filter(|(_, at)| at.databases.contains(&database)) {
-            unanswered.extend(session.waiting.drain(..).map(|(request, _)| request));
+            pending.extend(session.waiting.drain(..).map(|at| at.request));
             session.ending.end_with_database(error.clone());
             if session.databases.len() > 1 {
                 // It may hold the write locks of its other databases until its run has ended.
                 ending.push(*id);
                 continue;
             }
-            unanswered.extend(session.forget_long_run());
+            pending.extend(session.forget_long_run());
             ended.push(*id);
         }
-        for request in unanswered {
-            self.refuse(request, error.clone());
+        for request in pending {
+            self.reject(context, request, error.clone());
         }
         for id in ended {
-            self.end_session(id);
+            self.end_session(context, id);
         }
         for id in ending {
-            self.wind_up_session(id);
+            self.end_session_safely(context, id);
         }
     }
-}
 
-impl Replica {
-    /// A client has closed its session, or is gone.
-    pub(crate) fn close_session(&mut self, id: SessionId) {
-        // Whoever asked is most likely gone, but each request has one answer.
-        let mut unanswered = self.forget_held_back(id);
-        for waiting in self.clients.opening.values_mut() {
+    /// Rejects the requests of a closed session that have not reached it: `unanswered`, and those
+    /// that wait for a database or an earlier attempt. The caller has probably left, but every
+    /// request gets one reply.
+    pub(crate) fn reject_pending(
+        &mut self,
+        context: &mut Context,
+        id: SessionId,
+        mut pending: Vec<RequestId>,
+    ) {
+        for waiting in self.opening.values_mut() {
             let of_session = waiting.extract_if(.., |(request, _)| request.session == id);
-            unanswered.extend(of_session.map(|(request, _)| request));
+            pending.extend(of_session.map(|(request, _)| request));
         }
-        for request in unanswered {
-            self.refuse(request, Error::NoDatabaseOpened);
+        for request in pending {
+            self.reject(context, request, Error::NoDatabaseOpened);
         }
-        drop(self.clients.close_reasons.tell(id));
-        self.answer_retries(id, &Err(Error::NoDatabaseOpened));
-        self.abort_upload(id);
-        if let Some(session) = self.clients.sessions.get_mut(&id) {
-            session.ending.is_deserted = true;
-            self.wind_up_session(id);
-        }
+        drop(self.close_reasons.take_error(id));
+        self.respond_to_retries(context, id, &Err(Error::NoDatabaseOpened));
     }
 
-    /// Ends a session as soon as what it has committed is, or will be, in the batch.
-    pub(super) fn wind_up_session(&mut self, id: SessionId) {
-        let Some(session) = self.clients.sessions.get_mut(&id) else {
+    /// Ends a session as soon as all of its commits are sure to reach the batch.
+    pub(super) fn end_session_safely(&mut self, context: &mut Context, id: SessionId) {
+        let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
         if session.long_run().is_some() {
             session.ending.is_begun = true;
-            self.effects.push_back(Effect::StopRun {
+            context.effects.push_back(Effect::StopRun {
                 session: id,
                 reason: StopReason::Interrupted,
             });
             return;
         }
-        if session.standing.has_write_lock && !session.standing.in_transaction {
+        if session.connection_state.has_write_lock && !session.connection_state.in_transaction {
             // It is between two rows of a statement that writes, which SQLite commits when the
-            // connection ends. That commit has to get into the batch like every other one.
+            // connection is closed. That commit must reach the batch like any other.
             session.ending.is_begun = true;
-            self.run_internally(id, Work::Interrupt);
+            self.run_internally(context, id, Work::Interrupt);
         } else {
-            self.end_session(id);
+            self.end_session(context, id);
         }
     }
 
-    pub(super) fn end_session(&mut self, id: SessionId) {
-        let Some(closed) = self.clients.sessions.remove(&id) else {
+    pub(super) fn end_session(&mut self, context: &mut Context, id: SessionId) {
+        let Some(closed) = self.sessions.remove(&id) else {
             return;
         };
-        self.clients.retries.session_ended(id);
-        let unbegun = self.withdraw_runs(|session| session == id);
-        self.effects
+        self.retries.session_ended(id);
+        let unstarted = withdraw_runs(context, |session| session == id);
+        context
+            .effects
             .push_back(DatabaseEffect::CloseSession { session: id }.into());
-        let parked = self.clients.queues.withdraw(id).into_iter();
+        let parked = self.queues.withdraw(id).into_iter();
         let parked = parked.map(|parked| parked.request);
-        let waiting = closed.waiting.into_iter().map(|(request, _)| request);
+        let waiting = closed.waiting.into_iter().map(|at| at.request);
         let Termination {
-            of_session: word,
-            is_deserted,
+            of_session: reason,
+            is_abandoned,
             ..
         } = closed.ending;
-        for request in waiting.chain(parked).chain(unbegun) {
-            let error = word.clone();
-            self.refuse(request, error.unwrap_or(Error::NoDatabaseOpened));
+        for request in waiting.chain(parked).chain(unstarted) {
+            let error = reason.clone();
+            self.reject(context, request, error.unwrap_or(Error::NoDatabaseOpened));
         }
-        if let Some(word) = word.filter(|_| !is_deserted) {
-            self.leave_word(id, word);
+        if let Some(reason) = reason.filter(|_| !is_abandoned) {
+            self.set_close_reason(id, reason);
         }
-        self.clients.queues.release(id, &closed.databases);
+        self.queues.release(id, &closed.databases);
     }
 
-    /// Takes back the runs of sessions that are over: this step has let them go on, and they have
-    /// not begun. They must not: what they committed would find no session and no batch, and stay
-    /// in this node's databases alone. Returns the requests.
-    pub(super) fn withdraw_runs(&mut self, is_over: impl Fn(SessionId) -> bool) -> Vec<RequestId> {
-        let mut withdrawn = Vec::new();
-        self.effects.retain(|effect| match effect {
-            Effect::Run { request, .. } if is_over(request.session) => {
-                withdrawn.push(*request);
-                false
-            }
-            _ => true,
-        });
-        withdrawn
-    }
-
-    /// All sessions end with this node's leadership.
-    pub(crate) fn end_all_sessions(&mut self) {
-        // The ends of databases that are not committed may never be.
+    /// Ends all sessions after a loss of leadership.
+    pub(crate) fn end_all_sessions(&mut self, context: &mut Context) {
+        // A drop or replacement that is not committed yet may never be.
         let is_of_end = |error: &Error| matches!(error, Error::DatabaseGone { .. });
-        let close_reasons = &mut self.clients.close_reasons.0;
+        let close_reasons = &mut self.close_reasons.0;
         close_reasons.retain(|_, error| !is_of_end(error));
-        for (id, session) in std::mem::take(&mut self.clients.sessions) {
-            self.effects
+        for (id, session) in std::mem::take(&mut self.sessions) {
+            context
+                .effects
                 .push_back(DatabaseEffect::CloseSession { session: id }.into());
-            if session.ending.is_in_doubt() && !session.ending.is_deserted {
-                // Its next request must not be told that nothing was committed.
-                self.clients
-                    .close_reasons
-                    .0
-                    .insert(id, Error::OutcomeUnknown);
+            if session.ending.is_in_doubt() && !session.ending.is_abandoned {
+                // Its next request must not get an error which claims that nothing was committed.
+                self.close_reasons.0.insert(id, Error::OutcomeUnknown);
             }
         }
     }
+
+    /// Ends a session whose client has left.
+    pub(crate) fn abandon_session(&mut self, context: &mut Context, id: SessionId) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.ending.is_abandoned = true;
+            self.end_session_safely(context, id);
+        }
+    }
+
+    /// Takes the error that the next request of an ended session gets.
+    pub(crate) fn take_close_reason(&mut self, session: SessionId) -> Option<Error> {
+        self.close_reasons.take_error(session)
+    }
+}
+
+/// Removes the queued runs of ended sessions, and returns their requests. They must not start:
+/// their commits would have no session and reach no batch, and so exist only on this node.
+pub(super) fn withdraw_runs(
+    context: &mut Context,
+    is_over: impl Fn(SessionId) -> bool,
+) -> Vec<RequestId> {
+    let mut withdrawn = Vec::new();
+    context.effects.retain(|effect| match effect {
+        Effect::Run { request, .. } if is_over(request.session) => {
+            withdrawn.push(*request);
+            false
+        }
+        _ => true,
+    });
+    withdrawn
 }

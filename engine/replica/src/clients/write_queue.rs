@@ -1,9 +1,9 @@
 //! The write lock of each database, and the queue of sessions that wait for it.
 //!
-//! A session locks all of its databases or none: it joins all their queues at once, and proceeds
-//! when it is first in each. Each waiting request has a ticket, and queues are ordered by ticket.
-//! The lowest ticket thus never waits for another waiter, so sessions that attached databases in
-//! opposite orders cannot deadlock.
+//! A session locks all of its databases or none: it joins all their queues in one step, and
+//! proceeds when it is first in each. Each waiting request has a ticket, and queues are ordered by
+//! ticket. The lowest ticket thus never waits for another waiter, so sessions that attached
+//! databases in opposite orders cannot deadlock.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +11,7 @@ use super::select_text::SelectText;
 use crate::DatabaseId;
 use crate::request::{RequestId, SessionId, Work};
 
-/// The order in which requests have begun to wait.
+/// A number that orders requests by the start of their wait.
 pub(super) type Ticket = u64;
 
 /// A request that waits for write locks.
@@ -19,17 +19,17 @@ pub(super) type Ticket = u64;
 pub(super) struct Parked {
     pub(super) request: RequestId,
     pub(super) work: Work,
-    /// The tick at which it has waited long enough.
+    /// The tick at which it times out.
     pub(super) deadline: u64,
     /// Its session's busy timeout.
     pub(super) wait_ticks: u64,
     /// The databases of its session.
     pub(super) databases: Vec<DatabaseId>,
-    /// Its text, if it is to read first, and need not wait as long as a writer.
+    /// Its text, if it is a transaction's first SELECT, which need not wait as long as a writer.
     pub(super) opens_with: Option<SelectText>,
 }
 
-/// Who writes in one database, and who waits.
+/// The holder of one database's write lock, and the requests that wait for it.
 #[derive(Debug, Default)]
 struct WriteQueue {
     holder: Option<SessionId>,
@@ -45,7 +45,7 @@ pub(super) struct WriteQueues {
 }
 
 impl WriteQueues {
-    /// Whether `session` may write in these databases without overtaking anyone.
+    /// Whether `session` may write in these databases without overtaking another request.
     pub(super) fn admits(&self, session: SessionId, databases: &[DatabaseId]) -> bool {
         databases.iter().all(|database| {
             self.queues.get(database).is_none_or(|queue| {
@@ -55,25 +55,25 @@ impl WriteQueues {
         })
     }
 
-    /// Who holds the write lock of a database, or its place for the length of a run.
+    /// The session that holds the write lock of a database, or has it reserved for one run.
     pub(super) fn holder(&self, database: DatabaseId) -> Option<SessionId> {
         self.queues.get(&database)?.holder
     }
 
-    /// All databases that are held, and by whom.
+    /// All locked databases, with their holders.
     pub(super) fn holders(&self) -> impl Iterator<Item = (DatabaseId, SessionId)> {
         let queues = self.queues.iter();
         queues.filter_map(|(database, queue)| Some((*database, queue.holder?)))
     }
 
-    /// `session` holds its places in the queues of these databases.
+    /// Makes `session` the holder of these databases' locks.
     pub(super) fn hold(&mut self, session: SessionId, databases: &[DatabaseId]) {
         for database in databases {
             self.queues.entry(*database).or_default().holder = Some(session);
         }
     }
 
-    /// `session` gives its places back, where it has any.
+    /// Releases the locks of these databases that `session` holds.
     pub(super) fn release(&mut self, session: SessionId, databases: &[DatabaseId]) {
         for database in databases {
             if let Some(queue) = self.queues.get_mut(database)
@@ -90,7 +90,7 @@ impl WriteQueues {
         queues.map(|queue| queue.waiting.len()).max().unwrap_or(0)
     }
 
-    /// Queues a request behind the others.
+    /// Adds a request to the end of its queues.
     pub(super) fn park(&mut self, parked: Parked) {
         self.tickets += 1;
         for database in &parked.databases {
@@ -100,8 +100,8 @@ impl WriteQueues {
         self.parked.insert(self.tickets, parked);
     }
 
-    /// The request that has waited longest, of those whose session `can_run`, that are the next
-    /// ones in all of their queues, and whose databases nobody holds.
+    /// The request that has waited longest, among those that `can_run`, are first in all of their
+    /// queues, and whose databases are unlocked.
     pub(super) fn next(&self, can_run: impl Fn(&Parked) -> bool) -> Option<Ticket> {
         let is_next = |ticket: &Ticket| {
             let is_free = |id: &DatabaseId| {
@@ -116,7 +116,7 @@ impl WriteQueues {
         first.filter(is_next).min()
     }
 
-    /// A request goes on. Its session counts as the holder until its run has shown whether it is.
+    /// Dequeues a request. Its session counts as the holder until its run shows whether it writes.
     pub(super) fn admit(&mut self, ticket: Ticket) -> Option<Parked> {
         let parked = self.take(ticket)?;
         self.hold(parked.request.session, &parked.databases);
@@ -130,7 +130,7 @@ impl WriteQueues {
             .copied()
     }
 
-    /// Whether nobody waits.
+    /// Whether no request waits.
     pub(super) fn is_empty(&self) -> bool {
         self.parked.is_empty()
     }
@@ -158,7 +158,7 @@ impl WriteQueues {
         tickets.filter_map(|ticket| self.take(ticket)).collect()
     }
 
-    /// Takes out the requests of which this is true.
+    /// Removes the requests for which `wanted` returns true.
     pub(super) fn take_if(&mut self, wanted: impl Fn(&Parked) -> Option<bool>) -> Vec<Parked> {
         let waiting = self.parked.iter();
         let wanted = waiting.filter(|(_, parked)| wanted(parked) == Some(true));
@@ -166,7 +166,7 @@ impl WriteQueues {
         self.take_all(wanted)
     }
 
-    /// Takes out the requests whose deadline has passed.
+    /// Removes the requests whose deadline has passed.
     pub(super) fn expired(&mut self, now: u64) -> Vec<Parked> {
         self.take_if(|parked| Some(parked.deadline <= now))
     }
@@ -178,7 +178,7 @@ impl WriteQueues {
         queues.map(|(database, _)| *database).collect()
     }
 
-    /// Those that wait for a database may do so until `deadline`.
+    /// Extends the deadlines of the requests that wait for a database to at least `deadline`.
     pub(super) fn postpone(&mut self, database: DatabaseId, deadline: u64) {
         let waiting = self.parked.values_mut();
         for parked in waiting.filter(|parked| parked.databases.contains(&database)) {
@@ -186,7 +186,7 @@ impl WriteQueues {
         }
     }
 
-    /// The requests that `session` waits with, which wait no longer.
+    /// Removes the waiting requests of a session.
     pub(super) fn withdraw(&mut self, session: SessionId) -> Vec<Parked> {
         let waiting = self.parked.iter();
         let own = waiting.filter(|(_, parked)| parked.request.session == session);
@@ -194,20 +194,20 @@ impl WriteQueues {
         self.take_all(own)
     }
 
-    /// The same for a single request.
+    /// Removes a single waiting request.
     pub(super) fn withdraw_request(&mut self, request: RequestId) -> Option<Parked> {
         let mut waiting = self.parked.iter();
         let (ticket, _) = waiting.find(|(_, parked)| parked.request == request)?;
         self.take(*ticket)
     }
 
-    /// A database ends: these requests have waited for it in vain.
+    /// Removes the queue of a dropped database, and returns its requests.
     pub(super) fn remove(&mut self, database: DatabaseId) -> Vec<Parked> {
         let queue = self.queues.remove(&database).unwrap_or_default();
         self.take_all(queue.waiting.into())
     }
 
-    /// Leadership is lost: nobody holds a lock, and these have waited in vain.
+    /// Releases all locks after a loss of leadership, and returns the waiting requests.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Parked> + use<> {
         self.queues.clear();
         std::mem::take(&mut self.parked).into_values()
@@ -244,14 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn places_are_taken_in_all_queues_or_in_none() {
+    fn a_session_locks_all_its_databases_or_none() {
         let mut queues = WriteQueues::default();
         let one = SessionId(1);
         queues.hold(one, &[B]);
         park(&mut queues, 2, &[A, B]);
         assert!(next(&mut queues).is_none());
         assert_eq!(queues.holder(A), None);
-        // It is not overtaken in the queue that is free.
+        // No other session overtakes it in the queue that is free.
         assert!(!queues.admits(SessionId(3), &[A]));
         assert!(queues.admits(SessionId(3), &[C]));
         queues.release(one, &[A, B]);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn opposite_orders_make_way_for_each_other() {
+    fn opposite_orders_do_not_deadlock() {
         let mut queues = WriteQueues::default();
         queues.hold(SessionId(1), &[A, B, C]);
         park(&mut queues, 2, &[A, B]);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_gives_its_place_in_each_queue_back() {
+    fn a_removed_request_leaves_every_queue() {
         let mut queues = WriteQueues::default();
         for session in 1..=4 {
             park(&mut queues, session, &[A, B]);

@@ -17,19 +17,18 @@ pub(crate) struct DatabaseState {
     pub(super) name: String,
     /// Known once the runtime has opened the file.
     pub(super) page_size: PageSize,
-    /// The first entry that is needed to make it again. `None` if a manifest or a snapshot brought
-    /// it: the log here need not reach so far back.
+    /// The first entry that is needed to recreate it. `None` if it came from a manifest or a
+    /// snapshot, in which case this node's log may not reach that far back.
     pub(super) made_from: Option<LogIndex>,
-    /// How far its file has got.
+    /// The checkpoint progress of its file.
     pub(super) file: FileState,
     /// The state at the commit index; unknown until the runtime has opened the file.
     pub(super) committed: Option<CommitPoint>,
-    /// Where each entry of this leadership that touched the database leaves it, by index; all of
-    /// them are above the commit index.
+    /// The state after each uncommitted entry of this leader that changes the database, by index.
     in_flight: VecDeque<(LogIndex, CommitPoint)>,
 }
 
-/// What a reader's snapshot contains that is not committed yet; the more, the greater.
+/// The uncommitted data in a read snapshot. A greater value contains more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SnapshotContent {
     /// Only committed entries.
@@ -41,11 +40,12 @@ pub(crate) enum SnapshotContent {
 }
 
 impl DatabaseState {
-    /// Which entries a snapshot at `position` contains. `is_in_batch` says whether the batch
+    /// The entries that a snapshot at `position` contains. `is_in_batch` says whether the batch
     /// changes the database.
     ///
-    /// A roll-back gives the live state a position of a new generation, above `committed`, with
-    /// nothing in between: so what is above all that is known is not for that in the batch.
+    /// A rollback or a WAL restart gives the live state a position in a new generation, above all
+    /// known ones but with the same contents. So such a position does not imply that it is in the
+    /// batch.
     pub(crate) fn content_of(&self, position: WalPosition, is_in_batch: bool) -> SnapshotContent {
         let committed = self.committed.as_ref().map(|point| point.position);
         if committed.is_some_and(|committed| position <= committed) {
@@ -79,8 +79,8 @@ impl DatabaseState {
         self.in_flight.push_back((index, end));
     }
 
-    /// The commit index has reached `up_to`: the newest entry at or below it is the new base.
-    /// Returns where it leaves the database, if there is one.
+    /// Advances to the commit index `up_to`. Returns the state after the newest entry that this
+    /// commits, if there is one.
     pub(super) fn commit(
         &mut self,
         up_to: LogIndex,
@@ -98,8 +98,8 @@ impl DatabaseState {
         newest
     }
 
-    /// The entry `index` is committed, and leaves the database at `end`. It is large if the file
-    /// has to take `large_bytes` for it, or to give them back.
+    /// Records that the committed entry `index` leaves the database at `end`. The entry is large if
+    /// it makes the file write or free at least `large_bytes`.
     pub(super) fn entry_committed(
         &mut self,
         index: LogIndex,
@@ -108,48 +108,63 @@ impl DatabaseState {
         large_bytes: u64,
     ) {
         let before = self.committed.replace(end).unwrap_or(end);
-        let frames = end.position.frame.saturating_sub(before.position.frame);
+        let frames = end.total_frames().saturating_sub(before.total_frames());
         let freed_pages = before.page_count().saturating_sub(end.page_count());
-        if self.bytes_of(frames.max(freed_pages)) >= large_bytes {
+        if self.bytes_of(frames.max(freed_pages.into())) >= large_bytes {
             self.file.large_committed(index, frames);
         }
         self.file.committed(index, end, now);
     }
 
-    /// The bytes of so many of its pages.
-    pub(super) fn bytes_of(&self, pages: u32) -> u64 {
-        u64::from(pages) * u64::from(self.page_size.bytes())
+    /// The size of this many of its pages.
+    pub(super) fn bytes_of(&self, pages: u64) -> u64 {
+        pages * u64::from(self.page_size.bytes())
     }
 
     pub(super) fn has_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
     }
 
-    /// How large it is at the commit index.
+    /// Its size at the commit index.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes_of(self.committed.map_or(0, |end| end.page_count()))
+        self.bytes_of(self.committed.map_or(0, |end| end.page_count().into()))
     }
 
-    /// The bytes of the frames in its WAL, pruned or not, without those of the batch.
-    pub(crate) fn wal_bytes(&self) -> u64 {
-        let in_flight = self.in_flight.back().map(|(_, end)| *end);
-        let newest = in_flight.or(self.committed);
-        self.bytes_of(newest.map_or(0, |end| end.position.frame))
+    /// The last frame of the entries in the log, as counted by [`CommitPoint::total_frames`].
+    pub(super) fn total_frames(&self) -> u64 {
+        self.logged().map_or(0, |end| end.total_frames())
     }
 
-    /// The same without the frames that were pruned.
+    /// The bytes of its frames that are neither checkpointed nor pruned, without those of the
+    /// batch.
     pub(super) fn retained_bytes(&self) -> u64 {
-        let dropped_bytes = self.bytes_of(self.file.pruned.dropped);
-        self.wal_bytes().saturating_sub(dropped_bytes)
+        let released = self.file.retention.released_frames;
+        self.bytes_of(self.total_frames().saturating_sub(released))
     }
 
-    /// The same without the first large transaction: one is no reason to hold anybody back.
-    pub(crate) fn excess_bytes(&self) -> u64 {
-        let large_bytes = self.bytes_of(self.file.first_large_frames);
+    /// The same without the first large transaction, since a single one is no reason to block
+    /// writers.
+    pub(super) fn excess_bytes(&self) -> u64 {
+        let large_bytes = self.bytes_of(self.file.first_large_frames());
         self.retained_bytes().saturating_sub(large_bytes)
     }
 
-    /// Whether readers keep its WAL from being begun anew.
+    /// The bytes of its frames that are not checkpointed, pruned or not.
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.bytes_of(self.total_frames().saturating_sub(self.file.written_frames))
+    }
+
+    /// The memory that its readers keep in use, by blocking a checkpoint or a WAL restart.
+    pub(crate) fn bytes_held_by_readers(&self) -> u64 {
+        u64::from(self.is_blocked()) * self.excess_bytes() + self.index_bytes_held_by_readers()
+    }
+
+    /// The bytes of frames that its readers keep from being checkpointed, and so in the log.
+    pub(crate) fn bytes_blocked_by_readers(&self) -> u64 {
+        u64::from(self.is_blocked()) * self.pending_bytes()
+    }
+
+    /// Whether readers have blocked its last checkpoint.
     pub(crate) fn is_blocked(&self) -> bool {
         self.file.is_blocked
     }
@@ -167,18 +182,18 @@ impl DatabaseState {
 pub(crate) struct Catalogue {
     by_id: BTreeMap<DatabaseId, DatabaseState>,
     by_name: BTreeMap<String, DatabaseId>,
-    /// Acts of this leadership that are in the log and not committed yet, in log order.
+    /// This leader's uncommitted acts, in log order.
     pending: VecDeque<(LogIndex, DatabaseAct)>,
 }
 
 impl Catalogue {
     /// The database of this name, as committed.
-    pub(super) fn find(&self, name: &str) -> Option<DatabaseId> {
+    pub(crate) fn find(&self, name: &str) -> Option<DatabaseId> {
         self.by_name.get(name).copied()
     }
 
-    /// The database of this name, unless the log holds its end already.
-    pub(crate) fn find_lasting(&self, name: &str) -> Option<DatabaseId> {
+    /// The database of this name, unless an entry in the log drops or replaces it.
+    pub(crate) fn find_live(&self, name: &str) -> Option<DatabaseId> {
         self.find(name).filter(|id| !self.is_ending(*id))
     }
 
@@ -202,7 +217,7 @@ impl Catalogue {
         self.by_name.keys().map(String::as_str)
     }
 
-    /// Whether the log holds an act that makes a database of this name.
+    /// Whether an uncommitted act creates a database of this name.
     pub(crate) fn is_creating(&self, name: &str) -> bool {
         self.pending.iter().any(|(_, act)| match act {
             DatabaseAct::Create { name: made, .. }
@@ -211,7 +226,7 @@ impl Catalogue {
         })
     }
 
-    /// How many databases there are, with those that the log is to make.
+    /// The number of databases, including those that uncommitted acts create.
     pub(super) fn len(&self) -> usize {
         let makes = |(_, act): &&(_, DatabaseAct)| {
             matches!(
@@ -222,12 +237,12 @@ impl Catalogue {
         self.by_id.len() + self.pending.iter().filter(makes).count()
     }
 
-    /// Whether there is such a database and the log does not hold its end.
-    pub(crate) fn is_lasting(&self, id: DatabaseId) -> bool {
+    /// Whether the database exists, and no entry in the log drops or replaces it.
+    pub(crate) fn is_live(&self, id: DatabaseId) -> bool {
         self.by_id.contains_key(&id) && !self.is_ending(id)
     }
 
-    /// What to tell of a database that is not lasting.
+    /// The error for a database that is not live.
     pub(crate) fn gone(&self, id: DatabaseId) -> Error {
         let name = self.get(id).map(|state| state.name.clone());
         Error::DatabaseGone {
@@ -244,8 +259,8 @@ impl Catalogue {
         self.pending.push_back((index, act));
     }
 
-    /// The next act of this leadership that commits at or below `up_to`, in log order.
-    pub(super) fn next_committed(&mut self, up_to: LogIndex) -> Option<(LogIndex, DatabaseAct)> {
+    /// Removes the next of this leader's acts at or below `up_to`, in log order.
+    pub(crate) fn next_committed(&mut self, up_to: LogIndex) -> Option<(LogIndex, DatabaseAct)> {
         let (index, _) = self.pending.front()?;
         if *index > up_to {
             return None;
@@ -253,15 +268,15 @@ impl Catalogue {
         self.pending.pop_front()
     }
 
-    /// Leadership is lost before these acts were committed: the databases that they would have
-    /// ended, whose sessions are gone already.
+    /// Forgets the uncommitted acts after a loss of leadership. Returns the databases that they
+    /// would have dropped or replaced, whose sessions have already ended.
     pub(super) fn abandon_pending(&mut self) -> Vec<DatabaseId> {
         let pending = std::mem::take(&mut self.pending);
         pending.iter().filter_map(|(_, act)| ends(act)).collect()
     }
 
-    /// Enters a database whose creation is committed; false if the name exists (two clients on
-    /// two leaders asked for it), in which case the older one stays.
+    /// Adds a database whose creation is committed. Returns false if the name exists, because two
+    /// clients requested it from two leaders. The older database then stays.
     pub(super) fn insert(
         &mut self,
         id: DatabaseId,
@@ -288,7 +303,7 @@ impl Catalogue {
         true
     }
 
-    /// Takes out a database whose end is committed; its name, unless it has ended before.
+    /// Removes a database whose drop is committed. Returns its name, unless it was removed before.
     pub(super) fn remove(&mut self, id: DatabaseId) -> Option<String> {
         self.by_id.remove(&id)?;
         let (name, _) = self.by_name.extract_if(.., |_, of| *of == id).next()?;
@@ -296,7 +311,7 @@ impl Catalogue {
     }
 }
 
-/// The database that an act ends.
+/// The database that an act drops or replaces.
 fn ends(act: &DatabaseAct) -> Option<DatabaseId> {
     match act {
         DatabaseAct::Drop { database } => Some(*database),

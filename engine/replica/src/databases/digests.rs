@@ -2,73 +2,68 @@
 
 use ringlite_raft::LogIndex;
 
+use super::Databases;
+use crate::Error;
+use crate::context::Context;
 use crate::error::BusyReason;
 use crate::request::RequestId;
-use crate::{Effect, Error, Replica};
 
-/// Digests that may wait at once for an index to be applied.
+/// The maximum number of digest requests that wait for an index to be applied.
 pub const DIGESTS_WAITING_MAX: usize = 64;
 
-/// Who waits for a digest.
 #[derive(Debug)]
-pub(super) struct WaitingDigest {
+struct Waiting {
     request: RequestId,
     database: String,
     index_min: LogIndex,
     deadline: u64,
 }
 
-impl Replica {
-    /// Somebody wants a digest of a database, not before `index_min` is applied.
-    pub(crate) fn ask_digest(&mut self, request: RequestId, database: String, index_min: LogIndex) {
-        if self.databases.digests.len() >= DIGESTS_WAITING_MAX {
-            self.refuse(request, Error::busy(BusyReason::DigestsPending));
-            return;
+/// The digest requests that wait, in order of arrival.
+#[derive(Debug, Default)]
+pub(crate) struct Digests(Vec<Waiting>);
+
+impl Digests {
+    /// Queues a request until `index_min` is applied.
+    pub(crate) fn add(
+        &mut self,
+        context: &Context,
+        request: RequestId,
+        database: String,
+        index_min: LogIndex,
+    ) -> Result<(), Error> {
+        if self.0.len() >= DIGESTS_WAITING_MAX {
+            return Err(Error::busy(BusyReason::DigestsPending));
         }
-        self.databases.digests.push(WaitingDigest {
+        self.0.push(Waiting {
             request,
             database,
             index_min,
-            deadline: self.now + self.config.write_wait_ticks,
+            deadline: context.now + context.config.write_wait_ticks,
         });
-        self.answer_digests();
+        Ok(())
     }
 
-    /// Has those taken whose index is applied.
-    pub(crate) fn answer_digests(&mut self) {
-        let applied = self.applied;
-        let (ready, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.databases.digests)
+    /// Removes the requests that have timed out.
+    pub(crate) fn take_expired(&mut self, now: u64) -> Vec<RequestId> {
+        let expired = self.0.extract_if(.., |digest| digest.deadline <= now);
+        expired.map(|digest| digest.request).collect()
+    }
+}
+
+impl Databases {
+    /// Removes the requests whose digest can be computed now, each with the name of its database.
+    pub(crate) fn take_ready_digests(&mut self, context: &Context) -> Vec<(RequestId, String)> {
+        let all = std::mem::take(&mut self.digests.0);
+        let is_ready = |digest: &Waiting| {
+            digest.index_min <= context.applied
+                && self.check_whole(context, &digest.database).is_ok()
+        };
+        let (ready, waiting): (Vec<_>, Vec<_>) = all.into_iter().partition(is_ready);
+        self.digests.0 = waiting;
+        ready
             .into_iter()
-            .partition(|digest| {
-                digest.index_min <= applied && self.check_whole(&digest.database).is_ok()
-            });
-        self.databases.digests = waiting;
-        for digest in ready {
-            let request = digest.request;
-            match self.database(&digest.database) {
-                Some(found) => self.effects.push_back(Effect::Digest {
-                    request,
-                    database: found.id,
-                    at: found.commit_point,
-                    applied,
-                }),
-                None => {
-                    let name = digest.database;
-                    let reason = format!("there is no database named {name:?} on this node");
-                    let error = Error::misuse(rusqlite::ffi::SQLITE_NOTFOUND, reason);
-                    self.refuse(request, error);
-                }
-            }
-        }
-    }
-
-    /// Refuses those that have waited for too long.
-    pub(crate) fn expire_digests(&mut self) {
-        let now = self.now;
-        let waiting = &mut self.databases.digests;
-        let late = waiting.extract_if(.., |digest| digest.deadline <= now);
-        for digest in late.collect::<Vec<_>>() {
-            self.refuse(digest.request, Error::busy(BusyReason::IndexNotApplied));
-        }
+            .map(|at| (at.request, at.database))
+            .collect()
     }
 }

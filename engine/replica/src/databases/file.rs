@@ -3,49 +3,64 @@
 use std::collections::VecDeque;
 
 use ringlite_raft::LogIndex;
-use ringlite_vfs::{CommitPoint, Pruned};
+use ringlite_vfs::{CommitPoint, Retention};
 
 /// While commits continue, pages may be pending this many times longer than in an idle database.
 const BUSY_DELAY_FACTOR: u64 = 6;
 
-/// A database's file, seen from the log.
+/// Pruning blocks the event loop, so a backlog is worked off in steps of this many frames.
+const PRUNE_FRAMES_MAX: u64 = 1_024;
+
+/// The restarts of one database's WAL.
+#[derive(Debug, Default)]
+pub(super) struct RestartState {
+    /// The frames up to here were removed by the last restart.
+    pub(super) removed_frames: u64,
+    /// The tick from which the next attempt is due.
+    pub(super) due_at: Option<u64>,
+    /// Whether only readers have blocked the last attempt.
+    pub(super) is_blocked: bool,
+}
+
+/// The state of a database's file, in terms of log entries. Frames are counted as by
+/// [`CommitPoint::total_frames`].
 #[derive(Debug, Default)]
 pub(super) struct FileState {
     /// The file holds every entry up to here, durably.
     pub(super) applied: LogIndex,
-    /// The file may hold something of the entries up to here.
+    /// The file may hold parts of the entries up to here.
     pub(super) target: LogIndex,
-    /// The file holds everything up to this entry, but perhaps not durably.
-    pub(super) unsynced: Option<LogIndex>,
-    /// Where each committed entry that touched the database, and that the file does not hold,
-    /// leaves it.
+    /// The state after each committed entry that changed the database and is not checkpointed yet.
     ends: VecDeque<(LogIndex, CommitPoint)>,
     /// Frames of the WAL up to here are in the file.
-    pub(super) written_frames: u32,
+    pub(super) written_frames: u64,
     /// The size of the file in pages after the last checkpoint; 0 before the first one.
     written_pages: u32,
-    /// How far the WAL has been pruned.
-    pub(super) pruned: Pruned,
+    /// How much of the WAL was released when it was last pruned or checkpointed.
+    pub(super) retention: Retention,
     /// The frame up to which pruning was last requested. Readers may have stopped it earlier.
-    prune_requested: u32,
-    /// The newest large entry.
-    large: Option<LogIndex>,
-    /// How many frames the first large entry in the WAL has brought.
-    pub(super) first_large_frames: u32,
+    prune_requested: u64,
+    /// The large entries that the file lacks, each with its number of frames.
+    large: VecDeque<(LogIndex, u64)>,
     /// The tick of the first commit that is not in the file.
     dirty_since: Option<u64>,
     /// The tick of the last commit.
-    committed_at: u64,
-    /// Not to be written before this tick.
+    pub(super) committed_at: u64,
+    /// No checkpoint starts before this tick.
     pub(super) not_before: u64,
-    /// Whether something that reads an old state stood in the way of the last backfill or restart.
+    /// Whether a reader or a copy of an old state blocked the last checkpoint.
     pub(super) is_held: bool,
-    /// Whether those were readers alone.
+    /// Whether only readers blocked it.
     pub(super) is_blocked: bool,
+    /// While checkpoints are behind, writers wait once the WAL reaches this frame. Each tick raises
+    /// it.
+    pub(super) frames_max: Option<u64>,
+    pub(super) restart: RestartState,
 }
 
 impl FileState {
-    /// A file that holds everything up to `applied`, and may hold something up to `target`.
+    /// A file that holds everything up to `applied`, and may hold parts of the entries up to
+    /// `target`.
     pub(super) fn new(applied: LogIndex, target: LogIndex) -> Self {
         Self {
             applied,
@@ -54,7 +69,7 @@ impl FileState {
         }
     }
 
-    /// The entry `index` has committed, and leaves the database at `end`.
+    /// Records that the committed entry `index` leaves the database at `end`.
     pub(super) fn committed(&mut self, index: LogIndex, end: CommitPoint, now: u64) {
         self.ends.push_back((index, end));
         self.dirty_since.get_or_insert(now);
@@ -71,23 +86,24 @@ impl FileState {
         })
     }
 
-    /// The entry `index`, which has brought so many frames, is a large one.
-    pub(super) fn large_committed(&mut self, index: LogIndex, frames: u32) {
-        self.large = Some(index);
-        if self.first_large_frames == 0 {
-            self.first_large_frames = frames;
-        }
+    /// Records that the entry `index`, with this many frames, is large.
+    pub(super) fn large_committed(&mut self, index: LogIndex, frames: u64) {
+        self.large.push_back((index, frames));
     }
 
-    /// The newest large entry, if the file lacks it.
+    /// The newest large entry that the file lacks.
     pub(super) fn lacks_large(&self) -> Option<LogIndex> {
-        let oldest = self.oldest_end()?;
-        self.large.filter(|large| *large >= oldest)
+        self.large.back().map(|(index, _)| *index)
+    }
+
+    /// The number of frames of the oldest large entry that the file lacks.
+    pub(super) fn first_large_frames(&self) -> u64 {
+        self.large.front().map_or(0, |(_, frames)| *frames)
     }
 
     /// Whether the file lacks nothing.
     pub(super) fn is_clean(&self) -> bool {
-        self.ends.is_empty() && self.unsynced.is_none()
+        self.ends.is_empty()
     }
 
     /// Whether the next checkpoint may need disk space.
@@ -101,11 +117,6 @@ impl FileState {
         self.ends.front().map(|(index, _)| *index)
     }
 
-    /// The newest entry that the file lacks.
-    pub(super) fn newest_end(&self) -> Option<LogIndex> {
-        self.ends.back().map(|(index, _)| *index)
-    }
-
     /// The entries up to `bound` that the file lacks.
     pub(super) fn ends_up_to(
         &self,
@@ -115,64 +126,76 @@ impl FileState {
         self.ends.range(..count)
     }
 
-    /// How many frames the file lacks of the entries up to `bound`.
-    pub(super) fn waiting_frames(&self, bound: LogIndex) -> u32 {
+    /// How many frames the entries up to `bound` that the file lacks have after the frame `first`.
+    fn frames_after(&self, first: u64, bound: LogIndex) -> u64 {
         let newest = self.ends_up_to(bound).next_back();
-        newest.map_or(0, |(_, end)| {
-            end.position.frame.saturating_sub(self.written_frames)
-        })
+        newest.map_or(0, |(_, end)| end.total_frames().saturating_sub(first))
+    }
+
+    /// How many frames the file lacks of the entries up to `bound`.
+    pub(super) fn waiting_frames(&self, bound: LogIndex) -> u64 {
+        self.frames_after(self.written_frames, bound)
     }
 
     /// How many frames the entries up to `bound` have added since pruning was last requested.
-    pub(super) fn frames_since_prune(&self, bound: LogIndex) -> u32 {
-        let newest = self.ends_up_to(bound).next_back();
-        newest.map_or(0, |(_, end)| {
-            end.position.frame.saturating_sub(self.prune_requested)
-        })
+    pub(super) fn frames_since_prune(&self, bound: LogIndex) -> u64 {
+        self.frames_after(self.prune_requested.max(self.written_frames), bound)
     }
 
-    /// Records a request to prune up to the entry `bound`, and returns the possible horizons.
+    /// The entries up to `bound` that the file lacks, and that end at or after the frame `first`.
+    pub(super) fn ends_between(
+        &self,
+        first: u64,
+        bound: LogIndex,
+    ) -> impl Iterator<Item = &(LogIndex, CommitPoint)> {
+        let earlier = self
+            .ends
+            .partition_point(|(_, end)| end.total_frames() < first);
+        (self.ends.range(earlier..)).take_while(move |(index, _)| *index <= bound)
+    }
+
+    /// Records a request to prune towards the entry `bound`, and returns the possible horizons.
     pub(super) fn begin_prune(&mut self, bound: LogIndex) -> Vec<CommitPoint> {
-        let newest_first = self.ends_up_to(bound).rev().map(|(_, end)| *end);
-        let above = newest_first.take_while(|end| end.position.frame > self.pruned.horizon);
-        let mut ends: Vec<_> = above.collect();
-        ends.reverse();
+        let horizon = self.retention.horizon;
+        let mut later = self.ends_between(horizon + 1, bound).map(|(_, end)| *end);
+        let mut ends = Vec::from_iter(later.next());
+        ends.extend(later.take_while(|end| end.total_frames() <= horizon + PRUNE_FRAMES_MAX));
         if let Some(newest) = ends.last() {
-            self.prune_requested = newest.position.frame;
+            self.prune_requested = newest.total_frames();
         }
         ends
     }
 
-    /// The file holds everything up to the entry `end`.
+    /// Records the result of pruning. If a reader has blocked it, the next attempt waits for new
+    /// frames.
+    pub(super) fn pruned(&mut self, retention: Retention) {
+        self.retention = retention;
+        if retention.horizon < self.prune_requested
+            && let Some((_, newest)) = self.ends.back()
+        {
+            self.prune_requested = newest.total_frames();
+        }
+    }
+
+    /// Records that the file durably holds everything up to the entry `end`.
     pub(super) fn written(&mut self, end: LogIndex) {
         while let Some((index, point)) = self.ends.front()
             && *index <= end
         {
-            self.written_frames = point.position.frame;
+            self.written_frames = point.total_frames();
             self.written_pages = point.page_count();
             self.ends.pop_front();
         }
-        self.unsynced = Some(end);
+        self.large.retain(|(index, _)| *index > end);
+        self.applied = self.applied.max(end);
     }
 
-    /// What was written is durable.
-    pub(super) fn synced(&mut self, now: u64) {
-        if let Some(end) = self.unsynced.take() {
-            self.applied = self.applied.max(end);
-        }
+    /// Records the end of a checkpoint, whether or not it has written anything.
+    pub(super) fn checkpoint_ended(&mut self, now: u64) {
         self.dirty_since = (!self.ends.is_empty()).then_some(now);
     }
 
-    /// The WAL is empty, and everything that was in it is in the file.
-    pub(crate) fn wal_restarted(&mut self) {
-        assert!(self.ends.is_empty(), "the WAL was restarted too early");
-        self.written_frames = 0;
-        self.pruned = Pruned::default();
-        self.prune_requested = 0;
-        self.first_large_frames = 0;
-    }
-
-    /// A database that no entry up to `bound` has touched since follows without a write.
+    /// Advances a clean file to `bound` without a write, since no entry up to there has changed it.
     pub(super) fn follow(&mut self, bound: LogIndex) {
         if self.is_clean() {
             self.applied = self.applied.max(bound);

@@ -1,15 +1,16 @@
 //! The databases of a shard: their catalogue, commits, checkpoints, restores and snapshots.
-//!
-//! Other modules only read the catalogue.
 
 mod catalogue;
 mod checkpoint;
-mod commit;
+
 mod digests;
 mod file;
 mod large;
 mod lifecycle;
+mod pacing;
+mod parts;
 mod prune;
+mod restart;
 mod restores;
 mod snapshot;
 mod staged_pages;
@@ -19,82 +20,86 @@ use std::collections::BTreeSet;
 use ringlite_raft::LogIndex;
 use ringlite_vfs::{CommitPoint, PageSize};
 
+use crate::context::Context;
 use crate::error::BusyReason;
 use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, DatabaseId, Effect, Error, Replica, Result};
+use crate::{DatabaseEffect, DatabaseId, Effect, Error};
 pub(crate) use catalogue::{Catalogue, DatabaseState, SnapshotContent};
 use checkpoint::Checkpoints;
+pub(crate) use checkpoint::{CheckpointInputs, Next};
 pub use digests::DIGESTS_WAITING_MAX;
-use digests::WaitingDigest;
+use digests::Digests;
 use large::Large;
-pub(crate) use lifecycle::no_database;
+pub(crate) use lifecycle::{check_name, gone, no_database};
+pub use pacing::CheckpointPace;
+use pacing::Pacing;
 pub use restores::RESTORE_CHUNK_BYTES_MAX;
 use restores::Restores;
 use snapshot::Snapshots;
 use staged_pages::StagedPages;
 
-/// What a replica knows of its databases.
+/// The state of a replica's databases.
 #[derive(Debug)]
 pub(crate) struct Databases {
-    catalogue: Catalogue,
+    pub(crate) catalogue: Catalogue,
     /// The parts of a large transaction whose last part is not yet applied.
     parts: Vec<DatabaseChange>,
     /// The first entry of that transaction.
     parts_first: Option<LogIndex>,
-    ahead: StagedPages,
+    staged: StagedPages,
     pub(crate) large: Large,
-    /// Applying waits while the runtime writes earlier pieces of a transaction or a restore.
+    /// Applying waits while the runtime writes earlier chunks of a transaction or a restore.
     are_writers_busy: bool,
-    checkpoints: Checkpoints,
-    restores: Restores,
-    snapshots: Snapshots,
-    digests: Vec<WaitingDigest>,
-    /// Databases whose pages are not applied: what is replayed ends them.
+    pub(crate) checkpoints: Checkpoints,
+    pacing: Pacing,
+    /// The databases whose WAL needs a restart.
+    restarts: BTreeSet<DatabaseId>,
+    pub(crate) restores: Restores,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) digests: Digests,
+    /// Databases whose pages are not applied, because the replayed log drops or replaces them.
     ended: BTreeSet<DatabaseId>,
 }
 
 impl Databases {
-    /// Those of a node whose log begins behind `base`.
+    /// The initial state of a node whose log starts after `base`.
     pub(crate) fn new(base: LogIndex) -> Self {
         Self {
             catalogue: Catalogue::default(),
             parts: Vec::new(),
             parts_first: None,
-            ahead: StagedPages::default(),
+            staged: StagedPages::default(),
             large: Large::default(),
             are_writers_busy: false,
             checkpoints: Checkpoints::new(base),
+            pacing: Pacing::default(),
+            restarts: BTreeSet::new(),
             restores: Restores::default(),
             snapshots: Snapshots::default(),
-            digests: Vec::new(),
+            digests: Digests::default(),
             ended: BTreeSet::new(),
         }
     }
 
-    /// All of them, to look at.
-    pub(crate) fn catalogue(&self) -> &Catalogue {
-        &self.catalogue
-    }
-
-    /// The entries that are about to be replayed end these.
+    /// Skips the pages of these databases, which the entries about to be replayed drop or replace.
     pub(crate) fn skip(&mut self, ended: BTreeSet<DatabaseId>) {
         self.ended = ended;
     }
 
-    /// Whether no client sends a file.
+    /// Whether no client is uploading a file.
     pub(crate) fn no_uploads(&self) -> bool {
         self.restores.no_uploads()
     }
 
-    /// The first entry that is needed for large transactions which no file has yet.
+    /// The first entry that is needed for large transactions which are not checkpointed yet.
     fn oldest_large(&self) -> Option<LogIndex> {
         let files = self.catalogue.iter().map(|(_, state)| &state.file);
         let lacking = files.filter(|file| file.lacks_large().is_some());
         let lacking = lacking.map(|file| file.applied.next());
-        lacking.chain(self.ahead.oldest()).min()
+        lacking.chain(self.staged.oldest()).min()
     }
 
-    /// Its file is open.
+    /// Records that the file of a database is open.
     pub(crate) fn opened(&mut self, id: DatabaseId, page_size: PageSize, at: CommitPoint) {
         if let Some(state) = self.catalogue.get_mut(id) {
             state.page_size = page_size;
@@ -102,17 +107,114 @@ impl Databases {
         }
     }
 
-    /// What did not commit is undone.
+    /// Records that the uncommitted changes of a database are rolled back.
     pub(crate) fn rolled_back(&mut self, id: DatabaseId, to: CommitPoint) {
         if let Some(state) = self.catalogue.get_mut(id) {
             state.committed = Some(to);
         }
     }
 
-    /// An entry of this leader that ends at `last` leaves it at `end`.
+    /// Records that this leader's entries up to `last` leave a database at `end`.
     pub(crate) fn proposed(&mut self, id: DatabaseId, last: LogIndex, end: CommitPoint) {
         if let Some(state) = self.catalogue.get_mut(id) {
             state.proposed(last, end);
+        }
+    }
+
+    pub(crate) fn databases(&self, context: &Context) -> Vec<DatabaseStatus> {
+        let names = self.catalogue.names();
+        names
+            .filter_map(|name| self.database(context, name))
+            .collect()
+    }
+
+    pub(crate) fn all_databases(&self, context: &Context) -> Option<Vec<DatabaseStatus>> {
+        if self.snapshots.is_switching() {
+            return None;
+        }
+        let names = self.catalogue.names();
+        names.map(|name| self.database(context, name)).collect()
+    }
+
+    /// The database of this name at this node's applied index, if there is one. Call it only
+    /// between iterations.
+    pub(crate) fn database(&self, context: &Context, name: &str) -> Option<DatabaseStatus> {
+        self.database_of(context, self.catalogue.find(name)?)
+    }
+
+    /// The same for the database of this id.
+    pub(crate) fn database_of(&self, context: &Context, id: DatabaseId) -> Option<DatabaseStatus> {
+        let state = self.catalogue.get(id)?;
+        is_whole(context, state).then_some(DatabaseStatus {
+            id,
+            name: state.name.clone(),
+            commit_point: state.committed?,
+        })
+    }
+
+    pub(crate) fn find_database(&self, context: &Context, name: &str) -> Option<DatabaseId> {
+        let id = self.catalogue.find(name)?;
+        let state = self.catalogue.get(id)?;
+        is_whole(context, state).then_some(id)
+    }
+
+    /// Checks that a database can be read at the applied index.
+    ///
+    /// # Errors
+    /// Its file may hold parts of entries that are not applied yet, because it came with a snapshot
+    /// or the log was corrupt below them. The leader will send those entries.
+    pub(crate) fn check_whole(&self, context: &Context, name: &str) -> Result<(), Error> {
+        let found = self.catalogue.find(name);
+        match found.and_then(|id| self.catalogue.get(id)) {
+            Some(state) if !is_whole(context, state) || self.snapshots.is_switching() => {
+                Err(Error::busy(BusyReason::DatabaseIncomplete))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Records that a committed entry of another leader has changed a database.
+    pub(crate) fn entry_applied(
+        &mut self,
+        context: &mut Context,
+        id: DatabaseId,
+        index: LogIndex,
+        end: CommitPoint,
+    ) {
+        if let Some(state) = self.catalogue.get_mut(id) {
+            state.entry_committed(index, end, context.now, context.config.large_bytes);
+        }
+        // No tick arrives during log replay, which must not use more memory either.
+        self.prune_wal(context, id);
+        self.throttle_appends(context, id);
+    }
+
+    /// After a loss of leadership: rolls back the databases in `changed`, and those with entries in
+    /// flight.
+    pub(crate) fn undo_speculation(
+        &mut self,
+        context: &mut Context,
+        mut changed: BTreeSet<DatabaseId>,
+    ) {
+        self.restores.forget_uploads();
+        self.large = Large::default();
+        self.snapshots.stop_sending();
+        // Their connections were closed at the proposal, which may have left commits to roll back.
+        changed.extend(self.catalogue.abandon_pending());
+        for (id, state) in self.catalogue.iter_mut() {
+            if state.abandon_in_flight() {
+                changed.insert(id);
+            }
+        }
+        for database in changed {
+            let state = self.catalogue.get(database);
+            if let Some(to) = state.and_then(|state| state.committed)
+                && !mutation!(NoRollBack)
+            {
+                context
+                    .effects
+                    .push_back(DatabaseEffect::RollBack { database, to }.into());
+            }
         }
     }
 }
@@ -128,87 +230,12 @@ pub struct DatabaseStatus {
     pub commit_point: CommitPoint,
 }
 
-/// What there is to read.
-impl Replica {
-    /// The databases of this node at its applied index, by name. Not to be asked within a turn.
-    pub fn databases(&self) -> Vec<DatabaseStatus> {
-        let names = self.databases.catalogue.names();
-        names.filter_map(|name| self.database(name)).collect()
-    }
-
-    /// The term of a log entry, unless it was compacted or does not exist yet.
-    pub fn term_at(&self, index: LogIndex) -> Option<u64> {
-        self.raft.entry_id(index).map(|entry| entry.term.0)
-    }
-
-    /// As [`Replica::databases`], but `None` if any of them cannot be read yet.
-    pub fn all_databases(&self) -> Option<Vec<DatabaseStatus>> {
-        if self.databases.snapshots.is_switching() {
-            return None;
-        }
-        let names = self.databases.catalogue.names();
-        names.map(|name| self.database(name)).collect()
-    }
-
-    /// The database of this name at the applied index of this node, if there is one. Not to be
-    /// asked within a turn.
-    pub fn database(&self, name: &str) -> Option<DatabaseStatus> {
-        self.database_of(self.databases.catalogue.find(name)?)
-    }
-
-    /// The same for the database of this id.
-    pub fn database_of(&self, id: DatabaseId) -> Option<DatabaseStatus> {
-        let state = self.databases.catalogue.get(id)?;
-        self.is_whole(state).then_some(DatabaseStatus {
-            id,
-            name: state.name.clone(),
-            commit_point: state.committed?,
-        })
-    }
-
-    /// Whether there is a database of this id, whether it may be read yet or not.
-    pub fn has_database(&self, id: DatabaseId) -> bool {
-        self.databases.catalogue.get(id).is_some()
-    }
-
-    /// The database of this name, as committed, if it may be shown.
-    pub fn find_database(&self, name: &str) -> Option<DatabaseId> {
-        let id = self.databases.catalogue.find(name)?;
-        let state = self.databases.catalogue.get(id)?;
-        self.is_whole(state).then_some(id)
-    }
-
-    /// Whether a database may be read at the applied index.
-    ///
-    /// # Errors
-    /// Its file may hold something of entries that are not applied yet: it came with a snapshot, or
-    /// the log was damaged below them; they come from the leader.
-    pub fn check_whole(&self, name: &str) -> Result<()> {
-        let found = self.databases.catalogue.find(name);
-        match found.and_then(|id| self.databases.catalogue.get(id)) {
-            Some(state) if !self.is_whole(state) || self.databases.snapshots.is_switching() => {
-                Err(Error::busy(BusyReason::DatabaseIncomplete))
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Replica {
-    /// A committed entry of another leader has changed a database.
-    pub(crate) fn entry_applied(&mut self, id: DatabaseId, index: LogIndex, end: CommitPoint) {
-        if let Some(state) = self.databases.catalogue.get_mut(id) {
-            state.entry_committed(index, end, self.now, self.config.large_bytes);
-        }
-        // No tick arrives during log replay, which must not use more memory either.
-        self.prune_wal(id);
-    }
-
-    /// A leader has applied everything that its log tells of: a database whose file was gone at the
-    /// start, and that no entry has ended since, is lost here.
-    pub(crate) fn require_files(&mut self) {
-        let mut databases = self.databases.catalogue.iter();
-        let lost = databases.find(|(_, state)| self.serving && state.committed.is_none());
+impl Catalogue {
+    /// Halts a leader that lacks a database file. It has applied its whole log, so if the file was
+    /// missing at startup and no entry has dropped the database since, it is lost on this node.
+    pub(crate) fn require_files(&self, context: &mut Context) {
+        let mut databases = self.iter();
+        let lost = databases.find(|(_, state)| context.serving && state.committed.is_none());
         let reason = lost.map(|(_, state)| {
             format!(
                 "the file of database {:?} is gone from this node's directory, and cannot be \
@@ -218,32 +245,13 @@ impl Replica {
             )
         });
         if let Some(reason) = reason {
-            self.effects.push_back(Effect::Halt { reason });
+            context.effects.push_back(Effect::Halt { reason });
         }
     }
+}
 
-    /// Leadership is lost: what did not commit is undone, in the databases `changed` and in those
-    /// with entries in flight.
-    pub(crate) fn undo_speculation(&mut self, mut changed: BTreeSet<DatabaseId>) {
-        let databases = &mut self.databases;
-        databases.restores.forget_uploads();
-        databases.large = Large::default();
-        databases.snapshots.stop_sending();
-        // Their connections have ended with the proposal; whatever those left goes too.
-        changed.extend(databases.catalogue.abandon_pending());
-        for (id, state) in databases.catalogue.iter_mut() {
-            if state.abandon_in_flight() {
-                changed.insert(id);
-            }
-        }
-        for database in changed {
-            let state = databases.catalogue.get(database);
-            if let Some(to) = state.and_then(|state| state.committed)
-                && !mutation!(NoRollBack)
-            {
-                self.effects
-                    .push_back(DatabaseEffect::RollBack { database, to }.into());
-            }
-        }
-    }
+/// Whether a database may be read. Its file may hold pages of entries up to its target, which a
+/// snapshot can deliver before the entries themselves.
+fn is_whole(context: &Context, state: &DatabaseState) -> bool {
+    state.file.target <= context.applied || mutation!(ShownBeforeItsTarget)
 }

@@ -1,31 +1,31 @@
 //! Snapshots: copies of all databases of a shard, for a member that needs compacted entries.
 //!
-//! **Sending.** The databases' files are copied while they are written, so that a copy is of no
-//! single index. That is sound for the reason that a restart is: what may have been written while
-//! it was copied is in the log, which is held from the snapshot's base on, and what the file of a
-//! database may hold is no newer than its *target* at the end of the copy. The hold outlives the
-//! copy until the member has come near enough for the log to be kept for it anyway. It ends before
-//! that if the member comes no nearer, or if the log becomes too long: then the member begins anew.
+//! **Sending.** The files are copied while checkpoints write to them, so a copy corresponds to no
+//! single index. That is safe for the same reason as crash recovery: every page that may have been
+//! written during the copy is in the log, which is held from the snapshot's base on, and a file
+//! holds nothing newer than its *target* at the end of the copy. The hold outlives the copy until
+//! the member is within the log window. It ends earlier if the member stops catching up, or if the
+//! log grows too long. The member then starts over.
 //!
-//! **Installing.** The runtime has gathered the files, and puts them in the place of everything
-//! that is here with one save of the manifest. Until that is over, nothing is appended or applied.
-//! The databases are then at their `applied`, and nobody is shown one before its target is passed.
+//! **Installing.** The runtime has collected the files, and replaces the node's whole state with
+//! one save of the manifest. Until that is done, nothing is appended or applied. Each database is
+//! then at its `applied`, and stays invisible until its target is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringlite_raft::{InstallError, LogIndex, NodeId, SnapshotResult};
 
-use super::file::FileState;
 use super::staged_pages::StagedPages;
-use super::{Catalogue, DatabaseState};
-use crate::files::{DatabaseFile, SnapshotHead, SnapshotId, SnapshotOutcome};
+use super::{Catalogue, Databases};
+use crate::context::Context;
+use crate::files::{SnapshotHead, SnapshotId, SnapshotOutcome};
 use crate::writes::WriteTable;
-use crate::{DatabaseEffect, DatabaseId, DiskSpace, Effect, Replica};
+use crate::{DatabaseId, DiskSpace, Effect};
 
-/// For how long an arrived snapshot waits until it can be installed, in ticks.
+/// How long a received snapshot may wait to be installed, in ticks.
 const INSTALL_WAIT_TICKS: u64 = 1_000;
-/// For how long a member may come no nearer to the end of the log after a snapshot, in ticks,
-/// before the log is held for it no longer.
+/// After a snapshot, the log is no longer held for a member whose lag has not shrunk for this many
+/// ticks.
 const CATCH_UP_IDLE_TICKS: u64 = 3_000;
 
 /// A snapshot that this leader sends.
@@ -33,36 +33,36 @@ const CATCH_UP_IDLE_TICKS: u64 = 3_000;
 struct Sending {
     id: SnapshotId,
     databases: Vec<DatabaseId>,
-    /// The log is kept behind this index.
+    /// The log is held after this index.
     hold: LogIndex,
-    /// The size of the databases when it began.
+    /// The size of the databases when the copy began.
     bytes: u64,
-    /// The member has installed it; `None` while it is on its way.
+    /// Set once the member has installed it.
     catch_up: Option<CatchUp>,
 }
 
-/// How a member catches up after a snapshot.
+/// A member's progress after a snapshot.
 #[derive(Debug)]
 struct CatchUp {
-    /// The least that it has lacked of the log, in bytes.
+    /// Its smallest lag so far, in bytes of log.
     least_bytes: u64,
-    /// Since when that is so.
+    /// The tick at which it reached that lag.
     since: u64,
 }
 
-/// A snapshot that has arrived here.
+/// A snapshot that this node has received.
 #[derive(Debug)]
 enum Arrived {
-    /// It waits until nothing else is under way.
+    /// It waits until no checkpoint is in progress.
     Waiting { head: SnapshotHead, deadline: u64 },
-    /// The runtime puts it in the place of what is here.
+    /// The runtime is replacing this node's state with it.
     Installing { head: SnapshotHead },
 }
 
-/// All snapshots under way.
+/// All snapshots in progress.
 #[derive(Debug, Default)]
-pub(super) struct Snapshots {
-    /// Members that need one, before the next turn.
+pub(crate) struct Snapshots {
+    /// Members that need one, until the end of the iteration.
     wanted: BTreeSet<NodeId>,
     /// On the leader, by member.
     sending: BTreeMap<NodeId, Sending>,
@@ -71,13 +71,13 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Leadership is lost: the next leader sends its own.
+    /// Forgets the outgoing snapshots after a loss of leadership. The next leader sends its own.
     pub(super) fn stop_sending(&mut self) {
         self.wanted.clear();
         self.sending.clear();
     }
 
-    /// The log is needed behind this index.
+    /// The index after which outgoing snapshots need the log.
     pub(super) fn hold(&self) -> Option<LogIndex> {
         if mutation!(NoHoldForSnapshots) {
             return None;
@@ -85,84 +85,49 @@ impl Snapshots {
         self.sending.values().map(|sending| sending.hold).min()
     }
 
-    /// Whether everything here is being replaced.
-    pub(super) fn is_switching(&self) -> bool {
+    /// Whether a snapshot is replacing this node's state.
+    pub(crate) fn is_switching(&self) -> bool {
         matches!(self.arrived, Some(Arrived::Installing { .. }))
     }
 
-    /// Whether everything here is being replaced, or is about to be.
+    /// Whether a snapshot is replacing this node's state, or is about to.
     pub(super) fn is_installing(&self) -> bool {
         self.arrived.is_some()
     }
-}
 
-impl Replica {
-    /// The core cannot give a member what it lacks.
+    /// Records that a member needs entries which are compacted.
     pub(crate) fn snapshot_wanted(&mut self, peer: NodeId) {
-        self.databases.snapshots.wanted.insert(peer);
+        self.wanted.insert(peer);
     }
 
-    /// Begins to send what is wanted. Everything that was applied has been told to the catalogue.
-    pub(crate) fn begin_snapshots(&mut self) {
-        while let Some(to) = self.databases.snapshots.wanted.pop_first() {
-            let (base, databases) = self.files();
-            let status = self.raft.status();
-            let (Some(base), Some(configuration)) = (
-                self.raft.entry_id(base),
-                self.raft.configuration_at(base).cloned(),
-            ) else {
-                unreachable!("the log reaches from {base} on");
-            };
-            self.databases.snapshots.serial += 1;
-            let id = SnapshotId {
-                term: status.term,
-                serial: self.databases.snapshots.serial,
-            };
-            let sending = Sending {
-                id,
-                databases: databases.iter().map(|file| file.id).collect(),
-                hold: base.index,
-                bytes: self
-                    .databases
-                    .catalogue
-                    .iter()
-                    .map(|(_, state)| state.bytes())
-                    .sum(),
-                catch_up: None,
-            };
-            self.databases.snapshots.sending.insert(to, sending);
-            let head = SnapshotHead {
-                id,
-                base,
-                configuration,
-                databases,
-                writes: self.writes.save(base.index),
-            };
-            self.effects.push_back(Effect::SendSnapshot { to, head });
-        }
-    }
-
-    /// The targets of a snapshot's files as they are now, in the order of its head; what was read
-    /// of a file before holds nothing newer. `None`: it is not wanted any more, since this node has
-    /// lost the leadership with which it began to send it, or the log has become too long
-    /// meanwhile.
-    pub fn snapshot_targets(&self, id: SnapshotId) -> Option<Vec<LogIndex>> {
-        let mut sending = self.databases.snapshots.sending.values();
+    pub(crate) fn snapshot_targets(
+        &self,
+        context: &Context,
+        catalogue: &Catalogue,
+        id: SnapshotId,
+    ) -> Option<Vec<LogIndex>> {
+        let mut sending = self.sending.values();
         let sending = sending.find(|sending| sending.id == id)?;
-        let target = |id: &DatabaseId| match self.databases.catalogue.get(*id) {
+        let target = |id: &DatabaseId| match catalogue.get(*id) {
             Some(state) if mutation!(CopyTakenForItsBeginning) => state.file.applied,
             Some(state) => state.file.target,
-            // Nobody shall see its copy before the log has told its end.
-            None => self.applied,
+            // Its copy must stay invisible until the entry that drops it is applied.
+            None => context.applied,
         };
         Some(sending.databases.iter().map(target).collect())
     }
 
-    /// A member has installed a snapshot, or it was given up.
-    pub(crate) fn snapshot_sent(&mut self, to: NodeId, id: SnapshotId, is_installed: bool) {
-        let now = self.now;
+    /// Records that a member has installed a snapshot, or that it was abandoned.
+    pub(crate) fn snapshot_sent(
+        &mut self,
+        context: &mut Context,
+        to: NodeId,
+        id: SnapshotId,
+        is_installed: bool,
+    ) {
+        let now = context.now;
         let ours = |sending: &&mut Sending| sending.id == id;
-        let Some(sending) = self.databases.snapshots.sending.get_mut(&to).filter(ours) else {
+        let Some(sending) = self.sending.get_mut(&to).filter(ours) else {
             return;
         };
         let result = if is_installed {
@@ -172,30 +137,81 @@ impl Replica {
             });
             SnapshotResult::Installed { base: sending.hold }
         } else {
-            self.databases.snapshots.sending.remove(&to);
+            self.sending.remove(&to);
             SnapshotResult::Failed
         };
-        self.raft
+        context
+            .raft
             .step(ringlite_raft::Input::SnapshotSent { peer: to, result });
     }
 
-    /// Lets go of the log that members needed until now.
-    pub(crate) fn release_holds(&mut self) {
-        if self.databases.snapshots.sending.is_empty() {
+    pub(crate) fn wants_snapshot(&self, context: &Context, head: &SnapshotHead) -> bool {
+        let is_held = context.raft.entry_id(head.base.index) == Some(head.base);
+        !is_held && head.base.index > context.raft.commit() && self.arrived.is_none()
+    }
+
+    /// Records a snapshot that has arrived and is durable.
+    pub(crate) fn snapshot_arrived(&mut self, context: &Context, head: SnapshotHead) {
+        assert!(!self.is_installing(), "one snapshot at a time");
+        let deadline = context.now + INSTALL_WAIT_TICKS;
+        self.arrived = Some(Arrived::Waiting { head, deadline });
+    }
+}
+
+impl Databases {
+    /// Starts to send the wanted snapshots. The catalogue must reflect all applied entries.
+    pub(crate) fn begin_snapshots(&mut self, context: &mut Context, writes: &mut WriteTable) {
+        while let Some(to) = self.snapshots.wanted.pop_first() {
+            let (base, databases) = self.files(context);
+            let status = context.raft.status();
+            let (Some(base), Some(configuration)) = (
+                context.raft.entry_id(base),
+                context.raft.configuration_at(base).cloned(),
+            ) else {
+                unreachable!("the log reaches from {base} on");
+            };
+            self.snapshots.serial += 1;
+            let id = SnapshotId {
+                term: status.term,
+                serial: self.snapshots.serial,
+            };
+            let sending = Sending {
+                id,
+                databases: databases.iter().map(|file| file.id).collect(),
+                hold: base.index,
+                bytes: self.catalogue.iter().map(|(_, state)| state.bytes()).sum(),
+                catch_up: None,
+            };
+            self.snapshots.sending.insert(to, sending);
+            let head = SnapshotHead {
+                id,
+                base,
+                configuration,
+                databases,
+                writes: writes.save(base.index),
+            };
+            context.effects.push_back(Effect::SendSnapshot { to, head });
+        }
+    }
+
+    /// Releases the log that members no longer need after their snapshots.
+    pub(crate) fn release_holds(&mut self, context: &mut Context) {
+        if self.snapshots.sending.is_empty() {
             return;
         }
-        let peers: BTreeMap<NodeId, LogIndex> = self
+        let peers: BTreeMap<NodeId, LogIndex> = context
             .raft
             .peers()
             .map(|peer| (peer.id, peer.matched))
             .collect();
-        let (now, log) = (self.now, &self.log_window);
-        // What is held for a restore or a large transaction anyway is not for the copy.
-        let held = [self.oldest_restore(), self.databases.oldest_large()];
+        let (now, log) = (context.now, &context.log_window);
+        // Log that is held for a restore or a large transaction anyway does not count against the
+        // copy.
+        let held = [self.restores.oldest_restore(), self.oldest_large()];
         let held_anyway = held.into_iter().flatten().min();
-        let is_exhausted = self.own_space() == DiskSpace::Exhausted;
+        let is_exhausted = context.disk_space == DiskSpace::Exhausted;
         let mut given_up = Vec::new();
-        self.databases.snapshots.sending.retain(|to, sending| {
+        self.snapshots.sending.retain(|to, sending| {
             let Some(&matched) = peers.get(to) else {
                 return false;
             };
@@ -208,119 +224,74 @@ impl Replica {
                 given_up.extend(is_too_long.then_some(*to));
                 return !is_too_long;
             };
-            // One that is slower than the load gets on, too, and lacks more and more.
-            let lacks_bytes = log.bytes_behind(sending.hold);
+            // Progress alone is not enough: a member that is slower than the load lags more and
+            // more.
+            let lacks_bytes = log.bytes_after(sending.hold);
             if lacks_bytes < catch_up.least_bytes {
                 *catch_up = CatchUp {
                     least_bytes: lacks_bytes,
                     since: now,
                 };
             }
-            let gets_nearer = catch_up.since + CATCH_UP_IDLE_TICKS > now;
-            sending.hold < log.start() && gets_nearer && !is_too_long
+            let is_catching_up = catch_up.since + CATCH_UP_IDLE_TICKS > now;
+            sending.hold < log.start() && is_catching_up && !is_too_long
         });
         for peer in given_up {
             let result = SnapshotResult::Failed;
-            self.raft
+            context
+                .raft
                 .step(ringlite_raft::Input::SnapshotSent { peer, result });
         }
     }
 
-    /// Whether a snapshot that is offered would be installed.
-    pub fn wants_snapshot(&self, head: &SnapshotHead) -> bool {
-        let is_held = self.raft.entry_id(head.base.index) == Some(head.base);
-        !is_held
-            && head.base.index > self.raft.commit()
-            && self.databases.snapshots.arrived.is_none()
-    }
-
-    /// A snapshot is here, and everything of it is durable.
-    pub(crate) fn snapshot_arrived(&mut self, head: SnapshotHead) {
-        assert!(
-            !self.databases.snapshots.is_installing(),
-            "one snapshot at a time"
-        );
-        let deadline = self.now + INSTALL_WAIT_TICKS;
-        self.databases.snapshots.arrived = Some(Arrived::Waiting { head, deadline });
-    }
-
-    /// Begins the installation of what has arrived, once nothing else is under way.
-    pub(crate) fn drive_installation(&mut self) {
-        let Some(Arrived::Waiting { head, deadline }) = &self.databases.snapshots.arrived else {
+    /// Starts to install the received snapshot, once no checkpoint is in progress.
+    pub(crate) fn drive_installation(&mut self, context: &mut Context) {
+        let Some(Arrived::Waiting { head, deadline }) = &self.snapshots.arrived else {
             return;
         };
-        let is_late = self.now >= *deadline;
-        if !self.databases.checkpoints.is_idle() {
+        let is_late = context.now >= *deadline;
+        if !self.checkpoints.is_idle() {
             return;
         }
-        let outcome = match self.raft.begin_install(head.base) {
+        let outcome = match context.raft.begin_install(head.base) {
             Ok(()) => {
                 let head = head.clone();
-                self.databases.snapshots.arrived = Some(Arrived::Installing { head: head.clone() });
-                self.discard_restores();
-                self.effects.push_back(Effect::InstallSnapshot { head });
+                self.snapshots.arrived = Some(Arrived::Installing { head: head.clone() });
+                self.restores.discard_restores(context);
+                context.effects.push_back(Effect::InstallSnapshot { head });
                 return;
             }
             Err(InstallError::TermNotDurable { .. }) if !is_late => return,
             Err(InstallError::NotNeeded { .. }) => SnapshotOutcome::NotNeeded,
-            Err(_) => SnapshotOutcome::Refused,
+            Err(_) => SnapshotOutcome::Rejected,
         };
-        self.databases.snapshots.arrived = None;
-        self.effects.push_back(Effect::SnapshotEnded { outcome });
+        self.snapshots.arrived = None;
+        context.effects.push_back(Effect::SnapshotEnded { outcome });
     }
 
-    /// The manifest names what the snapshot brought, and nothing of before is left.
-    pub(crate) fn snapshot_installed(&mut self) {
-        let Some(Arrived::Installing { head }) = self.databases.snapshots.arrived.take() else {
+    /// Resets the databases once the manifest lists the snapshot's files, and the old ones are
+    /// gone.
+    pub(crate) fn snapshot_installed(&mut self, context: &mut Context, writes: &mut WriteTable) {
+        let Some(Arrived::Installing { head }) = self.snapshots.arrived.take() else {
             unreachable!("no snapshot was being installed");
         };
         let base = head.base.index;
-        self.raft.step(ringlite_raft::Input::Installed {
+        context.raft.step(ringlite_raft::Input::Installed {
             base: head.base,
             configuration: head.configuration,
         });
-        self.applied = base;
-        self.writes = WriteTable::restore(&head.writes);
-        self.databases.parts.clear();
-        self.databases.parts_first = None;
-        self.databases.ahead = StagedPages::default();
-        self.databases.catalogue = Catalogue::default();
-        self.clients.databases_replaced();
-        self.databases.checkpoints.installed(base);
-        self.log_window.replaced(base);
-        self.open_databases(&head.databases);
-        self.effects.push_back(Effect::SnapshotEnded {
+        context.applied = base;
+        *writes = WriteTable::restore(&head.writes);
+        self.parts.clear();
+        self.parts_first = None;
+        self.staged = StagedPages::default();
+        self.catalogue = Catalogue::default();
+
+        self.checkpoints.installed(base);
+        context.log_window.replaced(base);
+        self.catalogue.open_databases(context, &head.databases);
+        context.effects.push_back(Effect::SnapshotEnded {
             outcome: SnapshotOutcome::Installed,
         });
-        self.drive_backfill();
-    }
-
-    /// Enters databases whose files are there, and has them opened.
-    pub(crate) fn open_databases(&mut self, databases: &[DatabaseFile]) {
-        for database in databases {
-            let file = FileState::new(database.applied, database.target);
-            if self.databases.catalogue.insert(
-                database.id,
-                &database.name,
-                database.page_size,
-                None,
-                file,
-            ) {
-                self.effects.push_back(
-                    DatabaseEffect::Open {
-                        id: database.id,
-                        name: database.name.clone(),
-                        page_size: database.page_size,
-                    }
-                    .into(),
-                );
-            }
-        }
-    }
-
-    /// Whether a database may be shown: its file may hold pages of entries up to its target, which
-    /// a snapshot can have brought before the entries.
-    pub(super) fn is_whole(&self, state: &DatabaseState) -> bool {
-        state.file.target <= self.applied || mutation!(ShownBeforeItsTarget)
     }
 }

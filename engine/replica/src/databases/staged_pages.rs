@@ -9,59 +9,73 @@ use std::collections::BTreeMap;
 
 use ringlite_raft::LogIndex;
 
+use super::Databases;
+use crate::context::Context;
 use crate::payload::DatabaseChange;
-use crate::{DatabaseEffect, DatabaseId, Replica};
+use crate::{DatabaseEffect, DatabaseId};
 
-/// The first entry that has brought any, by the database that they are of. The same on every node
-/// at the same applied index.
+/// The first entry with staged pages of each database. It is the same on every node at the same
+/// applied index.
 #[derive(Debug, Default)]
 pub(super) struct StagedPages(BTreeMap<DatabaseId, LogIndex>);
 
 impl StagedPages {
-    /// The entry `index` has brought some.
+    /// Records that the entry `index` has a chunk of a database.
     pub(super) fn note(&mut self, index: LogIndex, database: DatabaseId) {
         self.0.entry(database).or_insert(index);
     }
 
-    /// The first entry that has brought any of a database.
+    /// The first entry with staged pages of a database.
     pub(super) fn first(&self, database: DatabaseId) -> Option<LogIndex> {
         self.0.get(&database).copied()
     }
 
-    /// The same of all databases.
+    /// The first entry with staged pages of any database.
     pub(super) fn oldest(&self) -> Option<LogIndex> {
         self.0.values().min().copied()
     }
 
-    /// The runtime has none of a database any more, or is about to apply them. Returns whether
-    /// there were any.
+    /// Forgets the staged pages of a database, which the runtime has dropped or is about to apply.
+    /// Returns whether there were any.
     pub(super) fn forget(&mut self, database: DatabaseId) -> bool {
         self.0.remove(&database).is_some()
     }
 }
 
-impl Replica {
-    /// The committed entry `index` has brought these.
-    pub(super) fn pages_ahead(&mut self, index: LogIndex, change: DatabaseChange) {
-        self.databases.ahead.note(index, change.database);
+impl Databases {
+    /// Stages a chunk from the committed entry `index`.
+    pub(crate) fn stage_pages(
+        &mut self,
+        context: &mut Context,
+        index: LogIndex,
+        change: DatabaseChange,
+    ) {
+        self.staged.note(index, change.database);
         if self.lacks(change.database, index) {
-            self.effects
+            context
+                .effects
                 .push_back(DatabaseEffect::Stage { change }.into());
         }
     }
 
-    /// What has come ahead for a database is not going to be applied.
-    pub(super) fn discard_ahead(&mut self, database: DatabaseId) {
-        if self.databases.ahead.forget(database) {
-            self.effects
+    /// Discards the staged pages of a database.
+    pub(crate) fn discard_staged(&mut self, context: &mut Context, database: DatabaseId) {
+        if self.staged.forget(database) {
+            context
+                .effects
                 .push_back(DatabaseEffect::DiscardStaged { database }.into());
         }
     }
 
-    /// The same for all.
-    pub(super) fn discard_all_ahead(&mut self) {
-        while let Some((database, _)) = self.databases.ahead.0.first_key_value() {
-            self.discard_ahead(*database);
+    /// Discards the staged pages of all databases.
+    pub(super) fn discard_all_staged(&mut self, context: &mut Context) {
+        while let Some((database, _)) = self.staged.0.first_key_value() {
+            self.discard_staged(context, *database);
         }
+    }
+
+    /// Records that the entry `index` has pages which the runtime already holds in a file.
+    pub(crate) fn note_staged(&mut self, index: LogIndex, database: DatabaseId) {
+        self.staged.note(index, database);
     }
 }

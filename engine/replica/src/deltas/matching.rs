@@ -1,6 +1,6 @@
 //! Finds the parts of new pages that can be copied from their bases.
 //!
-//! Most changes add or remove a cell, which moves the cell pointers behind it by two bytes. A first
+//! Most changes add or remove a cell, which moves the cell pointers after it by two bytes. A first
 //! pass finds that by direct comparison. Only pages that it cannot describe briefly, which SQLite
 //! has split or defragmented, pay for a hash index of the bases. The knowledge of b-tree pages here
 //! affects speed and size, never correctness.
@@ -10,7 +10,7 @@ use super::operations::{Dictionary, Match};
 /// The first pass gives up on a page that needs more literal bytes than this.
 const DIRECT_LITERAL_BYTES_MAX: usize = 256;
 const CELL_POINTER_BYTES: isize = 2;
-/// Moved cell pointers begin within so many bytes of the previous match.
+/// Moved cell pointers begin within this many bytes of the previous match.
 const POINTER_SEARCH_BYTES: usize = 16;
 /// The big-endian number of cells in the header of a b-tree page.
 const CELL_COUNT: std::ops::Range<usize> = 3..5;

@@ -15,7 +15,7 @@ const WHOLE_PAGES: u8 = 2;
 /// Added to the kind of an entry whose payload is a delta.
 const IS_DELTA: u8 = 0x80;
 
-/// What replicas tell each other about deltas.
+/// A message between replicas about deltas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeltaMessage {
     /// From the leader.
@@ -41,7 +41,7 @@ pub struct DeltaAppend {
 }
 
 impl DeltaAppend {
-    /// An append without deltas. Any other message is given back.
+    /// Converts an append without deltas. Any other message is returned as the error.
     pub(super) fn from_plain(message: Message) -> Result<Self, Message> {
         match message {
             Message::Append {
@@ -61,7 +61,7 @@ impl DeltaAppend {
         }
     }
 
-    /// Splits off the leading entries that are no deltas, possibly none, as a plain append.
+    /// Splits off the leading entries that are not deltas, possibly none, as a plain append.
     pub(super) fn take_plain(&mut self) -> Message {
         let plain = self.entries.iter().take_while(|(_, is_delta)| !is_delta);
         let count = plain.count();
@@ -166,7 +166,7 @@ impl DeltaMessage {
     }
 }
 
-/// The commit index in the body of an append, without a look at its entries.
+/// The commit index in the body of an append, without parsing its entries.
 pub(crate) fn commit_of(body: &[u8]) -> Option<LogIndex> {
     take_index(&mut body.strip_prefix(&[APPEND])?).ok()
 }

@@ -19,8 +19,9 @@ mod unapplied;
 
 use ringlite_raft::{Input as ToRaft, Message, NodeId};
 
-use crate::Replica;
 pub use crate::bases::{BasePage, Bases, Reader};
+use crate::context::Context;
+use crate::databases::Databases;
 pub use entry::{Delta, encode};
 pub use fields::DeltaError;
 pub(crate) use message::commit_of;
@@ -38,7 +39,7 @@ pub(crate) struct Deltas {
     counts: DeltaCounts,
 }
 
-/// What a replica has done with deltas since its start.
+/// A replica's delta counters since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeltaCounts {
     /// Entries that it has rebuilt from deltas.
@@ -49,54 +50,68 @@ pub struct DeltaCounts {
     pub failed: u64,
 }
 
-impl Replica {
-    /// What this replica has done with deltas.
-    pub fn delta_counts(&self) -> DeltaCounts {
-        self.deltas.counts
+impl Deltas {
+    pub(crate) fn delta_counts(&self) -> DeltaCounts {
+        self.counts
     }
 
-    /// Takes a peer's message. Raft gets appends with their deltas expanded.
-    pub(crate) fn receive(&mut self, from: NodeId, message: Message) {
-        if let Message::Heartbeat { matched_by_all, .. } = &message {
-            self.reported_commit = self.reported_commit.max(*matched_by_all);
-        }
+    /// Handles a peer's message. Raft gets appends with their deltas expanded.
+    pub(crate) fn receive(
+        &mut self,
+        context: &mut Context,
+        databases: &Databases,
+        from: NodeId,
+        message: Message,
+    ) {
         match message {
             Message::Application { term, body } => match DeltaMessage::decode(term, &body) {
-                Ok(DeltaMessage::Append(append)) => self.receive_append(from, append),
+                Ok(DeltaMessage::Append(append)) => {
+                    self.receive_append(context, databases, from, append);
+                }
                 Ok(DeltaMessage::WholePages { up_to, resend_from }) => {
-                    self.send_whole_pages(from, term, up_to, resend_from);
+                    self.send_whole_pages(context, from, term, up_to, resend_from);
                 }
                 // Raft counts it as dropped.
-                Err(_) => self.pass_to_raft(from, Message::Application { term, body }),
+                Err(_) => context.raft.step(ToRaft::Receive {
+                    from,
+                    message: Message::Application { term, body },
+                }),
             },
-            // A plain append must not overtake those that wait for bases.
-            message if self.deltas.receiving.is_waiting() => match DeltaAppend::from_plain(message)
-            {
-                Ok(append) => self.receive_append(from, append),
-                Err(other) => self.pass_to_raft(from, other),
-            },
-            message => self.pass_to_raft(from, message),
+            // A plain append must not overtake those that wait for bases or a checkpoint.
+            message if self.receiving.is_waiting() || databases.are_appends_throttled(context) => {
+                match DeltaAppend::from_plain(message) {
+                    Ok(append) => self.receive_append(context, databases, from, append),
+                    Err(other) => context.raft.step(ToRaft::Receive {
+                        from,
+                        message: other,
+                    }),
+                }
+            }
+            message => context.raft.step(ToRaft::Receive { from, message }),
         }
     }
 
-    fn pass_to_raft(&mut self, from: NodeId, message: Message) {
-        self.raft.step(ToRaft::Receive { from, message });
-    }
-
-    /// The runtime has read what it could of these bases.
-    pub(crate) fn bases_read(&mut self, bases: Bases) {
+    /// Continues with the bases that the runtime has found.
+    pub(crate) fn bases_read(
+        &mut self,
+        context: &mut Context,
+        databases: &Databases,
+        bases: Bases,
+    ) {
         match bases.reader {
-            Reader::Leader => self.encode_delta(&bases),
-            Reader::Follower | Reader::ColdFollower { .. } => self.resume_expansion(bases),
+            Reader::Leader => self.encode_delta(context, &bases),
+            Reader::Follower | Reader::ColdFollower { .. } => {
+                self.resume_expansion(context, databases, bases);
+            }
         }
     }
 
-    /// With each tick: frees what is no longer needed, and gives up on a disk that does not answer.
-    pub(crate) fn expire_deltas(&mut self) {
-        if !self.deltas.store.is_empty() {
-            let matched_by_all = self.raft.status().matched_by_all;
-            self.deltas.store.forget_up_to(matched_by_all);
+    /// On each tick: frees obsolete deltas, and times out a disk read that hangs.
+    pub(crate) fn expire_deltas(&mut self, context: &mut Context, databases: &Databases) {
+        if !self.store.is_empty() {
+            let matched_by_all = context.raft.status().matched_by_all;
+            self.store.forget_up_to(matched_by_all);
         }
-        self.expire_expansion();
+        self.expire_expansion(context, databases);
     }
 }

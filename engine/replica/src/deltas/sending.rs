@@ -5,22 +5,25 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringlite_raft::{EntryId, FormatLevel, Input as ToRaft, LogIndex, Message, NodeId, Term};
 
-use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Reader, entry};
+use super::{BasePage, Bases, DeltaAppend, DeltaMessage, Deltas, Reader, entry};
+use crate::Effect;
+use crate::context::Context;
+use crate::databases::Catalogue;
 use crate::member::Member;
+use crate::members::PeerLevels;
 use crate::payload::{self, Section};
-use crate::{Effect, Replica};
 
-/// Deltas are tried again after so long, however few entries a slow link has carried meanwhile.
+/// Deltas are tried again after this long, however few entries a slow link has carried meanwhile.
 const PAUSE_TICKS_MAX: u64 = 100;
 
-/// Over loopback, copying so many bytes of pages is faster than encoding and expanding them.
+/// Over loopback, copying this many bytes of pages is faster than encoding and expanding them.
 const LOOPBACK_WHOLE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Sending {
     /// The entries whose bases are being read, oldest first.
     unencoded: VecDeque<Vec<Section>>,
-    /// The members that have asked for whole pages.
+    /// The members that have requested whole pages.
     pauses: BTreeMap<NodeId, Pause>,
     /// Whether all members are reached over the loopback interface.
     is_loopback: bool,
@@ -36,30 +39,40 @@ struct Pause {
     resent: Option<LogIndex>,
 }
 
-impl Replica {
-    /// The configuration has changed to these members.
+impl Deltas {
+    /// Records whether the members of a new configuration are all reached over loopback.
     pub(crate) fn note_links(&mut self, members: &[Member]) {
         let is_loopback = |member: &Member| match member.address.parse::<SocketAddr>() {
             Ok(address) => address.ip().is_loopback(),
             Err(_) => member.address.starts_with("localhost:"),
         };
-        self.deltas.sending.is_loopback = members.iter().all(is_loopback);
+        self.sending.is_loopback = members.iter().all(is_loopback);
     }
 
-    /// Asks for the bases of the entries from `first` on, which were just proposed and hold
+    /// Requests the bases of the entries from `first` on, which were just proposed and hold
     /// `page_bytes`. The catalogue must not know of them yet, so that it names the state before.
-    pub(crate) fn request_bases(&mut self, first: LogIndex, page_bytes: usize) {
-        let is_cheap = self.deltas.sending.is_loopback && page_bytes <= LOOPBACK_WHOLE_BYTES_MAX;
-        if is_cheap || page_bytes > entry::PAGE_BYTES_MAX || !self.is_delta_wanted(first) {
+    pub(crate) fn request_bases(
+        &mut self,
+        context: &mut Context,
+        catalogue: &Catalogue,
+        levels: &PeerLevels,
+        first: LogIndex,
+        page_bytes: usize,
+    ) {
+        let is_cheap = self.sending.is_loopback && page_bytes <= LOOPBACK_WHOLE_BYTES_MAX;
+        if is_cheap
+            || page_bytes > entry::PAGE_BYTES_MAX
+            || !self.is_delta_wanted(context, levels, first)
+        {
             return;
         }
-        let indexes = (first.0..=self.raft.last().0).map(LogIndex);
-        for entry in indexes.filter_map(|index| self.raft.entry(index)) {
+        let indexes = (first.0..=context.raft.last().0).map(LogIndex);
+        for entry in indexes.filter_map(|index| context.raft.entry(index)) {
             let sections = payload::decode(&entry.payload).unwrap_or_default();
             let mut pages = Vec::new();
             for change in sections.iter().filter_map(Section::change) {
                 let database = change.database;
-                let state = self.databases.catalogue().get(database);
+                let state = catalogue.get(database);
                 let at = state.and_then(|state| state.logged());
                 // A follower may not have applied the creation of an empty database yet.
                 if at.is_some_and(|at| at.page_count() > 1) {
@@ -71,57 +84,65 @@ impl Replica {
                     }));
                 }
             }
-            self.deltas.sending.unencoded.push_back(sections);
+            self.sending.unencoded.push_back(sections);
             let bases = Bases::new(entry.id(), Reader::Leader, pages);
-            self.effects.push_back(Effect::ReadBases(bases));
+            context.effects.push_back(Effect::ReadBases(bases));
         }
     }
 
     /// Whether a member could use the delta of a new entry, now or when it reconnects.
-    fn is_delta_wanted(&self, index: LogIndex) -> bool {
-        let Some(entry) = self.raft.entry_id(index) else {
+    fn is_delta_wanted(&self, context: &Context, levels: &PeerLevels, index: LogIndex) -> bool {
+        let Some(entry) = context.raft.entry_id(index) else {
             return false;
         };
-        self.raft.configuration().members().iter().any(|member| {
-            let level = self.format_level_max_of(member.id);
-            member.id != self.raft.id()
+        context.raft.configuration().members().iter().any(|member| {
+            let level = levels.format_level_max_of(context, member.id);
+            member.id != context.raft.id()
                 && member.role.replicates()
-                && self.shares_deltas(level.unwrap_or(self.format_level()))
-                && !self.wants_whole_pages(member.id, entry.term, index)
+                && shares_deltas(context, level.unwrap_or(context.format_level()))
+                && !self.wants_whole_pages(context, member.id, entry.term, index)
         })
     }
 
-    fn shares_deltas(&self, peer_level: FormatLevel) -> bool {
-        peer_level.min(self.config.raft.format_level_max) >= FormatLevel::COMPRESSION
-    }
-
-    fn wants_whole_pages(&self, member: NodeId, term: Term, index: LogIndex) -> bool {
-        let pause = self.deltas.sending.pauses.get(&member);
+    fn wants_whole_pages(
+        &self,
+        context: &Context,
+        member: NodeId,
+        term: Term,
+        index: LogIndex,
+    ) -> bool {
+        let pause = self.sending.pauses.get(&member);
         pause
             .filter(|pause| pause.term == term)
             .is_some_and(|pause| {
-                pause.resent == Some(index) || (index <= pause.up_to && self.now < pause.ends_at)
+                pause.resent == Some(index) || (index <= pause.up_to && context.now < pause.ends_at)
             })
     }
 
-    pub(super) fn encode_delta(&mut self, bases: &Bases) {
-        let sections = self.deltas.sending.unencoded.pop_front();
+    pub(super) fn encode_delta(&mut self, context: &Context, bases: &Bases) {
+        let sections = self.sending.unencoded.pop_front();
         let EntryId { index, .. } = bases.entry;
-        let (Some(sections), Some(entry)) = (sections, self.raft.entry(index)) else {
+        let (Some(sections), Some(entry)) = (sections, context.raft.entry(index)) else {
             unreachable!("the bases of entry {index} come before the next input");
         };
         let image = |database, number| bases.image(database, number);
         if let Some(delta) = entry::encode(&entry.payload, &sections, image)
             && delta.len() < entry.payload.len()
         {
-            self.deltas.store.push(bases.entry, delta);
+            self.store.push(bases.entry, delta);
         }
     }
 
-    /// Replaces the payloads of an append by their deltas, as far as the receiver takes them.
-    pub(crate) fn with_deltas(&self, to: NodeId, message: Message) -> Message {
-        let level = self.format_level_max_of(to);
-        if !level.is_some_and(|level| self.shares_deltas(level)) {
+    /// Replaces the payloads of an append by their deltas, as far as the receiver accepts them.
+    pub(crate) fn with_deltas(
+        &self,
+        context: &Context,
+        levels: &PeerLevels,
+        to: NodeId,
+        message: Message,
+    ) -> Message {
+        let level = levels.format_level_max_of(context, to);
+        if !level.is_some_and(|level| shares_deltas(context, level)) {
             return message;
         }
         let mut append = match DeltaAppend::from_plain(message) {
@@ -130,8 +151,8 @@ impl Replica {
         };
         let term = append.term;
         for (entry, is_delta) in &mut append.entries {
-            if let Some(delta) = self.deltas.store.get(entry.id())
-                && !self.wants_whole_pages(to, term, entry.index)
+            if let Some(delta) = self.store.get(entry.id())
+                && !self.wants_whole_pages(context, to, term, entry.index)
             {
                 (entry.payload, *is_delta) = (delta.clone(), true);
             }
@@ -142,28 +163,33 @@ impl Replica {
         }
     }
 
-    /// A follower asks for whole pages.
+    /// Handles a follower's request for whole pages.
     pub(super) fn send_whole_pages(
         &mut self,
+        context: &mut Context,
         peer: NodeId,
         term: Term,
         up_to: LogIndex,
         resend_from: Option<LogIndex>,
     ) {
-        if term != self.raft.status().term || mutation!(WholePagesNeverSent) {
+        if term != context.raft.status().term || mutation!(WholePagesNeverSent) {
             return;
         }
         let pause = Pause {
             term,
             up_to,
-            ends_at: self.now + PAUSE_TICKS_MAX,
+            ends_at: context.now + PAUSE_TICKS_MAX,
             resent: resend_from,
         };
-        let pauses = &mut self.deltas.sending.pauses;
+        let pauses = &mut self.sending.pauses;
         pauses.retain(|_, pause| pause.term == term);
         pauses.insert(peer, pause);
         if let Some(from) = resend_from {
-            self.raft.step(ToRaft::Resend { peer, from });
+            context.raft.step(ToRaft::Resend { peer, from });
         }
     }
+}
+
+fn shares_deltas(context: &Context, peer_level: FormatLevel) -> bool {
+    peer_level.min(context.config.raft.format_level_max) >= FormatLevel::COMPRESSION
 }

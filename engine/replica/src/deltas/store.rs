@@ -8,7 +8,7 @@ use ringlite_raft::{EntryId, LogIndex};
 
 /// Enough for the default log window if deltas are a sixteenth of their entries.
 const BYTES_MAX: usize = 16 << 20;
-/// What a delta takes besides its bytes.
+/// The memory that a delta takes besides its bytes.
 const OVERHEAD_BYTES: usize = 96;
 
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ impl Store {
         self.deltas.is_empty()
     }
 
-    /// Adds the delta of the log's last entry. The oldest ones make room for it.
+    /// Adds the delta of the log's last entry, and evicts the oldest ones beyond the limit.
     pub(super) fn push(&mut self, entry: EntryId, delta: Bytes) {
         let kept = self
             .deltas

@@ -9,7 +9,7 @@ use ringlite_vfs::{Page, PageNumber, PageSize};
 use crate::DatabaseId;
 use crate::payload::{self, Section};
 
-/// Beyond so many bytes the older images are dropped, and their deltas fail.
+/// Beyond this many bytes the older images are dropped, and their deltas fail.
 const BYTES_MAX: usize = 32 << 20;
 /// Of a longer backlog, only the newest entries are decoded. This bounds the time of one step.
 const DECODED_BYTES_MAX: usize = 8 << 20;

@@ -3,39 +3,53 @@
 //! Such a leader has to reject writes to a database with capture on. It still votes and can be
 //! elected, so that a failover does not depend on it, but then transfers leadership immediately.
 
+use std::collections::BTreeMap;
+
 use ringlite_raft::NodeId;
 
-use crate::Replica;
+use super::Members;
+use crate::context::Context;
 
-impl Replica {
-    /// The members that lack capture, provided that another member has it.
-    pub fn members_without_capture(&self) -> Vec<NodeId> {
-        let members = self.raft.configuration().members().iter();
+/// Whether each node was built with change capture, if that is known.
+#[derive(Debug, Default)]
+pub(crate) struct CaptureSupport {
+    by_node: BTreeMap<NodeId, bool>,
+}
+
+impl CaptureSupport {
+    pub(crate) fn record(&mut self, reports: Vec<(NodeId, bool)>) {
+        self.by_node.extend(reports);
+    }
+
+    pub(crate) fn members_without_capture(&self, context: &Context) -> Vec<NodeId> {
+        let members = context.raft.configuration().members().iter();
         let ids = members.map(|member| member.id);
-        ids.filter(|id| self.lacks_capture(*id)).collect()
+        ids.filter(|id| self.lacks_capture(context, *id)).collect()
     }
 
     /// Whether a node lacks capture although a member has it.
-    pub(super) fn lacks_capture(&self, id: NodeId) -> bool {
-        let mut members = self.raft.configuration().members().iter();
-        self.members.has_capture.get(&id) == Some(&false)
-            && members.any(|member| self.has_capture(member.id))
+    pub(super) fn lacks_capture(&self, context: &Context, id: NodeId) -> bool {
+        let mut members = context.raft.configuration().members().iter();
+        self.by_node.get(&id) == Some(&false) && members.any(|member| self.has_capture(member.id))
     }
 
     fn has_capture(&self, id: NodeId) -> bool {
-        self.members.has_capture.get(&id) == Some(&true)
+        self.by_node.get(&id) == Some(&true)
     }
+}
 
-    /// With each tick: transfers leadership to a voter with capture, if this leader lacks it.
-    pub(crate) fn yield_without_capture(&mut self) {
-        if !self.serving || self.is_handing_over() || !self.lacks_capture(self.raft.id()) {
-            return;
+impl Members {
+    /// The voter with capture to which this leader should transfer leadership, if it lacks capture.
+    pub(crate) fn successor_with_capture(&self, context: &Context) -> Option<NodeId> {
+        if !context.serving
+            || self.transfer.is_transferring_leadership()
+            || !self.capture.lacks_capture(context, context.raft.id())
+        {
+            return None;
         }
-        let mut voters = self.raft.configuration().voters();
-        let to = voters.find(|id| self.has_capture(*id) && self.can_take_over(*id));
-        drop(voters);
-        if to.is_some() && !self.is_flushing() {
-            self.move_leadership(to);
-        }
+        let mut voters = context.raft.configuration().voters();
+        let to =
+            voters.find(|id| self.capture.has_capture(*id) && self.can_take_over(context, *id));
+        to.filter(|_| !context.is_flushing)
     }
 }

@@ -1,17 +1,17 @@
 //! Bootstraps exactly one cluster from nodes that find each other by a DNS name.
 //!
-//! A [`Seeker`] works in rounds. In each it looks the name up, asks all who are found, and takes a
-//! [`Decision`] from their answers. The next round asks only when that is carried out.
+//! A [`Seeker`] works in rounds. In each it resolves the name, queries every address, and derives a
+//! [`Decision`] from the responses. The next round starts only when that is carried out.
 //!
-//! 1. If enough newcomers are found, and all answer, the first of them by its address makes a
+//! 1. If enough newcomers are found, and all respond, the one with the lowest address makes a
 //!    [`Proposal`].
-//! 2. Each other one that finds the very same newcomers gives its [`Pledge`], durably.
-//! 3. When all have pledged, the first one founds the cluster. The others see that, and follow.
+//! 2. Each other newcomer that finds exactly the same set durably records a [`Pledge`].
+//! 3. When all have pledged, the proposer bootstraps the cluster. The others see that, and follow.
 //!
-//! The proposer gives up as soon as it finds anything else, and with a restart; a proposal never
-//! comes back. A pledge binds until its proposer is seen without the proposal. So a node is a
-//! founder of one cluster at the most, whatever the name server tells whom. Two clusters take two
-//! groups of the expected size, each of which the name shows without the other.
+//! The proposer abandons its proposal when it finds a different set or restarts, and never revives
+//! one. A pledge binds until its proposer is seen without the proposal. So a node bootstraps at
+//! most one cluster, whatever the name server returns to each node. Two clusters can form only from
+//! two groups of the expected size, if the name shows each group without the other.
 
 use std::collections::BTreeSet;
 
@@ -20,95 +20,96 @@ use xxhash_rust::xxh3::Xxh3;
 /// A node that has no cluster yet.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Newcomer {
-    /// Where it says that it is reached.
+    /// Its advertised address.
     pub address: String,
-    /// That of its data directory.
+    /// The incarnation of its data directory.
     pub incarnation: u64,
 }
 
-/// An attempt to found a cluster.
+/// An attempt to bootstrap a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// A digest of the newcomers that the proposer has found, and of what all have to agree on.
+    /// A digest of the newcomers that the proposer has found, and of the settings that all must
+    /// share.
     pub view: u64,
-    /// Tells it from all other proposals of its proposer. Never 0.
+    /// Distinguishes it from all other proposals of its proposer. Never 0.
     pub attempt: u64,
 }
 
-/// A node stands by a proposal, and by no other.
+/// A node's promise to support one proposal, and no other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pledge {
-    /// By which one.
+    /// The proposal.
     pub proposal: Proposal,
-    /// The first members, whose ids count from 1. The first of them is the proposer.
+    /// The initial members, whose ids count from 1. The first is the proposer.
     pub founders: Vec<Newcomer>,
 }
 
 impl Pledge {
-    /// The id of the cluster, should it be founded.
+    /// The id that the cluster will have.
     pub fn cluster(&self) -> u128 {
         u128::from(self.proposer().incarnation) << 64 | u128::from(self.proposal.attempt)
     }
 
-    /// Who has made the proposal.
+    /// The node that made the proposal.
     pub fn proposer(&self) -> &Newcomer {
         &self.founders[0]
     }
 }
 
-/// What was heard at an address.
+/// The response from one address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Nothing that counts.
+    /// No valid response.
     None,
-    /// A node that seeks, too.
+    /// A node that is also looking for its cluster.
     Seeks {
-        /// Who it is.
+        /// Its identity.
         node: Newcomer,
-        /// What it has made or stands by.
+        /// The proposal that it has made or pledged to.
         proposal: Option<Proposal>,
     },
     /// A member of a cluster.
     Member {
-        /// That of its data directory.
+        /// The incarnation of its data directory.
         incarnation: u64,
         /// Its cluster.
         cluster: u128,
     },
 }
 
-/// What a node has to do after a round.
+/// The action that a node must take after a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing.
+    /// Wait for the next round.
     Wait(Obstacle),
-    /// To keep [`Seeker::pledge`] durably, before anybody is answered again.
+    /// Store [`Seeker::pledge`] durably, before responding to another node.
     KeepPledge,
-    /// To become a founder of this cluster durably, before anybody is answered again.
-    Found(Pledge),
-    /// To ask the members that have answered for a place.
+    /// Durably become an initial member of this cluster, before responding to another node.
+    Bootstrap(Pledge),
+    /// Request to join from the members that have responded.
     Join,
 }
 
-/// What a node waits for.
+/// The reason why a node waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Somebody who was found has given no answer.
+    /// An address did not respond.
     Silence,
     /// Fewer newcomers were found than are expected.
     TooFew {
-        /// So many.
+        /// The number that was found.
         found: usize,
     },
     /// The node itself was not found.
     Unlisted,
     /// Two newcomers have one address, or copies of one data directory.
     Twins(Newcomer, Newcomer),
-    /// Not all find the same, as yet.
+    /// The newcomers do not all find the same set yet.
     Disagreement,
-    /// The node to whose proposal this one has pledged has not decided.
+    /// The proposer to which this node has pledged has not decided yet.
     Proposer(Newcomer),
-    /// There is a cluster, none of whose members answers now.
+    /// A cluster exists, but none of its members responds now.
     ClusterGone,
     /// Members of several clusters were found.
     SeveralClusters,
@@ -116,10 +117,10 @@ pub enum Obstacle {
 
 #[derive(Clone, Debug)]
 enum State {
-    Looking,
+    Searching,
     Proposing(Proposal),
     Pledged(Pledge),
-    /// It has seen a cluster, and will not found another one.
+    /// It has seen a cluster, and will not bootstrap another one.
     Joining,
 }
 
@@ -134,8 +135,8 @@ pub struct Seeker {
 }
 
 impl Seeker {
-    /// One that founds a cluster of `expected` nodes with so many `shards`, unless it finds one.
-    /// `pledge` is what it has kept, and `random` is drawn anew for each start.
+    /// A seeker that bootstraps a cluster of `expected` nodes with this many `shards`, unless it
+    /// finds one. `pledge` is its stored pledge, and `random` must be new for each start.
     pub fn new(
         own: Newcomer,
         expected: usize,
@@ -149,20 +150,20 @@ impl Seeker {
             expected,
             shards,
             attempt: random,
-            state: pledge.map_or(State::Looking, State::Pledged),
+            state: pledge.map_or(State::Searching, State::Pledged),
         }
     }
 
-    /// What it answers with.
+    /// The proposal that it reports to other nodes.
     pub fn proposal(&self) -> Option<Proposal> {
         match &self.state {
             State::Proposing(proposal) => Some(*proposal),
             State::Pledged(pledge) => Some(pledge.proposal),
-            State::Looking | State::Joining => None,
+            State::Searching | State::Joining => None,
         }
     }
 
-    /// What binds it. Each round asks the proposer, also if the name does not lead there.
+    /// The pledge that binds it. Each round must query the proposer, even if the name omits it.
     pub fn pledge(&self) -> Option<&Pledge> {
         match &self.state {
             State::Pledged(pledge) => Some(pledge),
@@ -170,7 +171,7 @@ impl Seeker {
         }
     }
 
-    /// Takes the answers of a round, one for each address.
+    /// Decides from the responses of a round, one for each address.
     pub fn decide(&mut self, answers: &[Answer]) -> Decision {
         let cluster = |answer: &Answer| match answer {
             Answer::Member { cluster, .. } => Some(*cluster),
@@ -178,7 +179,7 @@ impl Seeker {
         };
         let clusters: BTreeSet<u128> = answers.iter().filter_map(cluster).collect();
         if let Some(pledge) = self.pledge().cloned() {
-            return self.stand_by(pledge, answers, &clusters);
+            return self.follow_pledge(pledge, answers, &clusters);
         }
         if !clusters.is_empty() {
             self.state = State::Joining;
@@ -188,23 +189,23 @@ impl Seeker {
             (State::Joining, 1) => Decision::Join,
             (State::Joining, _) => Decision::Wait(Obstacle::SeveralClusters),
             _ => self.seek(answers).unwrap_or_else(|obstacle| {
-                self.state = State::Looking;
+                self.state = State::Searching;
                 Decision::Wait(obstacle)
             }),
         }
     }
 
-    fn stand_by(
+    fn follow_pledge(
         &mut self,
         pledge: Pledge,
         answers: &[Answer],
         clusters: &BTreeSet<u128>,
     ) -> Decision {
         let is_founded = clusters.contains(&pledge.cluster());
-        // It may have come back at another address.
+        // This node may have returned at another address.
         let is_own = |founder: &Newcomer| founder.incarnation == self.own.incarnation;
         if is_founded && pledge.founders.iter().any(is_own) {
-            return Decision::Found(pledge);
+            return Decision::Bootstrap(pledge);
         }
         let proposer = pledge.proposer();
         let has_given_up = |answer: &Answer| match answer {
@@ -218,7 +219,7 @@ impl Seeker {
             return Decision::Wait(Obstacle::Proposer(proposer.clone()));
         }
         self.state = match clusters.is_empty() {
-            true => State::Looking,
+            true => State::Searching,
             false => State::Joining,
         };
         Decision::KeepPledge
@@ -245,16 +246,16 @@ impl Seeker {
             }
         };
         self.state = State::Proposing(proposal);
-        let stands_by = |(_, told): &(_, Option<Proposal>)| {
-            *told == Some(proposal) || mutation!(FoundedWithoutPledges)
+        let has_pledged = |(_, pledged): &(_, Option<Proposal>)| {
+            *pledged == Some(proposal) || mutation!(FoundedWithoutPledges)
         };
-        Ok(match found[1..].iter().all(stands_by) {
-            true => Decision::Found(Pledge { proposal, founders }),
+        Ok(match found[1..].iter().all(has_pledged) {
+            true => Decision::Bootstrap(Pledge { proposal, founders }),
             false => Decision::Wait(Obstacle::Disagreement),
         })
     }
 
-    /// All that were found, by their addresses, if they can found a cluster.
+    /// All newcomers that were found, ordered by address, if they can bootstrap a cluster.
     fn newcomers<'a>(
         &self,
         answers: &'a [Answer],
@@ -265,7 +266,7 @@ impl Seeker {
         };
         let mut found = answers.iter().map(seeks).collect::<Result<Vec<_>, _>>()?;
         found.sort_by_key(|(node, _)| *node);
-        // A name may lead to a node in several ways.
+        // A name may resolve to several addresses of one node.
         found.dedup_by_key(|(node, _)| *node);
         for (position, (node, _)) in found.iter().enumerate() {
             let is_twin = |other: &&Newcomer| {
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_what_it_waits_for() {
+    fn a_seeker_reports_why_it_waits() {
         let [one, two, three] = [1, 2, 3].map(|number| answer(&seeker(number)));
         let twin = Newcomer {
             incarnation: 11,
@@ -352,17 +353,20 @@ mod tests {
     }
 
     #[test]
-    fn who_has_seen_a_cluster_founds_no_other() {
+    fn a_node_that_has_seen_a_cluster_bootstraps_no_other() {
         let mut alone = Seeker::new(node(1), 1, 1, None, 100);
         let answers = [answer(&alone)];
-        assert!(matches!(alone.clone().decide(&answers), Decision::Found(_)));
+        assert!(matches!(
+            alone.clone().decide(&answers),
+            Decision::Bootstrap(_)
+        ));
         assert_eq!(alone.decide(&[member(7)]), Decision::Join);
         let gone = Decision::Wait(Obstacle::ClusterGone);
         assert_eq!(alone.decide(&answers), gone);
     }
 
     #[test]
-    fn only_those_pledge_who_find_and_expect_the_same() {
+    fn a_node_pledges_only_if_its_view_and_settings_match() {
         let mut first = seeker(1);
         first.decide(&[answer(&first), answer(&seeker(2))]);
         let answers = [answer(&first), answer(&seeker(2)), answer(&seeker(3))];

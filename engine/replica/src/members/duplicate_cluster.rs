@@ -16,42 +16,43 @@
 /// How long after its bootstrap a node can be stopped as a duplicate, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;
 
-/// What a node knows of its own cluster.
+/// A node's information about its own cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnCluster {
-    /// Which one it is.
+    /// The cluster's id.
     pub cluster: u128,
-    /// When the node has begun it by itself, in an empty directory: the seconds since 1970; 0 if it
-    /// has not.
+    /// When the node bootstrapped it alone in an empty directory, in seconds since 1970; 0 if it
+    /// did not.
     pub begun: u64,
-    /// How many members it has.
+    /// The number of members.
     pub members: usize,
 }
 
-/// Who calls.
+/// A node that has connected to this one.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// The cluster of the calling node; 0 if it has none.
     pub cluster: u128,
-    /// Whether it calls a member of its own cluster, and does not just look who is there.
+    /// Whether it addresses a member of its own cluster, rather than probing the address.
     pub means_member: bool,
 }
 
-/// Whether something that began at `since` is young enough to be stopped at the time `now`.
+/// Whether a cluster that was bootstrapped at `since` is young enough to be stopped at `now`.
 pub fn is_young(since: u64, now: u64) -> bool {
     since != 0 && (since..since.saturating_add(YOUNG_SECONDS)).contains(&now)
 }
 
 impl Caller {
-    /// Whether it is of another cluster than `own`, and takes the node for a member of that one.
+    /// Whether it belongs to a cluster other than `own`, and takes this node for a member of that
+    /// one.
     pub fn claims_from(&self, own: u128) -> bool {
         ![0, own].contains(&self.cluster) && self.means_member
     }
 }
 
-/// Whether the node, which has heard the call at the time `now`, has to leave its address to the
-/// cluster of the caller.
-pub fn gives_way(own: &OwnCluster, caller: &Caller, now: u64) -> bool {
+/// Whether a node that `caller` has contacted at `now` must stop, and leave its address to the
+/// caller's cluster.
+pub fn is_duplicate(own: &OwnCluster, caller: &Caller, now: u64) -> bool {
     own.members == 1
         && is_young(own.begun, now)
         && caller.claims_from(own.cluster)
@@ -74,26 +75,26 @@ mod tests {
     };
 
     #[test]
-    fn only_a_node_gives_way_that_is_alone_and_has_just_begun() {
-        assert!(gives_way(&OWN, &CALLER, BEGUN) && gives_way(&OWN, &CALLER, BEGUN + 3_599));
-        assert!(!gives_way(&OWN, &CALLER, BEGUN + 3_600));
-        // A clock that was set back tells nothing.
-        assert!(!gives_way(&OWN, &CALLER, BEGUN - 1));
+    fn only_a_sole_member_that_has_just_bootstrapped_stops() {
+        assert!(is_duplicate(&OWN, &CALLER, BEGUN) && is_duplicate(&OWN, &CALLER, BEGUN + 3_599));
+        assert!(!is_duplicate(&OWN, &CALLER, BEGUN + 3_600));
+        // A clock that was set back proves nothing.
+        assert!(!is_duplicate(&OWN, &CALLER, BEGUN - 1));
         let grown = OwnCluster { members: 2, ..OWN };
-        assert!(!gives_way(&grown, &CALLER, BEGUN));
-        // One that has joined, or was recovered, has not begun here.
+        assert!(!is_duplicate(&grown, &CALLER, BEGUN));
+        // A node that has joined, or was recovered, did not bootstrap its cluster.
         let joined = OwnCluster { begun: 0, ..OWN };
-        assert!(!gives_way(&joined, &CALLER, BEGUN));
+        assert!(!is_duplicate(&joined, &CALLER, BEGUN));
     }
 
     #[test]
-    fn only_members_of_another_cluster_who_mean_a_member_can_claim_an_address() {
+    fn only_another_cluster_that_addresses_a_member_can_claim_an_address() {
         for (cluster, means_member) in [(7, true), (0, true), (8, false)] {
             let caller = Caller {
                 cluster,
                 means_member,
             };
-            assert!(!gives_way(&OWN, &caller, BEGUN), "{caller:?}");
+            assert!(!is_duplicate(&OWN, &caller, BEGUN), "{caller:?}");
         }
     }
 }

@@ -1,177 +1,190 @@
 //! Leadership transfer without failed writes, on request or before the node stops.
 //!
-//! New requests are held until those in flight have been committed and answered. Only then is the
-//! successor asked to take over, so no outcome is unknown. The held requests get "not leader" as
-//! soon as the new leader is known.
+//! New requests are held back until those in flight are committed and have their replies. Only then
+//! is the successor asked to take over, so no outcome is unknown. The held requests get "not
+//! leader" as soon as the new leader is known.
 
 use std::collections::VecDeque;
 
-use ringlite_raft::{NodeId, Role, TransferOutcome};
+use ringlite_raft::{LogIndex, NodeId, Role, TransferError, Unfit};
 
+use crate::Error;
+use crate::context::Context;
 use crate::error::BusyReason;
-use crate::request::{Reply, Request, RequestId, SessionId, SessionOptions, Until};
-use crate::{Error, Replica};
+use crate::request::{Request, RequestId, SessionId, SessionOptions};
 
-/// Leadership on its way to another node.
+/// A leadership transfer in progress.
 #[derive(Debug)]
-pub(super) struct Handover {
-    /// Who waits for it.
+struct Transfer {
+    /// The request that waits for it.
     request: Option<RequestId>,
     to: Option<NodeId>,
     stage: Stage,
     deadline: u64,
 }
 
-/// A request that waits for the end of a handover.
-pub(super) type HeldBack = (RequestId, SessionOptions, Request);
+/// A request that waits for the end of a transfer.
+type HeldBack = (RequestId, SessionOptions, Request);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// What is under way comes to its end.
+    /// Requests in flight are finishing.
     Draining,
-    /// The other node takes over.
+    /// The successor is taking over.
     Transferring,
-    /// It is no longer this node that leads; whoever was held back waits until it is known who
-    /// does.
+    /// This node has stepped down. The held requests wait until the new leader is known.
     Over,
 }
 
-impl Replica {
-    /// Begins to hand leadership over to a voter, or the best one.
-    pub(crate) fn hand_over(&mut self, request: Option<RequestId>, to: Option<NodeId>) {
-        let refusal = if self.members.handover.is_some() {
-            Some(Error::busy(BusyReason::LeadershipTransfer))
-        } else if !self.serving {
-            Some(self.not_leader())
-        } else if self.raft.configuration().voter_count() < 2 {
-            Some(cannot("there is no other voter"))
-        } else if to == Some(self.raft.id()) {
-            Some(cannot("it is already the leader"))
-        } else {
-            None
-        };
-        if let Some(error) = refusal {
-            self.answer_handover(request, Err(error));
-            return;
+/// The transfer in progress, if any, and the requests that wait for it to end.
+#[derive(Debug, Default)]
+pub(crate) struct LeadershipTransfer {
+    current: Option<Transfer>,
+    held_back: VecDeque<HeldBack>,
+}
+
+impl LeadershipTransfer {
+    /// Whether a finished transfer has left requests that can resume.
+    pub(crate) fn has_held_back(&self) -> bool {
+        self.current.is_none() && !self.held_back.is_empty()
+    }
+
+    /// Whether a request of this session waits for the transfer to end.
+    pub(crate) fn holds_back(&self, session: SessionId) -> bool {
+        self.held_back.iter().any(|(id, ..)| id.session == session)
+    }
+
+    /// Whether this request waits for the transfer to end.
+    pub(crate) fn holds_back_request(&self, request: RequestId) -> bool {
+        self.held_back.iter().any(|(id, ..)| *id == request)
+    }
+
+    /// Whether the transfer waits for in-flight requests.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.current
+            .as_ref()
+            .is_some_and(|current| current.stage == Stage::Draining)
+    }
+
+    /// Records the start of a transfer to a voter, or to the best one.
+    pub(crate) fn begin(
+        &mut self,
+        context: &Context,
+        request: Option<RequestId>,
+        to: Option<NodeId>,
+    ) -> Result<(), Error> {
+        if self.current.is_some() {
+            return Err(Error::busy(BusyReason::LeadershipTransfer));
         }
-        self.members.handover = Some(Handover {
+        if !context.serving {
+            return Err(context.not_leader());
+        }
+        if context.raft.configuration().voter_count() < 2 {
+            return Err(cannot("there is no other voter"));
+        }
+        if to == Some(context.raft.id()) {
+            return Err(cannot("it is already the leader"));
+        }
+        self.current = Some(Transfer {
             request,
             to,
             stage: Stage::Draining,
-            deadline: self.now + u64::from(self.config.raft.election_timeout_ticks_max),
+            deadline: context.now + u64::from(context.config.raft.election_timeout_ticks_max),
         });
-        self.drive_handover();
+        Ok(())
     }
 
-    /// Whether leadership is on its way to another node, or has just left.
-    pub fn is_handing_over(&self) -> bool {
-        self.members.handover.is_some()
+    /// Whether a leadership transfer is in progress, or has just completed.
+    pub(crate) fn is_transferring_leadership(&self) -> bool {
+        self.current.is_some()
     }
 
-    /// Holds a request back while leadership is on its way; gives it back otherwise.
+    /// Holds a request back during a transfer. Otherwise returns it.
     pub(crate) fn hold_back(
         &mut self,
         id: RequestId,
         options: SessionOptions,
         request: Request,
     ) -> Option<Request> {
-        if self.members.handover.is_none() {
+        if self.current.is_none() {
             return Some(request);
         }
-        self.members.held_back.push_back((id, options, request));
+        self.held_back.push_back((id, options, request));
         None
     }
 
-    /// A session has ended: what it asked is asked no more.
+    /// Removes and returns the held requests of a session that has ended.
     pub(crate) fn forget_held_back(&mut self, session: SessionId) -> Vec<RequestId> {
-        let held_back = std::mem::take(&mut self.members.held_back).into_iter();
+        let held_back = std::mem::take(&mut self.held_back).into_iter();
         let (forgotten, others) = held_back.partition(|(id, ..)| id.session == session);
-        self.members.held_back = others;
+        self.held_back = others;
         let forgotten: VecDeque<HeldBack> = forgotten;
         forgotten.into_iter().map(|(id, ..)| id).collect()
     }
 
-    /// The next one that was held back, when there is no handover any more: it goes on, here if
-    /// this node still leads.
+    /// Takes the next held request once the transfer is over. It runs here if this node is still
+    /// the leader.
     pub(crate) fn next_held_back(&mut self) -> Option<HeldBack> {
-        match self.members.handover {
+        match self.current {
             Some(_) => None,
-            None => self.members.held_back.pop_front(),
+            None => self.held_back.pop_front(),
         }
     }
 
-    /// At the end of a turn, and with each tick.
-    pub(crate) fn drive_handover(&mut self) {
-        let Some(handover) = &self.members.handover else {
-            return;
-        };
-        let raft = self.raft.status();
-        match handover.stage {
+    /// This node is no longer the leader. Returns the request that waited for that.
+    pub(crate) fn stepped_down(&mut self, context: &Context) -> Option<RequestId> {
+        let current = self.current.as_mut()?;
+        current.stage = Stage::Over;
+        current.deadline = context.now + u64::from(context.config.raft.election_timeout_ticks_max);
+        current.request.take()
+    }
+
+    /// Takes the next step. `is_drained` says that no request or entry is in flight. Returns the
+    /// result once the transfer is ready to [end](Self::end).
+    pub(crate) fn advance(
+        &mut self,
+        context: &mut Context,
+        is_drained: bool,
+    ) -> Option<Result<(), Error>> {
+        let current = self.current.as_mut()?;
+        let raft = context.raft.status();
+        let is_late = context.now >= current.deadline;
+        match current.stage {
+            Stage::Draining if raft.role == Role::Leader && is_drained => {
+                match context.raft.transfer(current.to) {
+                    Ok(_) => current.stage = Stage::Transferring,
+                    Err(error) if awaits_first_response(&error) && !is_late => {}
+                    Err(error) => return Some(Err(cannot(&error.to_string()))),
+                }
+                None
+            }
             Stage::Draining => {
-                let is_drained = self.speculation.batch().is_empty()
-                    && raft.commit == raft.last
-                    && self.applied == raft.last
-                    && self.clients.are_answered()
-                    && !self.can_resume()
-                    && (!self.may_commit_away() || mutation!(HandedOverInTheMiddle));
-                if raft.role == Role::Leader && is_drained {
-                    match self.raft.transfer(handover.to) {
-                        Ok(_) => self.set_stage(Stage::Transferring),
-                        Err(error) => self.end_handover(Err(cannot(&error.to_string()))),
-                    }
-                } else if self.now >= handover.deadline {
-                    let what = "timed out waiting for in-flight requests";
-                    self.end_handover(Err(cannot(what)));
-                }
+                is_late.then(|| Err(cannot("timed out waiting for in-flight requests")))
             }
-            // Its end comes from the core.
-            Stage::Transferring => {}
-            Stage::Over => {
-                if raft.leader.is_some() || self.now >= handover.deadline {
-                    self.end_handover(Ok(()));
-                }
-            }
+            // Raft reports the outcome.
+            Stage::Transferring => None,
+            Stage::Over => (raft.leader.is_some() || is_late).then_some(Ok(())),
         }
     }
 
-    fn set_stage(&mut self, stage: Stage) {
-        if let Some(handover) = &mut self.members.handover {
-            handover.stage = stage;
-        }
+    /// Ends the transfer. Returns the request that still waits for its result.
+    pub(crate) fn end(&mut self) -> Option<RequestId> {
+        self.current.take()?.request
     }
+}
 
-    pub(crate) fn transfer_ended(&mut self, outcome: TransferOutcome) {
-        if outcome == TransferOutcome::Abandoned {
-            self.end_handover(Err(cannot(
-                "timed out waiting for the other node to take over",
-            )));
-        }
-    }
+/// Whether the successor has not acknowledged anything to this leader yet. Just after an election,
+/// that is true of any healthy voter outside the first quorum.
+fn awaits_first_response(error: &TransferError) -> bool {
+    matches!(
+        error,
+        TransferError::Unfit(Unfit::Lagging { matched, .. }) if *matched == LogIndex::ZERO
+    )
+}
 
-    /// This node does not lead any more.
-    pub(crate) fn handover_leaves_leadership(&mut self) {
-        let Some(handover) = &mut self.members.handover else {
-            return;
-        };
-        handover.stage = Stage::Over;
-        handover.deadline = self.now + u64::from(self.config.raft.election_timeout_ticks_max);
-        let request = handover.request.take();
-        self.answer_handover(request, Ok(Reply::Done));
-    }
-
-    fn end_handover(&mut self, result: Result<(), Error>) {
-        let Some(handover) = self.members.handover.take() else {
-            return;
-        };
-        self.answer_handover(handover.request, result.map(|()| Reply::Done));
-        self.abort_deserted_restores();
-    }
-
-    fn answer_handover(&mut self, request: Option<RequestId>, reply: Result<Reply, Error>) {
-        if let Some(request) = request {
-            self.answer(request, reply, Until::Now);
-        }
-    }
+/// The error of a transfer that Raft has abandoned.
+pub(crate) fn successor_timed_out() -> Error {
+    cannot("timed out waiting for the other node to take over")
 }
 
 fn cannot(why: &str) -> Error {

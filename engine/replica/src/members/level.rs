@@ -2,7 +2,7 @@
 //!
 //! It is part of the configuration in the log. Every entry that needs a level thus follows a
 //! configuration with that level, at which a node that does not support it stops. Check
-//! [`Replica::format_level`] before writing a newer kind of entry.
+//! [`Context::format_level`] before writing a newer kind of entry.
 //!
 //! The leader raises the level when all members are connected and support a higher one. An offline
 //! member always blocks that, since it may return with an older version. Announced levels therefore
@@ -13,90 +13,90 @@ use std::collections::BTreeMap;
 
 use ringlite_raft::{FormatLevel, NodeId};
 
-use crate::{Error, Replica};
+use super::Members;
+use crate::context::Context;
 
-/// What the log of a shard may hold, and what its members understand.
+/// The format level of a shard's log, and the levels that its members support.
 #[derive(Clone, Debug)]
 pub struct FormatLevels {
-    /// What the log may hold from its end on.
+    /// The level that applies to new entries.
     pub reached: FormatLevel,
-    /// The highest level that each node understands which is connected to this one, and this one
-    /// itself.
+    /// The highest level that this node and each connected node support.
     pub understood: BTreeMap<NodeId, FormatLevel>,
 }
 
-impl Replica {
-    /// The levels as this node knows them.
-    pub fn format_levels(&self) -> FormatLevels {
-        let mut understood = self.members.format_levels_max.clone();
-        understood.insert(self.raft.id(), self.config.raft.format_level_max);
+/// The highest format level that each connected node supports.
+#[derive(Debug, Default)]
+pub(crate) struct PeerLevels {
+    highest: BTreeMap<NodeId, FormatLevel>,
+}
+
+impl PeerLevels {
+    pub(crate) fn connected(&mut self, peer: NodeId, format_level_max: FormatLevel) {
+        self.highest.insert(peer, format_level_max);
+    }
+
+    pub(crate) fn disconnected(&mut self, peer: NodeId) {
+        self.highest.remove(&peer);
+    }
+
+    pub(crate) fn format_levels(&self, context: &Context) -> FormatLevels {
+        let mut understood = self.highest.clone();
+        understood.insert(context.raft.id(), context.config.raft.format_level_max);
         FormatLevels {
-            reached: self.format_level(),
+            reached: context.format_level(),
             understood,
         }
     }
 
-    /// What the log of this shard may hold from its end on.
-    pub fn format_level(&self) -> FormatLevel {
-        self.raft.configuration().format_level()
-    }
-
-    /// The highest level that a node understands; `None` if it is not connected.
-    pub(crate) fn format_level_max_of(&self, id: NodeId) -> Option<FormatLevel> {
-        match id == self.raft.id() {
-            true => Some(self.config.raft.format_level_max),
-            false => self.members.format_levels_max.get(&id).copied(),
+    /// The highest level that a node supports; `None` if it is not connected.
+    pub(crate) fn format_level_max_of(&self, context: &Context, id: NodeId) -> Option<FormatLevel> {
+        match id == context.raft.id() {
+            true => Some(context.config.raft.format_level_max),
+            false => self.highest.get(&id).copied(),
         }
     }
 
-    /// With each tick: raises the level if all members understand a higher one.
-    pub(crate) fn raise_format_level(&mut self) {
-        let reached = self.format_level();
-        // The first shard's level says whether an older version can still join: the others wait for
-        // it.
-        let limit = match self.config.shard.is_first() {
-            true => self.config.raft.format_level_max,
-            false => self.guided_format_level(),
+    /// The highest level that all members support; the lowest level while one of them is offline.
+    pub(crate) fn common_format_level(&self, context: &Context) -> FormatLevel {
+        let members = context.members().into_iter();
+        let taken = members.filter(|member| member.incarnation != 0);
+        let understood = taken.map(
+            |member| match self.format_level_max_of(context, member.id) {
+                None if mutation!(AbsentMembersUnderstand) => FormatLevel::NEWEST,
+                level => level.unwrap_or_default(),
+            },
+        );
+        understood.min().unwrap_or_default()
+    }
+}
+
+impl Members {
+    /// On each tick: raises the level if all members support a higher one.
+    pub(crate) fn raise_format_level(&self, context: &mut Context) {
+        let reached = context.format_level();
+        // The first shard's level decides whether an older version can still join, so the other
+        // shards wait for it.
+        let limit = match context.config.shard.is_first() {
+            true => context.config.raft.format_level_max,
+            false => self.following.guided_format_level(),
         };
-        let can_change = self.serving
+        let can_change = context.serving
             && reached < limit
-            && !self.is_flushing()
-            && !self.is_handing_over()
-            && !self.is_change_in_flight();
+            && !context.is_flushing
+            && !self.transfer.is_transferring_leadership()
+            && !context.is_change_in_flight();
         if !can_change {
             return;
         }
-        let to = self.common_format_level().min(limit);
+        let to = self.levels.common_format_level(context).min(limit);
         if to > reached {
-            // What is not possible now may be so with the next tick.
-            drop(self.raft.raise_format_level(to, self.settings_at(to)));
+            // A change that is not possible now is retried on the next tick.
+            drop(
+                context
+                    .raft
+                    .raise_format_level(to, self.settings.settings_at(context, to)),
+            );
         }
-    }
-
-    /// What all members understand; the lowest level while one of them is away.
-    pub(crate) fn common_format_level(&self) -> FormatLevel {
-        let members = self.members().into_iter();
-        let taken = members.filter(|member| member.incarnation != 0);
-        let understood = taken.map(|member| match self.format_level_max_of(member.id) {
-            None if mutation!(AbsentMembersUnderstand) => FormatLevel::NEWEST,
-            level => level.unwrap_or_default(),
-        });
-        understood.min().unwrap_or_default()
-    }
-
-    /// # Errors
-    /// A node that understands no more than this could not read the log.
-    pub(super) fn check_understands(&self, format_level_max: FormatLevel) -> Result<(), Error> {
-        let reached = self.format_level();
-        if format_level_max >= reached {
-            return Ok(());
-        }
-        Err(Error::misuse(
-            rusqlite::ffi::SQLITE_ERROR,
-            format!(
-                "the cluster is at format level {reached}, but the node's version supports levels \
-                 up to {format_level_max}: start the node with a newer version of Ringlite"
-            ),
-        ))
     }
 }

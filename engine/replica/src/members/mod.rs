@@ -10,75 +10,48 @@ mod level;
 mod roles;
 mod secondary_shards;
 mod settings;
+mod slow_disk;
 mod superseded;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-use ringlite_raft::{FormatLevel, NodeId};
+use ringlite_raft::NodeId;
 
-use crate::{ClusterNews, Replica, SessionId};
+use capture::CaptureSupport;
 use changes::Goal;
-pub use duplicate_cluster::{Caller, OwnCluster, gives_way, is_young};
+pub(crate) use changes::{Progress, check_newcomer};
+pub use duplicate_cluster::{Caller, OwnCluster, is_duplicate, is_young};
 use full_disks::Disks;
-use leadership_transfer::{Handover, HeldBack};
+use leadership_transfer::LeadershipTransfer;
+pub(crate) use leadership_transfer::successor_timed_out;
 pub use level::FormatLevels;
+pub(crate) use level::PeerLevels;
 use secondary_shards::Following;
 pub use secondary_shards::{GuidanceStamp, follows};
 use settings::Settings;
+use slow_disk::DiskLag;
+use superseded::Recovered;
 
-/// What a replica does about the members of the cluster.
+/// The state of membership and leadership decisions. The fields of each sub-part are private to its
+/// file.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
-    /// What clients want changed.
+    /// The pending membership requests.
     goals: Vec<Goal>,
-    following: Following,
+    pub(crate) following: Following,
     /// On the first shard: the nodes that vote in any other shard, as far as this node knows.
     voters_of_other_shards: BTreeSet<NodeId>,
-    settings: Settings,
-    handover: Option<Handover>,
-    /// Requests that wait for the end of the handover.
-    held_back: VecDeque<HeldBack>,
-    disks: Disks,
-    /// The data directories on which `ringlite recover` was run.
-    recovered_incarnations: BTreeSet<u64>,
-    /// Whether each node was built with change capture, if that is known.
-    has_capture: BTreeMap<NodeId, bool>,
-    /// The highest format level that each node understands which is connected to this one.
-    format_levels_max: BTreeMap<NodeId, FormatLevel>,
+    pub(crate) settings: Settings,
+    pub(crate) transfer: LeadershipTransfer,
+    pub(crate) disks: Disks,
+    pub(crate) disk_lag: DiskLag,
+    pub(crate) recovered: Recovered,
+    pub(crate) capture: CaptureSupport,
+    pub(crate) levels: PeerLevels,
 }
 
 impl Members {
-    /// A node has connected, and understands so much.
-    pub(crate) fn connected(&mut self, peer: NodeId, format_level_max: FormatLevel) {
-        self.format_levels_max.insert(peer, format_level_max);
-    }
-
-    /// Whether requests were held back by a handover that is over.
-    pub(crate) fn has_held_back(&self) -> bool {
-        self.handover.is_none() && !self.held_back.is_empty()
-    }
-
-    /// Whether a request of this session waits for the end of a leadership transfer.
-    pub(crate) fn holds_back(&self, session: SessionId) -> bool {
-        self.held_back.iter().any(|(id, ..)| id.session == session)
-    }
-}
-
-impl Replica {
-    pub(crate) fn take_news(&mut self, news: ClusterNews) {
-        match news {
-            ClusterNews::OptionsRecorded => self.options_recorded(),
-            ClusterNews::VotersOfOtherShards(ids) => self.members.voters_of_other_shards = ids,
-            ClusterNews::Recovered(all) => self.members.recovered_incarnations = all,
-            ClusterNews::Capture(reports) => self.members.has_capture.extend(reports),
-            ClusterNews::Settings(settings) => self.adopt_settings(settings),
-        }
-    }
-
-    /// The connection from a node broke.
-    pub(crate) fn peer_lost(&mut self, peer: NodeId) {
-        self.members.format_levels_max.remove(&peer);
-        self.drop_appends_from(peer);
-        self.raft.step(ringlite_raft::Input::PeerLost { peer });
+    pub(crate) fn set_voters_of_other_shards(&mut self, voters: BTreeSet<NodeId>) {
+        self.voters_of_other_shards = voters;
     }
 }

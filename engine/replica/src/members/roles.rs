@@ -1,22 +1,22 @@
 //! Chooses the role of each member from the leader's view of the cluster, one change at a time.
 //!
-//! The leader keeps the numbers of voters and standbys at their targets. A voter that is gone for
-//! long is replaced: **first a standby is promoted, then the voter that is gone is demoted**. The
-//! other order would pass through a smaller set of voters, in which the return of the one that is
-//! gone could not help if a second one failed meanwhile; and a majority of the larger set is there
-//! whenever one of the smaller set was, since the newcomer is.
+//! The leader keeps the numbers of voters and standbys at their targets. A voter that has been gone
+//! for a long time is replaced: **first a standby is promoted, then the missing voter is demoted**.
+//! The other order would pass through a smaller set of voters, in which the missing voter's return
+//! could not help if a second one failed meanwhile. And the larger set has a quorum whenever the
+//! smaller one had, since the new voter is reachable.
 //!
-//! A second voter alone would make things worse than one: two must both be there for every commit.
-//! So a lone voter stays alone until two others can follow.
+//! Two voters are worse than one, because every commit needs both. So a sole voter stays alone
+//! until two others can be promoted.
 //!
-//! Among equals that one becomes a voter, or stays one, whose failure domain has no other voter,
-//! then the one with the lower weight, then the one with the lower id.
+//! Among equal candidates for a vote, the leader prefers one whose failure domain has no other
+//! voter, then the lower weight, then the lower id.
 
 use ringlite_raft::{MemberRole, NodeId};
 
 use crate::RoleTargets;
 
-/// What the leader knows of a member, itself included.
+/// The leader's view of a member, which may be itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Candidate {
     pub(super) id: NodeId,
@@ -24,11 +24,11 @@ pub(super) struct Candidate {
     pub(super) failure_domain: u64,
     pub(super) weight: u64,
     pub(super) presence: Presence,
-    /// Whether it holds so much of the log that it may vote.
+    /// Whether it has enough of the log to become a voter.
     pub(super) is_caught_up: bool,
-    /// Its role stays as it is.
+    /// The leader's own role is never changed.
     pub(super) is_leader: bool,
-    /// What an operator wants it to do: that, and nothing else, as long as it is there.
+    /// The role that an operator has assigned, which it keeps for as long as it is reachable.
     pub(super) assigned: Option<MemberRole>,
 }
 
@@ -39,14 +39,14 @@ impl Candidate {
     }
 }
 
-/// Whether a member is there.
+/// Whether a member is reachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Presence {
-    /// It was heard of just now.
+    /// It has responded recently.
     Here,
-    /// It was not, but it may come back.
+    /// It has not, but may return.
     Silent,
-    /// It was silent for so long that another one shall do its work.
+    /// It has been silent for so long that another member should replace it.
     Gone,
 }
 
@@ -60,14 +60,14 @@ pub(super) fn next_change(
     keep_assigned(view)
         .or_else(|| promote_to_voter(view, missing))
         .or_else(|| demote_voter(view, targets.voters))
-        // Whoever shall vote is a standby first.
+        // A future voter becomes a standby first.
         .or_else(|| keep_standbys(view, targets.standbys.saturating_add(missing)))
 }
 
 use MemberRole::{Spare, Standby, Voter};
 
-/// The next step of a member that is there to the role that it was assigned. It may have lost that
-/// role while it was gone.
+/// The next step of a reachable member towards its assigned role, which it may have lost while it
+/// was gone.
 fn keep_assigned(view: View<'_>) -> Option<(NodeId, MemberRole)> {
     let mut others = view
         .members
@@ -76,7 +76,7 @@ fn keep_assigned(view: View<'_>) -> Option<(NodeId, MemberRole)> {
     others.find_map(|member| {
         let assigned = member.assigned.filter(|role| *role != member.role)?;
         let next = match (member.role, assigned) {
-            // Whoever shall vote is a standby first.
+            // A future voter becomes a standby first.
             (Spare, Voter) => Standby,
             (Standby, Voter) => return member.is_caught_up.then_some((member.id, Voter)),
             (Voter, _) => return view.can_spare(member).then_some((member.id, assigned)),
@@ -159,19 +159,19 @@ impl<'a> View<'a> {
             .filter(move |member| member.is_movable() && member.presence == presence)
     }
 
-    /// Whether the other voters can do without this one. Those that are silent may be as good as
-    /// gone: the others must be a majority without them. So may those be that have not caught up,
-    /// since a new leader takes everybody for present at first.
+    /// Whether the other voters form a quorum without this one. Silent voters do not count, since
+    /// they may be gone. Nor do those that have not caught up, since a new leader initially
+    /// considers all members present.
     fn can_spare(self, voter: &Candidate) -> bool {
         let here = |member: &&Candidate| {
-            let answers = member.is_leader || member.is_caught_up;
-            member.presence == Presence::Here && answers && member.id != voter.id
+            let responds = member.is_leader || member.is_caught_up;
+            member.presence == Presence::Here && responds && member.id != voter.id
         };
         let left = self.of(Voter).count() - 1;
         self.of(Voter).filter(here).count() > left / 2
     }
 
-    /// The less, the better is a member as a voter.
+    /// A member's rank as a voter. Lower is better.
     fn rank(self, member: &Candidate) -> (bool, u64, NodeId) {
         let shares_domain = self.of(Voter).any(|voter| {
             voter.id != member.id
@@ -181,7 +181,7 @@ impl<'a> View<'a> {
         (shares_domain, member.weight, member.id)
     }
 
-    /// Whom to move down where there are too many: one that is silent rather than one that is here.
+    /// The member to demote if a role has too many. A silent one goes before a reachable one.
     fn worst(self, role: MemberRole) -> Option<&'a Candidate> {
         let movable = self.of(role).filter(|member| member.is_movable());
         movable.max_by_key(|member| (member.presence, self.rank(member)))
@@ -213,8 +213,8 @@ mod tests {
         }
     }
 
-    /// `V`, `S` and `P` are a voter, a standby and a spare from node 1 on; `v` and `s` have
-    /// not caught up. A `?` behind one means that it is silent, a `!` that it is gone.
+    /// `V`, `S` and `P` are a voter, a standby and a spare, numbered from node 1; `v` and `s` have
+    /// not caught up. A `?` after one means that it is silent, a `!` that it is gone.
     fn cluster(text: &str) -> Vec<Candidate> {
         let mut members: Vec<Candidate> = Vec::new();
         for letter in text.chars() {
@@ -236,10 +236,10 @@ mod tests {
     }
 
     #[test]
-    fn the_table() {
+    fn each_situation_gets_the_expected_change() {
         for (members, change) in [
             ("V", None),
-            // A newcomer catches up, and waits for a third one.
+            // A new member catches up, and waits for a third one.
             ("VP", Some((2, Standby))),
             ("VS", None),
             ("VSs", None),
@@ -247,7 +247,7 @@ mod tests {
             ("VVS", Some((3, Voter))),
             ("VVs", None),
             ("VVV", None),
-            // Somebody is gone: one comes first, then one goes.
+            // A voter is gone: the promotion precedes the demotion.
             ("VVV?S", None),
             ("VVV!S", Some((4, Voter))),
             ("VVV!VS", Some((3, Spare))),
@@ -255,19 +255,19 @@ mod tests {
             ("VVV!s", None),
             ("VVV!S?", None),
             ("VVV!P", Some((4, Standby))),
-            // It is back, and is of use again.
+            // It has returned, and becomes a standby.
             ("VVVP", Some((4, Standby))),
-            // Too many of them.
+            // Too many voters or standbys.
             ("VVVV", Some((4, Standby))),
             ("VVVV?", Some((4, Standby))),
-            // A new leader has not heard of two of them yet.
+            // A new leader has no response from two of them yet.
             ("VvvV", None),
             ("VVV?V", Some((3, Standby))),
             ("VVVV?V?", Some((5, Standby))),
             ("VVVSSSS", Some((7, Spare))),
             ("VVVSSS!S", Some((6, Spare))),
             ("VVVSS!P", Some((6, Standby))),
-            // None of those that are here can be spared.
+            // No reachable voter can be spared.
             ("VVVVV?V?", Some((6, Standby))),
             ("VV?V?", None),
         ] {
@@ -293,24 +293,24 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_has_assigned_stays_and_comes_back() {
+    fn an_assigned_role_is_kept_and_restored() {
         for (members, id, assigned, change) in [
             ("VVVV", 4, Voter, Some((3, Standby))),
             ("VVS", 3, Standby, None),
             ("VVP", 3, Spare, None),
-            // It was replaced while it was gone, and is back: it votes again, and then another one
-            // goes.
+            // It was replaced while it was gone, and has returned: it votes again, and then another
+            // voter is demoted.
             ("VVVP", 4, Voter, Some((4, Standby))),
             ("VVVS", 4, Voter, Some((4, Voter))),
             ("VVVs", 4, Voter, None),
             ("VVV!SS", 3, Voter, Some((4, Voter))),
             ("VVV!VS", 3, Voter, Some((3, Spare))),
             ("VVVSSSS", 7, Standby, Some((6, Spare))),
-            // A leader before this one did not get to the end of it.
+            // An earlier leader did not complete the change.
             ("VVV", 3, Spare, Some((3, Spare))),
             ("VV?V", 3, Spare, None),
             ("VVVP", 4, Standby, Some((4, Standby))),
-            // The leader itself stays.
+            // The leader keeps its own role.
             ("VVV", 1, Standby, None),
         ] {
             let mut found = cluster(members);
@@ -374,7 +374,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn changes_keep_a_majority_and_come_to_an_end(
+        fn changes_keep_a_quorum_and_terminate(
             mut members in any_cluster(),
             voters in 1..6_usize,
             standbys in 0..4_usize,
@@ -388,7 +388,7 @@ mod tests {
                 let at = members.iter().position(|member| member.id == id).unwrap();
                 prop_assert!(!members[at].is_leader);
                 if let Some(assigned) = members[at].assigned {
-                    // It is on its way there, or a voter that is gone.
+                    // It is moving towards that role, or is a voter that is gone.
                     let is_gone = members[at].presence == Presence::Gone;
                     prop_assert!(members[at].role != assigned || (is_gone && role == Spare));
                 }
@@ -401,7 +401,7 @@ mod tests {
                 prop_assert!(has_majority(&members) || !had_majority);
             }
             prop_assert_eq!(next_change(&members, targets), None, "{:?}", members);
-            // What could be a voter is one, if voters are missing.
+            // If voters are missing, every eligible standby has been promoted.
             let view = View { members: &members };
             let ready = view.movable(Standby, Presence::Here).filter(|member| member.is_caught_up);
             let missing = view.lasting(Voter) < voters;

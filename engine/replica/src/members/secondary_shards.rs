@@ -9,23 +9,24 @@
 //! The first shard waits for the others before it removes a member or makes it a spare; see
 //! `after_other_shards`.
 
-use std::collections::BTreeSet;
-
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
+use super::Members;
+use super::settings::Settings;
+use crate::context::Context;
 use crate::member::Member;
-use crate::{Guidance, Replica, Status};
+use crate::{Guidance, Status};
 
-/// So many election timeouts lie between the first two attempts of a leader to move its leadership
-/// to the same node; then twice as many, and so on.
+/// The election timeouts between a leader's first two attempts to transfer leadership to the same
+/// node. The pause doubles with each further attempt.
 const ATTEMPT_AGAIN_TIMEOUTS: u64 = 10;
-/// And no more than so many.
+/// The longest such pause.
 const ATTEMPT_AGAIN_TIMEOUTS_MAX: u64 = 160;
-/// So many pass before a new leader moves its leadership at all: what its node knows of the first
-/// shard's leader may be older than the reason for which it was elected.
+/// The election timeouts before a new leader attempts a transfer at all. Its node's view of the
+/// first shard's leader may predate the event that caused its election.
 const SETTLE_TIMEOUTS: u64 = 3;
 
-/// Tells whether the guidance is another one.
+/// A value that changes whenever the guidance does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuidanceStamp {
     configuration_index: LogIndex,
@@ -33,126 +34,108 @@ pub struct GuidanceStamp {
     is_removed: bool,
 }
 
-/// What a replica follows, and how.
+/// The first shard's guidance, and the pacing of automatic leadership transfers.
 #[derive(Debug, Default)]
-pub(super) struct Following {
+pub(crate) struct Following {
     guidance: Option<Guidance>,
-    /// Leadership stays where it is until then, whoever is to have it.
+    /// No automatic transfer starts before this tick.
     settled_at: u64,
-    /// The last attempt to move it.
+    /// The last attempt at a transfer.
     attempt: Option<Attempt>,
 }
 
-/// An attempt to move leadership, during which the leader takes no writes.
+/// An attempt to transfer leadership, during which the leader accepts no writes.
 #[derive(Debug)]
 struct Attempt {
-    /// `None` for anybody.
+    /// `None` for any voter.
     to: Option<NodeId>,
-    /// When the next one to the same node may be made.
+    /// The earliest tick for the next attempt to the same node.
     again_at: u64,
-    /// How many ticks lie between the two.
+    /// The ticks between the two attempts.
     pause: u64,
 }
 
-impl Replica {
-    /// What changes whenever [`Replica::guidance`] does; `None` while the newest change of the
-    /// members is not committed, which nobody is to follow.
-    pub fn guidance_stamp(&self) -> Option<GuidanceStamp> {
-        let raft = self.raft.status();
-        let stamp = GuidanceStamp {
+/// A leadership transfer that the caller is to attempt.
+pub(crate) struct WantedTransfer {
+    /// `None` for any voter.
+    pub(crate) to: Option<NodeId>,
+}
+
+impl GuidanceStamp {
+    pub(crate) fn of(context: &Context) -> Self {
+        let raft = context.raft.status();
+        Self {
             configuration_index: raft.configuration_index,
             leader: raft.leader,
-            is_removed: self.is_removed(),
-        };
-        (!self.is_change_in_flight()).then_some(stamp)
-    }
-
-    /// What the other shards of this node are to follow.
-    pub fn guidance(&self) -> Guidance {
-        let raft = self.raft.status();
-        let mut members = self.members();
-        let mut leader = raft.leader;
-        let is_removed = self.is_removed();
-        if is_removed {
-            members.retain(|member| member.id != raft.id);
-            leader = None;
-        }
-        Guidance {
-            members,
-            leader,
-            is_removed,
-            format_level: self.format_level(),
+            is_removed: context.is_removed(),
         }
     }
+}
 
-    /// What the first shard's log may hold, as far as this one was told.
+impl Following {
+    /// The first shard's format level, as last reported to this shard.
     pub(super) fn guided_format_level(&self) -> FormatLevel {
-        let guidance = self.members.following.guidance.as_ref();
+        let guidance = self.guidance.as_ref();
         guidance.map_or(FormatLevel::default(), |guidance| guidance.format_level)
     }
 
     pub(crate) fn guided(&mut self, guidance: Guidance) {
-        self.members.following.guidance = Some(guidance);
+        self.guidance = Some(guidance);
     }
 
-    /// The nodes whose vote this shard may need: the voters of the committed configuration and of
-    /// the newest one.
-    pub fn needed_voters(&self) -> BTreeSet<NodeId> {
-        let committed = self.raft.configuration_at(self.raft.commit());
-        let both = committed.into_iter().chain([self.raft.configuration()]);
-        both.flat_map(ringlite_raft::Configuration::voters)
-            .collect()
+    /// Whether this node has led for long enough to transfer leadership.
+    pub(crate) fn has_settled(&self, context: &Context) -> bool {
+        context.now >= self.settled_at
     }
+}
 
+impl Members {
     /// The step that the first shard may take towards `change` now; `None` if it has to wait.
     ///
     /// A member stays a standby for as long as it votes in another shard. Once removed, it may be
     /// switched off, which could cost that shard its quorum. As a spare it would receive no log,
     /// and never learn that it has to give up the shards that it leads.
-    pub(super) fn after_other_shards(&self, change: MembershipChange) -> Option<MembershipChange> {
+    pub(super) fn after_other_shards(
+        &self,
+        context: &Context,
+        change: MembershipChange,
+    ) -> Option<MembershipChange> {
         let id = change.member();
         let ends_replication = match &change {
             MembershipChange::Remove { .. } => true,
             MembershipChange::SetRole { role, .. } => !role.replicates(),
             _ => false,
         };
-        if !ends_replication || !self.members.voters_of_other_shards.contains(&id) {
+        if !ends_replication || !self.voters_of_other_shards.contains(&id) {
             return Some(change);
         }
         let role = MemberRole::Standby;
-        let is_voter = self.raft.configuration().is_voter(id);
+        let is_voter = context.raft.configuration().is_voter(id);
         is_voter.then_some(MembershipChange::SetRole { id, role })
     }
 
-    /// This node has just been elected.
-    pub(crate) fn settle_as_leader(&mut self) {
-        let timeout = u64::from(self.config.raft.election_timeout_ticks_max);
-        self.members.following.settled_at = self.now + SETTLE_TIMEOUTS * timeout;
-        self.members.following.attempt = None;
-        self.note_found_roles();
+    /// Resets the state for a new term as leader.
+    pub(crate) fn settle_as_leader(&mut self, context: &Context) {
+        let timeout = u64::from(context.config.raft.election_timeout_ticks_max);
+        self.following.settled_at = context.now + SETTLE_TIMEOUTS * timeout;
+        self.following.attempt = None;
+        self.settings.count_roles(context);
     }
 
-    /// Whether it has led for so long that it may hand leadership over.
-    pub(super) fn has_settled(&self) -> bool {
-        self.now >= self.members.following.settled_at
-    }
-
-    /// With each tick: the next step towards what the first shard has.
-    pub(crate) fn follow_first_shard(&mut self) {
-        let Some(guidance) = &self.members.following.guidance else {
-            return;
-        };
+    /// On each tick: takes the next step towards the first shard's members and leader.
+    pub(crate) fn follow_first_shard(&self, context: &mut Context) -> Option<WantedTransfer> {
+        let guidance = self.following.guidance.as_ref()?;
         let is_up_to_date = guidance.leader.is_some() || guidance.is_removed;
         if !is_up_to_date
-            || !self.serving
-            || self.is_flushing()
-            || self.is_change_in_flight()
-            || self.is_handing_over()
+            || !context.serving
+            || context.is_flushing
+            || context.is_change_in_flight()
+            || self.transfer.is_transferring_leadership()
         {
-            return;
+            return None;
         }
-        let own = self.raft.id();
-        let members = self.members();
+        let own = context.raft.id();
+        let members = context.members();
         let waits_for_voter = guidance.members.iter().any(|wanted| {
             let known = members.iter().find(|member| member.id == wanted.id);
             wanted.role == MemberRole::Voter
@@ -160,105 +143,82 @@ impl Replica {
         });
         for change in changes_towards(&members, &guidance.members) {
             let leaves = voter_lost_by(&change, &members);
-            // As many voters as can be are kept until others take their place.
+            // As many voters as possible are kept until their replacements vote.
             let stays =
-                |voter| (waits_for_voter && !self.is_silent(voter)) || !self.can_spare(voter);
+                |voter| (waits_for_voter && !context.is_silent(voter)) || !context.can_spare(voter);
             if leaves.is_some_and(stays) {
                 continue;
             }
             if leaves == Some(own) {
-                // The next leader does it.
-                if self.raft.configuration().voter_count() > 1 {
-                    self.move_leadership(None);
-                    return;
+                // The next leader makes this change.
+                if context.raft.configuration().voter_count() > 1 {
+                    return Some(WantedTransfer { to: None });
                 }
                 continue;
             }
-            // What is not possible now may be so with the next tick.
-            if self.raft.change_membership(&change).is_ok() {
-                return;
+            // A change that is not possible now is retried on the next tick.
+            if context.raft.change_membership(&change).is_ok() {
+                return None;
             }
         }
-        self.follow_leader();
+        self.successor(context)
+            .map(|id| WantedTransfer { to: Some(id) })
     }
 
-    /// Whether the other voters can do without this one: those that are in touch are a majority of
-    /// them.
-    pub(super) fn can_spare(&self, voter: NodeId) -> bool {
-        let own = self.raft.id();
-        let configuration = self.raft.configuration();
-        let left: Vec<_> = configuration.voters().filter(|id| *id != voter).collect();
-        let here = left
-            .iter()
-            .filter(|id| **id == own || !self.is_silent(**id));
-        here.count() > left.len() / 2
-    }
-
-    /// Hands leadership to the node that is to have it, if that can lead.
-    fn follow_leader(&mut self) {
-        if let Some(wanted) = self.successor() {
-            self.move_leadership(Some(wanted));
-        }
-    }
-
-    /// The other node that is to lead, if it can.
-    pub(crate) fn successor(&self) -> Option<NodeId> {
-        let guidance = self.members.following.guidance.as_ref()?;
-        let wanted = self.wanted_leader(guidance)?;
-        self.can_take_over(wanted).then_some(wanted)
+    /// The other node that should lead this shard, if it can.
+    pub(crate) fn successor(&self, context: &Context) -> Option<NodeId> {
+        let guidance = self.following.guidance.as_ref()?;
+        let wanted = wanted_leader(context, &self.settings, guidance)?;
+        self.can_take_over(context, wanted).then_some(wanted)
     }
 
     /// Whether another node can become the leader now, and would keep the role.
-    pub(super) fn can_take_over(&self, id: NodeId) -> bool {
-        id != self.raft.id()
-            && self.raft.configuration().is_voter(id)
-            && !self.is_silent(id)
-            && self.is_caught_up(id)
-            && self.space_on(id).is_free()
-            && !self.lacks_capture(id)
+    pub(super) fn can_take_over(&self, context: &Context, id: NodeId) -> bool {
+        id != context.raft.id()
+            && context.raft.configuration().is_voter(id)
+            && !context.is_silent(id)
+            && context.is_caught_up(id)
+            && context.space_on(id).is_free()
+            && !self.capture.lacks_capture(context, id)
     }
 
-    /// Begins to hand leadership over, unless that was tried not long ago.
-    pub(super) fn move_leadership(&mut self, to: Option<NodeId>) {
-        let timeout = u64::from(self.config.raft.election_timeout_ticks_max);
-        let before = self
-            .members
-            .following
-            .attempt
-            .take_if(|attempt| attempt.to == to);
+    /// Records an attempt to transfer leadership. Returns false if it is too early for one.
+    pub(crate) fn begin_attempt(&mut self, context: &Context, to: Option<NodeId>) -> bool {
+        let timeout = u64::from(context.config.raft.election_timeout_ticks_max);
+        let before = self.following.attempt.take_if(|attempt| attempt.to == to);
         let (may_at, pause) = match &before {
             Some(attempt) => (attempt.again_at, attempt.pause * 2),
             None => (0, ATTEMPT_AGAIN_TIMEOUTS * timeout),
         };
-        let is_urgent = self.lacks_capture(self.raft.id());
-        if self.now < may_at || !(self.has_settled() || is_urgent) {
-            self.members.following.attempt = before;
-            return;
+        let is_urgent = self.capture.lacks_capture(context, context.raft.id());
+        if context.now < may_at || !(self.following.has_settled(context) || is_urgent) {
+            self.following.attempt = before;
+            return false;
         }
         let pause = pause.min(ATTEMPT_AGAIN_TIMEOUTS_MAX * timeout);
-        self.members.following.attempt = Some(Attempt {
+        self.following.attempt = Some(Attempt {
             to,
-            again_at: self.now + pause,
+            again_at: context.now + pause,
             pause,
         });
-        self.hand_over(None, to);
-    }
-
-    fn wanted_leader(&self, guidance: &Guidance) -> Option<NodeId> {
-        let first = guidance.leader?;
-        if !self.settings().spreads() {
-            return Some(first);
-        }
-        let voters = guidance.members.iter();
-        let voters = voters.filter(|member| member.role == MemberRole::Voter);
-        let mut voters: Vec<_> = voters.map(|member| member.id).collect();
-        voters.sort_unstable();
-        let at = voters.iter().position(|voter| *voter == first)?;
-        Some(voters[(at + self.config.shard.number as usize) % voters.len()])
+        true
     }
 }
 
-/// Whether a shard has committed the members, and their roles, that the first one has.
+fn wanted_leader(context: &Context, settings: &Settings, guidance: &Guidance) -> Option<NodeId> {
+    let first = guidance.leader?;
+    if !settings.settings(context).spreads() {
+        return Some(first);
+    }
+    let voters = guidance.members.iter();
+    let voters = voters.filter(|member| member.role == MemberRole::Voter);
+    let mut voters: Vec<_> = voters.map(|member| member.id).collect();
+    voters.sort_unstable();
+    let at = voters.iter().position(|voter| *voter == first)?;
+    Some(voters[(at + context.config.shard.number as usize) % voters.len()])
+}
+
+/// Whether a shard has committed the same members and roles as the first one.
 pub fn follows(shard: &Status, first: &Status) -> bool {
     let members = |shard: &Status| -> Vec<_> {
         let members = shard.members.iter().map(|status| &status.member);
@@ -268,8 +228,8 @@ pub fn follows(shard: &Status, first: &Status) -> bool {
     shard.members_committed && members(shard) == members(first)
 }
 
-/// What leads from `members` to `wanted`, in the order in which it is to be tried: first what adds,
-/// then what takes away, the voters last.
+/// The changes that lead from `members` to `wanted`, in the order in which to try them: additions
+/// first, then removals and demotions, those of voters last.
 fn changes_towards(members: &[Member], wanted: &[Member]) -> Vec<MembershipChange> {
     use MemberRole::{Spare, Standby, Voter};
     let find = |all: &[Member], id| all.iter().find(|member| member.id == id).cloned();
@@ -289,8 +249,8 @@ fn changes_towards(members: &[Member], wanted: &[Member]) -> Vec<MembershipChang
             continue;
         };
         if ![0, goal.incarnation].contains(&member.incarnation) {
-            // Another data directory has its id now, which holds nothing of what this one has voted
-            // for and acknowledged: it comes in as anybody does, without a vote.
+            // Its id now belongs to another data directory, which lacks this one's votes and
+            // acknowledged entries. That joins like any new member, without a vote.
             demotions.push((member.role == Voter, MembershipChange::Remove { id }));
             continue;
         }
@@ -301,7 +261,7 @@ fn changes_towards(members: &[Member], wanted: &[Member]) -> Vec<MembershipChang
             });
         }
         match (member.role, goal.role) {
-            // Whoever shall vote is a standby first.
+            // A future voter becomes a standby first.
             (Spare, Voter | Standby) => {
                 promotions.push(MembershipChange::SetRole { id, role: Standby });
             }
@@ -318,7 +278,7 @@ fn changes_towards(members: &[Member], wanted: &[Member]) -> Vec<MembershipChang
     changes
 }
 
-/// The voter that votes no longer after a change.
+/// The voter that loses its vote through a change.
 pub(super) fn voter_lost_by(change: &MembershipChange, members: &[Member]) -> Option<NodeId> {
     let id = match change {
         MembershipChange::Remove { id } => *id,
@@ -403,10 +363,14 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the members are, the first change of each round leads to those that are wanted,
-        /// a spare never becomes a voter at once, and no directory gets the place of another one.
+        /// For any members, applying the first change of each round reaches the wanted ones. A
+        /// spare never becomes a voter directly, and no data directory inherits another one's
+        /// membership.
         #[test]
-        fn it_ends_where_it_shall(mut members in some_members(), wanted in some_members()) {
+        fn changes_converge_on_the_wanted_members(
+            mut members in some_members(),
+            wanted in some_members(),
+        ) {
             for _ in 0..100 {
                 let changes = changes_towards(&members, &wanted);
                 let Some(change) = changes.first() else {
@@ -423,7 +387,7 @@ mod tests {
                     prop_assert!([0, member.incarnation].contains(&was_incarnation));
                 }
             }
-            prop_assert!(false, "it comes to no end");
+            prop_assert!(false, "the changes do not converge");
         }
     }
 

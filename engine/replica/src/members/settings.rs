@@ -11,51 +11,51 @@
 use bytes::Bytes;
 use ringlite_raft::{FormatLevel, MemberRole};
 
-use crate::{ClusterSettings, Replica, RoleTargets};
+use super::Members;
+use crate::context::Context;
+use crate::{ClusterSettings, RoleTargets};
 
-/// What a replica knows about the settings apart from its configuration.
+/// The state that determines the settings, besides Raft's configuration.
 #[derive(Debug, Default)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     /// Whether the cluster has recorded this node's options since it started.
     are_options_recorded: bool,
     /// The voters and standbys at this node's last election.
-    found_roles: Option<RoleTargets>,
+    roles_at_election: Option<RoleTargets>,
     /// On the other shards: the settings of the first shard.
     of_first_shard: Option<ClusterSettings>,
 }
 
-impl Replica {
+impl Settings {
     /// The settings that are in effect on this node.
-    pub fn settings(&self) -> ClusterSettings {
-        if let Some(settings) = self.members.settings.of_first_shard {
+    pub(crate) fn settings(&self, context: &Context) -> ClusterSettings {
+        if let Some(settings) = self.of_first_shard {
             return settings;
         }
-        if self.format_level() < FormatLevel::SETTINGS {
-            return self.config.options.or(self.inferred_settings());
+        if context.format_level() < FormatLevel::SETTINGS {
+            return context.config.options.or(self.inferred_settings(context));
         }
-        match self.has_unrecorded_options() {
-            true => self.config.options.or(self.stored_settings()),
-            false => self.stored_settings(),
+        match self.has_unrecorded_options(context) {
+            true => context.config.options.or(context.stored_settings()),
+            false => context.stored_settings(),
         }
     }
 
     /// Whether this node was started with options that the cluster has yet to record.
-    pub fn has_unrecorded_options(&self) -> bool {
-        self.config.shard.is_first()
-            && !self.members.settings.are_options_recorded
-            && !self.config.options.is_empty()
+    pub(crate) fn has_unrecorded_options(&self, context: &Context) -> bool {
+        context.config.shard.is_first()
+            && !self.are_options_recorded
+            && !context.config.options.is_empty()
     }
 
-    fn stored_settings(&self) -> ClusterSettings {
-        ClusterSettings::decode(self.raft.configuration().settings()).unwrap_or_default()
-    }
-
-    /// What the members suggest where nothing is stored: a cluster that has, or was founded with,
-    /// more voters or standbys than the default was meant to have them.
-    fn inferred_settings(&self) -> ClusterSettings {
+    /// The settings that the members imply if none are stored. A cluster that has, or was
+    /// bootstrapped with, more voters or standbys than the default was meant to have them.
+    fn inferred_settings(&self, context: &Context) -> ClusterSettings {
         let default = RoleTargets::default();
-        let found = self.members.settings.found_roles.unwrap_or(default);
-        let voters = found.voters.max(self.config.raft.bootstrap.voter_count());
+        let found = self.roles_at_election.unwrap_or(default);
+        let voters = found
+            .voters
+            .max(context.config.raft.bootstrap.voter_count());
         ClusterSettings {
             voters: (voters > default.voters).then_some(voters),
             standbys: (found.standbys > default.standbys).then_some(found.standbys),
@@ -65,55 +65,56 @@ impl Replica {
 
     /// Counts the roles once, at the election. A running count would grow with each replacement of
     /// a voter, which promotes before it demotes.
-    pub(super) fn note_found_roles(&mut self) {
-        let members = self.raft.configuration().members();
+    pub(super) fn count_roles(&mut self, context: &Context) {
+        let members = context.raft.configuration().members();
         let count = |role| members.iter().filter(|member| member.role == role).count();
-        self.members.settings.found_roles = Some(RoleTargets {
+        self.roles_at_election = Some(RoleTargets {
             voters: count(MemberRole::Voter),
             standbys: count(MemberRole::Standby),
         });
     }
 
-    /// What the configuration has to store for `options` to hold; `None` if it stores that already.
-    pub(super) fn settings_with(&self, options: ClusterSettings) -> Option<Bytes> {
-        let stored = self.stored_settings();
-        let wanted = options.or(stored);
-        (wanted != stored).then(|| wanted.encode())
-    }
-
-    /// What the entry stores that raises the format level to `level`.
-    pub(super) fn settings_at(&self, level: FormatLevel) -> Bytes {
-        match level >= FormatLevel::SETTINGS && self.config.shard.is_first() {
-            true => self.settings().encode(),
+    /// The settings to store in the entry that raises the format level to `level`.
+    pub(super) fn settings_at(&self, context: &Context, level: FormatLevel) -> Bytes {
+        match level >= FormatLevel::SETTINGS && context.config.shard.is_first() {
+            true => self.settings(context).encode(),
             false => Bytes::new(),
         }
     }
 
-    /// A leader records its own options, ahead of the first write of its clients.
-    pub(super) fn record_own_options(&mut self) {
-        if !self.has_unrecorded_options() || self.is_change_in_flight() || self.is_handing_over() {
-            return;
+    pub(crate) fn mark_options_recorded(&mut self) {
+        self.are_options_recorded = true;
+    }
+
+    pub(crate) fn adopt_settings(&mut self, of_first_shard: ClusterSettings) {
+        self.of_first_shard = Some(of_first_shard);
+    }
+}
+
+impl Members {
+    /// A leader records its own options, ahead of the first write of its clients. Returns true if
+    /// the configuration has them already.
+    pub(crate) fn record_own_options(&self, context: &mut Context) -> bool {
+        if !self.settings.has_unrecorded_options(context)
+            || context.is_change_in_flight()
+            || self.transfer.is_transferring_leadership()
+        {
+            return false;
         }
-        if self.format_level() < FormatLevel::SETTINGS {
+        if context.format_level() < FormatLevel::SETTINGS {
             // An embedded node may stop again before its first tick.
-            if self.raft.configuration().members().len() == 1 {
-                self.raise_format_level();
+            if context.raft.configuration().members().len() == 1 {
+                self.raise_format_level(context);
             }
-            return;
+            return false;
         }
-        match self.settings_with(self.config.options) {
-            // A change that is not possible now is retried with the next tick.
-            Some(settings) => drop(self.raft.change_settings(settings)),
-            None => self.options_recorded(),
+        match context.settings_with(context.config.options) {
+            // A change that is not possible now is retried on the next tick.
+            Some(settings) => {
+                drop(context.raft.change_settings(settings));
+                false
+            }
+            None => true,
         }
-    }
-
-    pub(super) fn options_recorded(&mut self) {
-        self.members.settings.are_options_recorded = true;
-        self.tell_members();
-    }
-
-    pub(super) fn adopt_settings(&mut self, of_first_shard: ClusterSettings) {
-        self.members.settings.of_first_shard = Some(of_first_shard);
     }
 }

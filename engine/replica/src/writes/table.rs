@@ -109,7 +109,7 @@ impl Partition {
     }
 }
 
-/// What the table has of a write.
+/// The result of looking up a write.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Lookup<'a> {
     /// Its progress at its last commit.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_lite::future;
 use ringlite_node::shard::readers::ReadDatabase;
-use ringlite_node::sql::Access;
-use ringlite_node::users::{Rights, USERS_DATABASE};
-use ringlite_node::wire::position::Position;
+use ringlite_protocol::position::Position;
 use ringlite_raft::{LogIndex, MemberRole};
 use ringlite_replica::request::{Account, Batch, BatchUse};
 use ringlite_replica::{Error, Result};
+use ringlite_sql::Access;
+use ringlite_sql::users::{Permissions, USERS_DATABASE};
 use ringlite_syntax::statement_text::{is_single_query, is_single_select};
 use rusqlite::ffi;
 
@@ -57,12 +57,14 @@ impl BatchRunner {
             return Ok(None);
         }
         let shard = self.shard(owner.1)?;
+        // Reads of the copy are boxed, so that the future of a request for the leader stays small.
+        let read_stale = |freshness| Box::pin(self.read_stale(shard, freshness, owner, batch));
         let index = match level {
             BatchLevel::Local { freshness } => {
-                return self.read_stale(shard, freshness, owner, batch).await;
+                return read_stale(freshness).await;
             }
             BatchLevel::OfRole { freshness, .. } if is_current_standby(shard).await => {
-                return self.read_stale(shard, freshness, owner, batch).await;
+                return read_stale(freshness).await;
             }
             BatchLevel::After {
                 position,
@@ -83,7 +85,6 @@ impl BatchRunner {
         {
             return Ok(None);
         }
-        // Boxed, so that the future of a request for the leader stays small.
         Ok(Box::pin(self.read_current(shard, index, owner, batch)).await)
     }
 
@@ -104,8 +105,8 @@ impl BatchRunner {
         let users = async { !has_users || users_shard.handle.catch_up(None).await.is_ok() };
         let (copy, has_current_users) =
             future::zip(shard.current_copy(database, index), users).await;
-        let rights = node.shards.users().rights(account, Some(database));
-        let copy = copy.filter(|_| has_current_users && rights != Rights::NONE)?;
+        let permissions = node.shards.users().permissions(account, Some(database));
+        let copy = copy.filter(|_| has_current_users && permissions != Permissions::NONE)?;
         let results = self
             .read_copy(shard, account, copy, batch.clone())
             .await

@@ -1,15 +1,13 @@
 //! Sessions that a client keeps over several requests, for interactive transactions.
 
 use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use ringlite_replica::Error;
-use ringlite_replica::request::{
-    Account, Batch, BatchAnswer, BatchUse, Nanoseconds, Reply, Request, Work,
-};
+use ringlite_replica::request::{Account, Batch, BatchUse, Reply, Request, Work};
 
-use super::{BatchRunner, Pool, PoolKey, PooledSession};
+use super::{BatchResults, BatchRunner, Pool, PoolKey, PooledSession};
 use crate::failure::{Attempted, Failure};
 
 /// A session on this node's shard. It does not follow the leader. Dropping it rolls back its
@@ -17,7 +15,7 @@ use crate::failure::{Attempted, Failure};
 pub struct StreamSession {
     key: PoolKey,
     /// `None` before the first statement.
-    open: Option<(PooledSession, Rc<Pool>)>,
+    open: Option<(PooledSession, Arc<Pool>)>,
     has_state: bool,
 }
 
@@ -44,8 +42,9 @@ impl StreamSession {
         !self.has_state && !self.in_transaction()
     }
 
-    /// Runs a batch of one statement or script, which may leave a transaction open. A failed
-    /// statement may have rolled back the transaction, so the caller has to check that.
+    /// Runs a batch, which may leave a transaction open. The inner error is one that has ended the
+    /// whole batch, such as a timeout. Any error may have rolled back the transaction, so the
+    /// caller has to check that.
     ///
     /// # Errors
     /// The session has ended, and its transaction with it. Nothing more may run in it.
@@ -53,7 +52,7 @@ impl StreamSession {
         &mut self,
         runner: &BatchRunner,
         mut batch: Batch,
-    ) -> Attempted<(BatchAnswer, Nanoseconds)> {
+    ) -> Attempted<Result<BatchResults, Error>> {
         let _running = match batch.usage {
             BatchUse::Query | BatchUse::Check => None,
             _ => Some(runner.begin_write(&self.key.database)?),
@@ -68,14 +67,10 @@ impl StreamSession {
             };
             runner.shard(&self.key.database)?;
             let request = Request::Sql(Work::Batch(batch.clone()));
-            let reply = session.send_tracked(session.new_request_id(), request);
-            let error = match reply.wait().await {
-                Ok(Reply::Batch {
-                    mut answers,
-                    has_state,
-                }) => {
+            let error = match runner.call(session, &self.key.database, request).await {
+                Ok(Reply::Batch { answers, has_state }) => {
                     self.has_state = has_state;
-                    return Ok(answers.swap_remove(0));
+                    return Ok(Ok(answers));
                 }
                 Ok(other) => unreachable!("a batch has the reply {other:?}"),
                 Err(error) => error,
@@ -91,7 +86,7 @@ impl StreamSession {
                 }
                 Error::NoDatabaseOpened => return Err(Failure::NotExecuted),
                 Error::Sqlite { .. } | Error::Misuse { .. } | Error::Busy { .. } => {
-                    return Ok((BatchAnswer::Failed(error), 0));
+                    return Ok(Err(error));
                 }
                 error => return Err(error.into()),
             }

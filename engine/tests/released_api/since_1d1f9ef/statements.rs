@@ -172,15 +172,21 @@ fn statement_texts_are_classified_without_a_node() {
 }
 
 #[test]
-fn errors_have_constructors() {
-    assert!(Error::interrupted().is_interrupt());
-    for error in [
-        Error::stopped_by_operator(),
-        Error::write_lock_held(),
-        Error::returned_too_much(),
-        Error::result_too_large(),
-        Error::snapshot_too_old(),
+fn error_constructors_give_the_code_and_whether_to_retry() {
+    use ringlite::rusqlite::ffi::{
+        SQLITE_ABORT_ROLLBACK, SQLITE_BUSY, SQLITE_INTERRUPT, SQLITE_TOOBIG,
+    };
+    for (error, code, is_retryable) in [
+        (Error::interrupted(), SQLITE_INTERRUPT, false),
+        (Error::stopped_by_operator(), SQLITE_INTERRUPT, false),
+        (Error::write_lock_held(), SQLITE_BUSY, true),
+        (Error::returned_too_much(), SQLITE_TOOBIG, false),
+        (Error::result_too_large(), SQLITE_BUSY, false),
+        (Error::snapshot_too_old(), SQLITE_ABORT_ROLLBACK, true),
     ] {
+        assert_eq!(error.code(), code, "{error}");
+        assert_eq!(error.is_retryable(), is_retryable, "{error}");
+        assert_eq!(error.is_interrupt(), code == SQLITE_INTERRUPT, "{error}");
         assert!(!error.is_constraint_violation(), "{error}");
     }
 }

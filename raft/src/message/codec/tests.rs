@@ -111,7 +111,7 @@ fn decoded(frame: &[u8]) -> Result<(u32, Message), DecodeError> {
     decode(header, Bytes::copy_from_slice(&frame[FRAME_HEADER_BYTES..]))
 }
 
-/// Repairs the checksum, so that what lies behind it is tested.
+/// Fixes the length and checksum, so that the later checks are tested.
 fn sealed(mut frame: Vec<u8>) -> Vec<u8> {
     let body_bytes = (frame.len() - FRAME_HEADER_BYTES) as u32;
     frame[..CRC_AT].copy_from_slice(&body_bytes.to_le_bytes());
@@ -128,7 +128,7 @@ fn the_frames_are_those_of_the_golden_file() {
 }
 
 #[test]
-fn each_message_survives_its_frame() {
+fn each_message_round_trips() {
     for message in one_of_each() {
         let frame = encoded(&message);
         let header = frame.first_chunk().expect("a header");
@@ -138,7 +138,7 @@ fn each_message_survives_its_frame() {
 }
 
 #[test]
-fn a_frame_is_appended_to_what_is_there() {
+fn a_frame_is_appended_to_the_buffer() {
     let message = Message::HeartbeatReply {
         term: Term(1),
         round: 2,
@@ -166,15 +166,15 @@ fn every_flipped_bit_is_found() {
     for message in one_of_each() {
         let frame = encoded(&message);
         for bit in 0..frame.len() * 8 {
-            let mut damaged = frame.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(decoded(&damaged).is_err(), "bit {bit} of {message:?}");
+            let mut corrupt = frame.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(decoded(&corrupt).is_err(), "bit {bit} of {message:?}");
         }
     }
 }
 
 #[test]
-fn what_no_correct_peer_sends_is_named() {
+fn invalid_frames_are_reported_with_their_cause() {
     let check = |message: usize, change: fn(&mut Vec<u8>), text: &str| {
         let mut frame = encoded(&one_of_each()[message]);
         change(&mut frame);
@@ -260,7 +260,7 @@ fn any_entries(prev: u64, term: u64) -> impl Strategy<Value = Vec<Entry>> {
 
 proptest! {
     #[test]
-    fn appends_survive(
+    fn appends_round_trip(
         (prev, term, entries) in (0u64..1 << 40, 1u64..1 << 40)
             .prop_flat_map(|(prev, term)| (Just(prev), Just(term), any_entries(prev, term))),
         commit in 0u64..1 << 50,
@@ -279,9 +279,9 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_refused_or_a_message_but_never_a_panic(
+    fn decoding_random_bytes_never_panics(
         mut frame in prop::collection::vec(any::<u8>(), FRAME_HEADER_BYTES..300),
-        message_type in 0u8..13,
+        message_type in 0..=READ_INDEX_REPLY,
         seal: bool,
     ) {
         if seal {
@@ -298,8 +298,8 @@ proptest! {
     }
 
     #[test]
-    fn a_changed_body_behind_a_right_checksum_is_refused_or_another_message(
-        which in 0usize..9, at in 0usize..1000, byte: u8,
+    fn a_changed_body_with_a_valid_checksum_is_rejected_or_round_trips(
+        which in 0..one_of_each().len(), at in 0usize..1000, byte: u8,
     ) {
         let mut frame = encoded(&one_of_each()[which]);
         let at = FRAME_HEADER_BYTES + at % (frame.len() - FRAME_HEADER_BYTES);

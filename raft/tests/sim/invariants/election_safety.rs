@@ -15,7 +15,7 @@ impl Elections {
         assert_eq!(leader, node, "two leaders in {term}");
     }
 
-    /// A granted vote left the node.
+    /// Records that a node has sent a granted vote.
     pub(crate) fn voted(&mut self, voter: usize, term: Term, candidate: usize) {
         let vote = *self.votes.entry((voter, term)).or_insert(candidate);
         assert_eq!(vote, candidate, "node {voter} voted twice in {term}");

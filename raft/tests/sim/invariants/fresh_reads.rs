@@ -1,4 +1,4 @@
-//! A read is answered at an index that covers everything acknowledged before it began.
+//! A read's index covers everything that was acknowledged before the read began.
 
 use ringlite_raft::{LogIndex, ReadId};
 

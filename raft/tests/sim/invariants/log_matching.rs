@@ -10,7 +10,7 @@ pub(crate) struct Entries {
 }
 
 impl Entries {
-    /// A node appended this entry behind one of `term_before`.
+    /// Records that a node appended this entry after one of `term_before`.
     pub(crate) fn appended(&mut self, entry: &Entry, term_before: Term) {
         let id = entry.id();
         let known = self

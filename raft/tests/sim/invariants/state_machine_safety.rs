@@ -2,7 +2,7 @@
 
 use ringlite_raft::Entry;
 
-/// The committed log: whoever applies an index first fixes it for everybody.
+/// The committed log. The first node that applies an index determines its entry.
 #[derive(Default)]
 pub(crate) struct Committed {
     pub(crate) entries: Vec<Entry>,

@@ -2,7 +2,7 @@
 
 use ringlite::{Error, Result, Value};
 use ringlite_replica::request::{
-    Batch, BatchAnswer, BatchStatement, BatchUse, Executed, Reply, RowLimit, Work,
+    Batch, BatchStatement, BatchUse, Executed, Reply, RowLimit, StatementResult, Work,
 };
 use rusqlite::ffi;
 
@@ -172,8 +172,8 @@ impl Write {
             (Shape::Returning, Ok(Reply::Rows(_))) => return false,
             (_, Ok(Reply::Batch { answers, .. })) => {
                 let [
-                    (BatchAnswer::Rows(rows), _),
-                    (BatchAnswer::Executed(executed), _),
+                    (StatementResult::Rows(rows), _),
+                    (StatementResult::Executed(executed), _),
                 ] = &answers[..]
                 else {
                     panic!("{self:?} got {answers:?}");

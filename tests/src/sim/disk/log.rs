@@ -622,7 +622,7 @@ impl LogWriter {
     }
 
     /// Where a log begins that is cut behind a record.
-    pub(super) fn start_behind(&self, index: LogIndex) -> Option<LogStart> {
+    pub(super) fn start_after(&self, index: LogIndex) -> Option<LogStart> {
         let place = self.places.get(&index)?;
         let term = self.durable.get(&index)?.term;
         Some(LogStart {

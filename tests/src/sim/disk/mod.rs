@@ -178,7 +178,7 @@ impl Disk {
         databases: Vec<DatabaseFile>,
         writes: SavedWrites,
     ) {
-        let start = self.log.start_behind(base);
+        let start = self.log.start_after(base);
         self.begin_saving(Manifest {
             log: start.unwrap_or(self.manifest.log),
             owed,

@@ -23,22 +23,22 @@ enum Stage {
 }
 
 pub(super) enum Return {
-    WantsCore(Paused),
+    NeedsEventLoop(Paused),
     Ended(Returned),
 }
 
 /// Those of a run that `leaves` the core at its first look at the clock, or only if it has to.
 fn limits(leaves: bool) -> RunLimits {
     RunLimits {
-        core_time: if leaves {
+        event_loop_time: if leaves {
             Duration::ZERO
         } else {
             Duration::MAX
         },
-        look_steps: 3,
+        check_steps: 3,
         statement_time: Duration::ZERO,
         slow_time: Duration::ZERO,
-        threads_wait: false,
+        threads_may_block: false,
     }
 }
 
@@ -83,7 +83,7 @@ impl Node {
             .expect("a run that has returned");
         let input = match back {
             Return::Ended(returned) => process.databases.sql.take_back(returned).map(Input::Ran),
-            Return::WantsCore(paused) => match process.databases.sql.visit(paused) {
+            Return::NeedsEventLoop(paused) => match process.databases.sql.visit(paused) {
                 Some(Started::Ran(ran)) => Some(Input::Ran(ran)),
                 Some(Started::Left {
                     paused, captures, ..
@@ -110,7 +110,9 @@ impl Node {
         for _ in 0..self.threads.between(1, 20) {
             match paused.resume(slice) {
                 Resumed::Paused(again) => paused = again,
-                Resumed::WantsCore(paused) => return Stage::Returns(Return::WantsCore(paused)),
+                Resumed::NeedsEventLoop(paused) => {
+                    return Stage::Returns(Return::NeedsEventLoop(paused));
+                }
                 Resumed::Returned(returned) => return Stage::Returns(Return::Ended(returned)),
             }
         }
@@ -122,13 +124,15 @@ impl Node {
         let process = self.process.as_mut().expect("a running node");
         let leaves = self.threads.per_mille(self.leave_per_mille);
         process.databases.sql.set_limits(limits(leaves));
-        if work == Work::Lend {
+        if work == Work::Borrow {
             let back = process.program.give_back();
             let input = match process.databases.sql.lend(request, may_write, &back) {
                 Ok((lent, captures)) => {
-                    self.tally.count(Kind::Lent);
+                    self.tally.count(Kind::BorrowedConnection);
                     let writes = true;
-                    process.driver.answer(Input::Left { request, writes });
+                    process
+                        .driver
+                        .answer(Input::MovedToWorker { request, writes });
                     let due = now + self.threads.below(12);
                     process.program.lent(request, lent, due);
                     Input::Captured { captures }
@@ -148,7 +152,9 @@ impl Node {
                 let stage = Stage::Runs(paused);
                 let due = now + self.threads.below(12);
                 process.away.push(Away { due, stage });
-                process.driver.answer(Input::Left { request, writes });
+                process
+                    .driver
+                    .answer(Input::MovedToWorker { request, writes });
                 Input::Captured { captures }
             }
         };

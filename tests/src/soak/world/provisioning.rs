@@ -52,6 +52,7 @@ impl World<'_> {
             "spin=0".into(),
         ];
         settings.extend(self.setup.short_log.then(|| "log-window=64KiB".into()));
+        settings.extend(self.setup.small_wal.then(|| "wal-size=512KiB".into()));
         settings
     }
 

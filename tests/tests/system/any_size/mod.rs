@@ -1,6 +1,6 @@
 //! Work that is larger than memory is to hold: VACUUM, CREATE INDEX, a dump, a bulk DELETE.
 //!
-//! `ANY_MEGABYTES` sets its size (20 unless told; twice that where nine tenths are deleted), and
+//! `ANY_MEGABYTES` sets its size (default 20; DELETE and VACUUM start from a larger table), and
 //! `ANY_WORK` names the kinds. If the size is set, nodes have their default settings.
 
 mod faults;
@@ -21,9 +21,8 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
 
 const RESIDENT_BYTES_MAX: u64 = 256 << 20;
 
-/// So many write in another database meanwhile, each with a commit every [`PACE`].
+/// The clients that write to another database meanwhile.
 const WRITERS: usize = 5;
-const PACE: Duration = Duration::from_millis(5);
 
 fn bytes() -> usize {
     process::size("ANY_MEGABYTES", 20) * 1_000_000
@@ -86,6 +85,8 @@ fn settle(nodes: &Nodes) {
 /// How long commits in another database have taken while something was done, in order.
 fn commits_beside(nodes: &Nodes, work: impl FnOnce()) -> Vec<Duration> {
     let is_over = AtomicBool::new(false);
+    // Only a measurement needs many samples.
+    let pace = Duration::from_millis(if is_measured() { 5 } else { 50 });
     let commit = || {
         let mut client = nodes.leader();
         client.open("other").unwrap();
@@ -93,7 +94,7 @@ fn commits_beside(nodes: &Nodes, work: impl FnOnce()) -> Vec<Duration> {
         client.execute(table, &[]).unwrap();
         let (mut times, mut due) = (Vec::new(), Instant::now());
         while times.is_empty() || !is_over.load(Ordering::Relaxed) {
-            due = (due + PACE).max(Instant::now());
+            due = (due + pace).max(Instant::now());
             thread::sleep(due.saturating_duration_since(Instant::now()));
             let began = Instant::now();
             let insert = "INSERT INTO t VALUES (randomblob(100))";
@@ -135,9 +136,7 @@ fn large_work_succeeds_in_little_memory_and_others_go_on() {
         let term = nodes.leader().status().unwrap()["term"].clone();
         let quiet_time = Duration::from_millis(if is_measured() { 8_000 } else { 200 });
         let quiet = commits_beside(&nodes, || thread::sleep(quiet_time));
-        // A VACUUM writes a tenth of its database.
-        let bytes = bytes().max(if kind == Kind::Vacuum { 90_000_000 } else { 0 });
-        let work = Work::prepare(kind, bytes, &nodes.addresses(), "large");
+        let work = Work::prepare(kind, bytes(), &nodes.addresses(), "large");
         settle(&nodes);
         let before = file_sizes(directory.path(), "large");
 
@@ -152,7 +151,10 @@ fn large_work_succeeds_in_little_memory_and_others_go_on() {
         nodes.assert_identical("large");
         let after = wait_until("smaller files", || {
             let after = file_sizes(directory.path(), "large");
-            let is_smaller = after.iter().all(|after| 5 * after < before[0]);
+            // The table had three times `bytes()`, but `before` may precede its checkpoint.
+            let is_smaller = after
+                .iter()
+                .all(|after| *after < 3 * bytes() as u64 / 2_000_000);
             (kind != Kind::Vacuum || is_smaller)
                 .then_some(after.clone())
                 .ok_or(format!("{after:?}"))

@@ -8,9 +8,11 @@ use ringlite_tests::scene;
 
 use super::{PROGRAM, directory, three};
 
-/// It writes page after page, slowly, for ever.
-const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)
-                       INSERT INTO t SELECT zeroblob(4000) FROM n WHERE i % 400 = 0";
+/// It writes page after page, slowly, for ever. Only pages that leave the cache count as progress,
+/// and on a busy machine its worker could not fill a large cache within the statement timeout.
+const ENDLESS: &str = "PRAGMA cache_size = 2;
+                       WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n)
+                       INSERT INTO t SELECT zeroblob(4000) FROM n WHERE i % 200 = 0";
 
 fn fill(table: &str, megabytes: usize) -> String {
     format!(
@@ -47,7 +49,10 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
     let told = nodes.cluster(&["stop", "app"]);
     assert!(told.refusal().contains("none was cancelled"), "{told:?}");
     thread::scope(|scope| {
-        let working = scope.spawn(|| refusal(worker.execute(ENDLESS, &[])));
+        let working = scope.spawn(|| {
+            let stopped = refusal(worker.execute(ENDLESS, &[]));
+            assert!(stopped.contains("an operator has stopped"), "{stopped}");
+        });
         let work = wait_until("long work", || {
             assert!(!working.is_finished(), "it was ended");
             let status = nodes.cluster(&["status"]).succeeded();
@@ -66,8 +71,6 @@ fn work_that_gets_on_outlasts_the_time_limit_is_shown_and_can_be_stopped() {
         );
         assert_eq!(rows(&mut other), 0, "readers do not wait");
         nodes.cluster(&["cancel", "app"]).succeeded();
-        let stopped = working.join().unwrap();
-        assert!(stopped.contains("an operator has stopped"), "{stopped}");
     });
     assert_eq!(rows(&mut worker), 0);
 

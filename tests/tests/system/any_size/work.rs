@@ -48,12 +48,13 @@ impl Kind {
 }
 
 impl Work {
-    /// Makes its database, with `bytes` of rows, or twice as many if nine tenths are to go.
+    /// Makes its database, so that the work writes at least `bytes`.
     pub(super) fn prepare(kind: Kind, bytes: usize, addresses: &[String], name: &str) -> Self {
         let rows = match kind {
             Kind::Index => bytes / ROW_BYTES,
             Kind::Dump => bytes / dumped_row_bytes(),
-            Kind::Vacuum | Kind::Delete => 2 * bytes / ROW_BYTES,
+            Kind::Delete => 2 * bytes / ROW_BYTES,
+            Kind::Vacuum => 3 * bytes / ROW_BYTES,
         };
         let work = Self {
             kind,
@@ -77,7 +78,8 @@ impl Work {
             execute(fill, &values);
         }
         if kind == Kind::Vacuum {
-            execute(DELETE, &[]);
+            let kept = Value::Integer(work.rows as i64 / 3);
+            execute("DELETE FROM t WHERE id > ?", &[kept]);
         }
         work
     }
@@ -131,7 +133,7 @@ impl Work {
     pub(super) fn states(&self) -> [State; 2] {
         let rows = self.rows as i64;
         match self.kind {
-            Kind::Vacuum => [[rows / 10, 0, 1], [rows / 10, 0, 0]],
+            Kind::Vacuum => [[rows / 3, 0, 1], [rows / 3, 0, 0]],
             Kind::Index => [[rows, 0, 0], [rows, 1, 0]],
             Kind::Dump => [[0, 0, 0], [rows, 0, 0]],
             Kind::Delete => [[rows, 0, 0], [rows / 10, 0, 1]],

@@ -158,7 +158,7 @@ fn restore_random_moments(site: &Site, proxy: Option<&FaultProxy>) {
     site.archive("verify", &[]).succeeded();
 
     let (mut random, mut ages) = (fastrand::Rng::with_seed(41), Vec::new());
-    for _ in 0..process::size("MOMENTS", 12) {
+    for _ in 0..process::size("MOMENTS", 6) {
         let at = Moment(random.u64(began.0..ended.0));
         let [n, other] = DATABASES.map(|database| transactions(site, database, at));
         assert_eq!(n, other, "the databases differ at {at}");

@@ -3,8 +3,10 @@
 mod browsers;
 mod follower_reads;
 mod hrana;
+mod hrana_round_trips;
 mod idempotency;
 mod migrations;
+mod placement;
 mod queues;
 mod reads;
 mod results;

@@ -294,8 +294,8 @@ fn a_dump_leaves_the_counters_of_other_tables() {
 #[test]
 fn large_rows_are_dumped_and_loaded() {
     let desk = Desk::new();
-    // The tiny WAL of the desk's node ends slow reads.
-    let nodes = Nodes::start(PROGRAM, desk.directory.path(), &[]);
+    // The tiny WAL of the desk's node ends slow reads, and so does the timeout on a busy machine.
+    let nodes = Nodes::start(PROGRAM, desk.directory.path(), &["--read-timeout", "10m"]);
     let bytes = process::size("DUMP_ROW_MIB", 9) << 20;
     let dumped = desk.run(&format!(
         "A={}

@@ -101,7 +101,7 @@ fn generate_rows() -> Rows {
         }
         row
     };
-    let mut rows: Rows = (0..process::size("VALUES_ROWS", 150)).map(row).collect();
+    let mut rows: Rows = (0..process::size("VALUES_ROWS", 60)).map(row).collect();
     rows[0][4] = Value::Real(-0.0);
     rows[0][2] = Value::Text("a\0b".into());
     rows

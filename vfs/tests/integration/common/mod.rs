@@ -1,4 +1,4 @@
-//! What the suites share: databases to try things on, and three ways to look at their content.
+//! Shared test helpers: databases to test on, and three ways to inspect their contents.
 
 // Each suite uses its own part of this.
 #![allow(dead_code)]
@@ -14,7 +14,8 @@ use ringlite_vfs::{
 use rusqlite::Connection;
 use tempfile::TempDir;
 
-/// A data directory with a VFS on it. Fields are dropped in order: the directory goes last.
+/// A data directory with a VFS on it. Fields are dropped in order, so the directory is removed
+/// last.
 pub(crate) struct Node {
     pub(crate) vfs: Vfs,
     pub(crate) directory: TempDir,
@@ -63,7 +64,7 @@ pub(crate) fn image_at(database: &Database, at: &CommitPoint) -> Vec<Vec<u8>> {
     pages
 }
 
-/// The pages of the database file itself, whatever the WAL has.
+/// The pages of the database file itself, ignoring the WAL.
 pub(crate) fn file_image(node: &Node, database: &Database) -> Vec<Vec<u8>> {
     let bytes = std::fs::read(node.path().join(database.name())).unwrap();
     let page_bytes = database.page_size().as_usize();
@@ -71,13 +72,13 @@ pub(crate) fn file_image(node: &Node, database: &Database) -> Vec<Vec<u8>> {
     bytes.chunks(page_bytes).map(<[u8]>::to_vec).collect()
 }
 
-/// Backfills up to one of `ends`, if that can be done now. Returns the end.
-pub(crate) fn backfill(database: &Database, ends: &[CommitPoint]) -> Option<CommitPoint> {
-    let mut backfill = database.begin_backfill(ends).unwrap()?;
-    while backfill.write_slice(7).unwrap() {}
-    backfill.publish();
-    backfill.sync().unwrap();
-    Some(*backfill.end())
+/// Checkpoints up to one of `ends`, if that is possible now, and returns that end.
+pub(crate) fn checkpoint(database: &Database, ends: &[CommitPoint]) -> Option<CommitPoint> {
+    let mut checkpoint = database.begin_backfill(ends).unwrap()?;
+    while checkpoint.write_slice(7).unwrap() {}
+    checkpoint.publish();
+    checkpoint.sync().unwrap();
+    Some(*checkpoint.end())
 }
 
 /// An image that is built from captures alone.
@@ -126,7 +127,7 @@ impl Shadow {
     }
 }
 
-/// Fails unless two images are the same, and says where they differ.
+/// Asserts that two images are equal, and otherwise reports the pages that differ.
 #[track_caller]
 pub(crate) fn assert_same_image(left: &[Vec<u8>], right: &[Vec<u8>]) {
     assert_eq!(left.len(), right.len(), "sizes in pages");
@@ -146,7 +147,7 @@ pub(crate) fn content_of_image(image: &[Vec<u8>]) -> Vec<String> {
     let path = directory.path().join("copy.db");
     std::fs::write(&path, image.concat()).unwrap();
     let connection = Connection::open(&path).unwrap();
-    assert_sound(&connection);
+    assert_integrity(&connection);
     content(&connection)
 }
 
@@ -187,7 +188,7 @@ pub(crate) fn content(connection: &Connection) -> Vec<String> {
 
 /// `PRAGMA integrity_check`.
 #[track_caller]
-pub(crate) fn assert_sound(connection: &Connection) {
+pub(crate) fn assert_integrity(connection: &Connection) {
     let verdict: String = connection
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
         .unwrap();
@@ -230,8 +231,7 @@ impl Random {
     }
 }
 
-/// Tells threads to stop when it is dropped, also by a failed assertion: a test that fails has to
-/// end.
+/// Stops threads when it is dropped, also by a failed assertion, so that a failing test terminates.
 pub(crate) struct Stop<'flag>(pub(crate) &'flag AtomicBool);
 
 impl Drop for Stop<'_> {

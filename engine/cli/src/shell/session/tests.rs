@@ -10,9 +10,9 @@ use std::{
 };
 
 use ringlite_api::Node;
-use ringlite_node::client::{ClientOptions, SourceFile};
+use ringlite_client::{ClientOptions, SourceFile};
 use ringlite_node::local_cluster::free_addresses;
-use ringlite_node::wire::{self, FrameHeader, Request, Response};
+use ringlite_protocol::{FrameHeader, Request, Response};
 use ringlite_replica::request::TransactionState;
 use ringlite_replica::rows::{Column, ColumnKind, RowBatch, Value};
 
@@ -98,7 +98,7 @@ impl Server {
             for response in responses {
                 let mut out = Vec::new();
                 response.encode(&mut out).unwrap();
-                wire::tell_transaction(&mut out, transaction);
+                ringlite_protocol::set_transaction_state(&mut out, transaction);
                 stream.write_all(&out).unwrap();
             }
         }

@@ -5,7 +5,7 @@ use ringlite_vfs::PageSize;
 
 use super::FrameError;
 use crate::peers::compression::Compressor;
-use crate::storage::Position;
+use ringlite_log::Position;
 
 /// The number of blocks that [`Delta::reused`] can name.
 pub(crate) const REUSED_BLOCKS_MAX: usize = u32::BITS as usize;
@@ -31,6 +31,7 @@ pub(crate) fn hash(mut block: &[u8]) -> BlockHash {
 /// The next bytes of a file, relative to the blocks whose hashes the member has sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delta {
+    /// The position of the chunk.
     pub at: Position,
     /// The length of the expanded chunk.
     pub bytes: u32,
@@ -74,7 +75,7 @@ impl Delta {
         }
     }
 
-    /// Compresses the literals of a new delta if that pays.
+    /// Compresses the literals of a new delta if that saves enough.
     pub(crate) fn compress(&mut self, compressor: &mut Compressor) {
         if !self.literals.is_empty()
             && let Some(compressed) = compressor.compress(&self.literals)

@@ -113,9 +113,9 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// If this fails the format has changed: give it a new version.
+/// If this fails, the format has changed and needs a new version.
 #[test]
-fn the_bytes_are_those_of_the_golden_file() {
+fn the_encoding_matches_the_golden_file() {
     let golden = include_str!("../../../testdata/snapshot_frames.hex");
     let golden: Vec<&str> = golden
         .lines()
@@ -126,7 +126,7 @@ fn the_bytes_are_those_of_the_golden_file() {
 }
 
 #[test]
-fn frames_are_read_as_they_were_written() {
+fn frames_round_trip() {
     for frame in frames() {
         assert_eq!(read(&frame.encode()).unwrap(), frame);
     }
@@ -161,27 +161,30 @@ fn a_delta_expands_only_if_its_parts_add_up() {
 }
 
 #[test]
-fn any_changed_bit_and_any_missing_byte_is_found() {
+fn every_flipped_bit_and_truncation_is_detected() {
     for frame in frames() {
         let bytes = frame.encode();
         for at in 0..bytes.len() {
             for bit in 0..8 {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= 1 << bit;
-                let mut rest = damaged.as_slice();
+                let mut corrupt = bytes.clone();
+                corrupt[at] ^= 1 << bit;
+                let mut rest = corrupt.as_slice();
                 assert!(
                     block_on(Frame::read(&mut rest)).is_err(),
                     "bit {bit} of byte {at} of {frame:?}"
                 );
             }
-            assert!(read(&bytes[..at]).is_err(), "cut to {at} bytes: {frame:?}");
+            assert!(
+                read(&bytes[..at]).is_err(),
+                "truncated to {at} bytes: {frame:?}"
+            );
         }
     }
 }
 
-/// What can be written, and must not be believed.
+/// These heads can be encoded, but must not be trusted.
 #[test]
-fn heads_that_cannot_be_installed_are_refused() {
+fn heads_that_cannot_be_installed_are_rejected() {
     let check = |change: fn(&mut SnapshotHead)| {
         let mut head = head();
         change(&mut head);
@@ -189,7 +192,7 @@ fn heads_that_cannot_be_installed_are_refused() {
     };
     assert!(check(|_| ()));
     assert!(check(|head| head.databases.clear()));
-    let refused: [fn(&mut SnapshotHead); 12] = [
+    let invalid: [fn(&mut SnapshotHead); 12] = [
         |head| head.databases[1].name = "main".into(),
         |head| head.databases[1].name = "../main".into(),
         |head| head.databases[1].name = ".".into(),
@@ -203,14 +206,14 @@ fn heads_that_cannot_be_installed_are_refused() {
         |head| head.base.term = Term(0x0302),
         |head| head.id.term = Term(u64::MAX),
     ];
-    for (number, change) in refused.into_iter().enumerate() {
+    for (number, change) in invalid.into_iter().enumerate() {
         assert!(!check(change), "change {number}");
     }
 }
 
 proptest! {
     #[test]
-    fn random_bodies_are_no_panic(
+    fn random_bodies_never_panic(
         type_byte in 0..16u8, body in prop::collection::vec(any::<u8>(), 0..300),
     ) {
         let mut bytes = begin(type_byte);
@@ -238,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut rest = bytes.as_slice();
         let _ = block_on(Frame::read(&mut rest));
     }

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, and what he may ask for.
+//! Authenticates a connection, and checks the permissions of its requests.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
@@ -8,20 +8,20 @@ use ringlite_replica::{
     request::{Account, Reply},
 };
 
-use super::{ClientConnection, response_to};
+use super::ClientConnection;
 use crate::server::logins::Login;
 use crate::shard::Shard;
-use crate::tls::{Stream, host_of};
-use crate::users::{Refused, Rights, Users};
-use crate::wire::{BODY_BYTES_MAX, Principal, Request, Response};
+use ringlite_protocol::{BODY_BYTES_MAX, Principal, Request, Response};
+use ringlite_runtime::tls::{Stream, host_of};
+use ringlite_sql::users::{Permissions, Refused, Users};
 
-/// The longest request of somebody who is no user, in bytes.
-const STRANGERS_BODY_BYTES_MAX: u64 = 16 << 10;
+/// The longest request of an unauthenticated client.
+const UNAUTHENTICATED_BODY_BYTES_MAX: u64 = 16 << 10;
 
-/// Who is at the other end.
+/// The identity of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
-    /// In whose name he asks.
+    /// The account of its requests.
     pub(super) account: Account,
     kind: Kind,
 }
@@ -29,23 +29,23 @@ pub(super) struct Caller {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Client,
-    /// He shows the certificate of a member, and has not said that he is one.
+    /// It has a member's certificate, but has not sent ACT_FOR.
     WithNodeCertificate,
     /// A member of the cluster.
     Member,
-    /// A node that is no member yet.
+    /// A node that has not joined yet.
     Newcomer,
 }
 
-/// What a request needs.
+/// The permission that a request needs.
 enum Needed<'a> {
-    /// To be a user.
+    /// Any authenticated user.
     Known,
-    /// Any right in this database.
+    /// Any permission in this database.
     Any(&'a str),
-    /// These rights in a database, or of the cluster.
-    Rights(Rights, Option<&'a str>),
-    /// To be the node at this address.
+    /// These permissions in a database, or in the cluster.
+    Permissions(Permissions, Option<&'a str>),
+    /// The certificate of the node at this address.
     Node(&'a str),
 }
 
@@ -57,21 +57,26 @@ fn needed(request: &Request) -> Needed<'_> {
         | Request::Remove { .. }
         | Request::Transfer { .. }
         | Request::Weight { .. }
+        | Request::StopStatement { .. }
         | Request::RestoreChunk { .. }
-        | Request::FinishRestore => Needed::Rights(Rights::OPERATE, None),
+        | Request::FinishRestore => Needed::Permissions(Permissions::OPERATE, None),
         Request::BeginRestore { database, .. }
         | Request::DropDatabase { name: database }
-        | Request::StopWriter { name: database } => Needed::Rights(Rights::OPERATE, Some(database)),
+        | Request::StopWriter { name: database } => {
+            Needed::Permissions(Permissions::OPERATE, Some(database))
+        }
         Request::Dump { name: database } | Request::Backup { database, .. } => {
-            Needed::Rights(Rights::BACKUP, Some(database))
+            Needed::Permissions(Permissions::BACKUP, Some(database))
         }
         Request::Digest { database, .. } | Request::Read { database, .. } => {
-            Needed::Rights(Rights::READ, Some(database))
+            Needed::Permissions(Permissions::READ, Some(database))
         }
-        Request::CreateDatabase { name, .. } => Needed::Rights(Rights::CREATE, Some(name)),
+        Request::CreateDatabase { name, .. } => {
+            Needed::Permissions(Permissions::CREATE, Some(name))
+        }
         Request::Join { address, .. } => Needed::Node(address),
         Request::JoinWith { join, .. } => needed(join),
-        // SQL is looked at where it runs.
+        // SQL is checked when it runs.
         Request::Prepare { .. }
         | Request::Execute { .. }
         | Request::Query { .. }
@@ -86,15 +91,18 @@ fn needed(request: &Request) -> Needed<'_> {
         | Request::Cluster { .. }
         | Request::Describe
         | Request::Status
+        | Request::StatusWithTotals
         | Request::Databases
         | Request::Pool(_)
         | Request::LogIn { .. }
         | Request::ActFor { .. } => Needed::Known,
+        // A new request is denied to most users until it is listed here.
+        _ => Needed::Permissions(Permissions::OPERATE, None),
     }
 }
 
-/// Whether a connection shows the certificate of a member.
-fn is_members(stream: &Stream, shard: &Shard) -> bool {
+/// Whether a connection has presented a member's certificate.
+fn has_member_certificate(stream: &Stream, shard: &Shard) -> bool {
     let Some(subject) = stream.subject() else {
         return false;
     };
@@ -104,7 +112,7 @@ fn is_members(stream: &Stream, shard: &Shard) -> bool {
 }
 
 impl Caller {
-    /// By what he shows.
+    /// The identity that the connection's certificate gives.
     pub(super) fn of(stream: &Stream, shard: &Shard, users: &Users) -> Self {
         let principal = match stream.subject() {
             None => Principal::Stranger,
@@ -112,7 +120,7 @@ impl Caller {
                 name: subject.name.clone(),
             },
         };
-        let kind = match is_members(stream, shard) {
+        let kind = match has_member_certificate(stream, shard) {
             true => Kind::WithNodeCertificate,
             false => Kind::Client,
         };
@@ -123,6 +131,11 @@ impl Caller {
     /// Whether it may pool sessions. Their write ids reveal the results of other users' writes.
     pub(super) fn may_pool(self, users: &Users) -> bool {
         self.kind == Kind::Member || !users.has_any()
+    }
+
+    /// `None` for a member, which names the account of each request.
+    pub(super) fn own_account(self) -> Option<Account> {
+        (self.kind != Kind::Member).then_some(self.account)
     }
 
     /// Whether a request may be served.
@@ -155,9 +168,13 @@ impl Caller {
                 _ => because("the node is not a member of the cluster yet"),
             },
             (_, Needed::Known | Needed::Node(_)) => users.check_known(self.account),
-            (_, Needed::Rights(rights, database)) => users.check(self.account, rights, database),
-            (_, Needed::Any(database)) => match users.rights(self.account, Some(database)) {
-                Rights::NONE => Err(users.refused(self.account, Rights::NONE, Some(database))),
+            (_, Needed::Permissions(permissions, database)) => {
+                users.check(self.account, permissions, database)
+            }
+            (_, Needed::Any(database)) => match users.permissions(self.account, Some(database)) {
+                Permissions::NONE => {
+                    Err(users.refused(self.account, Permissions::NONE, Some(database)))
+                }
                 _ => Ok(()),
             },
         }
@@ -165,8 +182,8 @@ impl Caller {
 }
 
 impl ClientConnection {
-    /// Answers what says who the caller is, and whatever he may not ask for; hands other requests
-    /// back.
+    /// Serves the requests that authenticate the caller, and rejects those that it may not make.
+    /// Returns all others.
     pub(super) async fn admit(&mut self, request: Request) -> std::io::Result<Option<Request>> {
         match request {
             Request::LogIn { user, password } => {
@@ -186,13 +203,13 @@ impl ClientConnection {
         let Err(refused) = self.caller.check(&request, &self.stream, users) else {
             return Ok(Some(request));
         };
-        let response = self.refuse_caller(refused);
+        let response = self.deny(refused);
         self.write(response).await?;
         Ok(None)
     }
 
-    /// Takes note of a statement that the caller may not run.
-    pub(super) fn note_refusal(&self, reply: &Result<Reply, Error>) {
+    /// Logs a statement that was denied.
+    pub(super) fn log_denial(&self, reply: &Result<Reply, Error>) {
         let users = self.gateway.shards.users();
         if let Err(Error::Sqlite {
             code: rusqlite::ffi::SQLITE_AUTH,
@@ -205,24 +222,24 @@ impl ClientConnection {
                 users.name(self.caller.account),
                 self.address()
             );
-            self.gateway.logins.refusals.tell(&who, message);
+            self.gateway.logins.denials.record(&who, message);
         }
     }
 
     /// How long the next request may be.
     pub(super) fn body_bytes_max(&self) -> u64 {
         match self.gateway.shards.users().check_known(self.caller.account) {
-            Err(Refused::Because(_)) => STRANGERS_BODY_BYTES_MAX,
+            Err(Refused::Because(_)) => UNAUTHENTICATED_BODY_BYTES_MAX,
             _ => BODY_BYTES_MAX,
         }
     }
 
-    fn address(&self) -> IpAddr {
+    pub(super) fn address(&self) -> IpAddr {
         let address = self.stream.peer_address();
         address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip())
     }
 
-    fn refuse_caller(&self, refused: Refused) -> Response {
+    fn deny(&self, refused: Refused) -> Response {
         if let Refused::Because(reason) = &refused {
             let users = self.gateway.shards.users();
             let who = format!(
@@ -230,14 +247,14 @@ impl ClientConnection {
                 users.name(self.caller.account),
                 self.address()
             );
-            self.gateway.logins.refusals.tell(&who, reason);
+            self.gateway.logins.denials.record(&who, reason);
         }
-        response_to(Err(Error::from(refused)))
+        Response::of_reply(Err(Error::from(refused)))
     }
 
-    /// A node says for whom it asks.
+    /// Sets the user on whose behalf a node sends requests.
     fn act_for(&mut self, principal: &Principal) -> Response {
-        let is_member = is_members(&self.stream, &self.shard);
+        let is_member = has_member_certificate(&self.stream, &self.shard);
         let serves = |stream: &Stream| stream.subject().is_some_and(|subject| subject.serves());
         self.caller = match (is_member, serves(&self.stream)) {
             (true, _) => Caller {
@@ -250,7 +267,7 @@ impl ClientConnection {
             },
             (false, false) => {
                 let reason = "its certificate is not that of a node".to_owned();
-                return self.refuse_caller(Refused::Because(reason));
+                return self.deny(Refused::Because(reason));
             }
         };
         Response::Empty
@@ -259,7 +276,7 @@ impl ClientConnection {
     async fn log_in(&mut self, user: String, password: String) -> Response {
         if !self.stream.is_protected() {
             let reason = "password authentication requires TLS (--tls-ca)".to_owned();
-            return self.refuse_caller(Refused::Because(reason));
+            return self.deny(Refused::Because(reason));
         }
         let gateway = Rc::clone(&self.gateway);
         let users = gateway.shards.users();
@@ -275,7 +292,7 @@ impl ClientConnection {
                 }
                 Response::Empty
             }
-            Err(error) => response_to(Err(error)),
+            Err(error) => Response::of_reply(Err(error)),
         }
     }
 }

@@ -4,9 +4,9 @@ use ringlite_replica::Input;
 use ringlite_replica::request::{Source, Work};
 use ringlite_syntax::statement_text::is_single_commit;
 
-use super::{Ask, ClientConnection, response_to};
-use crate::sql::settings::{Setting, Settings};
-use crate::wire::{FailureCode, Response};
+use super::{ClientConnection, ShardRequest};
+use ringlite_protocol::{FailureCode, Response};
+use ringlite_sql::settings::{Setting, Settings};
 
 /// The parameters of go-sqlite3 that abbreviate the name of a PRAGMA.
 const ABBREVIATIONS: [(&str, &str); 4] = [
@@ -16,15 +16,15 @@ const ABBREVIATIONS: [(&str, &str); 4] = [
     ("rt", "recursive_triggers"),
 ];
 
-/// The name of a database as its client means it: many add settings of a driver for plain SQLite,
-/// `app.db?_busy_timeout=5000`, or write it as a URI.
+/// The database's name without the parameters of a SQLite driver (`app.db?_busy_timeout=5000`) or
+/// the prefix of a URI, which many clients add.
 pub(super) fn plain_name(name: String) -> String {
     let plain = name.strip_prefix("file:").unwrap_or(&name);
     let Some((plain, settings)) = plain.split_once('?') else {
         return plain.to_owned();
     };
     match settings.split('&').any(|setting| setting == "mode=memory") {
-        // It is refused by this name, which no database has.
+        // No database has this name, so the OPEN fails.
         true => name,
         false => plain.to_owned(),
     }
@@ -64,10 +64,10 @@ impl ClientConnection {
     pub(super) async fn open_with_settings(
         &mut self,
         name: &str,
-        open: Ask,
+        open: ShardRequest,
     ) -> std::io::Result<()> {
         let settings = match settings_in(name) {
-            Ok(Settings::NONE) => return self.answer(open).await,
+            Ok(Settings::NONE) => return self.respond(open).await,
             Ok(settings) => settings,
             Err(parameter) => {
                 let message = format!("invalid parameter {parameter:?}: use on or off");
@@ -76,33 +76,33 @@ impl ClientConnection {
                     .await;
             }
         };
-        let mut answer = self.ask(open).await?;
+        let mut outcome = self.submit_and_wait(open).await?;
         for setting in settings.iter() {
-            if answer.reply.is_err() {
+            if outcome.reply.is_err() {
                 break;
             }
             let query = Work::query(&setting.statement(), Vec::new());
-            let applied = self.ask(Ask::Sql(query)).await?;
-            answer.is_interrupted |= applied.is_interrupted;
+            let applied = self.submit_and_wait(ShardRequest::Sql(query)).await?;
+            outcome.is_interrupted |= applied.is_interrupted;
             if applied.reply.is_err() {
                 // The session must not continue without the setting.
                 let session = self.session;
                 self.shard.push(Input::SessionClosed { session });
-                self.is_open = false;
-                answer.reply = applied.reply;
+                (self.is_open, self.forwarding) = (false, None);
+                outcome.reply = applied.reply;
             }
         }
-        self.write(response_to(answer.reply)).await?;
-        match answer.is_interrupted {
+        self.write(Response::of_reply(outcome.reply)).await?;
+        match outcome.is_interrupted {
             true => self.write(Response::Empty).await,
             false => Ok(()),
         }
     }
 }
 
-/// The code to give for a failure in the middle of the rows. After one that means that the
-/// connection is broken, dqlite's Go client panics if the statement was a prepared one.
-pub(super) fn code_behind_rows(code: u64) -> u64 {
+/// The code for a failure after some rows. For a prepared statement, dqlite's Go client panics on
+/// the codes that mean a broken connection.
+pub(super) fn code_after_rows(code: u64) -> u64 {
     let breaks = [
         FailureCode::NotFound as u64,
         FailureCode::NotLeader as u64,
@@ -115,8 +115,9 @@ pub(super) fn code_behind_rows(code: u64) -> u64 {
 }
 
 /// Whether a request ends a transaction, and does nothing else.
-pub(super) fn is_commit(request: &Ask) -> bool {
-    matches!(request, Ask::Sql(Work::Execute(Source::Text { sql, .. })) if is_single_commit(sql))
+pub(super) fn is_commit(request: &ShardRequest) -> bool {
+    matches!(request, ShardRequest::Sql(Work::Execute(Source::Text { sql, .. }))
+        if is_single_commit(sql))
 }
 
 #[cfg(test)]

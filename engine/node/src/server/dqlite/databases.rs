@@ -5,14 +5,14 @@ use std::rc::Rc;
 use ringlite_replica::{Error, request::Admin};
 use ringlite_vfs::PageSize;
 
-use super::{Ask, ClientConnection, response_to};
+use super::{ClientConnection, ShardRequest};
 use crate::shard::backup::Backup;
 use crate::shard::commands::ShardCommand;
-use crate::users::Rights;
-use crate::wire::{DatabaseEntry, FailureCode, Request, Response, dump_around};
+use ringlite_protocol::{DatabaseEntry, FailureCode, Request, Response, dump_around};
+use ringlite_sql::users::Permissions;
 
 impl ClientConnection {
-    /// Answers a request about databases, and hands any other back.
+    /// Serves a request about databases. Returns any other request.
     pub(super) async fn handle_databases(
         &mut self,
         request: Request,
@@ -35,7 +35,7 @@ impl ClientConnection {
                 Ok(page_size) => Admin::Create { name, page_size },
                 Err(error) => {
                     let error = Error::misuse(rusqlite::ffi::SQLITE_MISUSE, error.to_string());
-                    self.write(response_to(Err(error))).await?;
+                    self.write(Response::of_reply(Err(error))).await?;
                     return Ok(None);
                 }
             },
@@ -55,14 +55,14 @@ impl ClientConnection {
             other => return Ok(Some(other)),
         };
         if let Admin::RestoreChunk(_) | Admin::FinishRestore = admin {
-            self.shard.restores_are_written().await;
+            self.shard.wait_for_restores().await;
         }
-        self.answer(Ask::Admin(admin)).await?;
+        self.respond(ShardRequest::Admin(admin)).await?;
         self.note_restore();
         Ok(None)
     }
 
-    /// The databases of all shards in which the caller has any right, by name.
+    /// The databases of all shards in which the caller has a permission, sorted by name.
     async fn databases(&self) -> Vec<DatabaseEntry> {
         let mut all = match self.shard.place().count {
             1 => self.shard.databases(),
@@ -74,17 +74,19 @@ impl ClientConnection {
                 .concat(),
         };
         let users = self.gateway.shards.users();
-        all.retain(|at| users.rights(self.caller.account, Some(&at.name)) != Rights::NONE);
+        all.retain(|at| {
+            users.permissions(self.caller.account, Some(&at.name)) != Permissions::NONE
+        });
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
-    /// Sends a copy in messages of one slice each. The client takes them as fast as it can, and
-    /// the next slice is read when the last one is on its way.
+    /// Streams a backup, one chunk per message. The next chunk is read once the previous one is
+    /// sent, so the client sets the pace.
     async fn backup(&mut self, name: &str, local: bool) -> std::io::Result<()> {
         let mut backup = match Backup::begin(Rc::clone(&self.shard), name, local).await {
             Ok(backup) => backup,
-            Err(error) => return self.write(response_to(Err(error))).await,
+            Err(error) => return self.write(Response::of_reply(Err(error))).await,
         };
         let head = backup.head();
         let head = Response::Backup {
@@ -98,7 +100,7 @@ impl ClientConnection {
                 Ok(bytes) => bytes,
                 Err(error) => {
                     drop(backup);
-                    return self.write(response_to(Err(error))).await;
+                    return self.write(Response::of_reply(Err(error))).await;
                 }
             };
             self.write(Response::BackupChunk { bytes }).await?;
@@ -106,8 +108,8 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Sends a copy as dqlite does: in one message, the main file and an empty WAL. The message is
-    /// never in memory as a whole.
+    /// Sends a backup as dqlite does: one message with the main file and an empty WAL. The message
+    /// is never in memory as a whole.
     async fn dump(&mut self, name: &str) -> std::io::Result<()> {
         let Ok(mut backup) = Backup::begin(Rc::clone(&self.shard), name, true).await else {
             let message = "database does not exists";
@@ -121,11 +123,10 @@ impl ClientConnection {
         };
         self.stream.write_all(&before).await?;
         while !backup.is_complete() {
-            // Nothing but the end of the connection can say that the rest will not come.
+            // Within a message, only closing the connection can report a failure.
             let read = backup.next_slice().await;
             let bytes = read.map_err(|error| std::io::Error::other(error.to_string()))?;
-            // The timeout is for the whole slice, because the copy is held for as long as this
-            // takes.
+            // The timeout applies to the whole chunk, because the backup pins its pages meanwhile.
             self.stream.send(bytes).await?;
         }
         drop(backup);

@@ -5,18 +5,18 @@ use std::time::{Duration, Instant};
 
 use futures_lite::{AsyncReadExt as _, future};
 
-use super::large_messages::{Body, Rejection};
-use crate::executor::in_time;
 use crate::server::admission::Place;
-use crate::tls::Stream;
-use crate::wire::{BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, WireError};
+use crate::server::large_messages::{Body, Rejection};
+use ringlite_protocol::{BODY_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, Request, WireError};
+use ringlite_runtime::executor::with_timeout;
+use ringlite_runtime::tls::Stream;
 
 const READ_BYTES: usize = 16 << 10;
 /// A body of this size is not kept in the inbox, and is read in chunks of this size.
 const LARGE_BYTES: usize = 64 << 10;
-/// A client has a time limit for each piece of this length.
-const PIECE_BYTES: usize = 1 << 20;
-/// How much is read of what a client sends while its statement runs.
+/// The client's time limit applies to each part of this length.
+const TIMED_BYTES: usize = 1 << 20;
+/// The most input that is read ahead while the client's statement runs.
 const EARLY_BYTES_MAX: usize = 64 << 10;
 
 /// The bytes that have arrived on a connection.
@@ -25,14 +25,14 @@ pub(super) struct Inbox {
     bytes: Vec<u8>,
     /// How much of `bytes` has been handled.
     handled: usize,
-    /// The longest request that is taken.
+    /// The longest request that is accepted.
     body_bytes_max: u64,
     /// Whether a request has announced typed errors.
     pub(super) has_typed_errors: bool,
 }
 
 impl Inbox {
-    /// An inbox that begins with what has arrived on another shard.
+    /// An inbox that starts with the bytes that another shard has received.
     pub(super) fn new(unread: Vec<u8>) -> Self {
         Self {
             chunk: vec![0; READ_BYTES].into(),
@@ -43,18 +43,19 @@ impl Inbox {
         }
     }
 
-    /// From now on requests may have bodies of so many bytes.
-    pub(super) fn take_up_to(&mut self, body_bytes_max: u64) {
+    /// Sets the limit for the bodies of further requests.
+    pub(super) fn set_body_limit(&mut self, body_bytes_max: u64) {
         self.body_bytes_max = body_bytes_max;
     }
 
-    /// What has arrived and is not handled.
+    /// The input that has not been handled.
     pub(super) fn rest(&self) -> &[u8] {
         &self.bytes[self.handled..]
     }
 
-    /// Waits for a whole request; `None` when the client has left. It may be silent between two
-    /// requests for as long as it likes, and has `time` for each MiB of one, which takes memory.
+    /// Waits for a whole request. Returns `None` if the client has disconnected. A client may be
+    /// idle between requests indefinitely, but has only `time` for each MiB of a request, since
+    /// that occupies memory.
     pub(super) async fn next_request(
         &mut self,
         stream: &Stream,
@@ -79,7 +80,7 @@ impl Inbox {
                 self.read_some(stream).await?
             } else {
                 let left = time.saturating_sub(begun.get_or_insert_with(Instant::now).elapsed());
-                in_time(left, self.read_some(stream)).await?
+                with_timeout(left, self.read_some(stream)).await?
             };
             if read == 0 {
                 return Ok(None);
@@ -87,8 +88,8 @@ impl Inbox {
         }
     }
 
-    /// Reads the body behind a header that has been handled. The body of a request that is rejected
-    /// on the way is read to its end and discarded.
+    /// Reads the body that follows a handled header. If the request is rejected meanwhile, the rest
+    /// of its body is read and discarded.
     async fn large_request(
         &mut self,
         mut stream: &Stream,
@@ -102,14 +103,14 @@ impl Inbox {
         self.bytes.clear();
         self.handled = 0;
         let mut chunk = vec![0; LARGE_BYTES];
-        let mut piece = (Instant::now(), arrived + PIECE_BYTES);
+        let mut piece = (Instant::now(), arrived + TIMED_BYTES);
         while arrived < bytes {
             if arrived >= piece.1 {
-                piece = (Instant::now(), arrived + PIECE_BYTES);
+                piece = (Instant::now(), arrived + TIMED_BYTES);
             }
             let chunk = &mut chunk[..LARGE_BYTES.min(bytes - arrived)];
             let left = time.saturating_sub(piece.0.elapsed());
-            match in_time(left, stream.read_exact(chunk)).await {
+            match with_timeout(left, stream.read_exact(chunk)).await {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
                 read => read?,
             }
@@ -128,11 +129,11 @@ impl Inbox {
         }))
     }
 
-    /// Waits for more while a request is served, unless there is much already. May be dropped while
-    /// it waits.
+    /// Waits for more input while a request is served, unless much is buffered already. It is safe
+    /// to cancel.
     ///
     /// # Errors
-    /// Also if the client has left.
+    /// The read has failed, or the client has disconnected.
     pub(super) async fn read_early(&mut self, stream: &Stream) -> Result<()> {
         if self.rest().len() >= EARLY_BYTES_MAX {
             return future::pending().await;
@@ -143,7 +144,7 @@ impl Inbox {
         }
     }
 
-    /// Reads what is there, at least one byte. May be dropped while it waits.
+    /// Reads at least one byte. It is safe to cancel.
     async fn read_some(&mut self, mut stream: &Stream) -> Result<usize> {
         let bytes = stream.read(&mut self.chunk).await?;
         self.bytes.drain(..self.handled);
@@ -152,7 +153,7 @@ impl Inbox {
         Ok(bytes)
     }
 
-    /// Takes a request that has arrived as a whole.
+    /// Removes the first request, if all of it has arrived.
     fn take_request(&mut self) -> Option<std::result::Result<Request, WireError>> {
         let (request, frame_bytes) = self.first_request()?;
         self.handled += frame_bytes;
@@ -169,8 +170,8 @@ impl Inbox {
         Some((header, header.body_bytes(self.body_bytes_max)))
     }
 
-    /// The first request that has arrived as a whole, and its length. Of one that is too long,
-    /// after which nothing can be read, the length is 0.
+    /// The first request and its length, if all of it has arrived. The length of an oversized
+    /// request is 0, since nothing after it can be read.
     fn first_request(&self) -> Option<(std::result::Result<Request, WireError>, usize)> {
         let (header, body_bytes) = self.first_header()?;
         let body_bytes = match body_bytes {
@@ -185,7 +186,7 @@ impl Inbox {
         ))
     }
 
-    /// Whether an INTERRUPT has arrived, which is taken out; any other request is left for later.
+    /// Whether an INTERRUPT has arrived. That is removed; any other request stays.
     pub(super) async fn is_interrupted(&mut self, stream: &Stream) -> Result<bool> {
         while self.first_request().is_none()
             && let Some(arrived) = future::poll_once(self.read_early(stream)).await
@@ -195,7 +196,7 @@ impl Inbox {
         Ok(self.take_interrupt())
     }
 
-    /// Takes an INTERRUPT out if it is the next request that has arrived.
+    /// Removes the next request if it is an INTERRUPT.
     pub(super) fn take_interrupt(&mut self) -> bool {
         let first = self.first_request();
         let is_interrupt = matches!(first, Some((Ok(Request::Interrupt { .. }), _)));
@@ -213,10 +214,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::executor::{self, run_here};
     use crate::server::admission::Admission;
+    use ringlite_runtime::executor::{self, run_for_test};
 
-    /// Only a node that hangs takes as long.
+    /// Only a hung node exceeds this.
     const LONG: Duration = Duration::from_secs(20);
     const SHORT: Duration = Duration::from_millis(20);
 
@@ -240,8 +241,8 @@ mod tests {
     }
 
     #[test]
-    fn a_client_may_be_silent_between_requests_and_has_its_time_within_one() {
-        run_here(async {
+    fn a_client_may_idle_between_requests_but_not_within_one() {
+        run_for_test(async {
             let (node, mut client) = connection().await;
             let mut incoming = Inbox::new(Vec::new());
             let place = Arc::new(Admission::default()).accepted();
@@ -254,7 +255,7 @@ mod tests {
             };
             let request = future::or(idle, late).await.unwrap();
             assert_eq!(request, Some(Ok(Request::Interrupt { database: 0 })));
-            // A byte now and then is no request either.
+            // Occasional bytes do not extend the limit.
             let drip = executor::spawn(async move {
                 for byte in frame.chunks(1) {
                     client.write_all(byte).unwrap();
@@ -263,16 +264,16 @@ mod tests {
                 client
             });
             let rest = async { Ok(incoming.next_request(&node, &place, SHORT).await) };
-            let error = in_time(LONG, rest).await.unwrap().unwrap_err();
+            let error = with_timeout(LONG, rest).await.unwrap().unwrap_err();
             assert_eq!(error.kind(), ErrorKind::TimedOut);
             drop(drip);
         });
     }
 
-    /// As the Go driver of dqlite sends it: the header, and then the body.
+    /// dqlite's Go driver sends the header and the body separately.
     #[test]
-    fn an_interrupt_in_two_pieces_is_noticed() {
-        run_here(async {
+    fn an_interrupt_in_two_writes_is_detected() {
+        run_for_test(async {
             let (node, mut client) = connection().await;
             let mut incoming = Inbox::new(Vec::new());
             let frame = interrupt();
@@ -289,7 +290,7 @@ mod tests {
                 }
                 Ok(())
             };
-            in_time(LONG, noticed).await.unwrap();
+            with_timeout(LONG, noticed).await.unwrap();
         });
     }
 }

@@ -8,22 +8,21 @@ use ringlite_replica::{
     request::{MemberRequest, Reply},
 };
 
-use super::{Ask, ClientConnection, response_to};
-use crate::client::{Client, ClientError, ClientOptions};
-use crate::executor;
-use crate::machine::requirements;
+use super::{ClientConnection, ShardRequest};
 use crate::peers::joining::Introduction;
 use crate::shard::commands::ShardCommand;
-use crate::status::{NodeStatus, ShardStatus, SnapshotProgress};
-use crate::tls::certificate_days_left;
-use crate::wire::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry};
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_protocol::status::{NodeStatus, ShardStatus, SnapshotProgress};
+use ringlite_protocol::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry};
+use ringlite_runtime::executor;
+use ringlite_runtime::machine::requirements;
+use ringlite_runtime::tls::certificate_days_left;
 
-/// How long a node that is elected and does not serve yet lets a client wait that asks who leads:
-/// it takes a commit.
+/// How long a newly elected node delays its response to LEADER. It serves after one commit.
 const ELECTED_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl ClientConnection {
-    /// Answers a request about the cluster, and hands any other back.
+    /// Serves a request about the cluster. Returns any other request.
     pub(super) async fn handle_members(
         &mut self,
         request: Request,
@@ -92,28 +91,32 @@ impl ClientConnection {
         };
         let databases_max = u16::try_from(databases_max).ok().filter(|max| *max > 0);
         if !was_member && let Err(error) = self.check_descriptors(databases_max).await {
-            return Ok(response_to(Err(error)));
+            return Ok(Response::of_reply(Err(error)));
         }
-        let told = |number: u64| (number != u64::MAX).then_some(number);
+        let given = |number: u64| (number != u64::MAX).then_some(number);
         let wanted = MemberRequest::Join {
             id: node(id),
             incarnation,
             address,
-            failure_domain: told(failure_domain),
-            weight: told(weight),
+            failure_domain: given(failure_domain),
+            weight: given(weight),
             databases_max,
             was_member,
             format_level_max: FormatLevel(u16::try_from(format_level_max).unwrap_or(u16::MAX)),
             is_read_replica,
         };
-        let mut reply = self.ask(Ask::Members(wanted)).await?.reply;
+        let mut reply = self
+            .submit_and_wait(ShardRequest::Members(wanted))
+            .await?
+            .reply;
         if reply.is_ok() && !options.is_empty() {
-            let recorded = self.ask(Ask::Members(MemberRequest::Configure { options }));
+            let recorded =
+                self.submit_and_wait(ShardRequest::Members(MemberRequest::Configure { options }));
             reply = recorded.await?.reply.and(reply);
         }
         Ok(match reply {
             Ok(Reply::Joined { id }) => self.joined(id),
-            reply => response_to(reply),
+            reply => Response::of_reply(reply),
         })
     }
 
@@ -126,12 +129,10 @@ impl ClientConnection {
         self.gateway.shards.query(check).await.into_iter().collect()
     }
 
-    /// The answer to a question about the cluster, or about this node as a member; `None` to any
-    /// other request.
+    /// The response to a query about the cluster or about this member. `None` for other requests.
     async fn about_members(&self, request: &Request) -> Option<Response> {
         Some(match request {
-            // A connection that asks for a database's leader has come to the database's shard by
-            // now.
+            // For LEADER_OF, the connection has already moved to the database's shard.
             Request::Leader | Request::LeaderOf { .. } => self.leader().await,
             Request::Cluster { format } => {
                 let members = self.shard.with_replica(Replica::members);
@@ -166,7 +167,7 @@ impl ClientConnection {
         })
     }
 
-    /// Has the members changed, and answers when all shards have followed.
+    /// Changes the membership, and responds once all shards have adopted the change.
     async fn change_members(&mut self, wanted: MemberRequest) -> std::io::Result<()> {
         let mut has_to_follow = matches!(
             wanted,
@@ -174,25 +175,26 @@ impl ClientConnection {
         );
         let own = NodeId(self.shard.peers().identity().node);
         let is_own_removal = wanted == MemberRequest::Remove { id: own };
-        let mut answer = self.ask(Ask::Members(wanted)).await?;
-        if is_own_removal && matches!(answer.reply, Err(Error::NotLeader { .. })) {
-            answer.reply = self.removed_by_successor(own).await.map(|()| Reply::Done);
-            // It has waited for the other shards, of which this node hears no more.
+        let mut outcome = self.submit_and_wait(ShardRequest::Members(wanted)).await?;
+        if is_own_removal && matches!(outcome.reply, Err(Error::NotLeader { .. })) {
+            outcome.reply = self.removed_by_successor(own).await.map(|()| Reply::Done);
+            // The successor has waited for the other shards, which no longer send anything to this
+            // node.
             has_to_follow = false;
         }
-        if has_to_follow && answer.reply.is_ok() && self.shard.place().count > 1 {
+        if has_to_follow && outcome.reply.is_ok() && self.shard.place().count > 1 {
             let aligned = self.gateway.shards.wait_until_aligned().await;
-            answer.reply = aligned.map(|()| Reply::Done);
+            outcome.reply = aligned.map(|()| Reply::Done);
         }
-        self.write(response_to(answer.reply)).await?;
-        if answer.is_interrupted {
+        self.write(Response::of_reply(outcome.reply)).await?;
+        if outcome.is_interrupted {
             self.write(Response::Empty).await?;
         }
         Ok(())
     }
 
-    /// A leader that is to be removed has handed over. Whoever leads now removes it, so that this
-    /// is one request for the client.
+    /// Asks the new leader to remove this node, which has transferred leadership for that purpose.
+    /// The client then needs only one request.
     async fn removed_by_successor(&self, own: NodeId) -> Result<(), Error> {
         let members = self.shard.with_replica(Replica::members).into_iter();
         let others = members.filter(|member| member.id != own);
@@ -211,7 +213,7 @@ impl ClientConnection {
         })
     }
 
-    /// Who leads; a node that has just been elected names itself as soon as it serves.
+    /// The leader. A newly elected node names itself as soon as it serves.
     async fn leader(&self) -> Response {
         let deadline = Instant::now() + ELECTED_TIMEOUT;
         let leader = loop {
@@ -231,16 +233,22 @@ impl ClientConnection {
     }
 
     /// The response to STATUS. It omits the databases in which the caller has no permission.
-    pub(super) async fn status_json(&self) -> String {
+    pub(super) async fn status_json(&self, with_totals: bool) -> String {
         let (shards, users) = (&self.gateway.shards, self.gateway.shards.users());
         let levels = self.shard.with_replica(Replica::format_levels);
         let first = ShardStatus::from(&self.shard.status());
-        let first = first.with_details(&levels, self.shard.stages(), executor::longest_hold());
-        let (all, long_work) = match self.shard.place().count {
-            1 => (Vec::new(), self.shard.long_work()),
+        let (stages, slow_commits) = (self.shard.stages(), self.shard.slow_commits());
+        let first = first.with_details(&levels, stages, slow_commits, executor::longest_stall());
+        let (all, long_work, running_statements) = match self.shard.place().count {
+            1 => (
+                Vec::new(),
+                self.shard.long_work(),
+                self.shard.running_statements(),
+            ),
             _ => (
                 shards.statuses().await,
                 shards.query(ShardCommand::LongWork).await.concat(),
+                shards.running_statements().await,
             ),
         };
         let mut status = NodeStatus {
@@ -248,9 +256,14 @@ impl ClientConnection {
             shards: all,
             settings: Some(self.shard.with_replica(Replica::settings).into()),
             long_work: Some(long_work),
+            running_statements,
+            statement_totals: match with_totals {
+                true => shards.report_statement_totals().await,
+                false => Vec::new(),
+            },
             users: Some(users.has_any()),
-            refusals: Some(users.refusals()),
-            slow_io: requirements::no_ring().map(str::to_owned),
+            refusals: Some(users.denials()),
+            slow_io: requirements::io_uring_problem().map(str::to_owned),
             certificate_days_left: certificate_days_left(self.gateway.tls.clone()).await,
             losses_survived: None,
             functions: shards.functions().signatures(),
@@ -286,27 +299,7 @@ impl ClientConnection {
     }
 }
 
-/// The node that an id names; 0 names none.
+/// Converts an id, where 0 means no node.
 fn node(id: u64) -> Option<NodeId> {
     (id != 0).then_some(NodeId(id))
-}
-
-impl From<MemberRole> for Role {
-    fn from(role: MemberRole) -> Self {
-        match role {
-            MemberRole::Voter => Self::Voter,
-            MemberRole::Standby => Self::Standby,
-            MemberRole::Spare => Self::Spare,
-        }
-    }
-}
-
-impl From<Role> for MemberRole {
-    fn from(role: Role) -> Self {
-        match role {
-            Role::Voter => Self::Voter,
-            Role::Standby => Self::Standby,
-            Role::Spare => Self::Spare,
-        }
-    }
 }

@@ -1,16 +1,19 @@
-//! Sessions that followers run over pools of connections: see [`PoolRequest`].
+//! Serves followers: starts their links, and runs the pooled sessions of releases without links.
+//! See [`PoolRequest`].
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
+use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::Input;
 use ringlite_replica::request::{SessionId, TransactionState, WriteTag};
 
-use super::{ClientConnection, Ended, refuse};
+use super::{ClientConnection, Ended, reject};
 use crate::server::admission::Place;
-use crate::wire::{FailureCode, PoolId, PoolRequest, Response};
+use crate::server::link::{self, Follower};
+use ringlite_protocol::{FailureCode, PoolId, PoolRequest, Response};
 
 /// The pools of one shard, each with its sessions by number.
 #[derive(Default)]
@@ -59,6 +62,11 @@ impl ClientConnection {
             _ if !self.caller.may_pool(self.gateway.shards.users()) => {
                 Err(protocol_error("only cluster members may pool sessions"))
             }
+            PoolRequest::OpenLink { .. } if self.gateway.links.is_draining() => Err((
+                FailureCode::NotLeader,
+                "not leader: this node is stopping".to_owned(),
+            )),
+            PoolRequest::OpenLink { node, .. } => return self.serve_link(NodeId(node)).await,
             PoolRequest::Open(pool) => self.open_pool(pool),
             PoolRequest::UseSession {
                 pool,
@@ -70,7 +78,7 @@ impl ClientConnection {
                 // A request that is rejected before it runs must not report the transaction as
                 // over.
                 if self.pool.in_transaction.take() == Some(self.session) {
-                    self.told = Some(TransactionState::Open);
+                    self.reported_transaction = Some(TransactionState::Open);
                 }
                 self.pool.tag = tag;
             }),
@@ -86,10 +94,29 @@ impl ClientConnection {
             Ok(()) if is_open => self.write(Response::Empty).await.map(|()| None),
             Ok(()) => Ok(None),
             Err((code, message)) => {
-                refuse(&mut self.stream, code, message).await?;
+                reject(&mut self.stream, code, message).await?;
                 Ok(Some(Ended::Left))
             }
         }
+    }
+
+    /// Turns the connection into a link. A node that is held below the level of links behaves like
+    /// the releases of its level.
+    async fn serve_link(&mut self, id: NodeId) -> std::io::Result<Option<Ended>> {
+        if self.shard.peers().identity().format_level_max < FormatLevel::UNATTENDED {
+            let unknown = Response::failure(FailureCode::Parse, "this format level has no links");
+            return self.write(unknown).await.map(|()| None);
+        }
+        self.write(Response::Empty).await?;
+        let follower = Follower {
+            gateway: Rc::clone(&self.gateway),
+            shard: Rc::clone(&self.shard),
+            address: self.address(),
+            id,
+            account: self.caller.own_account(),
+        };
+        link::serve(follower, &self.stream, self.incoming.rest()).await?;
+        Ok(Some(Ended::Left))
     }
 
     fn open_pool(&mut self, pool: PoolId) -> Result<(), Rejection> {
@@ -111,7 +138,12 @@ impl ClientConnection {
         let session = match sessions.entry(number) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let _place = (self.place.for_proxy()).map_err(|why| (FailureCode::Busy, why))?;
+                let _place = self
+                    .gateway
+                    .handoff
+                    .admission
+                    .add_client()
+                    .map_err(|why| (FailureCode::Busy, why))?;
                 let id = self.shard.new_session();
                 self.pool.created = Some((pool, number));
                 entry.insert(Rc::new(PooledSession { id, _place }))
@@ -125,8 +157,8 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Gives the borrowed session back. It is called before the last response of a request is sent,
-    /// since the next one may arrive on another connection.
+    /// Returns the borrowed session. It is called before the last response of a request is sent,
+    /// since the next request may arrive on another connection.
     pub(super) fn return_session(&mut self) {
         // A statement that arrives after its session was closed must not create it again.
         if let Some((pool, number)) = self.pool.created.take().filter(|_| !self.is_open)
@@ -135,7 +167,9 @@ impl ClientConnection {
             sessions.remove(&number);
         }
         if let Some((session, own)) = self.pool.borrowed.take() {
-            let is_open = self.told.is_some_and(|at| at != TransactionState::None);
+            let is_open = self
+                .reported_transaction
+                .is_some_and(|at| at != TransactionState::None);
             self.pool.in_transaction = is_open.then_some(session.id);
             (self.session, self.is_open, self.pool.tag) = (own, false, None);
             self.close_if_last(session);

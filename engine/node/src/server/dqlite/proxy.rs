@@ -1,27 +1,30 @@
 //! Proxies a client to the leader of another shard.
 //!
 //! A dqlite client knows one leader, that of the first shard. If another node leads the shard of
-//! its database, an OPEN and everything after it is relayed there byte by byte. A DUMP, which needs
-//! no OPEN, is relayed as a single request. Ringlite's own clients connect to that node themselves.
+//! its database, its session runs there, over that shard's link. A DUMP, which needs no OPEN, is
+//! relayed on a connection of its own. So is a whole session, byte by byte, if that node runs a
+//! release without links. Ringlite's own clients connect to the shard's leader themselves.
 
 use std::time::Duration;
 
 use futures_lite::{AsyncReadExt as _, future};
 use ringlite_replica::{Error, NodeAddress};
 
-use super::{ClientConnection, Ended, response_to};
-use crate::executor::in_time;
+use super::forwarding::Forwarding;
+use super::{ClientConnection, Ended};
 use crate::server::admission;
-use crate::tls::{self, Stream};
-use crate::wire::{
-    FRAME_HEADER_BYTES, FailureCode, FrameHeader, OPEN_HERE, PROTOCOL_LEGACY, PROTOCOL_VERSION,
+use crate::shard::link::Path;
+use ringlite_protocol::{
+    FRAME_HEADER_BYTES, FailureCode, FrameHeader, OPEN_NO_PROXY, PROTOCOL_LEGACY, PROTOCOL_VERSION,
     Request, Response,
 };
+use ringlite_runtime::executor::with_timeout;
+use ringlite_runtime::tls::{self, Stream};
 
 /// How long the other node may take to accept the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// So much is passed on at once.
-const PASSED_BYTES: usize = 16 << 10;
+/// The most bytes that are relayed in one step.
+const RELAYED_BYTES: usize = 16 << 10;
 /// The same for a single response. The client's write timeout applies to each chunk.
 const RESPONSE_CHUNK_BYTES: usize = 256 << 10;
 /// How long the other node may take for one chunk of a response.
@@ -39,7 +42,7 @@ impl ClientConnection {
         self.shard.place().count > 1
             && match request {
                 Request::Open { flags, .. } => {
-                    !self.is_open && flags & OPEN_HERE == 0 && leads_first()
+                    !self.is_open && flags & OPEN_NO_PROXY == 0 && leads_first()
                 }
                 Request::Dump { .. } => self.home.is_some() || leads_first(),
                 _ => false,
@@ -49,28 +52,37 @@ impl ClientConnection {
 
     /// Serves such a request through the leader of the shard.
     pub(super) async fn proxy(&mut self, request: Request) -> std::io::Result<Option<Ended>> {
-        let _place = match self.place.for_proxy() {
+        if let Request::Open { .. } = request
+            && let Path::Link(connection) = self.shard.handle().link.connected().await
+        {
+            self.forwarding = Some(Forwarding::Opening(connection));
+            self.handle(request).await?;
+            self.forwarding
+                .take_if(|at| matches!(at, Forwarding::Opening(_)));
+            return Ok(None);
+        }
+        let _place = match self.gateway.handoff.admission.add_client() {
             Ok(place) => place,
             Err(reason) => {
                 let rejection = Response::failure(FailureCode::Busy, reason);
                 return self.write(rejection).await.map(|()| None);
             }
         };
-        let mut there = None;
+        let mut upstream = None;
         if let Some(leader) = self.shard.leader() {
             match self.send_to_leader(&leader, &request).await {
-                Ok(stream) => there = Some(stream),
+                Ok(stream) => upstream = Some(stream),
                 Err(error) => debug!("cannot proxy a client to {leader}: {error}"),
             }
         }
-        match (there, &request) {
-            (Some(there), Request::Open { .. }) => {
-                let requests = copy(&self.stream, &there, || self.has_current_password());
-                future::or(requests, copy(&there, &self.stream, || true)).await?;
+        match (upstream, &request) {
+            (Some(upstream), Request::Open { .. }) => {
+                let requests = copy(&self.stream, &upstream, || self.has_current_password());
+                future::or(requests, copy(&upstream, &self.stream, || true)).await?;
                 return Ok(Some(Ended::Left));
             }
-            (Some(there), _) => self.relay_response(&there).await?,
-            // The replica tells the client that this node does not lead.
+            (Some(upstream), _) => self.relay_response(&upstream).await?,
+            // The replica reports that this node is not the leader.
             (None, Request::Open { .. }) => self.handle(request).await?,
             (None, _) => self.write_not_leader().await?,
         }
@@ -85,13 +97,13 @@ impl ClientConnection {
 
     async fn write_not_leader(&mut self) -> std::io::Result<()> {
         let error = Error::NotLeader { leader: None };
-        self.write(response_to(Err(error))).await
+        self.write(Response::of_reply(Err(error))).await
     }
 
     /// Relays one response, which is never in memory as a whole.
-    async fn relay_response(&mut self, mut there: &Stream) -> std::io::Result<()> {
+    async fn relay_response(&mut self, mut upstream: &Stream) -> std::io::Result<()> {
         let mut header = [0; FRAME_HEADER_BYTES];
-        if in_time(STALL_TIME_MAX, there.read_exact(&mut header))
+        if with_timeout(STALL_TIME_MAX, upstream.read_exact(&mut header))
             .await
             .is_err()
         {
@@ -102,14 +114,14 @@ impl ClientConnection {
         let mut left = left.map_err(std::io::Error::other)?;
         while left > 0 {
             let mut chunk = vec![0; left.min(RESPONSE_CHUNK_BYTES)];
-            in_time(STALL_TIME_MAX, there.read_exact(&mut chunk)).await?;
+            with_timeout(STALL_TIME_MAX, upstream.read_exact(&mut chunk)).await?;
             left -= chunk.len();
             self.stream.send(chunk).await?;
         }
         Ok(())
     }
 
-    /// The word with which a connection like this one begins.
+    /// The first word of a connection with the same protocol version.
     fn version(&self) -> u64 {
         match self.legacy {
             true => PROTOCOL_LEGACY,
@@ -129,7 +141,7 @@ impl ClientConnection {
             // With this flag the other node does not proxy again, even if the leader has changed.
             let open = Request::Open {
                 name: name.clone(),
-                flags: flags | OPEN_HERE,
+                flags: flags | OPEN_NO_PROXY,
                 vfs: vfs.clone(),
             };
             open.encode(&mut bytes).map_err(std::io::Error::other)?;
@@ -141,43 +153,43 @@ impl ClientConnection {
             FrameHeader::announce_typed_errors(&mut bytes[size_of_val(&version)..]);
         }
         let tls = self.gateway.tls.as_ref();
-        let mut there = Box::pin(tls::connect(&leader.address, CONNECT_TIMEOUT, tls)).await?;
-        admission::notice_death(&there)?;
-        if there.is_protected() {
-            in_time(CONNECT_TIMEOUT, self.vouch(&mut there)).await?;
+        let mut upstream = Box::pin(tls::connect(&leader.address, CONNECT_TIMEOUT, tls)).await?;
+        admission::enable_keepalive(&upstream)?;
+        if upstream.is_protected() {
+            with_timeout(CONNECT_TIMEOUT, self.act_for_client(&mut upstream)).await?;
             bytes.drain(..size_of_val(&version));
         }
-        there.write_all(&bytes).await?;
-        Ok(there)
+        upstream.write_all(&bytes).await?;
+        Ok(upstream)
     }
 
-    /// Tells the other node for whom it is to answer.
-    async fn vouch(&self, there: &mut Stream) -> std::io::Result<()> {
+    /// Names the client's user to the other node.
+    async fn act_for_client(&self, upstream: &mut Stream) -> std::io::Result<()> {
         let mut bytes = self.version().to_le_bytes().to_vec();
         let users = self.gateway.shards.users();
         let principal = users.forwarded_principal(self.caller.account);
         let request = Request::ActFor { principal };
         request.encode(&mut bytes).map_err(std::io::Error::other)?;
-        there.write_all(&bytes).await?;
+        upstream.write_all(&bytes).await?;
         let mut expected = Vec::new();
         let empty = Response::Empty.encode(&mut expected);
         empty.map_err(std::io::Error::other)?;
-        let mut answer = vec![0; expected.len()];
-        there.read_exact(&mut answer).await?;
-        match answer == expected {
+        let mut response = vec![0; expected.len()];
+        upstream.read_exact(&mut response).await?;
+        match response == expected {
             true => Ok(()),
             false => Err(std::io::Error::other("it rejected this node's credentials")),
         }
     }
 }
 
-/// Passes on what arrives at `from`, until it ends or that is no longer allowed.
+/// Copies from one connection to the other, until the input ends or that is no longer allowed.
 async fn copy(
     mut from: &Stream,
     to: &Stream,
     is_allowed: impl Fn() -> bool,
 ) -> std::io::Result<()> {
-    let mut bytes = vec![0; PASSED_BYTES];
+    let mut bytes = vec![0; RELAYED_BYTES];
     loop {
         match from.read(&mut bytes).await? {
             read if read > 0 && is_allowed() => to.write_all(&bytes[..read]).await?,

@@ -1,11 +1,10 @@
-//! How a client's connection gets to the shard that its requests are about.
+//! Moves a client's connection to the shard of its request.
 //!
-//! Each request is served on the executor of the shard that it is about: one that names a database
-//! on that database's, one about the cluster on the first one. The connection goes there with its
-//! socket and with what has arrived and is not served yet. While a database is open, its shard is
-//! the connection's *home*: the session stays there, and the next statement brings the connection
-//! back. So it is with a restore and its next piece. A connection has one session in each shard at
-//! the most.
+//! A request that names a database is served on that database's shard, and one about the cluster on
+//! the first shard. The connection moves there with its socket and its unread input. While a
+//! database is open, its shard is the connection's *home*: the session stays there, and the next
+//! statement moves the connection back. The same applies to a restore and its next chunk. A
+//! connection has at most one session in each shard.
 
 use std::io::ErrorKind;
 use std::rc::Rc;
@@ -17,58 +16,60 @@ use ringlite_replica::{
 };
 
 use super::authentication::Caller;
+use super::forwarding::Forwarding;
 use super::inbox::Inbox;
-use super::{ClientConnection, REQUEST_PIECE_TIME_MAX, refuse, refuse_within};
+use super::{ClientConnection, REQUEST_TIME_PER_MIB, reject, reject_within};
 use crate::server::Gateway;
 use crate::server::admission::Place;
 use crate::server::handoff::MovedConnection;
 use crate::shard::commands::ShardCommand;
-use crate::tls::{Detached, Stream};
-use crate::wire::{Dialect, FailureCode, PoolRequest, Request};
+use ringlite_protocol::{Dialect, FailureCode, PoolRequest, Request};
+use ringlite_runtime::tls::{Detached, Stream};
 
-/// Where a session is whose connection is elsewhere.
+/// A session whose connection may be on another shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct HomeSession {
     shard: u32,
     session: SessionId,
 }
 
-/// Why a connection is served here no longer.
+/// Why this executor stops serving a connection.
 pub(super) enum Ended {
-    /// The client has left.
+    /// The client has disconnected.
     Left,
-    /// Another shard has to answer what the client asks.
+    /// The request belongs to another shard.
     Elsewhere { shard: u32, request: Request },
 }
 
 /// A client's connection on its way to another executor.
 pub(crate) struct MovedClient {
     stream: Detached,
-    /// The request that is to be served there first.
+    /// The first request to serve there.
     request: Request,
-    /// The bytes that have arrived behind that request.
+    /// The input after that request.
     unread: Vec<u8>,
     legacy: bool,
     options: SessionOptions,
-    told: Option<TransactionState>,
+    reported_transaction: Option<TransactionState>,
     sends_trailers: bool,
     dialect: Dialect,
-    knows_doubt: bool,
+    knows_unknown_outcome: bool,
     has_typed_errors: bool,
     home: Option<HomeSession>,
     restores: Option<HomeSession>,
     place: Place,
     caller: Caller,
+    forwarding: Option<Forwarding>,
 }
 
 /// Serves a client that comes from another shard.
-pub(crate) async fn go_on(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std::io::Result<()> {
+pub(crate) async fn resume(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std::io::Result<()> {
     let mut stream = Stream::attach(moved.stream)?;
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
         close_elsewhere(&gateway, [moved.home, moved.restores]);
         let why = gateway.not_started();
-        return refuse(&mut stream, FailureCode::NotLeader, why).await;
+        return reject(&mut stream, FailureCode::NotLeader, why).await;
     };
     let number = shard.place().number;
     let mut home = moved.home;
@@ -78,7 +79,7 @@ pub(crate) async fn go_on(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std:
     let mut incoming = Inbox::new(moved.unread);
     incoming.has_typed_errors = moved.has_typed_errors;
     let connection = ClientConnection {
-        knows_doubt: moved.knows_doubt,
+        knows_unknown_outcome: moved.knows_unknown_outcome,
         stream,
         incoming,
         outgoing: Vec::new(),
@@ -90,18 +91,19 @@ pub(crate) async fn go_on(moved: Box<MovedClient>, gateway: Rc<Gateway>) -> std:
         restores: moved.restores,
         gateway,
         options: moved.options,
-        told: moved.told,
+        reported_transaction: moved.reported_transaction,
         sends_trailers: moved.sends_trailers,
         trailer: None,
         dialect: moved.dialect,
         place: moved.place,
         caller: moved.caller,
         pool: Default::default(),
+        forwarding: moved.forwarding,
     };
-    connection.live(Some(moved.request)).await
+    connection.serve_here(Some(moved.request)).await
 }
 
-/// Ends the sessions of a connection that is gone. One may be named twice.
+/// Ends the sessions of a closed connection. The two may be the same.
 fn close_elsewhere(gateway: &Gateway, sessions: [Option<HomeSession>; 2]) {
     let all = gateway.shards.all().unwrap_or_default();
     for HomeSession { shard, session } in sessions.into_iter().flatten() {
@@ -113,30 +115,30 @@ fn close_elsewhere(gateway: &Gateway, sessions: [Option<HomeSession>; 2]) {
 }
 
 impl ClientConnection {
-    /// Serves the connection until it ends here, and hands it on if it goes on elsewhere.
-    pub(super) async fn live(mut self, first: Option<Request>) -> std::io::Result<()> {
-        // A client that takes less than a MiB of an answer in this time keeps memory, and for a
-        // copy the log, no longer than one that holds a snapshot.
+    /// Serves the connection until it closes, or moves to another shard.
+    pub(super) async fn serve_here(mut self, first: Option<Request>) -> std::io::Result<()> {
+        // A slow reader holds memory, and during a backup also the log. It gets as long for each
+        // MiB as a read may hold its snapshot.
         let time = self.shard.handle().readers.read_time();
         self.stream.set_write_timeout(Some(time));
         let ended = self.run(first).await;
         self.leave_pool();
         let here = self.here();
-        let goes_on = matches!(ended, Ok(Ended::Elsewhere { .. }));
+        let continues = matches!(ended, Ok(Ended::Elsewhere { .. }));
         let restores_here = self.restores.is_some_and(|at| at.shard == here.shard);
-        if !goes_on || !(self.is_open || restores_here) {
+        if !continues || !(self.is_open || restores_here) {
             let session = self.session;
             self.shard.push(Input::SessionClosed { session });
         }
         if let Err(error) = &ended
             && error.kind() == ErrorKind::QuotaExceeded
         {
-            // The end of the session frees what the answer was made of. A client that has left
-            // hears nothing.
-            let (code, time) = (FailureCode::TooBig, REQUEST_PIECE_TIME_MAX);
-            let _ = refuse_within(&mut self.stream, code, error.to_string(), time).await;
+            // Ending the session has freed the result. The client may already have disconnected.
+            let (code, time) = (FailureCode::TooBig, REQUEST_TIME_PER_MIB);
+            self.forwarding = None;
+            let _ = reject_within(&mut self.stream, code, error.to_string(), time).await;
         }
-        let home = match goes_on && self.is_open {
+        let home = match continues && self.is_open {
             true => Some(here),
             false => self.home,
         };
@@ -161,7 +163,7 @@ impl ClientConnection {
         }
     }
 
-    /// Takes note of whether a restore is under way here.
+    /// Records whether a restore is in progress in this shard.
     pub(super) fn note_restore(&mut self) {
         let here = self.here();
         if self.restores.is_none_or(|at| at.shard == here.shard) {
@@ -182,21 +184,22 @@ impl ClientConnection {
             unread: self.incoming.rest().to_vec(),
             legacy: self.legacy,
             options: self.options,
-            told: self.told,
+            reported_transaction: self.reported_transaction,
             sends_trailers: self.sends_trailers,
             dialect: self.dialect,
-            knows_doubt: self.knows_doubt,
+            knows_unknown_outcome: self.knows_unknown_outcome,
             has_typed_errors: self.incoming.has_typed_errors,
             home,
             restores: self.restores,
             place: self.place,
             caller: self.caller,
+            forwarding: self.forwarding,
         }));
         let sent = self.gateway.handoff.send(shard, moved);
         sent.map_err(|_| None)
     }
 
-    /// The shard that a request is about, if it is another one.
+    /// The shard of a request, if that is not this one.
     pub(super) fn elsewhere(&self, request: &Request) -> Option<u32> {
         let place = self.shard.place();
         if place.count == 1 {
@@ -205,14 +208,14 @@ impl ClientConnection {
         let here = place.number;
         let at_home = self.home.map_or(here, |home| home.shard);
         let wanted = match request {
-            // A connection has one database. The shard of that one tells the client so.
+            // A connection has one database, whose shard reports the error.
             Request::Open { .. } if self.is_open || self.home.is_some() => at_home,
             Request::Open { name, .. }
             | Request::Dump { name }
             | Request::CreateDatabase { name, .. }
             | Request::StopWriter { name }
             | Request::DropDatabase { name } => shard_of(name, place.count),
-            // A connection has one restore at a time. The shard of that one tells the client so.
+            // A connection has one restore at a time, whose shard reports the error.
             Request::BeginRestore { database, .. } => self.restores.map_or_else(
                 || shard_of(database, place.count),
                 |restores| restores.shard,
@@ -228,20 +231,21 @@ impl ClientConnection {
             | Request::QuerySql { .. }
             | Request::Finalize { .. }
             | Request::Interrupt { .. } => at_home,
-            // These go on with a restore that was begun before.
+            // These continue a restore.
             Request::RestoreChunk { .. } | Request::FinishRestore => {
                 self.restores.map_or(here, |restores| restores.shard)
             }
             Request::Pool(PoolRequest::Open(pool) | PoolRequest::UseSession { pool, .. }) => {
                 pool.shard.min(place.count - 1)
             }
+            Request::Pool(PoolRequest::OpenLink { shard, .. }) => (*shard).min(place.count - 1),
             Request::Client { .. } | Request::Pool(PoolRequest::CloseSession(_)) => here,
             _ => 0,
         };
         (wanted != here).then_some(wanted)
     }
 
-    /// Takes note of whether a database is open in the session.
+    /// Records whether the session has an open database.
     pub(super) fn note_opened(&mut self, reply: &Result<Reply, Error>) {
         match reply {
             Ok(Reply::Opened) => self.is_open = true,
@@ -249,16 +253,14 @@ impl ClientConnection {
             Err(Error::NoDatabaseOpened | Error::NotLeader { .. } | Error::Removed) => {
                 self.is_open = false;
             }
-            // After others it may have ended, or by itself.
+            // It may also have ended after other errors, or independently of this request.
             _ => self.note_ended(),
         }
     }
 
-    /// Takes note of whether the session has ended by itself, so that an OPEN may go to any shard.
+    /// Records whether the session has ended meanwhile, so that an OPEN may go to any shard.
     pub(super) fn note_ended(&mut self) {
-        self.is_open = self.is_open
-            && self
-                .shard
-                .with_replica(|replica| replica.has_session(self.session));
+        let has_session = |replica: &Replica| replica.has_session(self.session);
+        self.is_open &= self.forwarding.is_some() || self.shard.with_replica(has_session);
     }
 }

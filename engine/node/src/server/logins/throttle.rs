@@ -34,7 +34,7 @@ pub(super) struct Credentials {
 pub(super) enum Admission {
     /// Yes. Call [`Throttle::leave`] afterwards.
     Check,
-    /// Not yet. Ask again, or call [`Throttle::leave`].
+    /// Not yet. ShardRequest again, or call [`Throttle::leave`].
     Wait,
     /// Too many guesses are waiting.
     Reject,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn any_number_of_users_may_log_in_at_once() {
+    fn any_number_of_users_may_log_in_concurrently() {
         let now = Instant::now();
         let mut throttle = Throttle::new(now);
         let mut admissions = (0..1_000).map(|user| throttle.admit(credentials(user, 0), now));

@@ -1,21 +1,31 @@
 //! Reports the members that were built without change capture.
 
+use std::cell::RefCell;
+
 use ringlite_raft::NodeId;
-use ringlite_replica::{ClusterNews, Input, Replica};
+use ringlite_replica::{ClusterEvent, Input, Replica};
 
-use crate::shard::Shard;
+use crate::peers::Peers;
+use crate::shard::handles::Shards;
+use crate::shard::replica_handle::ReplicaHandle;
 
-impl Shard {
+#[derive(Default)]
+pub(in crate::shard) struct CaptureSupport {
+    /// The members without change capture, as last reported.
+    reported: RefCell<Vec<NodeId>>,
+}
+
+impl CaptureSupport {
     /// Passes the peers' reports to the replica, and updates the warnings. Called with each tick.
-    pub(in crate::shard) fn compare_capture(&self) {
-        let own = (NodeId(self.peers.identity().node), cfg!(capture));
-        let mut reports = self.peers.take_capture_reports();
+    pub(in crate::shard) fn update(&self, replica: &ReplicaHandle, peers: &Peers, shards: &Shards) {
+        let own = (NodeId(peers.identity().node), ringlite_sql::HAS_CAPTURE);
+        let mut reports = peers.take_capture_reports();
         if !reports.is_empty() {
             reports.push(own);
-            self.answer(Input::Cluster(ClusterNews::Capture(reports)));
+            replica.step(Input::Cluster(ClusterEvent::Capture(reports)));
         }
-        let lacking = self.with_replica(Replica::members_without_capture);
-        if !self.place().is_first() || *self.members_without_capture.borrow() == lacking {
+        let lacking = replica.with(Replica::members_without_capture);
+        if !peers.place().is_first() || *self.reported.borrow() == lacking {
             return;
         }
         let warnings = lacking.iter().map(|NodeId(member)| {
@@ -24,7 +34,7 @@ impl Shard {
                  it with the Cargo feature `capture`"
             )
         });
-        self.shards.set_warnings("capture", warnings.collect());
-        self.members_without_capture.replace(lacking);
+        shards.set_warnings("capture", warnings.collect());
+        self.reported.replace(lacking);
     }
 }

@@ -1,56 +1,77 @@
 //! Stops a new cluster that has taken the place of an older one; see [`duplicate_cluster`].
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_replica::is_young;
 
-use crate::executor;
+use crate::peers::Peers;
 use crate::peers::duplicate_cluster;
 use crate::peers::handshake::{Hello, Purpose, Verdict};
-use crate::shard::Shard;
-use crate::storage::Claim;
+use crate::shard::halt::Halt;
+use crate::shard::handles::Shards;
+use ringlite_log::Claim;
+use ringlite_runtime::executor;
 
-const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Shard {
-    /// Hears who calls: perhaps a cluster to which this node has to give way.
-    pub(crate) fn answer_peer(self: &Rc<Self>, asks: &Hello) -> Hello {
+pub(in crate::shard) struct DuplicateDetector {
+    /// The claim because of which the shard has halted.
+    claim: RefCell<Option<Claim>>,
+    peers: Rc<Peers>,
+    shards: Shards,
+    halt: Halt,
+}
+
+impl DuplicateDetector {
+    pub(in crate::shard) fn new(peers: &Rc<Peers>, shards: &Shards, halt: &Halt) -> Rc<Self> {
+        Rc::new(Self {
+            claim: RefCell::default(),
+            peers: Rc::clone(peers),
+            shards: shards.clone(),
+            halt: halt.clone(),
+        })
+    }
+
+    /// Responds to a hello, which may come from an older cluster to which this node must yield.
+    pub(in crate::shard) fn respond(self: &Rc<Self>, hello: &Hello) -> Hello {
         let identity = self.peers.identity();
         let now = identity.now();
-        // Those of the first shard: the others learn later that a node has joined.
+        // Count the first shard's members, because the other shards learn of a new one later.
         let members = self.shards.members().len();
-        if let Some(claim) = duplicate_cluster::claim(identity, members, asks, now) {
-            self.give_way(claim);
-        } else if self.place().is_first()
-            && let Some(claim) = duplicate_cluster::recognition(identity, asks, now)
+        if let Some(claim) = duplicate_cluster::claim(identity, members, hello, now) {
+            self.yield_to(claim);
+        } else if self.peers.place().is_first()
+            && let Some(claim) = duplicate_cluster::recognition(identity, hello, now)
             && self.peers.recognition().own.replace(claim).is_none()
         {
             executor::spawn(Rc::clone(self).report_recognition()).detach();
         }
-        let mut answer = self.peers.answer(asks);
-        if asks.purpose == Purpose::Recognised && answer.verdict == Verdict::Welcome {
-            // A report counts only if the answer tells the sender the same about this node.
-            // Otherwise this node could stop later without the sender ever learning of it.
+        let mut response = self.peers.respond(hello);
+        if hello.purpose == Purpose::Recognised && response.verdict == Verdict::Accepted {
+            // A report counts only if the response reports the same about this node. Otherwise this
+            // node could stop later without the sender ever learning of it.
             if self.peers.recognised_by().is_some() {
-                self.peers.recognition().others.insert(asks.sender);
-                self.give_way_if_all_are_recognised();
+                self.peers.recognition().others.insert(hello.sender);
+                self.yield_if_all_are_recognised();
             } else {
-                answer.verdict = Verdict::NotFormed;
+                response.verdict = Verdict::NotFormed;
             }
         }
-        answer
+        response
     }
 
-    /// To whom this node has given way.
-    pub(crate) fn claim(&self) -> Option<Claim> {
+    /// The claim of the older cluster to which this node has yielded.
+    pub(in crate::shard) fn take_claim(&self) -> Option<Claim> {
         self.claim.take()
     }
 
-    /// Tells the other members that this node is recognised, until all are or it is too late.
+    /// Reports to the other members that the older cluster has recognised this node, until all of
+    /// them are recognised or this cluster is no longer young.
     async fn report_recognition(self: Rc<Self>) {
         let identity = self.peers.identity();
-        while is_young(identity.created, identity.now()) && !self.has_halted() {
+        while is_young(identity.created, identity.now()) && !self.halt.is_raised() {
             for member in self.peers.unrecognised() {
                 if self.peers.recognised_by().is_some()
                     && self.peers.dial(&member, Purpose::Recognised).await.is_ok()
@@ -58,24 +79,24 @@ impl Shard {
                     self.peers.recognition().others.insert(member.id);
                 }
             }
-            self.give_way_if_all_are_recognised();
-            executor::sleep(REPORT_AGAIN_AFTER).await;
+            self.yield_if_all_are_recognised();
+            executor::sleep(REPORT_INTERVAL).await;
         }
         self.peers.recognition().own = None;
     }
 
-    fn give_way_if_all_are_recognised(&self) {
+    fn yield_if_all_are_recognised(&self) {
         let own = self.peers.recognised_by();
         if let Some(claim) = own.filter(|_| self.peers.unrecognised().is_empty()) {
-            self.give_way(claim);
+            self.yield_to(claim);
         }
     }
 
-    fn give_way(&self, claim: Claim) {
+    fn yield_to(&self, claim: Claim) {
         if self.claim.borrow().is_some() {
             return;
         }
-        self.halt(format!(
+        self.halt.raise(format!(
             "{} lists this node as a member of its cluster, but this node has just started a new \
              cluster with an empty data directory: was its disk replaced, or is it not mounted? It \
              steps aside so that no client writes to an empty database. Mount the disk, or start \

@@ -4,35 +4,55 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use ringlite_replica::{ClusterNews, Input, Replica};
+use ringlite_replica::{ClusterEvent, Input, Replica};
 
-use crate::executor;
-use crate::shard::{Shard, TICK};
-use crate::storage::{DataDirectory, Hint};
+use crate::peers::Peers;
+use crate::shard::TICK;
+use crate::shard::handles::Shards;
+use crate::shard::replica_handle::ReplicaHandle;
+use ringlite_log::{DataDirectory, Hint};
+use ringlite_runtime::executor;
 
 /// How long a sole voter waits at its start for the responses of its members.
-const GREETING_TIMEOUT: Duration = Duration::from_millis(250);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(250);
 
-impl Shard {
+pub(in crate::shard) struct RecoveredMembers {
+    replica: ReplicaHandle,
+    peers: Rc<Peers>,
+    shards: Shards,
+}
+
+impl RecoveredMembers {
+    pub(in crate::shard) fn new(
+        replica: &ReplicaHandle,
+        peers: &Rc<Peers>,
+        shards: &Shards,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            peers: Rc::clone(peers),
+            shards: shards.clone(),
+        }
+    }
+
     /// Keeps the replica informed about recovered members. A sole voter first waits briefly for its
     /// members, since it would otherwise accept writes before it learns of a recovery.
-    pub(crate) async fn watch_recovered_members(self: &Rc<Self>, directory: DataDirectory) {
-        let deadline = Instant::now() + GREETING_TIMEOUT;
-        while self.with_replica(Replica::is_sole_voter)
+    pub(in crate::shard) async fn watch(self, directory: DataDirectory) {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        while self.replica.with(Replica::is_sole_voter)
             && !self.peers.links().iter().all(|link| link.has_dialled())
             && Instant::now() < deadline
         {
             executor::sleep(TICK / 10).await;
         }
         let mut saved: BTreeSet<u64> = directory.load_hint(Hint::RecoveredMembers);
-        self.publish_recovered_members();
-        let shard = Rc::clone(self);
+        self.publish();
         executor::spawn(async move {
             loop {
-                shard.peers.recovered().changed().await;
-                shard.publish_recovered_members();
-                let incarnations = shard.peers.recovered().incarnations();
-                if shard.place().is_first() && saved != incarnations {
+                self.peers.recovered().changed().await;
+                self.publish();
+                let incarnations = self.peers.recovered().incarnations();
+                if self.peers.place().is_first() && saved != incarnations {
                     saved.clone_from(&incarnations);
                     directory
                         .save_hint(Hint::RecoveredMembers, incarnations)
@@ -43,13 +63,13 @@ impl Shard {
         .detach();
     }
 
-    fn publish_recovered_members(&self) {
-        let news = ClusterNews::Recovered(self.peers.recovered().incarnations());
-        self.answer(Input::Cluster(news));
-        if !self.place().is_first() {
+    fn publish(&self) {
+        let event = ClusterEvent::Recovered(self.peers.recovered().incarnations());
+        self.replica.step(Input::Cluster(event));
+        if !self.peers.place().is_first() {
             return;
         }
-        let rejection = self.with_replica(Replica::check_not_superseded).err();
+        let rejection = self.replica.with(Replica::check_not_superseded).err();
         self.shards.set_superseded(rejection.is_some());
         let warning = |member: &ringlite_raft::NodeId| {
             format!(
@@ -61,7 +81,8 @@ impl Shard {
         let warnings = match rejection {
             Some(rejection) => vec![rejection.to_string()],
             None => Vec::from_iter(
-                self.with_replica(Replica::recovered_members)
+                self.replica
+                    .with(Replica::recovered_members)
                     .iter()
                     .map(warning),
             ),

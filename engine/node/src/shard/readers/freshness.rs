@@ -1,6 +1,6 @@
 //! How old this node's data can be.
 //!
-//! Hearing from the leader does not make data fresh: a spare gets heartbeats but no log, and a
+//! A message from the leader does not make data fresh: a spare gets heartbeats but no log, and a
 //! member that catches up gets both. A message counts from the moment it arrived, but only once the
 //! node has applied everything that it then knew to be committed.
 
@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use ringlite_replica::{Error, Result};
 
-use crate::wire::read_level::milliseconds;
+use ringlite_protocol::read_level::milliseconds;
 
-/// A node whose data is older than this, although it hears the leader, is not keeping up.
+/// A node that gets messages from the leader lags if its data is older than this.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const NEVER: u64 = 0;
 
@@ -19,7 +19,7 @@ const NEVER: u64 = 0;
 pub(super) struct Freshness {
     base: Instant,
     /// When the last message of a leader arrived.
-    heard_at: AtomicU64,
+    received_at: AtomicU64,
     /// When the last message that counts arrived.
     current_at: AtomicU64,
     /// The highest commit index that a leader has reported.
@@ -33,7 +33,7 @@ impl Freshness {
     pub(super) fn new() -> Self {
         Self {
             base: Instant::now(),
-            heard_at: AtomicU64::new(NEVER),
+            received_at: AtomicU64::new(NEVER),
             current_at: AtomicU64::new(NEVER),
             commit: AtomicU64::new(0),
             pending_at: AtomicU64::new(NEVER),
@@ -48,7 +48,7 @@ impl Freshness {
             let at = at.saturating_duration_since(self.base).as_nanos();
             u64::try_from(at).unwrap_or(u64::MAX).max(1)
         };
-        self.heard_at.store(nanoseconds(at), Relaxed);
+        self.received_at.store(nanoseconds(at), Relaxed);
         if commit == 0 {
             return;
         }
@@ -69,9 +69,12 @@ impl Freshness {
         }
     }
 
-    /// Whether the node has never been up to date, or hears a leader without getting its data.
+    /// Whether the node has never been up to date, or gets the leader's messages without its data.
     pub(super) fn lags(&self) -> bool {
-        match (self.heard_at.load(Relaxed), self.current_at.load(Relaxed)) {
+        match (
+            self.received_at.load(Relaxed),
+            self.current_at.load(Relaxed),
+        ) {
             (_, NEVER) => true,
             (heard, current) => Duration::from_nanos(heard.saturating_sub(current)) > LAG_MAX,
         }

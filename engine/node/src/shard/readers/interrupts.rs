@@ -1,4 +1,4 @@
-//! Recent interrupts, for reads that had no connection yet when theirs came.
+//! Recent interrupts, for reads that had no connection yet when they were interrupted.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -5,24 +5,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use ringlite_replica::{BusyReason, Error, Result};
 
-use crate::machine::cores::WorkerCores;
+use ringlite_runtime::machine::cores::WorkerCores;
 
 type ReadJob = Box<dyn FnOnce() + Send>;
 
-/// Threads for those who ask and must not block. There are as many as reads run at once, up to a
-/// bound, because a read may have to wait.
+/// The pool grows to the number of concurrent reads, up to a bound, because a read may block.
 pub(super) struct Threads {
     cores: WorkerCores,
     jobs: flume::Sender<ReadJob>,
     waiting_jobs: flume::Receiver<ReadJob>,
-    /// The jobs that have not come to their end.
+    /// The jobs that are queued or running.
     unfinished: Arc<AtomicUsize>,
     count: AtomicUsize,
 }
 
-/// Threads for reads that others wait for.
+/// The most threads of a pool.
 const THREADS_MAX: usize = 32;
-/// Reads that wait for a thread, and as many that wait for what they ask for to be applied.
+/// The most reads that wait for a thread, and the most that wait for an index.
 pub(super) const JOBS_MAX: usize = 1_024;
 
 impl Threads {
@@ -43,8 +42,7 @@ impl Threads {
     }
 
     pub(super) fn run(&self, job: ReadJob) -> Result<()> {
-        // Nobody can see whether a thread is idle: it may have its next job already, and not run
-        // yet.
+        // A thread that looks idle may already have its next job, so the jobs are counted instead.
         let unfinished = self.unfinished.fetch_add(1, Ordering::SeqCst) + 1;
         let count = self.count.load(Ordering::SeqCst);
         if unfinished > count && count < THREADS_MAX {
@@ -62,7 +60,7 @@ impl Threads {
         let spawned = std::thread::Builder::new()
             .name("ringlite-read".into())
             .spawn(move || {
-                let _logs = cores.settle();
+                let _logs = cores.move_thread();
                 // The channel ends with the node.
                 while let Ok(job) = jobs.recv() {
                     job();
@@ -85,7 +83,7 @@ mod tests {
     /// The channel hands a job to a thread that is idle and has not woken yet.
     #[test]
     fn no_read_waits_behind_a_long_one_for_want_of_a_thread() {
-        let threads = Threads::new(WorkerCores::beside(None, &[0]));
+        let threads = Threads::new(WorkerCores::excluding(None, &[0]));
         for _ in 0..50 {
             let (done, ended) = flume::bounded(1);
             let (release, held) = flume::bounded(1);

@@ -9,9 +9,9 @@ use ringlite_replica::SnapshotHead;
 
 use super::local_blocks::LocalBlocks;
 use crate::peers::frame::{self, Frame, delta};
-use crate::storage::{Position, StagedFile, Staging, StagingArea, StorageError};
+use ringlite_log::{Position, StagedFile, Staging, StagingArea, StorageError};
 
-/// A snapshot on its way in.
+/// An incoming snapshot.
 #[derive(Debug)]
 pub struct Arrival {
     head: SnapshotHead,
@@ -21,14 +21,14 @@ pub struct Arrival {
     own: Option<LocalBlocks>,
 }
 
-/// What a frame has led to.
+/// The result of processing a frame.
 #[derive(Debug)]
 pub enum Progress {
     /// These frames are sent to the leader, and its next frame is awaited.
     Responds(Vec<Frame>),
-    /// Everything is here, durably. This is what it consists of: with the targets of the end of the
-    /// copy, and without databases that were dropped meanwhile.
-    Whole(SnapshotHead),
+    /// The snapshot is complete and durable. Its head has the targets as of the end of the
+    /// transfer, and omits the databases that were dropped in the meantime.
+    Complete(SnapshotHead),
 }
 
 impl Arrival {
@@ -37,7 +37,7 @@ impl Arrival {
     /// the transfer, or `None` if the leader does not understand hashes.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// A disk operation fails.
     pub fn begin(
         area: &StagingArea,
         head: SnapshotHead,
@@ -62,26 +62,27 @@ impl Arrival {
         Ok((arrival, frames))
     }
 
+    /// The position of the next expected data.
     pub fn position(&self) -> Position {
         self.staging.position()
     }
 
-    /// Takes the next frame.
+    /// Processes the next frame.
     ///
     /// # Errors
-    /// The disk refuses, or the frame does not follow on what was there.
+    /// A disk operation fails, or the frame is out of sequence.
     pub fn take(&mut self, frame: Frame) -> Result<Progress> {
         let at = self.position();
         let Some((database, suffix)) = self.head.file(at.file) else {
             return match frame {
                 Frame::End { targets } if targets.len() == self.head.databases.len() => {
                     self.save()?;
-                    Ok(Progress::Whole(self.whole(targets)))
+                    Ok(Progress::Complete(self.final_head(targets)))
                 }
-                _ => Err(nonsense()),
+                _ => Err(out_of_sequence()),
             };
         };
-        let due = StagedFile {
+        let staged = StagedFile {
             database: database.id.0.0,
             suffix,
         };
@@ -90,20 +91,20 @@ impl Arrival {
                 file,
                 offset,
                 bytes,
-            } if (file, offset) == (at.file, at.offset) => self.write(due, &bytes),
+            } if (file, offset) == (at.file, at.offset) => self.write(staged, &bytes),
             Frame::Delta(delta) if delta.at == at => {
-                let own = self.own.as_ref().ok_or_else(nonsense)?;
+                let own = self.own.as_ref().ok_or_else(out_of_sequence)?;
                 let block_bytes = delta::block_bytes(database.page_size);
                 let bytes = delta.expand(block_bytes, |at| own.get(at))?;
-                self.write(due, &bytes)
+                self.write(staged, &bytes)
             }
             Frame::FileEnd { file, bytes } if (file, bytes) == (at.file, at.offset) => {
-                self.staging.end_file(due).map(|()| None)
+                self.staging.end_file(staged).map(|()| None)
             }
             Frame::FileGone { file } if file == at.file => {
-                self.staging.skip_file(due).map(|()| None)
+                self.staging.skip_file(staged).map(|()| None)
             }
-            _ => return Err(nonsense()),
+            _ => return Err(out_of_sequence()),
         };
         let response = response.map_err(Error::other)?;
         Ok(Progress::Responds(self.with_hashes(response)))
@@ -130,27 +131,27 @@ impl Arrival {
         frames
     }
 
-    /// Makes what has arrived durable, so that the next connection goes on from here.
+    /// Makes the received data durable, so that the next connection can resume from here.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// A disk operation fails.
     pub fn save(&mut self) -> Result<()> {
         self.staging.save().map_err(Error::other)
     }
 
-    fn whole(&self, targets: Vec<LogIndex>) -> SnapshotHead {
+    fn final_head(&self, targets: Vec<LogIndex>) -> SnapshotHead {
         let mut head = self.head.clone();
         for (file, target) in head.databases.iter_mut().zip(targets) {
             file.target = file.target.max(target);
         }
-        // The log tells the end of a database that has no file.
-        let is_here = |id: u64| self.staging.has(id);
-        head.databases.retain(|file| is_here(file.id.0.0));
+        // A database without a file was dropped, which the log will confirm.
+        let is_staged = |id: u64| self.staging.has(id);
+        head.databases.retain(|file| is_staged(file.id.0.0));
         head
     }
 }
 
-pub(super) fn nonsense() -> Error {
+pub(super) fn out_of_sequence() -> Error {
     Error::new(
         ErrorKind::InvalidData,
         "the received data does not follow the previous data",

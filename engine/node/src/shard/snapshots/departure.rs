@@ -9,19 +9,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringlite_replica::SnapshotHead;
 
-use super::arrival::nonsense;
+use super::arrival::out_of_sequence;
 use super::local_blocks::BLOCKS_AHEAD_MAX;
 use super::window::Window;
 use crate::peers::compression::Compressor;
 use crate::peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
 use crate::peers::frame::{CHUNK_BYTES_MAX, Frame};
-use crate::storage::Position;
+use ringlite_log::Position;
 
 /// An outgoing snapshot on one connection. Times are measured from any fixed instant.
 pub struct Departure {
     at: Position,
     window: Window,
-    /// `None` if the member takes plain chunks only.
+    /// `None` if the member accepts plain chunks only.
     member: Option<MemberHashes>,
     /// Shared with the current slice, which is encoded on another thread.
     compressor: Arc<Mutex<Compressor>>,
@@ -36,9 +36,11 @@ struct MemberHashes {
 
 /// The part of a file to read for the next frame.
 pub struct Slice {
+    /// The position at which to read.
     pub at: Position,
-    /// The most to read.
+    /// The most bytes to read.
     pub bytes: usize,
+    /// Whether the frame may be compressed.
     pub may_compress: bool,
     compressor: Arc<Mutex<Compressor>>,
     block_bytes: usize,
@@ -70,7 +72,8 @@ impl Departure {
         self.at
     }
 
-    /// Takes hashes or an acknowledgement. For the latter, returns how far the member has staged.
+    /// Processes hashes or an acknowledgement. For the latter, returns how far the member has
+    /// staged.
     ///
     /// # Errors
     /// The frame is of another type, or out of order.
@@ -83,7 +86,7 @@ impl Departure {
         match (frame, &mut self.member) {
             (Frame::Received { bytes }, _) => {
                 let staged = self.window.acknowledged(*bytes, now);
-                staged.map(Some).ok_or_else(nonsense)
+                staged.map(Some).ok_or_else(out_of_sequence)
             }
             (
                 Frame::Hashes {
@@ -93,7 +96,7 @@ impl Departure {
                 },
                 Some(member),
             ) if (member.end..=member.end.max(self.at)).contains(at) => {
-                let (database, _) = head.file(at.file).ok_or_else(nonsense)?;
+                let (database, _) = head.file(at.file).ok_or_else(out_of_sequence)?;
                 let block_bytes = delta::block_bytes(database.page_size);
                 let positions = (0..).map(|number| at.after(number * block_bytes));
                 member.hashes.extend(positions.zip(hashes.iter().copied()));
@@ -103,9 +106,9 @@ impl Departure {
                     false => at.after(hashes.len() * block_bytes),
                 };
                 let is_bounded = member.hashes.len() <= BLOCKS_AHEAD_MAX;
-                is_bounded.then_some(None).ok_or_else(nonsense)
+                is_bounded.then_some(None).ok_or_else(out_of_sequence)
             }
-            _ => Err(nonsense()),
+            _ => Err(out_of_sequence()),
         }
     }
 

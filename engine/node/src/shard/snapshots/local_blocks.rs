@@ -14,7 +14,7 @@ use ringlite_replica::SnapshotHead;
 use super::read_slice;
 use crate::peers::frame::Frame;
 use crate::peers::frame::delta::{self, REUSED_BLOCKS_MAX};
-use crate::storage::Position;
+use ringlite_log::Position;
 
 /// How many blocks a member hashes ahead of the transfer. They take at most 4 MiB of memory, and
 /// their hashes occupy a link of 1 Mbit/s for 130 ms.

@@ -1,75 +1,72 @@
 //! Receives a snapshot into the staging area, and requests its installation.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringlite_raft::FormatLevel;
-use ringlite_replica::{SnapshotHead, SnapshotOutcome};
+use ringlite_replica::{Input, SnapshotHead, SnapshotOutcome};
 
-use super::arrival::{Arrival, Progress, nonsense};
+use super::arrival::{Arrival, Progress, out_of_sequence};
 use super::local_blocks::BLOCKS_AHEAD_MAX;
-use crate::executor;
 use crate::peers::frame::Frame;
-use crate::shard::Shard;
-use crate::storage::{KEPT_FOR, StagingArea};
-use crate::tls::Stream;
+use crate::shard::replica_handle::ReplicaHandle;
+use ringlite_log::{STAGING_RETENTION, StagingArea, StorageError};
+use ringlite_runtime::executor::{self, Signal};
+use ringlite_runtime::tls::Stream;
 
-/// How long the next frame may take. The leader sends one now and then, whatever its rate.
+/// The timeout for the next frame. The leader sends frames regularly, even at a low rate limit.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a connection looks whether a newer one has taken its place.
-const LOOK_AFTER: Duration = Duration::from_millis(50);
+/// How often a connection checks whether a newer one has replaced it.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where snapshots arrive: one connection at a time, the newest.
-pub(crate) struct Arrivals {
+/// Gives the staging area to one connection at a time: the newest.
+struct StagingLock {
     area: StagingArea,
     newest: Cell<u64>,
-    is_taken: Cell<bool>,
+    is_locked: Cell<bool>,
 }
 
-impl Arrivals {
-    pub(crate) fn new(area: StagingArea) -> Self {
+impl StagingLock {
+    fn new(area: StagingArea) -> Self {
         Self {
             area,
             newest: Cell::new(0),
-            is_taken: Cell::new(false),
+            is_locked: Cell::new(false),
         }
     }
 
-    pub(crate) fn area(&self) -> &StagingArea {
-        &self.area
-    }
-
-    /// Waits until the connection before this one has ended. `None` if a newer one waits too.
-    async fn enter(&self) -> Option<WritingRight<'_>> {
+    /// Waits until the previous connection has ended. Returns `None` if a newer one is also
+    /// waiting.
+    async fn lock(&self) -> Option<StagingGuard<'_>> {
         let number = self.newest.get() + 1;
         self.newest.set(number);
-        while self.is_taken.get() {
-            executor::sleep(LOOK_AFTER).await;
+        while self.is_locked.get() {
+            executor::sleep(POLL_INTERVAL).await;
             if self.newest.get() != number {
                 return None;
             }
         }
-        self.is_taken.set(true);
-        Some(WritingRight {
-            arrivals: self,
+        self.is_locked.set(true);
+        Some(StagingGuard {
+            staging: self,
             number,
         })
     }
 }
 
-/// The right to write, which one connection has at a time.
-struct WritingRight<'a> {
-    arrivals: &'a Arrivals,
+/// One connection's exclusive access to the staging area.
+struct StagingGuard<'a> {
+    staging: &'a StagingLock,
     number: u64,
 }
 
-impl WritingRight<'_> {
-    /// Waits until a newer connection has come.
+impl StagingGuard<'_> {
+    /// Waits until a newer connection has arrived.
     async fn superseded(&self) -> Error {
-        while self.arrivals.newest.get() == self.number {
-            executor::sleep(LOOK_AFTER).await;
+        while self.staging.newest.get() == self.number {
+            executor::sleep(POLL_INTERVAL).await;
         }
         Error::new(
             ErrorKind::ConnectionAborted,
@@ -78,59 +75,110 @@ impl WritingRight<'_> {
     }
 }
 
-impl Drop for WritingRight<'_> {
+impl Drop for StagingGuard<'_> {
     fn drop(&mut self) {
-        self.arrivals.is_taken.set(false);
+        self.staging.is_locked.set(false);
     }
 }
 
-impl Shard {
-    /// Receives a snapshot on a connection that a leader has dialled, and has it installed.
-    /// `understood` is the leader's highest format level.
-    pub(crate) async fn receive_snapshot(&self, stream: Stream, understood: FormatLevel) {
-        let level = understood.min(self.peers().identity().format_level_max);
-        receive(self, stream, level).await;
-    }
+/// The member's side of a shard's snapshots.
+pub(in crate::shard) struct SnapshotReceiver {
+    staging: Rc<StagingLock>,
+    /// The outcome of an installation, until the connection's task takes it.
+    outcome: RefCell<Option<SnapshotOutcome>>,
+    finished: Signal,
+    replica: ReplicaHandle,
 }
 
-async fn receive(shard: &Shard, mut stream: Stream, level: FormatLevel) {
-    let arrivals = Rc::clone(shard.arrivals());
-    let Some(right) = arrivals.enter().await else {
-        return;
-    };
-    let ended = async {
-        stream.set_read_timeout(Some(READ_TIMEOUT));
-        stream.set_write_timeout(Some(READ_TIMEOUT));
-        match receive_all(shard, &mut stream, &right, level).await {
-            Ok(()) => send(&mut stream, &[Frame::Done]).await,
-            Err(error) => {
-                let reason = error.to_string();
-                // Most likely the connection is broken.
-                let _ = send(&mut stream, &[Frame::Refused { reason }]).await;
-                Err(error)
-            }
+impl SnapshotReceiver {
+    pub(in crate::shard) fn new(area: StagingArea, replica: &ReplicaHandle) -> Self {
+        Self {
+            staging: Rc::new(StagingLock::new(area)),
+            outcome: RefCell::default(),
+            finished: Signal::default(),
+            replica: replica.clone(),
         }
-    };
-    if let Err(error) = ended.await {
-        info!("the incoming snapshot was interrupted: {error}");
-        let number = right.number;
-        drop(right);
-        executor::spawn(discard_deserted(arrivals, number, KEPT_FOR)).detach();
+    }
+
+    pub(in crate::shard) fn area(&self) -> &StagingArea {
+        &self.staging.area
+    }
+
+    /// Discards the data that was received before this node's start, unless its transfer is resumed
+    /// soon.
+    pub(in crate::shard) fn discard_leftovers(&self) {
+        executor::spawn(discard_abandoned(
+            Rc::clone(&self.staging),
+            0,
+            STAGING_RETENTION,
+        ))
+        .detach();
+    }
+
+    /// Reports the outcome of an installation to the task that has requested it.
+    pub(in crate::shard) fn finish(&self, outcome: SnapshotOutcome) {
+        self.outcome.replace(Some(outcome));
+        self.finished.raise();
+    }
+
+    /// Requests the installation of a complete snapshot, and waits for the outcome.
+    async fn install(&self, head: SnapshotHead) -> SnapshotOutcome {
+        self.replica.push(Input::SnapshotArrived { head });
+        loop {
+            if let Some(outcome) = self.outcome.take() {
+                return outcome;
+            }
+            self.finished.wait().await;
+        }
+    }
+
+    /// Receives a snapshot on a connection that a leader has opened, and has it installed. Both
+    /// nodes support the format `level`.
+    pub(in crate::shard) async fn receive(&self, mut stream: Stream, level: FormatLevel) {
+        let staging = Rc::clone(&self.staging);
+        let Some(guard) = staging.lock().await else {
+            return;
+        };
+        let ended = async {
+            stream.set_read_timeout(Some(READ_TIMEOUT));
+            stream.set_write_timeout(Some(READ_TIMEOUT));
+            match receive_all(self, &mut stream, &guard, level).await {
+                Ok(()) => send(&mut stream, &[Frame::Done]).await,
+                Err(error) => {
+                    let reason = error.to_string();
+                    // Most likely the connection is broken.
+                    let _ = send(&mut stream, &[Frame::Refused { reason }]).await;
+                    Err(error)
+                }
+            }
+        };
+        if let Err(error) = ended.await {
+            match is_disk_full(&error) {
+                true => warn!(
+                    "the disk has no space for a snapshot, which needs as much free space as the \
+                     databases take: {error}"
+                ),
+                false => info!("the incoming snapshot was interrupted: {error}"),
+            }
+            let number = guard.number;
+            drop(guard);
+            executor::spawn(discard_abandoned(staging, number, STAGING_RETENTION)).detach();
+        }
     }
 }
 
-/// Throws away what has arrived in an earlier life of the node, unless that goes on soon.
-pub(crate) fn discard_earlier(arrivals: &Rc<Arrivals>) {
-    executor::spawn(discard_deserted(Rc::clone(arrivals), 0, KEPT_FOR)).detach();
+fn is_disk_full(error: &Error) -> bool {
+    let cause = error.get_ref().and_then(|it| it.downcast_ref());
+    cause.is_some_and(StorageError::is_disk_full)
 }
 
-/// Throws away what the connection `number` has left, unless another one has come within `time` to
-/// go on with it.
-async fn discard_deserted(arrivals: Rc<Arrivals>, number: u64, time: Duration) {
+/// Discards the data that the connection `number` has left, unless another connection arrives
+/// within `time` to resume the transfer.
+async fn discard_abandoned(staging: Rc<StagingLock>, number: u64, time: Duration) {
     executor::sleep(time).await;
-    if arrivals.newest.get() == number
-        && let Some(_right) = arrivals.enter().await
-        && let Err(error) = clear(arrivals.area.clone()).await
+    if staging.newest.get() == number
+        && let Some(_guard) = staging.lock().await
+        && let Err(error) = clear(staging.area.clone()).await
     {
         warn!("cannot remove a partially received snapshot: {error}");
     }
@@ -142,60 +190,66 @@ async fn send(stream: &mut Stream, frames: &[Frame]) -> Result<()> {
 }
 
 async fn receive_all(
-    shard: &Shard,
+    receiver: &SnapshotReceiver,
     stream: &mut Stream,
-    right: &WritingRight<'_>,
+    guard: &StagingGuard<'_>,
     level: FormatLevel,
 ) -> Result<()> {
     let Frame::Offer(head) = Frame::read(stream).await? else {
-        return Err(nonsense());
+        return Err(out_of_sequence());
     };
-    let area = right.arrivals.area.clone();
-    if !shard.with_replica(|replica| replica.wants_snapshot(&head)) {
+    let area = guard.staging.area.clone();
+    if !receiver
+        .replica
+        .with(|replica| replica.wants_snapshot(&head))
+    {
         return clear(area).await;
     }
     let base = head.base.index;
-    let begun_in = area.clone();
+    let own_area = area.clone();
     let blocks_ahead = (level >= FormatLevel::COMPRESSION).then_some(BLOCKS_AHEAD_MAX);
-    let begin = move || Arrival::begin(&begun_in, head, blocks_ahead);
+    let begin = move || Arrival::begin(&own_area, head, blocks_ahead);
     let (arrival, response) = executor::unblock_write(begin).await?;
     let at = arrival.position();
     let (file, offset) = (at.file, at.offset);
     info!("a snapshot up to {base} resumes at file {file}, offset {offset}");
-    let mut arrival = Arriving {
+    let mut arrival = Transfer {
         arrival: Some(arrival),
     };
     send(stream, &response).await?;
-    let arrived = arrival.receive_files(stream, right).await;
-    if arrived.is_err() {
-        // The next connection goes on from here.
-        arrival.blocking(Arrival::save).await?;
+    let arrived = arrival.receive_files(stream, guard).await;
+    // The next connection resumes from here. If a write has failed, so does this, and the write's
+    // error names the cause.
+    if arrived.is_err()
+        && let Err(error) = arrival.blocking(Arrival::save).await
+    {
+        debug!("cannot save the position of the incoming snapshot: {error}");
     }
     let head = arrived?;
-    match shard.install_snapshot(head).await {
+    match receiver.install(head).await {
         SnapshotOutcome::Installed => Ok(()),
         SnapshotOutcome::NotNeeded => clear(area).await,
-        SnapshotOutcome::Refused => Err(Error::new(
+        SnapshotOutcome::Rejected => Err(Error::new(
             ErrorKind::ConnectionAborted,
             "this node is not following a leader",
         )),
     }
 }
 
-/// Throws away what has arrived.
+/// Discards the received data.
 async fn clear(area: StagingArea) -> Result<()> {
     executor::unblock_write(move || area.clear().map_err(Error::other)).await
 }
 
-/// A snapshot that arrives on a connection.
-struct Arriving {
+/// The snapshot that one connection is receiving.
+struct Transfer {
     /// `None` while a thread of the blocking pool has it.
     arrival: Option<Arrival>,
 }
 
-impl Arriving {
-    /// Does what blocks on another thread. Once begun it is not given up, so that nobody else ever
-    /// writes to these files at the same time.
+impl Transfer {
+    /// Runs `act` on the blocking pool. Callers never cancel this, so that no other connection can
+    /// write to the files concurrently.
     async fn blocking<T: Send + 'static>(
         &mut self,
         act: impl FnOnce(&mut Arrival) -> Result<T> + Send + 'static,
@@ -214,19 +268,19 @@ impl Arriving {
         done
     }
 
-    /// Takes in all files; returns what the snapshot consists of now that it is whole.
+    /// Receives all files, and returns the head of the complete snapshot.
     async fn receive_files(
         &mut self,
         stream: &mut Stream,
-        right: &WritingRight<'_>,
+        guard: &StagingGuard<'_>,
     ) -> Result<SnapshotHead> {
         loop {
-            let superseded = async { Err(right.superseded().await) };
+            let superseded = async { Err(guard.superseded().await) };
             let frame = futures_lite::future::or(Frame::read(stream), superseded).await?;
             match self.blocking(move |arrival| arrival.take(frame)).await? {
                 Progress::Responds(frames) if frames.is_empty() => {}
                 Progress::Responds(frames) => send(stream, &frames).await?,
-                Progress::Whole(head) => return Ok(head),
+                Progress::Complete(head) => return Ok(head),
             }
         }
     }
@@ -238,27 +292,27 @@ mod tests {
 
     use super::*;
 
-    /// A member that has caught up by its log never needed it again, and had it on its disk until
-    /// its next start.
+    /// A member that catches up from the log never needs the partial snapshot, which would
+    /// otherwise stay on its disk.
     #[test]
-    fn what_nobody_goes_on_with_is_thrown_away() {
+    fn a_partial_snapshot_is_discarded_unless_it_is_resumed() {
         let shard = tempfile::tempdir().unwrap();
         let area = StagingArea::in_shard(shard.path());
-        executor::run_here(async move {
-            let arrivals = Rc::new(Arrivals::new(area.clone()));
-            for is_deserted in [false, true] {
-                let right = arrivals.enter().await.unwrap();
-                let number = right.number;
+        executor::run_for_test(async move {
+            let staging = Rc::new(StagingLock::new(area.clone()));
+            for is_abandoned in [false, true] {
+                let guard = staging.lock().await.unwrap();
+                let number = guard.number;
                 area.begin(Bytes::new()).unwrap().save().unwrap();
-                drop(right);
-                let later = if is_deserted {
+                drop(guard);
+                let later = if is_abandoned {
                     None
                 } else {
-                    arrivals.enter().await
+                    staging.lock().await
                 };
-                discard_deserted(Rc::clone(&arrivals), number, Duration::ZERO).await;
+                discard_abandoned(Rc::clone(&staging), number, Duration::ZERO).await;
                 drop(later);
-                assert_eq!(area.resume().unwrap().is_none(), is_deserted);
+                assert_eq!(area.resume().unwrap().is_none(), is_abandoned);
             }
         });
         drop(shard);

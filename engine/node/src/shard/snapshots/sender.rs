@@ -1,9 +1,12 @@
-//! The leader's end: reads the files of its databases while they are written, and sends them.
+//! The leader's side of a snapshot: reads its database files while they are written, and sends
+//! them.
 //!
 //! **Commits continue.** The [window](super::window) bounds the bytes in flight, and the rate limit
 //! bounds the bytes per second on the wire, so that the network has time for the log. Reading,
 //! hashing and compression run on the blocking pool.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Result;
 use std::os::fd::AsFd as _;
@@ -16,63 +19,107 @@ use ringlite_raft::NodeId;
 use ringlite_replica::{Input, NodeAddress, SnapshotHead};
 
 use super::{Departure, read_slice};
-use crate::executor;
+use crate::peers::Peers;
 use crate::peers::frame::Frame;
 use crate::peers::handshake::Purpose;
 use crate::peers::pacer::SocketState;
-use crate::shard::Shard;
+use crate::shard::replica_handle::ReplicaHandle;
 use crate::shard::snapshots::Sent;
-use crate::storage::Position;
-use crate::tls;
+use ringlite_log::Position;
+use ringlite_runtime::executor;
+use ringlite_runtime::tls;
+use ringlite_sql::Sql;
 
 /// Up to this rate limit, LZ4 is faster than the limit, so it saves time on any link.
 const COMPRESSED_RATE_MAX: u64 = 128 << 20;
 /// Equal pages still load both disks, so files are read at most this much faster than the rate.
 const DISK_RATE_FACTOR: usize = 8;
-/// Between two attempts to reach the member.
-const REDIAL_AFTER: Duration = Duration::from_millis(200);
-/// How long the next answer may take, syncs and the installation included.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A member to which nothing more has got through for so long is given up, so that it holds the
-/// log no longer.
+/// The delay between two attempts to connect to the member.
+const RECONNECT_AFTER: Duration = Duration::from_millis(200);
+/// The timeout for the next response, including syncs and the installation.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A transfer that has made no progress for this long is aborted, so that it no longer prevents log
+/// compaction.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Why a snapshot is not wanted any more.
-const UNWANTED: &str =
+/// The reasons why a snapshot is cancelled.
+const CANCELLED: &str =
     "this node is no longer the leader, or the log retained for the snapshot has grown too long";
 
-/// Sends a snapshot to a member, however often the connection breaks, and tells the replica how
-/// that has ended. `bytes_per_second` is the most that leaves.
-pub(crate) async fn send(
-    shard: &Rc<Shard>,
-    to: NodeAddress,
-    head: SnapshotHead,
+/// The leader's side of a shard's snapshots.
+pub(in crate::shard) struct SnapshotSender {
+    /// The rate limit of each snapshot.
     bytes_per_second: u64,
-) {
-    let mut stream = Stream {
-        shard: Rc::clone(shard),
+    sent: RefCell<BTreeMap<NodeId, Sent>>,
+    replica: ReplicaHandle,
+    sql: Rc<RefCell<Sql>>,
+    peers: Rc<Peers>,
+}
+
+impl SnapshotSender {
+    pub(in crate::shard) fn new(
+        bytes_per_second: u64,
+        replica: &ReplicaHandle,
+        sql: &Rc<RefCell<Sql>>,
+        peers: &Rc<Peers>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            bytes_per_second: bytes_per_second.max(1),
+            sent: RefCell::default(),
+            replica: replica.clone(),
+            sql: Rc::clone(sql),
+            peers: Rc::clone(peers),
+        })
+    }
+
+    /// The progress of each snapshot that is being sent.
+    pub(in crate::shard) fn progress(&self) -> BTreeMap<NodeId, Sent> {
+        self.sent.borrow().clone()
+    }
+
+    /// Sends a snapshot to a member in the background.
+    pub(in crate::shard) fn start(self: &Rc<Self>, to: NodeId, head: SnapshotHead) {
+        let Some(peer) = self.peers.address_of(to) else {
+            return self.replica.push(Input::SnapshotSent {
+                to,
+                id: head.id,
+                is_installed: false,
+            });
+        };
+        let sender = Rc::clone(self);
+        executor::spawn(async move {
+            send(&sender, peer, head).await;
+            sender.sent.borrow_mut().remove(&to);
+        })
+        .detach();
+    }
+}
+
+/// Sends a snapshot, reconnecting as often as necessary, and reports the outcome to the replica.
+async fn send(sender: &SnapshotSender, to: NodeAddress, head: SnapshotHead) {
+    let mut transfer = Transfer {
+        sender,
         head,
         to: to.id,
-        bytes_per_second: bytes_per_second.max(1),
         next_slice_at: Instant::now(),
         sent: Position::default(),
         wire_bytes: 0,
         furthest: Position::default(),
         progressed_at: Instant::now(),
     };
-    info!("{to} gets a snapshot up to {}", stream.head.base.index);
-    let databases = shard.with_sql(|sql| sql.directory().to_owned());
+    info!("{to} gets a snapshot up to {}", transfer.head.base.index);
+    let databases = sender.sql.borrow().directory().to_owned();
     let of = executor::unblock(move || bytes_in(&databases)).await;
     let sent = Sent { bytes: 0, of };
-    shard.snapshots.sent.borrow_mut().insert(to.id, sent);
+    sender.sent.borrow_mut().insert(to.id, sent);
     let is_installed = loop {
-        match stream.attempt(&to).await {
+        match transfer.attempt(&to).await {
             Ok(()) => {
-                let sent = stream.wire_bytes;
+                let sent = transfer.wire_bytes;
                 info!("the snapshot for {to} is complete: sent {sent} bytes for files of {of}");
                 break true;
             }
-            Err(error) if stream.progressed_at.elapsed() > IDLE_TIME_MAX => {
+            Err(error) if transfer.progressed_at.elapsed() > IDLE_TIME_MAX => {
                 warn!(
                     "the snapshot for {to} was aborted after no progress for {IDLE_TIME_MAX:?}: \
                      {error}"
@@ -81,32 +128,31 @@ pub(crate) async fn send(
             }
             Err(error) => debug!("the snapshot for {to} was interrupted: {error}"),
         }
-        if !stream.is_wanted() {
-            info!("the snapshot for {to} was cancelled: {UNWANTED}");
+        if !transfer.is_wanted() {
+            info!("the snapshot for {to} was cancelled: {CANCELLED}");
             return;
         }
-        executor::sleep(REDIAL_AFTER).await;
+        executor::sleep(RECONNECT_AFTER).await;
     };
-    shard.push(Input::SnapshotSent {
+    sender.replica.push(Input::SnapshotSent {
         to: to.id,
-        id: stream.head.id,
+        id: transfer.head.id,
         is_installed,
     });
 }
 
-/// A snapshot on its way, over all connections.
-struct Stream {
-    shard: Rc<Shard>,
+/// An outgoing snapshot, across all of its connections.
+struct Transfer<'a> {
+    sender: &'a SnapshotSender,
     head: SnapshotHead,
     to: NodeId,
-    bytes_per_second: u64,
     next_slice_at: Instant,
     /// Everything before it has been sent at least once.
     sent: Position,
     /// The size of all chunks sent, as encoded.
     wire_bytes: u64,
-    /// How far it has come at the most, and when that was. What a member takes again does not
-    /// count: its disk may refuse the same place each time.
+    /// The furthest acknowledged position, and when it was reached. Data that the member receives
+    /// again is not progress, since its disk may fail at the same position each time.
     furthest: Position,
     progressed_at: Instant,
 }
@@ -118,9 +164,9 @@ struct SnapshotConnection {
     opened_at: Instant,
 }
 
-impl Stream {
+impl Transfer<'_> {
     /// The member has acknowledged everything before `at`.
-    fn has_got_to(&mut self, at: Position) {
+    fn record_progress(&mut self, at: Position) {
         if at > self.furthest {
             (self.furthest, self.progressed_at) = (at, Instant::now());
         }
@@ -128,16 +174,17 @@ impl Stream {
 
     fn is_wanted(&self) -> bool {
         let id = self.head.id;
-        self.shard
-            .with_replica(|replica| replica.snapshot_targets(id))
+        self.sender
+            .replica
+            .with(|replica| replica.snapshot_targets(id))
             .is_some()
     }
 
     /// Sends the rest of the snapshot on one connection.
     async fn attempt(&mut self, to: &NodeAddress) -> Result<()> {
-        let mut stream = self.shard.peers().dial(to, Purpose::Snapshot).await?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT));
-        stream.set_write_timeout(Some(ANSWER_TIMEOUT));
+        let mut stream = self.sender.peers.dial(to, Purpose::Snapshot).await?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT));
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT));
         let offer = Frame::Offer(self.head.clone()).encode();
         stream.write_all(&offer).await?;
         let response = Frame::read(&mut stream).await?;
@@ -152,11 +199,12 @@ impl Stream {
         while let Some((database, suffix)) = self.head.file(connection.departure.position().file) {
             let at = connection.departure.position();
             let id = database.id;
-            let end = match self.shard.open_database_file(id, suffix)? {
+            let file = self.sender.sql.borrow().open_file(id, suffix)?;
+            let end = match file {
                 Some(file) => self.send_file(&mut connection, file).await?,
-                // Nothing in the log would tell the member that the database has ended.
-                None if self.shard.with_replica(|replica| replica.has_database(id)) => {
-                    return Err(refused(format!(
+                // The member would treat the database as dropped, but the log has no such entry.
+                None if self.sender.replica.with(|replica| replica.has_database(id)) => {
+                    return Err(aborted(format!(
                         "the file of database {:?} is missing here",
                         database.name
                     )));
@@ -168,16 +216,18 @@ impl Stream {
         }
         let id = self.head.id;
         let targets = self
-            .shard
-            .with_replica(|replica| replica.snapshot_targets(id))
-            .ok_or_else(|| refused(UNWANTED.into()))?;
+            .sender
+            .replica
+            .with(|replica| replica.snapshot_targets(id))
+            .ok_or_else(|| aborted(CANCELLED.into()))?;
         let end = Frame::End { targets }.encode();
         connection.stream.write_all(&end).await?;
         while !self.receive(&mut connection).await? {}
         Ok(())
     }
 
-    /// Takes the member's next frame. Returns whether it reports that the snapshot is installed.
+    /// Processes the member's next frame. Returns whether it reports that the snapshot is
+    /// installed.
     async fn receive(&mut self, connection: &mut SnapshotConnection) -> Result<bool> {
         let frame = Frame::read(&mut connection.stream).await?;
         if matches!(frame, Frame::Done | Frame::Refused { .. }) {
@@ -185,7 +235,7 @@ impl Stream {
         }
         let now = connection.opened_at.elapsed();
         if let Some(staged) = connection.departure.take(&self.head, &frame, now)? {
-            self.has_got_to(staged);
+            self.record_progress(staged);
         }
         Ok(false)
     }
@@ -200,14 +250,14 @@ impl Stream {
         loop {
             self.pace().await;
             if !self.is_wanted() {
-                return Err(refused(UNWANTED.into()));
+                return Err(aborted(CANCELLED.into()));
             }
             let now = connection.opened_at.elapsed();
             let Some(mut slice) = connection.departure.next_slice(&self.head, now) else {
                 self.receive(connection).await?;
                 continue;
             };
-            slice.may_compress = self.bytes_per_second <= COMPRESSED_RATE_MAX
+            slice.may_compress = self.sender.bytes_per_second <= COMPRESSED_RATE_MAX
                 || SocketState::of(connection.stream.as_fd()).is_ok_and(|it| it.is_slow());
             let (at, file) = (slice.at, Arc::clone(&file));
             // A checkpoint may write concurrently. The log has every page that it tears or updates.
@@ -216,7 +266,7 @@ impl Stream {
                 Ok((frame.encode(), bytes))
             });
             let encoded = encoded.await;
-            let (frame, bytes) = encoded.inspect_err(|error| self.note_unreadable(at, error))?;
+            let (frame, bytes) = encoded.inspect_err(|error| self.report_unreadable(at, error))?;
             if bytes == 0 {
                 return Ok(frame);
             }
@@ -233,30 +283,28 @@ impl Stream {
         if end > self.sent {
             let new_bytes = end.offset - self.sent.max(at).offset;
             self.sent = end;
-            let mut all = self.shard.snapshots.sent.borrow_mut();
+            let mut all = self.sender.sent.borrow_mut();
             all.entry(self.to).or_default().bytes += new_bytes;
         }
         self.wire_bytes += wire_bytes as u64;
         let charged_bytes = wire_bytes.max(file_bytes / DISK_RATE_FACTOR);
-        let time = Duration::from_secs_f64(charged_bytes as f64 / self.bytes_per_second as f64);
+        let time =
+            Duration::from_secs_f64(charged_bytes as f64 / self.sender.bytes_per_second as f64);
         self.next_slice_at = self.next_slice_at.max(Instant::now() - time) + time;
     }
 
-    /// A database whose file cannot be read here is repaired, after which another attempt gets
-    /// further.
-    fn note_unreadable(&self, at: Position, error: &std::io::Error) {
+    /// Triggers the repair of a file that cannot be read, after which another attempt gets further.
+    fn report_unreadable(&self, at: Position, error: &std::io::Error) {
         if let (Some((database, "")), Some(code)) = (self.head.file(at.file), error.raw_os_error())
         {
             let error = std::io::Error::from_raw_os_error(code);
-            self.shard.with_sql(|sql| {
-                if let Ok(database) = sql.database(database.id) {
-                    database.note_unreadable(at.offset, error);
-                }
-            });
+            if let Ok(database) = self.sender.sql.borrow().database(database.id) {
+                database.note_unreadable(at.offset, error);
+            }
         }
     }
 
-    /// Waits until the next slice may leave.
+    /// Waits until the rate limit allows the next slice.
     async fn pace(&self) {
         let wait = self.next_slice_at.saturating_duration_since(Instant::now());
         if wait > Duration::ZERO {
@@ -265,22 +313,22 @@ impl Stream {
     }
 }
 
-/// What the files in a directory take.
+/// The total size of the files in a directory.
 fn bytes_in(directory: &Path) -> u64 {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
     bytes.sum()
 }
 
-/// What the member has said in place of going on.
+/// Converts the frame with which the member has ended the transfer into a result.
 fn ended(frame: Frame) -> Result<()> {
     match frame {
         Frame::Done => Ok(()),
-        Frame::Refused { reason } => Err(refused(reason)),
-        other => Err(refused(format!("unexpected message {other:?}"))),
+        Frame::Refused { reason } => Err(aborted(reason)),
+        other => Err(aborted(format!("unexpected message {other:?}"))),
     }
 }
 
-fn refused(reason: String) -> std::io::Error {
+fn aborted(reason: String) -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::ConnectionAborted, reason)
 }

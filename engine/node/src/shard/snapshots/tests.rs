@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use proptest::prelude::*;
-use ringlite_raft::{Configuration, EntryId, Term};
-use ringlite_replica::{DatabaseFile, SnapshotId};
+use ringlite_raft::{Configuration, EntryId, LogIndex, NodeId, Term};
+use ringlite_replica::{DatabaseFile, DatabaseId, SnapshotHead, SnapshotId};
 use ringlite_vfs::PageSize;
 
 use super::*;
-use crate::peers::frame::Frame;
-use crate::storage::Position;
+use ringlite_log::{Position, StagingArea};
 
 const PAGE_BYTES: usize = 512;
 
@@ -99,7 +98,7 @@ impl Member {
             meanwhile(&self.file());
             match arrival.take(Frame::from_bytes(&bytes).unwrap()).unwrap() {
                 Progress::Responds(frames) => to_leader.extend(frames),
-                Progress::Whole(_) => panic!("the end was not sent"),
+                Progress::Complete(_) => panic!("the end was not sent"),
             }
         }
         arrival.save().unwrap();

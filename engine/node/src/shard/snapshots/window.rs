@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::storage::Position;
+use ringlite_log::Position;
 
 /// The queueing delay that a snapshot may add.
 const QUEUE_TIME: Duration = Duration::from_millis(40);

@@ -188,7 +188,7 @@ pub static SETTINGS: &[Setting] = settings! {
     ["Memory, log and snapshots"]
     /// Memory for each database's write-ahead log (WAL)
     ///
-    /// The WAL is checkpointed and restarted when its pages take this much memory. A larger value
+    /// The WAL is checkpointed when its pages take about this much memory. A larger value
     /// means fewer checkpoints and disk writes, but a longer crash recovery.
     "wal-size": "SIZE" = Size(16 * KIB, 64 * GIB, |it| &mut it.shard.wal_bytes);
     /// Amount of the Raft log that compaction retains for lagging members

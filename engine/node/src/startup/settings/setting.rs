@@ -9,7 +9,7 @@ use ringlite_vfs::Extension;
 
 use super::NodeSettings;
 use super::parse::{self, Parsed};
-use crate::typed_input::{check_path, months_warning};
+use ringlite_runtime::typed_input::{check_path, months_warning};
 
 /// Returns the field that holds a setting.
 type Accessor<T> = fn(&mut NodeSettings) -> &mut T;
@@ -101,6 +101,7 @@ impl Setting {
         matches!(self.field, Field::Switch(_))
     }
 
+    /// Whether its values are always paths.
     pub fn is_path(&self) -> bool {
         matches!(self.field, Field::Path(_) | Field::Extensions(_))
     }
@@ -174,7 +175,7 @@ impl Setting {
         Ok(())
     }
 
-    /// Finds what is misleading in a value that has been parsed.
+    /// Returns a warning if a valid value may not mean what the user intends.
     fn warning(&self, value: &OsStr) -> Parsed<Option<String>> {
         let text = value.to_string_lossy();
         match (self.field, text.trim().split_once(':')) {

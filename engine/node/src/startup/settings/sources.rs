@@ -13,7 +13,7 @@ use super::parse::Parsed;
 use super::secrets::reject_key;
 use super::setting::Setting;
 use crate::startup::error::{NodeError, settings as invalid};
-use crate::typed_input::{read_file, to_utf8};
+use ringlite_runtime::typed_input::{read_file, to_utf8};
 
 /// The environment variable that names the configuration file.
 pub const CONFIG_VARIABLE: &str = "RINGLITE_CONFIG";
@@ -122,7 +122,8 @@ impl NodeSettings {
         })
     }
 
-    /// Relative paths are resolved against `directory`.
+    /// Applies the contents of a configuration file. Relative paths are resolved against
+    /// `directory`.
     pub fn load_toml(&mut self, bytes: &[u8], directory: &Path) -> Result<(), FileError> {
         let text = str::from_utf8(bytes).map_err(|error| {
             let problem = "the file is not valid UTF-8: save it with that encoding";

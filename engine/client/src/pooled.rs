@@ -1,0 +1,141 @@
+//! Client methods for the session layer, mainly for pools of sessions: see [`PoolRequest`].
+
+use ringlite_replica::request::{
+    Reply, RowLimit, SessionOptions, Source, TransactionState, Work, WriteTag,
+};
+
+use super::interrupter::Interrupter;
+use super::{Client, ClientError, QueryEnd};
+use ringlite_protocol::{OPEN_EXISTING, PoolId, PoolRequest, Request, Response, Trailer, flags_of};
+
+#[doc(hidden)]
+impl Client {
+    /// Opens a database in a session with these options.
+    pub fn open_for(
+        &mut self,
+        options: SessionOptions,
+        database: &str,
+        create: bool,
+    ) -> Result<(), ClientError> {
+        let existing = if create { 0 } else { OPEN_EXISTING };
+        self.open_with(database, flags_of(options) | existing)
+    }
+
+    /// The transaction state that the last response reported. Older servers report none.
+    pub fn reported_transaction(&self) -> Option<TransactionState> {
+        self.transaction
+    }
+
+    /// Takes the last trailer that the server has sent. Older servers send none.
+    pub fn take_trailer(&mut self) -> Option<Trailer> {
+        self.connection.as_mut()?.trailer.take()
+    }
+
+    /// Closes the connection.
+    pub fn disconnect(&mut self) {
+        self.connection = None;
+    }
+
+    /// Makes this the control connection of a pool. Returns false if the server knows no pools.
+    pub fn open_pool(&mut self, pool: PoolId) -> Result<bool, ClientError> {
+        const UNKNOWN_REQUEST: u64 = ringlite_protocol::FailureCode::Parse as u64;
+        match self.request_empty(&Request::Pool(PoolRequest::Open(pool))) {
+            Err(ClientError::Failure { code, .. }) if code == UNKNOWN_REQUEST => Ok(false),
+            opened => opened.map(|()| true),
+        }
+    }
+
+    /// Ends a session of the pool whose control connection this is.
+    pub fn close_pooled_session(&mut self, session: u64) -> Result<(), ClientError> {
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
+        let request = Request::Pool(PoolRequest::CloseSession(session));
+        let sent = connection.send(|out| request.encode(out));
+        self.keep_if_usable(sent)
+    }
+
+    /// Makes all further requests belong to a session of a pool.
+    pub fn use_pooled_session(
+        &mut self,
+        pool: PoolId,
+        session: u64,
+        options: SessionOptions,
+        database: &str,
+    ) {
+        self.pooled = Some(PoolRequest::UseSession {
+            pool,
+            session,
+            flags: flags_of(options),
+            tag: None,
+        });
+        if self.database.as_deref() != Some(database) {
+            self.database = Some(database.to_owned());
+            self.wait_for_long_work(database);
+        }
+    }
+
+    /// Runs SQL text, which `interrupter` can cancel. Only a pooled session sends the tag.
+    ///
+    /// After an incomplete batch of rows, the next work must be [`Work::Continue`] or
+    /// [`Work::Interrupt`].
+    pub fn run_work(
+        &mut self,
+        work: &Work,
+        tag: Option<WriteTag>,
+        interrupter: &Interrupter,
+    ) -> Result<QueryEnd<Reply>, ClientError> {
+        self.take_trailer();
+        self.set_tag(tag);
+        let ended = match work {
+            Work::Query {
+                source: Source::Text {
+                    sql, parameters, ..
+                },
+                limit,
+            } => match limit {
+                RowLimit::Whole { bytes_max } => self.query_within(sql, parameters, *bytes_max),
+                RowLimit::Batches { .. } => {
+                    (self.send_query(sql, parameters)).and_then(|first| self.batch_of(first))
+                }
+            },
+            Work::Continue => self.receive_success().and_then(|next| self.batch_of(next)),
+            Work::Interrupt => self.interrupt().map(|()| QueryEnd::Whole(Reply::Done)),
+            Work::Execute(Source::Text {
+                sql, parameters, ..
+            }) => {
+                let executed = self.execute(sql, parameters);
+                executed.map(|executed| QueryEnd::Whole(Reply::Executed(executed)))
+            }
+            other => unreachable!("a follower forwards SQL text, not {other:?}"),
+        };
+        self.set_tag(None);
+        self.has_unread_rows =
+            matches!(&ended, Ok(QueryEnd::Whole(Reply::Rows(batch))) if !batch.complete);
+        if !self.has_unread_rows && interrupter.end() && !matches!(ended, Ok(QueryEnd::Interrupted))
+        {
+            // If this fails, the connection is lost, which the next request finds out.
+            let _ = self.finish_interrupt();
+        }
+        ended
+    }
+
+    /// Whether [`Client::run_work`] has returned only a part of a query's rows.
+    pub fn has_unread_rows(&self) -> bool {
+        self.has_unread_rows
+    }
+
+    fn batch_of(&mut self, response: Response) -> Result<QueryEnd<Reply>, ClientError> {
+        match response {
+            Response::Rows(batch) => Ok(QueryEnd::Whole(Reply::Rows(batch))),
+            Response::Empty => Ok(QueryEnd::Interrupted),
+            other => Err(self.unexpected("ROWS", &other)),
+        }
+    }
+
+    fn set_tag(&mut self, new: Option<WriteTag>) {
+        if let Some(PoolRequest::UseSession { tag, .. }) = &mut self.pooled {
+            *tag = new;
+        }
+    }
+}

@@ -1,0 +1,509 @@
+//! Creates, opens and locks a node's data directory.
+
+use std::fs::{DirBuilder, File};
+use std::io::{ErrorKind, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
+use ringlite_replica::{NodeAddress, ShardPlace};
+use rustix::fs::{FlockOperation, OFlags};
+
+use super::hard_state::{self, COPY_BYTES, HardStateRecord};
+use super::identity::{self, Claim, Identity, KnownMember, StoredPledge};
+use super::manifest::{self, Stamp};
+use super::recovery::Recovered;
+use super::reserved_space::{ReservedSpace, is_disk_full};
+use super::shard_directory::{self, ShardDirectory, count_shards};
+use super::{StorageError, version_check};
+
+/// How long to wait for the lock. It belongs to an open file, which a child of the application
+/// shares between its fork and its exec, even if the node has stopped by then.
+const LOCK_WAIT: Duration = Duration::from_secs(1);
+const LOCK_POLL: Duration = Duration::from_millis(5);
+
+/// The node that wants to open a directory, according to its options.
+pub struct Owner<'a> {
+    /// The node's id. With `None` it keeps its stored id, or gets one when it joins.
+    pub node: Option<NodeId>,
+    /// All initial members of a static cluster. If empty, the stored members apply.
+    pub cluster: &'a [NodeAddress],
+    /// The address of a node that bootstraps its own cluster if the directory is new. `None` for a
+    /// node that joins a cluster.
+    pub bootstrap_address: Option<&'a str>,
+    /// The number of shards. With `None` an existing directory keeps its number, a node that
+    /// bootstraps has 1, and a node that joins adopts the cluster's.
+    pub shards: Option<u32>,
+}
+
+/// A locked data directory with its identity, as seen by one of the node's shards.
+#[derive(Clone)]
+pub struct DataDirectory {
+    root: PathBuf,
+    identity: Identity,
+    /// The shard whose log and databases this handle refers to.
+    shard: u32,
+    segment_bytes: u64,
+    /// The lock is held while this file is open.
+    lock: Arc<File>,
+}
+
+impl DataDirectory {
+    /// Opens and locks the directory for `owner`, and creates it if necessary.
+    pub fn open(root: &Path, owner: &Owner<'_>, segment_bytes: u64) -> Result<Self, StorageError> {
+        reject_file(root)?;
+        create_private(root)?;
+        // The ring opens files without a working directory, so paths must be absolute.
+        let root = &root
+            .canonicalize()
+            .map_err(|source| StorageError::io("find", root, source))?;
+        let lock = lock(root)?;
+        version_check::reject_newer(root, count_shards(root))?;
+        for shard in 0..count_shards(root) {
+            let reserved = ReservedSpace::in_shard(&shard_directory::path_in(root, shard));
+            reserved.release_ballast_if_full();
+        }
+        probe_direct_io(root)?;
+        let mut identity = match Identity::load(root)? {
+            Some(identity) if identity.is_half_forced => {
+                return Err(StorageError::HalfForced {
+                    path: root.to_owned(),
+                });
+            }
+            Some(mut identity) => {
+                if identity.is_unbound() {
+                    identity.shards = 0;
+                }
+                if let Some(claim) = identity.pending_claim() {
+                    identity = set_aside_and_rejoin(root, &identity, claim, owner)?;
+                } else {
+                    check_identity(root, &identity, owner)?;
+                }
+                if identity.shards == 0 {
+                    identity.shards = owner.shards.unwrap_or(0);
+                }
+                identity
+            }
+            None => {
+                let identity = new_identity(root, owner)?;
+                identity.save(root)?;
+                identity
+            }
+        };
+        identity.home = identity::home(root);
+        let directory = Self {
+            root: root.to_owned(),
+            identity,
+            shard: 0,
+            segment_bytes,
+            lock: Arc::new(lock),
+        };
+        if !directory.identity.is_unbound() {
+            directory.create_shards()?;
+        }
+        Ok(directory)
+    }
+
+    /// The lock file. No other node can use the directory while it is open.
+    pub fn lock(&self) -> Arc<File> {
+        Arc::clone(&self.lock)
+    }
+
+    /// Creates the directories of the shards.
+    fn create_shards(&self) -> Result<(), StorageError> {
+        for directory in self.shards() {
+            let shard = directory.shard();
+            for path in [shard.log(), shard.databases(), directory.temporary()] {
+                create_private(&path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A handle for each shard.
+    pub fn shards(&self) -> impl Iterator<Item = Self> {
+        (0..self.identity.shards).map(|shard| Self {
+            shard,
+            ..self.clone()
+        })
+    }
+
+    /// This handle's shard, and the number of shards.
+    pub fn place(&self) -> ShardPlace {
+        ShardPlace {
+            number: self.shard,
+            count: self.identity.shards,
+        }
+    }
+
+    /// The identity of the directory.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Sets the digest of the extensions that the running node loads.
+    pub fn set_extensions(&mut self, digest: u64) {
+        self.identity.extensions = digest;
+    }
+
+    /// Sets the highest format level that the running node supports.
+    pub fn set_format_level_max(&mut self, level: FormatLevel) {
+        self.identity.format_level_max = level;
+    }
+
+    /// Records the node's lease promise in ms, or 0 without leases. If it differs from that of the
+    /// previous run, this first sleeps until the old promise has expired. The node must not send
+    /// any message before then.
+    pub fn set_lease_promise(&mut self, lease_promise_ms: u32) -> Result<(), StorageError> {
+        let before = self.identity.lease_promise_ms;
+        if before == lease_promise_ms {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(before.into()));
+        self.identity.lease_promise_ms = lease_promise_ms;
+        self.identity.save(&self.root)
+    }
+
+    /// Records that the node yields its address to the cluster of `claim`, and must not continue
+    /// alone.
+    pub fn give_way(&mut self, claim: Claim) -> Result<(), StorageError> {
+        self.identity.gave_way = Some(claim);
+        self.identity.save(&self.root)
+    }
+
+    /// Saves the node's discovery pledge, or clears it. A pledge fixes the number of shards.
+    pub fn save_pledge(&mut self, pledge: Option<StoredPledge>) -> Result<(), StorageError> {
+        if pledge.is_some() {
+            self.identity.shards = self.identity.shards.max(1);
+        }
+        self.identity.pledge = pledge;
+        self.identity.save(&self.root)
+    }
+
+    /// A random number from the operating system.
+    pub fn random(&self) -> Result<u64, StorageError> {
+        random(&self.root).map(u64::from_le_bytes)
+    }
+
+    /// Records that the cluster has formed, after which the node may vote. The hard state and the
+    /// manifest are written first, because a formed directory without them counts as corrupt.
+    pub fn form(&mut self, formed: Identity) -> Result<(), StorageError> {
+        self.identity.shards = formed.shards;
+        self.create_shards()?;
+        for shard in self.shards() {
+            shard.form_shard(&formed)?;
+        }
+        formed.save(&self.root)?;
+        self.identity = formed;
+        Ok(())
+    }
+
+    fn form_shard(&self, formed: &Identity) -> Result<(), StorageError> {
+        let record = HardStateRecord {
+            sequence: 1,
+            term: Term(0),
+            vote: None,
+            log_epoch: 0,
+            durable_mark: LogIndex(0),
+            cluster: formed.cluster.unwrap_or(0),
+            incarnation: formed.incarnation,
+            debt: None,
+            version: RecordVersion::V2,
+        };
+        let mut bytes = vec![0; 2 * COPY_BYTES];
+        record.encode(&mut bytes[..COPY_BYTES]);
+        record.encode(&mut bytes[COPY_BYTES..]);
+        let directory = self.shard().path();
+        let path = hard_state::path_in(&directory);
+        let write = || -> std::io::Result<()> {
+            std::fs::write(&path, &bytes)?;
+            File::open(&path)?.sync_all()?;
+            for directory in [&directory, &self.root] {
+                File::open(directory)?.sync_all()?;
+            }
+            Ok(())
+        };
+        write().map_err(|source| StorageError::io("write", &path, source))?;
+        let stamp = Stamp {
+            sequence: 1,
+            cluster: record.cluster,
+            incarnation: record.incarnation,
+        };
+        manifest::create(&directory, &stamp)
+    }
+
+    /// The files of the shard.
+    pub fn shard(&self) -> ShardDirectory {
+        ShardDirectory::new(&self.root, self.identity.owner_of_files(self.shard))
+    }
+
+    /// See [`ShardDirectory::recover`].
+    pub fn recover(&self, alone: bool) -> Result<Recovered, StorageError> {
+        self.shard().recover(NodeId(self.identity.node), alone)
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    /// The shard's directory for temporary files.
+    pub fn temporary(&self) -> PathBuf {
+        match self.shard {
+            0 => self.root.join("tmp"),
+            _ => self.shard().path().join("tmp"),
+        }
+    }
+}
+
+/// Creates directories that only the node's user can access.
+pub(super) fn private() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder
+}
+
+/// Creates a private directory and its missing parents. Existing ones keep their permissions.
+fn create_private(path: &Path) -> Result<(), StorageError> {
+    let made = private().recursive(true).create(path);
+    made.map_err(|source| StorageError::io("make", path, source))
+}
+
+/// Locks an existing directory against all nodes, until the returned file is closed.
+pub(super) fn lock_existing(root: &Path) -> Result<File, StorageError> {
+    let first = shard_directory::path_in(root, 0);
+    match first.metadata() {
+        Err(source) => Err(StorageError::io("read", &first, source)),
+        Ok(_) => lock(root),
+    }
+}
+
+/// Explains the mistake of naming a file, typically a SQLite database, as the data directory.
+fn reject_file(root: &Path) -> Result<(), StorageError> {
+    const SQLITE_MAGIC: [u8; 16] = *b"SQLite format 3\0";
+    if !root.is_file() {
+        return Ok(());
+    }
+    let mut magic = [0; SQLITE_MAGIC.len()];
+    let read = File::open(root).and_then(|mut file| file.read_exact(&mut magic));
+    let why = match read.is_ok() && magic == SQLITE_MAGIC {
+        true => format!(
+            "it is a SQLite database file, but a node needs a data directory: name a new \
+             directory, then copy the file into the cluster with `ringlite restore ADDR DB {}`",
+            root.display()
+        ),
+        false => "it is a file, but a node needs a data directory".to_owned(),
+    };
+    let source = std::io::Error::new(ErrorKind::NotADirectory, why);
+    Err(StorageError::io("use", root, source))
+}
+
+/// The disk space that a node's logs use, and the space that is left.
+pub struct DiskUse {
+    /// The space allocated to the logs of all shards.
+    pub log_bytes: u64,
+    /// The free space on the file system that is available without privileges.
+    pub free_bytes: u64,
+}
+
+/// Measures the disk use of a data directory. Files that are removed meanwhile are not counted.
+pub fn disk_use(root: &Path) -> DiskUse {
+    const BLOCK_BYTES: u64 = 512;
+    let logs = (0..count_shards(root)).map(|shard| shard_directory::log_in(root, shard));
+    let files = logs.filter_map(|log| log.read_dir().ok()).flatten();
+    let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks() * BLOCK_BYTES));
+    let space = rustix::fs::statvfs(root).ok();
+    DiskUse {
+        log_bytes: sizes.sum(),
+        free_bytes: space.map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize)),
+    }
+}
+
+/// Whether a node uses the directory. Nothing is written.
+pub fn is_in_use(root: &Path) -> bool {
+    let Ok(file) = File::open(root.join("lock")) else {
+        return false;
+    };
+    let locked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared);
+    locked == Err(rustix::io::Errno::WOULDBLOCK)
+}
+
+fn lock(root: &Path) -> Result<File, StorageError> {
+    let path = root.join("lock");
+    let file = File::options()
+        .create(true)
+        .write(true)
+        .truncate(false)
+        .open(&path)
+        .map_err(|source| StorageError::io("open", &path, source))?;
+    let deadline = Instant::now() + LOCK_WAIT;
+    loop {
+        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return Ok(file),
+            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => {
+                std::thread::sleep(LOCK_POLL);
+            }
+            Err(rustix::io::Errno::WOULDBLOCK) => {
+                return Err(StorageError::Locked {
+                    path: root.to_owned(),
+                });
+            }
+            Err(error) => return Err(StorageError::io("lock", &path, error.into())),
+        }
+    }
+}
+
+/// Checks for direct IO now. Otherwise the executor would fail or panic much later, with a less
+/// helpful message.
+fn probe_direct_io(root: &Path) -> Result<(), StorageError> {
+    let path = root.join("probe");
+    let direct = i32::try_from(OFlags::DIRECT.bits()).unwrap_or(0);
+    let opened = File::options()
+        .create(true)
+        .write(true)
+        .truncate(true)
+        .custom_flags(direct)
+        .open(&path);
+    let removed = std::fs::remove_file(&path);
+    match opened {
+        Ok(_) => removed.map_err(|source| StorageError::io("remove", &path, source)),
+        Err(source) if source.raw_os_error() == Some(rustix::io::Errno::INVAL.raw_os_error()) => {
+            Err(StorageError::NoDirectIo {
+                path: root.to_owned(),
+                source,
+            })
+        }
+        // An earlier start has passed the probe.
+        Err(source) if is_disk_full(&source) && count_shards(root) > 0 => Ok(()),
+        Err(source) => Err(StorageError::io("write to", root, source)),
+    }
+}
+
+fn check_identity(root: &Path, identity: &Identity, owner: &Owner<'_>) -> Result<(), StorageError> {
+    let other = |found: String, wanted: String| StorageError::OtherNode {
+        path: root.to_owned(),
+        found,
+        wanted,
+    };
+    if let Some(node) = owner.node
+        && identity.node != node.0
+        && identity.node != 0
+    {
+        return Err(other(
+            format!("node {}", identity.node),
+            format!("node {}", node.0),
+        ));
+    }
+    if let Some(wanted) = owner.shards
+        && ![0, wanted].contains(&identity.shards)
+    {
+        return Err(StorageError::OtherShards {
+            path: root.to_owned(),
+            found: identity.shards,
+            wanted,
+        });
+    }
+    if owner.cluster.is_empty() {
+        return Ok(());
+    }
+    let list = |members: &mut dyn Iterator<Item = (u64, &str)>| {
+        let mut members: Vec<_> = members.map(|(id, at)| format!("{id}={at}")).collect();
+        members.sort();
+        members.join(",")
+    };
+    let found = list(&mut identity.members.iter().map(|m| (m.id, m.address.as_str())));
+    let wanted = list(&mut owner.cluster.iter().map(|m| (m.id.0, m.address.as_str())));
+    // A single-node cluster may change its address, since no other node knows the old one.
+    let alone = identity.members.len() == 1 && owner.cluster.len() == 1;
+    if identity.joins || (found != wanted && !alone) {
+        let found = if identity.joins {
+            "a node that joined a running cluster".to_owned()
+        } else {
+            format!("a cluster of {found}")
+        };
+        return Err(other(found, format!("a node of a cluster of {wanted}")));
+    }
+    Ok(())
+}
+
+/// Random bytes for an identity in `root`.
+pub(super) fn random<const N: usize>(root: &Path) -> Result<[u8; N], StorageError> {
+    let mut bytes = [0; N];
+    rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
+        .map_err(|error| StorageError::io("create an identity in", root, error.into()))?;
+    Ok(bytes)
+}
+
+/// Creates a new identity for a node that rejoins the cluster to which it has yielded its address.
+/// The data that it wrote meanwhile is moved to a separate data directory.
+fn set_aside_and_rejoin(
+    root: &Path,
+    gave_way: &Identity,
+    claim: &Claim,
+    owner: &Owner<'_>,
+) -> Result<Identity, StorageError> {
+    let joins = owner.cluster.is_empty() && owner.bootstrap_address.is_none();
+    if !joins && !claim.is_of_this_directory {
+        return Err(StorageError::GaveWay {
+            path: root.to_owned(),
+            member: claim.member.clone(),
+        });
+    }
+    let aside = root.join(format!("set-aside-{:016x}", gave_way.incarnation));
+    let failed = |source| StorageError::io("move aside the contents of", root, source);
+    create_private(&aside)?;
+    // If this is interrupted, the next start moves the remaining shards.
+    for shard in (0..gave_way.shards).map(|shard| shard_directory::path_in(root, shard)) {
+        if let Some(name) = shard.file_name().filter(|_| shard.exists()) {
+            std::fs::rename(&shard, aside.join(name)).map_err(failed)?;
+        }
+    }
+    let mut kept = gave_way.clone();
+    (kept.begun, kept.created, kept.gave_way) = (0, 0, None);
+    kept.save(&aside)?;
+    warn!(
+        "the data written while this node ran as a new cluster was moved to {}, which is a \
+         separate data directory",
+        aside.display()
+    );
+    let owner = Owner {
+        node: None,
+        cluster: &[],
+        bootstrap_address: None,
+        shards: None,
+    };
+    let mut identity = new_identity(root, &owner)?;
+    identity.gave_way = Some(claim.clone());
+    identity.save(root)?;
+    Ok(identity)
+}
+
+fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError> {
+    let incarnation = u64::from_le_bytes(random(root)?).max(1);
+    let joins = owner.cluster.is_empty() && owner.bootstrap_address.is_none();
+    let member = |id: NodeId, address: &str| KnownMember {
+        id: id.0,
+        address: address.to_owned(),
+        incarnation: 0,
+    };
+    let node = owner.node.unwrap_or(NodeId(u64::from(!joins)));
+    let members = match owner.bootstrap_address {
+        Some(address) if owner.cluster.is_empty() => vec![member(node, address)],
+        _ => {
+            let members = owner.cluster.iter();
+            members.map(|at| member(at.id, &at.address)).collect()
+        }
+    };
+    let mut identity = Identity::new(node, incarnation, members);
+    identity.joins = joins;
+    identity.created = super::age::wall_clock();
+    identity.created_uptime = Some(super::age::Uptime::now());
+    if owner.bootstrap_address.is_some() && owner.cluster.is_empty() {
+        identity.begun = identity.created;
+    }
+    identity.shards = owner.shards.unwrap_or(u32::from(!joins));
+    Ok(identity)
+}

@@ -1,0 +1,516 @@
+//! Forced recovery (`ringlite recover`): makes a node the only member of its cluster, with the data
+//! that it has.
+//!
+//! The log is truncated after its last readable record. A segment of a new epoch follows, which
+//! invalidates anything after a corrupt record. It begins with a configuration whose only member is
+//! this node. Every file that is changed or invalidated is copied first.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ringlite_raft::{
+    Configuration, Entry, EntryId, EntryKind, Fault, LogIndex, Member, MemberRole, NodeId,
+    RecordPlace, Term, encode_record, record_bytes,
+};
+use ringlite_replica::{
+    DatabaseFile, DatabaseId, ShardPlace, member,
+    payload::{self, DatabaseAct, Section, encode_act},
+};
+
+use super::hard_state::{self, HardStateRecord};
+use super::identity::{self, Identity};
+use super::manifest;
+use super::recovery::Recovered;
+use super::shard_directory::{self, ShardDirectory};
+use super::{StorageError, directory, predecessors, segment};
+use ringlite_runtime::database_mark;
+
+/// The planned recovery of one shard. Nothing is changed before [`ForcedRecovery::apply_all`],
+/// and the directory stays locked until then.
+pub struct ForcedRecovery {
+    directory: ShardDirectory,
+    identity: Identity,
+    recovered: Recovered,
+    /// The members according to the log.
+    configuration: Configuration,
+    /// Dropped databases that replaying the remaining log would bring back.
+    ended: Vec<DatabaseId>,
+    /// Databases that have no file, and that the remaining log does not drop.
+    missing: Vec<DatabaseFile>,
+    /// Both copies of the hard state were corrupt.
+    votes_lost: bool,
+    /// The lock is held while this file is open.
+    _lock: Arc<File>,
+}
+
+/// The result of recovering one shard.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The directory with the copies of the original files.
+    pub kept: PathBuf,
+    /// The node's id.
+    pub node: NodeId,
+    /// The last entry that was kept.
+    pub last: LogIndex,
+}
+
+impl ForcedRecovery {
+    /// Examines the directory, and returns a plan for each shard.
+    ///
+    /// # Errors
+    /// A node uses the directory. Or both copies of a manifest are corrupt or a log is unusable, so
+    /// that its state cannot be determined.
+    pub fn plan(root: &Path) -> Result<Vec<Self>, StorageError> {
+        let lock = Arc::new(directory::lock_existing(root)?);
+        super::version_check::reject_newer(root, shard_directory::count_shards(root))?;
+        let identity = match Identity::load(root) {
+            Err(StorageError::IdentityLost { .. }) if shard_directory::has_hard_state(root) => {
+                Some(Self::reconstruct_identity(root, &lock)?)
+            }
+            Err(StorageError::IdentityLost { .. }) => None,
+            known => known?.filter(|identity| identity.cluster.is_some()),
+        };
+        let identity = identity.ok_or_else(|| StorageError::Identity {
+            path: root.join("identity"),
+            what: "its cluster has never formed, so it holds no data".to_owned(),
+        })?;
+        (0..identity.shards)
+            .map(|number| Self::plan_shard(root, &identity, number, Arc::clone(&lock)))
+            .collect()
+    }
+
+    /// Reconstructs a lost identity from the other files. Its remaining fields do not matter to a
+    /// single node.
+    fn reconstruct_identity(root: &Path, lock: &Arc<File>) -> Result<Identity, StorageError> {
+        let (stamp, _) = manifest::load(&shard_directory::path_in(root, 0))?;
+        let mut identity = Identity::new(NodeId(0), stamp.incarnation, Vec::new());
+        identity.cluster = Some(stamp.cluster);
+        identity.shards = shard_directory::count_shards(root);
+        identity.is_reconstructed = true;
+        let first = Self::plan_shard(root, &identity, 0, Arc::clone(lock))?;
+        let own = first.own_member();
+        // A node that was always alone has voted for itself. If the vote is for another node, its
+        // id is safe to take, since that node will be in another cluster.
+        let vote = first.recovered.hard_state.vote;
+        let id = own.as_ref().map(|member| member.id).or(vote);
+        identity.node = id.map_or(1, |id| id.0);
+        identity.members.push(identity::KnownMember {
+            id: identity.node,
+            address: own.map_or_else(String::new, |member| member.address),
+            incarnation: identity.incarnation,
+        });
+        Ok(identity)
+    }
+
+    fn plan_shard(
+        root: &Path,
+        identity: &Identity,
+        number: u32,
+        lock: Arc<File>,
+    ) -> Result<Self, StorageError> {
+        let owner = identity.owner_of_files(number);
+        let directory = ShardDirectory::new(root, owner);
+        let newest = hard_state::copies(&directory.path()).into_iter().flatten();
+        let newest = newest.max_by_key(|copy| copy.sequence);
+        let hard_state = newest.unwrap_or(HardStateRecord {
+            cluster: owner.cluster,
+            incarnation: owner.incarnation,
+            ..HardStateRecord::default()
+        });
+        let recovered = directory.read(hard_state)?;
+        Ok(Self {
+            ended: lost_drops(&recovered)?,
+            missing: missing_files(&directory, &recovered)?,
+            directory,
+            identity: identity.clone(),
+            configuration: recovered.configuration()?,
+            recovered,
+            votes_lost: newest.is_none(),
+            _lock: lock,
+        })
+    }
+
+    /// This node's entry in the configuration. That of an initial member may lack its incarnation,
+    /// and is then not found.
+    fn own_member(&self) -> Option<member::Member> {
+        let members = self.configuration.members().iter();
+        let mut members = members.filter_map(member::Member::of);
+        members.find(|member| member.incarnation == self.identity.incarnation)
+    }
+
+    /// The shard of this plan.
+    pub fn place(&self) -> ShardPlace {
+        ShardPlace {
+            number: self.directory.owner().shard,
+            count: self.identity.shards,
+        }
+    }
+
+    /// The node's id, and the ids of the members that will be removed.
+    pub fn members(&self) -> (u64, Vec<u64>) {
+        let node = self.identity.node;
+        let configured = self.identity.members.iter().map(|member| member.id);
+        let known = self
+            .configuration
+            .members()
+            .iter()
+            .map(|member| member.id.0);
+        let others: BTreeSet<u64> = configured.chain(known).filter(|id| *id != node).collect();
+        (node, others.into_iter().collect())
+    }
+
+    /// Whether a membership change was lost with the end of the log, so that there may be more
+    /// members.
+    pub fn lacks_members(&self) -> bool {
+        self.recovered.log().lacks_members()
+    }
+
+    /// The corruption in the log, if any.
+    pub fn fault(&self) -> Option<Fault> {
+        self.recovered.log().fault
+    }
+
+    /// The last entry that is kept.
+    pub fn last(&self) -> LogIndex {
+        self.recovered.log().last
+    }
+
+    /// The last entry that this node may have acknowledged, if its log ends before that.
+    pub fn owed(&self) -> Option<EntryId> {
+        let hard_state = &self.recovered.hard_state;
+        let fault = self.fault().map(|fault| fault.debt(hard_state.term));
+        let owed = fault.max(hard_state.debt);
+        owed.filter(|owed| *owed > self.recovered.end())
+    }
+
+    /// Whether both copies of the hard state were corrupt. The node's vote is then unknown, but no
+    /// longer matters.
+    pub fn votes_lost(&self) -> bool {
+        self.votes_lost
+    }
+
+    /// Whether the identity was corrupt or missing.
+    pub fn identity_lost(&self) -> bool {
+        self.identity.is_reconstructed
+    }
+
+    /// The databases whose files may hold parts of lost entries.
+    pub fn torn_databases(&self) -> Vec<&str> {
+        let databases = self.recovered.manifest.databases.iter();
+        let torn = databases
+            .filter(|database| database.target > self.last() && database.target > database.applied);
+        let torn = torn.filter(|database| self.missing.iter().all(|at| at.id != database.id));
+        torn.map(|database| database.name.as_str()).collect()
+    }
+
+    /// The databases that will be dropped because they have no file, and where each file belongs.
+    pub fn missing_databases(&self) -> impl Iterator<Item = (&str, PathBuf)> {
+        let names = self.missing.iter().map(|database| database.name.as_str());
+        names.map(|name| (name, self.directory.databases().join(name)))
+    }
+
+    /// Whether the node would start and become leader without recovery.
+    pub fn is_unnecessary(&self) -> bool {
+        let (_, others) = self.members();
+        let is_lost = self.votes_lost || self.identity_lost();
+        let is_sound = !is_lost && self.recovered.reject_corruption().is_ok();
+        let may_start = !self.identity.is_half_forced && self.identity.gave_way.is_none();
+        others.is_empty() && is_sound && may_start && self.missing.is_empty()
+    }
+
+    /// Recovers all shards, and then records in the identity that the node is a new cluster. `done`
+    /// is called as soon as each shard is finished.
+    ///
+    /// After an interruption the node does not start, since only a part of its Raft promises would
+    /// be left. The recovery can then be run again.
+    ///
+    /// # Errors
+    /// A file cannot be copied or written.
+    pub fn apply_all(
+        shards: Vec<Self>,
+        mut done: impl FnMut(ShardPlace, &Outcome),
+    ) -> Result<(), StorageError> {
+        let Some(first) = shards.first() else {
+            return Ok(());
+        };
+        let (root, mut identity) = (first.directory.data().to_owned(), first.identity.clone());
+        let kept = Self::keep_copies_of_all(&shards)?;
+        identity.is_half_forced = true;
+        identity.save(&root)?;
+        for (shard, kept) in shards.into_iter().zip(kept) {
+            done(shard.place(), &shard.apply(kept)?);
+        }
+        predecessors::add(&root, identity.cluster.unwrap_or(0) as u64)?;
+        identity.secede(u128::from_le_bytes(directory::random(&root)?).max(1));
+        identity.is_half_forced = false;
+        identity.save(&root)
+    }
+
+    fn apply(mut self, kept: PathBuf) -> Result<Outcome, StorageError> {
+        let term = self.save_hard_state()?;
+        // First, because the new segment reuses the indexes of lost entries.
+        let writes = self.recovered.manifest.writes.truncated(self.last());
+        if writes != self.recovered.manifest.writes {
+            self.recovered.manifest.writes = writes;
+            self.save_manifest()?;
+        }
+        let segment = self.write_segment(term)?;
+        if self.recovered.lacks_base() {
+            self.recovered.manifest.log.segment = segment;
+            self.save_manifest()?;
+        }
+        Ok(Outcome {
+            kept,
+            node: NodeId(self.identity.node),
+            last: self.last(),
+        })
+    }
+
+    fn save_manifest(&mut self) -> Result<(), StorageError> {
+        let Recovered {
+            stamp, manifest, ..
+        } = &mut self.recovered;
+        stamp.sequence += 1;
+        manifest::replace(&self.directory.path(), stamp, manifest)
+    }
+
+    /// Saves a term in which no node has voted, and clears the debt.
+    fn save_hard_state(&self) -> Result<Term, StorageError> {
+        let mut record = self.recovered.hard_state;
+        let seen = self.owed().map_or(Term(0), |owed| owed.term);
+        record.sequence += 1;
+        record.term = record.term.max(self.recovered.end().term).max(seen).next();
+        record.vote = None;
+        record.debt = None;
+        hard_state::save(&self.directory.path(), &record)?;
+        Ok(record.term)
+    }
+
+    /// Writes a fresh segment that continues the log with:
+    ///
+    /// 1. A replacement for the base's record, if that is corrupt.
+    /// 2. The new configuration.
+    /// 3. An empty entry, so that the next data entry cannot complete a large transaction whose end
+    ///    is lost.
+    /// 4. A drop of each database whose drop or file is lost.
+    /// 5. Empty entries up to the highest index that a database file may hold or a record header
+    ///    reports as committed. No later entry then gets an index that appears to be applied or
+    ///    committed already.
+    fn write_segment(&self, term: Term) -> Result<u64, StorageError> {
+        let log = self.directory.log();
+        let base = self.recovered.log().base;
+        let last = self.last();
+        let targets = self
+            .recovered
+            .manifest
+            .databases
+            .iter()
+            .map(|database| database.target);
+        let ends_from = last.next().next().next();
+        let own = LogIndex(ends_from.prev().0 + (self.ended.len() + self.missing.len()) as u64);
+        let end = targets.max().unwrap_or_default().max(own);
+        // The next recovery treats all entries up to this index as committed, so later entries must
+        // have higher indexes.
+        let end = end.max(self.recovered.log().named_commit);
+        let first = if self.recovered.lacks_base() {
+            base.index
+        } else {
+            last.next()
+        };
+        let number = segment::numbers_in(&log)?.into_iter().max().unwrap_or(0);
+        let mut place = RecordPlace {
+            identity: self.directory.owner(),
+            segment: number.max(self.recovered.newest_segment()) + 1,
+            epoch: self.recovered.newest_epoch() + 1,
+            epoch_first: first,
+            epoch_previous_term: if first > last {
+                self.recovered.end().term
+            } else {
+                Term(0)
+            },
+            previous_header_crc: 0,
+            durable_upto: first.prev(),
+            commit: self.recovered.log().commit.min(first.prev()),
+        };
+        let mut bytes = Vec::new();
+        let mut ended = (self.ended.iter()).chain(self.missing.iter().map(|at| &at.id));
+        for index in first.0..=end.0 {
+            let mut entry = Entry {
+                term: if index <= last.0 { base.term } else { term },
+                index: LogIndex(index),
+                kind: EntryKind::Noop,
+                payload: Bytes::new(),
+            };
+            if entry.index == last.next() {
+                entry.kind = EntryKind::Configuration;
+                entry.payload = self.sole_member().encode();
+            } else if entry.index >= ends_from
+                && let Some(&database) = ended.next()
+            {
+                entry.kind = EntryKind::Data;
+                entry.payload = encode_act(&DatabaseAct::Drop { database });
+            }
+            let start = bytes.len();
+            bytes.resize(start + record_bytes(entry.payload.len()), 0);
+            place.previous_header_crc = encode_record(&place, &entry, &mut bytes[start..]);
+        }
+        segment::create(&log, place.segment, &bytes)?;
+        Ok(place.segment)
+    }
+
+    /// The configuration with this node as the only member.
+    fn sole_member(&self) -> Configuration {
+        let id = NodeId(self.identity.node);
+        let mut described = self.own_member().unwrap_or_else(|| {
+            let mut founders = self.identity.members.iter();
+            let founder = founders.find(|member| member.id == id.0);
+            member::Member {
+                id,
+                role: MemberRole::Voter,
+                address: founder.map_or_else(String::new, |member| member.address.clone()),
+                incarnation: self.identity.incarnation,
+                failure_domain: 0,
+                databases_max: 0,
+                weight: 0,
+                assigned: None,
+            }
+        });
+        described.set_read_replica(false);
+        let member = Member {
+            id,
+            role: MemberRole::Voter,
+            context: described.context(),
+        };
+        // Keep the format level, which the log may already use, and the cluster's settings.
+        match self.configuration.with_members(vec![member]) {
+            Ok(configuration) => configuration,
+            Err(error) => unreachable!("a single voter is a valid configuration: {error}"),
+        }
+    }
+
+    /// Copies the files of each shard to a separate directory. After a failure all copies are
+    /// removed, because the disk may be full.
+    fn keep_copies_of_all(shards: &[Self]) -> Result<Vec<PathBuf>, StorageError> {
+        let mut all_kept = Vec::new();
+        let copied = shards.iter().try_for_each(|shard| {
+            let kept = shard.create_directory_for_copies()?;
+            all_kept.push(kept.clone());
+            shard.keep_copies(&kept)
+        });
+        if copied.is_err() {
+            for kept in &all_kept {
+                // A leftover copy does no harm.
+                let _ = std::fs::remove_dir_all(kept);
+            }
+        }
+        copied.map(|()| all_kept)
+    }
+
+    fn create_directory_for_copies(&self) -> Result<PathBuf, StorageError> {
+        let root = self.directory.data();
+        let name = |number: u32| root.join(format!("before-recover-{number}"));
+        let path = (1..)
+            .map(name)
+            .find(|path| !path.exists())
+            .unwrap_or_else(|| name(0));
+        match directory::private().create(&path) {
+            Ok(()) => Ok(path),
+            Err(source) => Err(StorageError::io("make", &path, source)),
+        }
+    }
+
+    /// Copies every file that the recovery changes or invalidates.
+    fn keep_copies(&self, kept: &Path) -> Result<(), StorageError> {
+        let root = self.directory.data();
+        let mut files = vec![root.join("identity"), self.directory.hard_state()];
+        files.extend(self.directory.manifests());
+        if self.fault().is_some() {
+            let all = self.recovered.lacks_base();
+            let last = self.recovered.log().records.last();
+            let last = last.map_or(0, |record| record.segment);
+            let numbers = segment::numbers_in(&self.directory.log())?;
+            // The part of the log that is kept may end long before the corruption.
+            let void = numbers.into_iter().filter(|number| all || *number >= last);
+            files.extend(void.map(|number| self.directory.segment(number)));
+        }
+        let failed = |path: &Path, source| StorageError::io("keep a copy in", path, source);
+        for file in files.iter().filter(|file| file.exists()) {
+            let copy = kept.join(file.file_name().unwrap_or_default());
+            let copied = std::fs::copy(file, &copy).and_then(|_| File::open(&copy)?.sync_all());
+            copied.map_err(|source| failed(&copy, source))?;
+        }
+        for directory in [kept, root] {
+            let synced = File::open(directory).and_then(|directory| directory.sync_all());
+            synced.map_err(|source| failed(kept, source))?;
+        }
+        Ok(())
+    }
+}
+
+/// The databases of the manifest that a leader would stop for: their file is missing, or is that of
+/// a later database of the same name, and no remaining entry drops or replaces them.
+fn missing_files(
+    directory: &ShardDirectory,
+    recovered: &Recovered,
+) -> Result<Vec<DatabaseFile>, StorageError> {
+    let mut missing = Vec::new();
+    for database in &recovered.manifest.databases {
+        let path = directory.databases().join(&database.name);
+        let failed = |source| StorageError::io("examine", &path, source);
+        if !path.try_exists().map_err(failed)?
+            || database_mark::belongs_to_another(&path, database.id.0.0).map_err(failed)?
+        {
+            missing.push(database.clone());
+        }
+    }
+    for record in &recovered.log().records {
+        if record.kind == EntryKind::Data && !missing.is_empty() {
+            let ended = payload::ended_databases(&recovered.entry(record)?.payload);
+            let ended = ended.unwrap_or_default();
+            missing.retain(|database| !ended.contains(&database.id));
+        }
+    }
+    Ok(missing)
+}
+
+/// The databases that the remaining log creates but does not drop, although this node has applied
+/// their drop. A manifest lists all databases that existed when it was saved, which was after every
+/// entry that it reports as applied.
+fn lost_drops(recovered: &Recovered) -> Result<Vec<DatabaseId>, StorageError> {
+    let databases = &recovered.manifest.databases;
+    let applied = databases.iter().map(|database| database.applied).max();
+    // A manifest without databases has that index in another field.
+    let applied = applied.unwrap_or(recovered.manifest.owed);
+    let mut made = BTreeSet::new();
+    for record in &recovered.log().records {
+        if record.kind != EntryKind::Data || record.index > applied {
+            continue;
+        }
+        // A payload that cannot be decoded is skipped: the next start rejects it, and reports why.
+        let payload = recovered.entry(record)?.payload;
+        for section in payload::decode(&payload).unwrap_or_default() {
+            match section {
+                Section::Act(DatabaseAct::Create { .. }) => {
+                    made.insert(DatabaseId(record.index));
+                }
+                Section::Act(DatabaseAct::FinishRestore { replaces, .. }) => {
+                    made.insert(DatabaseId(record.index));
+                    if let Some(database) = replaces {
+                        made.remove(&database);
+                    }
+                }
+                Section::Act(DatabaseAct::Drop { database }) => {
+                    made.remove(&database);
+                }
+                _ => {}
+            }
+        }
+    }
+    for database in databases {
+        made.remove(&database.id);
+    }
+    Ok(made.into_iter().collect())
+}

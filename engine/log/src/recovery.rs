@@ -1,0 +1,483 @@
+//! Crash recovery: reads the hard state, the manifest and the memory-mapped log segments.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::collections::{BTreeSet, VecDeque};
+use std::fs::File;
+use std::path::Path;
+
+use memmap2::Mmap;
+use ringlite_raft::{
+    Configuration, DurableMark, Entry, EntryId, EntryKind, LogIndex, RECORD_HEADER_BYTES,
+    RecordHeader, RecordPosition, RecoveredLog, RestoredLog, SegmentScan, decode_header,
+    hides_record, record_bytes,
+};
+use ringlite_replica::{DatabaseFile, DatabaseId, payload};
+
+use super::StorageError;
+use super::hard_state::{self, HardStateRecord};
+use super::level_tracker::LevelTracker;
+use super::log::StoredRecord;
+use super::manifest::{Manifest, Stamp};
+use super::reserved_space::ReservedSpace;
+use super::segment;
+use super::shard_directory::ShardDirectory;
+
+struct MappedSegment {
+    number: u64,
+    /// `None` for an empty file, which cannot be mapped.
+    bytes: Option<Mmap>,
+    /// Whether it may have payloads that could be mistaken for records.
+    hides_records: bool,
+    /// The end of its records, if nothing after them indicates corruption.
+    intact_end: Option<u64>,
+}
+
+impl MappedSegment {
+    /// Releases the mapped pages to the page cache. Otherwise a log with a large transaction would
+    /// count as gigabytes of this process's memory.
+    fn release_pages(&self) {
+        if let Some(bytes) = &self.bytes {
+            // SAFETY: this is a shared file mapping, so its contents are the same afterwards.
+            drop(unsafe { bytes.unchecked_advise(memmap2::UncheckedAdvice::DontNeed) });
+        }
+    }
+}
+
+/// The state that crash recovery has found in a shard's directory.
+pub struct Recovered {
+    /// Raft's term and vote, and the node's debt.
+    pub hard_state: HardStateRecord,
+    /// Where the log begins, and what the databases' files hold.
+    pub manifest: Manifest,
+    /// The manifest's owner and sequence number.
+    pub stamp: Stamp,
+    log: RecoveredLog,
+    segments: Vec<MappedSegment>,
+    /// The position in `segments` of the one that was read last.
+    read_last: Cell<usize>,
+    /// Segments that are not part of the log.
+    unused: Vec<u64>,
+    directory: ShardDirectory,
+}
+
+impl Recovered {
+    pub(super) fn read(
+        directory: &ShardDirectory,
+        hard_state: HardStateRecord,
+        stamp: Stamp,
+        manifest: Manifest,
+    ) -> Result<Self, StorageError> {
+        let log_directory = directory.log();
+        let failed = |source| StorageError::Log {
+            path: log_directory.clone(),
+            source: Box::new(source),
+        };
+        let mut segments = Vec::new();
+        let mut scans = Vec::new();
+        let numbers = segment::numbers_in(&log_directory)?;
+        let (obsolete, numbers): (Vec<u64>, Vec<u64>) = numbers
+            .into_iter()
+            .partition(|number| *number < manifest.log.segment);
+        for number in numbers {
+            let mut mapped = map(&log_directory, number)?;
+            let bytes = mapped.bytes.as_deref().unwrap_or_default();
+            let scan = ringlite_raft::scan_segment(bytes, number, &directory.owner());
+            let scan = scan.map_err(failed)?;
+            mapped.hides_records = hides_records(bytes, &scan);
+            let (end, damage) = scan.end();
+            mapped.intact_end = damage.is_none().then_some(end);
+            scans.push(scan);
+            mapped.release_pages();
+            segments.push(mapped);
+        }
+        let mark = DurableMark {
+            index: hard_state.durable_mark,
+            epoch: hard_state.log_epoch,
+        };
+        let mut log = ringlite_raft::recover(scans, mark, manifest.log.base).map_err(failed)?;
+        // Entries up to a database's target were committed, and were durable in this log unless
+        // they came with a snapshot.
+        let own = |database: &&DatabaseFile| database.target > manifest.owed;
+        for database in manifest.databases.iter().filter(own) {
+            log.commit = log.commit.max(database.target.min(log.last));
+        }
+        if let Some(cut) = &log.cut {
+            info!("truncated the incomplete end of the log: {cut}");
+        }
+        // Unused are the compacted segments, and those that an earlier run prepared but never wrote
+        // to. Each run prepares its own, so they would otherwise accumulate.
+        let unused = segments
+            .extract_if(.., |segment| segment.number > log.highest_segment)
+            .map(|segment| segment.number);
+        let unused = obsolete.into_iter().chain(unused).collect();
+        Ok(Self {
+            hard_state,
+            manifest,
+            stamp,
+            log,
+            segments,
+            read_last: Cell::new(0),
+            unused,
+            directory: directory.clone(),
+        })
+    }
+
+    /// Removes the files that are not part of the log.
+    pub(super) fn remove_unused(&mut self) -> Result<(), StorageError> {
+        let directory = self.directory.log();
+        let reserved = ReservedSpace::in_shard(&self.directory.path());
+        let mut paths = segment::unfinished_in(&directory)?;
+        paths.extend((self.unused.drain(..)).map(|number| segment::path_in(&directory, number)));
+        for path in paths {
+            let removed = reserved.keep_or_remove(&path);
+            removed.map_err(|source| StorageError::io("remove", &path, source))?;
+        }
+        Ok(())
+    }
+
+    /// Frees the space after the records of each segment, which no later start appends to.
+    pub(super) fn trim_segments(&self) -> Result<(), StorageError> {
+        if self.log.fault.is_some() {
+            return Ok(());
+        }
+        for segment in &self.segments {
+            let Some(end) = segment.intact_end else {
+                continue;
+            };
+            let path = self.directory.segment(segment.number);
+            let file = File::options().write(true).open(&path);
+            let trimmed = file.and_then(|file| file.set_len(end).and_then(|()| file.sync_all()));
+            trimmed.map_err(|source| StorageError::io("truncate", &path, source))?;
+        }
+        Ok(())
+    }
+
+    /// The database whose target is furthest beyond the end of the log, and that target.
+    pub(super) fn ahead_of_log(&self) -> Option<(&str, LogIndex)> {
+        let databases = self.manifest.databases.iter();
+        // This node has never acknowledged the entries that came with a snapshot.
+        let held = self.log.last.max(self.manifest.owed);
+        let ahead = databases.filter(|database| database.target > held);
+        ahead
+            .map(|database| (database.name.as_str(), database.target))
+            .max_by_key(|(_, target)| *target)
+    }
+
+    /// Rejects a log that has lost durable entries, for a node with no other member to repair it
+    /// from.
+    pub(super) fn reject_corruption(&self) -> Result<(), StorageError> {
+        let data = self.directory.data();
+        if let Some(fault) = self.log.fault {
+            return Err(StorageError::LogCorrupt {
+                path: self.directory.segment(fault.segment),
+                last: self.log.last,
+                fault: Box::new(fault),
+                data: data.to_owned(),
+            });
+        }
+        if let Some((database, target)) = self.ahead_of_log() {
+            return Err(StorageError::LogShort {
+                path: self.directory.log(),
+                last: self.log.last,
+                database: database.to_owned(),
+                target,
+                data: data.to_owned(),
+            });
+        }
+        match self.hard_state.debt {
+            Some(debt) if self.end() < debt => Err(StorageError::DebtAlone {
+                path: self.directory.log(),
+                last: self.log.last,
+                debt,
+                data: data.to_owned(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Durably records as debt the entries that the node may have acknowledged and lost. This must
+    /// precede any write to the log.
+    pub(super) fn record_debt(&mut self) -> Result<(), StorageError> {
+        if let Some(debt) = self.new_debt()
+            && !mutation!(DebtForgotten)
+        {
+            self.hard_state.sequence += 1;
+            self.hard_state.debt = Some(debt);
+            hard_state::save(&self.directory.path(), &self.hard_state)?;
+        }
+        Ok(())
+    }
+
+    /// The last entry that the node may have acknowledged beyond the end of its log, unless the
+    /// hard state already covers it.
+    fn new_debt(&self) -> Option<EntryId> {
+        let fault = self.log.fault.map(|fault| {
+            warn!(
+                "the log in {} is corrupt: {fault}; it is kept up to {} and will be repaired from \
+                 the leader; until then this node does not campaign, or vote for a node whose log \
+                 ends before its own did",
+                self.directory.log().display(),
+                self.log.last
+            );
+            fault.debt(self.hard_state.term)
+        });
+        // The debt from corruption covers a database's target if it reaches that index. An older
+        // debt always does: entries that became durable here while it was owed are below it.
+        let owed = self.hard_state.debt;
+        let is_covered = |target| owed.is_some() || fault.is_some_and(|debt| debt.index >= target);
+        let short = self.ahead_of_log();
+        let short = short.filter(|(_, target)| !is_covered(*target));
+        let short = short.map(|(database, target)| {
+            warn!(
+                "the log in {} ends at {}, but the file of database {database:?} may hold commits \
+                 up to {target}: the rest will be fetched from the leader",
+                self.directory.log().display(),
+                self.log.last
+            );
+            EntryId {
+                term: self.hard_state.term,
+                index: target,
+            }
+        });
+        let debt = fault.max(short)?;
+        // The durable mark, which is the evidence of a lost epoch, may have fallen below the debt.
+        let index = owed.map_or(debt.index, |owed| owed.index.max(debt.index));
+        let debt = EntryId { index, ..debt };
+        (Some(debt) > owed).then_some(debt)
+    }
+
+    /// The last entry of the log.
+    pub(super) fn end(&self) -> EntryId {
+        let last = self.log.records.last();
+        EntryId {
+            term: last.map_or(self.log.base.term, |record| record.term),
+            index: self.log.last,
+        }
+    }
+
+    /// The newest known configuration: the last one in the recovered log, or else that of its base.
+    pub(super) fn configuration(&self) -> Result<Configuration, StorageError> {
+        let records = self.log.records.iter().rev();
+        let mut records = records.filter(|record| record.kind == EntryKind::Configuration);
+        let known = match records.next() {
+            Some(record) => Configuration::decode(self.entry(record)?.payload).ok(),
+            None => None,
+        };
+        Ok(known.unwrap_or_else(|| self.manifest.configuration.clone()))
+    }
+
+    /// The log that recovery has built from the segments.
+    pub fn log(&self) -> &RecoveredLog {
+        &self.log
+    }
+
+    /// Whether the record of the base has to be replaced.
+    pub fn lacks_base(&self) -> bool {
+        self.log.lacks_base() && self.log.base.index > LogIndex::ZERO
+    }
+
+    /// The log in the form from which Raft restarts.
+    pub fn restored_log(&self) -> Result<RestoredLog, StorageError> {
+        let uncommitted = self
+            .log
+            .records
+            .iter()
+            .filter(|record| record.index > self.log.commit);
+        let configurations = self
+            .log
+            .records
+            .iter()
+            .filter(|record| record.kind == EntryKind::Configuration);
+        Ok(RestoredLog {
+            base: self.log.base,
+            configuration: self.manifest.configuration.clone(),
+            configurations: configurations
+                .map(|record| self.entry(record))
+                .collect::<Result<_, _>>()?,
+            runs: self.log.runs.clone(),
+            last: self.log.last,
+            commit: self.log.commit,
+            tail: uncommitted
+                .map(|record| self.entry(record))
+                .collect::<Result<_, _>>()?,
+            debt: self.hard_state.debt,
+        })
+    }
+
+    /// Calls `each` for every entry after the base that is known to be committed.
+    pub fn for_each_committed(&self, mut each: impl FnMut(Entry)) -> Result<(), StorageError> {
+        for record in &self.log.records {
+            if record.index <= self.log.commit {
+                each(self.entry(record)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// The databases that the committed entries drop or replace.
+    pub fn ended_databases(&self) -> Result<BTreeSet<DatabaseId>, StorageError> {
+        let mut ended = BTreeSet::new();
+        let records = self.log.records.iter();
+        for record in records.filter(|record| record.index <= self.log.commit) {
+            if record.kind == EntryKind::Data {
+                // A payload that cannot be decoded is rejected later, when it is applied.
+                let payload = self.payload(record)?;
+                ended.extend(payload::ended_databases(&payload).unwrap_or_default());
+            }
+        }
+        Ok(ended)
+    }
+
+    /// The entry of a record.
+    pub(super) fn entry(&self, record: &RecordPosition) -> Result<Entry, StorageError> {
+        Ok(Entry {
+            term: record.term,
+            index: record.index,
+            kind: record.kind,
+            payload: self.payload(record)?.into_owned().into(),
+        })
+    }
+
+    /// The entry's payload, decompressed if necessary. The scan has verified the stored bytes.
+    fn payload(&self, record: &RecordPosition) -> Result<Cow<'_, [u8]>, StorageError> {
+        let start = record.offset as usize;
+        let end = start + RECORD_HEADER_BYTES + record.payload_bytes as usize;
+        let failed = |source| {
+            StorageError::io(
+                "read again",
+                &self.directory.segment(record.segment),
+                source,
+            )
+        };
+        let place = self
+            .segments
+            .partition_point(|at| at.number < record.segment);
+        let before = self.read_last.replace(place);
+        if let Some(before) = self.segments.get(before).filter(|_| before != place) {
+            before.release_pages();
+        }
+        let bytes = self
+            .segments
+            .get(place)
+            .filter(|segment| segment.number == record.segment)
+            .and_then(|segment| segment.bytes.as_deref())
+            .and_then(|bytes| bytes.get(start..end))
+            .ok_or_else(|| failed(std::io::ErrorKind::UnexpectedEof.into()))?;
+        decode_header(bytes)
+            .and_then(|header| header.entry_payload(&bytes[RECORD_HEADER_BYTES..]))
+            .map_err(|error| failed(std::io::Error::new(std::io::ErrorKind::InvalidData, error)))
+    }
+
+    /// The location of each record after the base.
+    pub(super) fn places(&self) -> VecDeque<StoredRecord> {
+        let records = self.log.records.iter();
+        let place = |record: &RecordPosition| {
+            StoredRecord::new(
+                record.segment,
+                record.offset,
+                record.term,
+                record.payload_bytes,
+                record.entry_bytes,
+            )
+        };
+        records.map(place).collect()
+    }
+
+    /// The numbers of the log's segments, ascending.
+    pub(super) fn segments(&self) -> VecDeque<u64> {
+        self.segments.iter().map(|segment| segment.number).collect()
+    }
+
+    /// The segments that must not be reused.
+    pub(super) fn unreusable_segments(&self) -> BTreeSet<u64> {
+        let unreusable = self.segments.iter().filter(|segment| segment.hides_records);
+        unreusable.map(|segment| segment.number).collect()
+    }
+
+    pub(super) fn last(&self) -> LogIndex {
+        self.log.last
+    }
+
+    /// Whether an incomplete write at the end of the log was truncated.
+    pub fn is_torn(&self) -> bool {
+        self.log.cut.is_some()
+    }
+
+    /// The highest epoch that was ever used; the next one must be higher. The durable mark keeps
+    /// this epoch until the next one has a durable record, even if its records are lost, because
+    /// another restart must detect that loss again.
+    pub fn newest_epoch(&self) -> u64 {
+        self.log.epoch.max(self.hard_state.log_epoch)
+    }
+
+    /// The newest segment that was written to. Segments with higher numbers have been removed.
+    pub fn newest_segment(&self) -> u64 {
+        self.log.highest_segment.max(self.manifest.log.segment)
+    }
+}
+
+/// Whether a segment has a payload that could be mistaken for records. For a corrupt segment that
+/// is unknown, so it is assumed.
+fn hides_records(bytes: &[u8], scan: &SegmentScan) -> bool {
+    let (_, damage) = scan.end();
+    let hides = |(offset, header): &(u64, RecordHeader)| {
+        let record = &bytes[*offset as usize..];
+        hides_record(&record[..record_bytes(header.payload_bytes as usize)])
+    };
+    damage.is_some() || scan.records().iter().any(hides)
+}
+
+impl LevelTracker {
+    /// Creates a tracker for a recovered log.
+    ///
+    /// # Errors
+    /// One of its configurations cannot be read.
+    pub fn recover(recovered: &Recovered) -> Result<Self, StorageError> {
+        let mut tracker = Self::new(&recovered.manifest.configuration);
+        let log = recovered.log();
+        for record in &log.records {
+            if record.kind == EntryKind::Configuration {
+                tracker.append(&recovered.entry(record)?, log.commit);
+            }
+        }
+        Ok(tracker)
+    }
+}
+
+fn map(directory: &Path, number: u64) -> Result<MappedSegment, StorageError> {
+    let path = segment::path_in(directory, number);
+    let open = || -> std::io::Result<Option<Mmap>> {
+        let file = File::open(&path)?;
+        if file.metadata()?.len() == 0 {
+            return Ok(None);
+        }
+        // The last write of a killed process may have reached only the drive's cache. Everything
+        // that recovery finds counts as durable from now on, so sync it.
+        file.sync_data()?;
+        // SAFETY: the directory's lock keeps other nodes from changing the file. This node reuses
+        // a segment only after a compaction, which follows the replay that reads it. The replay
+        // reads only records, so it never touches what `trim_segments` has removed.
+        let bytes = unsafe { Mmap::map(&file)? };
+        read_ahead(&bytes)?;
+        Ok(Some(bytes))
+    };
+    Ok(MappedSegment {
+        number,
+        bytes: open().map_err(|source| StorageError::io("read", &path, source))?,
+        hides_records: false,
+        intact_end: None,
+    })
+}
+
+/// Reads a mapped file into the page cache. A read error is then reported here, instead of killing
+/// the process later with a silent SIGBUS.
+fn read_ahead(bytes: &Mmap) -> std::io::Result<()> {
+    /// The kernel's error where an access would raise SIGBUS.
+    const UNREADABLE: Option<i32> = Some(rustix::io::Errno::FAULT.raw_os_error());
+    match bytes.advise(memmap2::Advice::PopulateRead) {
+        Err(error) if error.raw_os_error() == UNREADABLE => Err(rustix::io::Errno::IO.into()),
+        // Linux before 5.14 does not support this, and it only improves the diagnosis.
+        _ => Ok(()),
+    }
+}

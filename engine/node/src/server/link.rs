@@ -1,0 +1,173 @@
+//! The leader's end of a follower's link; see [`ringlite_protocol::link`].
+
+mod session;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ringlite_protocol::Principal;
+use ringlite_protocol::link::messages::{Header, HttpResponse, Kind};
+use ringlite_protocol::link::{CALLS_MAX, Call, Link, Side};
+use ringlite_raft::NodeId;
+use ringlite_replica::Error;
+use ringlite_replica::request::Account;
+use ringlite_runtime::executor;
+use ringlite_runtime::tls::Stream;
+use ringlite_sql::memory::Reservation;
+use session::SessionQueue;
+
+use super::Gateway;
+use super::large_messages::convert;
+use crate::shard::Shard;
+use crate::shard::link::transport;
+
+/// The links that a shard serves.
+#[derive(Default)]
+pub(crate) struct Links {
+    open: RefCell<HashMap<u64, Link>>,
+    next_key: Cell<u64>,
+    is_draining: Cell<bool>,
+}
+
+/// The other end of a link, and the shard that serves it.
+pub(super) struct Follower {
+    pub(super) gateway: Rc<Gateway>,
+    pub(super) shard: Rc<Shard>,
+    pub(super) address: IpAddr,
+    /// The id that it claims. A false one could make only its own reads stale.
+    pub(super) id: NodeId,
+    /// Its own account, unless it has a member's certificate.
+    pub(super) account: Option<Account>,
+}
+
+impl Links {
+    /// Whether the node is stopping, and accepts no more links.
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_draining.get()
+    }
+
+    /// Has the followers close their links. A request that crossed the end of the connection would
+    /// have an unknown outcome; one that a follower has not sent is known not to have run.
+    pub(crate) async fn drain(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+        /// A frozen follower never closes its link.
+        const TIME_MAX: Duration = Duration::from_secs(2);
+        let started = Instant::now();
+        self.is_draining.set(true);
+        self.open.borrow().values().for_each(Link::drain);
+        while !self.open.borrow().is_empty() && started.elapsed() < TIME_MAX {
+            executor::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl Follower {
+    /// Whether it may still use the link. Write ids reveal the results of other users' writes, so
+    /// only members may once there are users.
+    fn is_trusted(&self) -> bool {
+        self.account.is_none() || !self.gateway.shards.users().has_any()
+    }
+
+    /// The account of a request that names `principal`.
+    fn account_of(&self, principal: &Principal) -> Account {
+        let named = || self.gateway.shards.users().account(principal);
+        self.account.unwrap_or_else(named)
+    }
+}
+
+/// Serves a link until it ends. `unread` has arrived after its handshake.
+pub(super) async fn serve(
+    follower: Follower,
+    stream: &Stream,
+    unread: &[u8],
+) -> std::io::Result<()> {
+    let (follower, link) = (Rc::new(follower), Link::new(Side::Leader));
+    let links = &follower.gateway.links;
+    let key = links.next_key.replace(links.next_key.get() + 1);
+    links.open.borrow_mut().insert(key, link.clone());
+    if links.is_draining() {
+        link.drain();
+    }
+    let mut sessions = HashMap::new();
+    let accept = |call: Call| match call.peek(Header::decode).flatten() {
+        // Sessions that are not open do not count as clients, and last only for some calls.
+        Some(_) if sessions.len() > follower.gateway.handoff.admission.clients() + CALLS_MAX => {
+            link.close();
+        }
+        Some(header) if follower.is_trusted() => {
+            dispatch((&follower, stream), &mut sessions, header, call);
+        }
+        _ => link.close(),
+    };
+    let ended = transport::exchange(&link, stream, unread, accept).await;
+    link.close();
+    links.open.borrow_mut().remove(&key);
+    ended
+}
+
+fn dispatch(
+    (follower, stream): (&Rc<Follower>, &Stream),
+    sessions: &mut HashMap<u64, SessionQueue>,
+    header: Header,
+    call: Call,
+) {
+    let number = header.session;
+    match header.kind {
+        Kind::Run => {
+            let session = sessions.entry(number);
+            let session = session.or_insert_with(|| SessionQueue::start(follower));
+            session.run(header.serial, call);
+        }
+        Kind::Interrupt => sessions
+            .get(&number)
+            .into_iter()
+            .for_each(SessionQueue::interrupt),
+        Kind::Abandon => (sessions.get(&number).iter()).for_each(|at| at.abandon(header.serial)),
+        Kind::Close => drop(sessions.remove(&number)),
+        Kind::Http => serve_http(follower, stream, call),
+    }
+}
+
+fn serve_http(follower: &Follower, stream: &Stream, call: Call) {
+    /// Followers take a 503 that starts like this to mean that nothing was executed.
+    const NOT_SERVED: &[u8] = b"leader not found: the leader does not serve HTTP";
+    let unserved = match follower.gateway.http.get() {
+        Some(service) => service.serve_call(stream, follower.address, call),
+        None => Err(call),
+    };
+    if let Err(call) = unserved {
+        let head = HttpResponse {
+            status: 503,
+            body_bytes: Some(NOT_SERVED.len() as u64),
+            headers: Vec::new(),
+        };
+        call.send([&head.encode(), NOT_SERVED].concat().into(), true);
+    }
+}
+
+/// Receives a whole request, within the node's memory budget. `None`: the call was cancelled.
+pub async fn receive(call: &Call) -> Option<Result<Bytes, Error>> {
+    let first = call.next_chunk().await.ok()??;
+    let Some(second) = call.next_chunk().await.ok()? else {
+        return Some(Ok(first));
+    };
+    let (mut bytes, mut chunks) = (first.len() + second.len(), vec![first, second]);
+    let mut reservation = Reservation::default();
+    loop {
+        if let Err(exhausted) = reservation.resize(bytes) {
+            return Some(Err(exhausted.into()));
+        }
+        let Some(chunk) = call.next_chunk().await.ok()? else {
+            return Some(Ok(convert(bytes, move || {
+                reservation.attach(chunks.concat())
+            })
+            .await));
+        };
+        bytes += chunk.len();
+        chunks.push(chunk);
+    }
+}

@@ -1,0 +1,172 @@
+//! Writes committed pages from the WAL into the database files.
+//!
+//! The log is on the same disk, and each of its writes waits for those before it. So a checkpoint
+//! writes a small slice at a time, waits until the disk has it, and pauses if it is ahead.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ringlite_log::Log;
+use ringlite_raft::LogIndex;
+use ringlite_replica::{DatabaseId, Input, ShardPlace};
+use ringlite_runtime::executor;
+use ringlite_sql::Sql;
+use ringlite_vfs::{Backfill, CommitPoint, VfsError};
+
+use super::commit_times::Intervals;
+use super::halt::Halt;
+use super::replica_handle::ReplicaHandle;
+
+/// The pages in a slice of a checkpoint that is on schedule.
+const SLICE_PAGES: usize = 16;
+/// A checkpoint of this many pages takes seconds, and mostly writes them sequentially.
+const LONG_CHECKPOINT_PAGES: usize = 32_768;
+const LONG_CHECKPOINT_SLICE_PAGES: usize = 64;
+/// A checkpoint that is late uses larger slices, so that it would catch up within this many.
+const CATCH_UP_SLICES: usize = 16;
+/// The file is synced after this many pages, which also limits a slice. The disk's cache would
+/// otherwise be flushed in one long step.
+const SYNC_PAGES: usize = 512;
+/// The pause before the next slice of a checkpoint that is ahead of its schedule.
+const SLICE_PAUSE: Duration = Duration::from_millis(5);
+/// The delay before a checkpoint is retried on a full disk.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Why a checkpoint has not completed.
+enum Failure {
+    /// The WAL and the log still have the pages, so the checkpoint may be retried.
+    Write(VfsError),
+    /// The kernel may have dropped written pages.
+    Sync(VfsError),
+}
+
+pub(super) struct Checkpoints {
+    /// Whether the last write to a database file failed because the disk was full.
+    is_disk_full: Cell<bool>,
+    place: ShardPlace,
+    /// Holds the space that is reserved for a full disk.
+    log: Rc<Log>,
+    writes: Rc<Intervals>,
+    replica: ReplicaHandle,
+    halt: Halt,
+}
+
+impl Checkpoints {
+    pub(super) fn new(
+        place: ShardPlace,
+        log: &Rc<Log>,
+        writes: &Rc<Intervals>,
+        replica: &ReplicaHandle,
+        halt: &Halt,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            is_disk_full: Cell::new(false),
+            place,
+            log: Rc::clone(log),
+            writes: Rc::clone(writes),
+            replica: replica.clone(),
+            halt: halt.clone(),
+        })
+    }
+
+    /// Starts a checkpoint in the background, and reports its result to the replica.
+    pub(super) fn start(
+        self: &Rc<Self>,
+        sql: &Sql,
+        database: DatabaseId,
+        ends: &[(LogIndex, CommitPoint)],
+    ) {
+        let is_pinned = sql.is_pinned(database);
+        let begun = match sql.begin_checkpoint(database, ends) {
+            Ok(begun) => begun,
+            Err(error) => return self.halt.database_failed(&error),
+        };
+        let this = Rc::clone(self);
+        executor::spawn(async move {
+            let written = match begun {
+                Some((end, checkpoint)) => {
+                    this.write(database, checkpoint).await.map(|()| Some(end))
+                }
+                None => Ok(None),
+            };
+            let (end, is_hindered) = match written {
+                Ok(end) => {
+                    this.is_disk_full
+                        .set(this.is_disk_full.get() && end.is_none());
+                    (end, is_pinned)
+                }
+                Err(Failure::Write(VfsError::Removed { .. })) => (None, true),
+                Err(Failure::Write(error)) if error.is_disk_full() => {
+                    this.report_full_disk(&error);
+                    executor::sleep(FULL_DISK_PAUSE).await;
+                    (None, true)
+                }
+                Err(Failure::Write(error) | Failure::Sync(error)) => {
+                    return this.halt.database_failed(&error);
+                }
+            };
+            this.replica.push(Input::Checkpointed {
+                database,
+                end,
+                is_hindered,
+            });
+        })
+        .detach();
+    }
+
+    /// Writes, publishes and syncs a checkpoint. If the shard stops first, its next start replays
+    /// the log instead.
+    async fn write(&self, database: DatabaseId, mut checkpoint: Backfill) -> Result<(), Failure> {
+        loop {
+            let pace = self.replica.with(|it| it.checkpoint_pace(database));
+            let (written, all) = checkpoint.progress();
+            let late_pages = (all * pace.due_percent as usize / 100).saturating_sub(written);
+            if pace.pauses && late_pages == 0 && written > 0 {
+                executor::sleep(SLICE_PAUSE).await;
+            }
+            let pages_min = match all > LONG_CHECKPOINT_PAGES {
+                true => LONG_CHECKPOINT_SLICE_PAGES,
+                false => SLICE_PAGES,
+            };
+            let pages = match pace.due_percent {
+                100.. => SYNC_PAGES,
+                _ => (late_pages / CATCH_UP_SLICES).clamp(pages_min, SYNC_PAGES),
+            };
+            self.writes.begin();
+            let written = executor::unblock_write(move || write_slice(checkpoint, pages)).await;
+            self.writes.end();
+            match written? {
+                Some(unfinished) => checkpoint = unfinished,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Logs a full disk once, and gives up the space that was reserved for this.
+    fn report_full_disk(&self, error: &VfsError) {
+        self.log.release_ballast();
+        if !self.is_disk_full.replace(true) {
+            let prefix = self.place.prefix();
+            error!(
+                "{prefix}{error}: free some space; until then commits stay in memory and in the log"
+            );
+        }
+    }
+}
+
+/// Writes one slice to the disk. Returns the checkpoint unless it is complete. This blocks.
+fn write_slice(mut checkpoint: Backfill, pages: usize) -> Result<Option<Backfill>, Failure> {
+    let (before, _) = checkpoint.progress();
+    if !checkpoint.write_slice(pages).map_err(Failure::Write)? {
+        checkpoint.publish();
+        return checkpoint.sync().map(|()| None).map_err(Failure::Sync);
+    }
+    let (written, all) = checkpoint.progress();
+    // After the last page, each slice truncates the file.
+    let synced = match written / SYNC_PAGES > before / SYNC_PAGES || written == all {
+        true => checkpoint.sync(),
+        false => checkpoint.write_back(),
+    };
+    synced.map(|()| Some(checkpoint)).map_err(Failure::Sync)
+}

@@ -1,0 +1,199 @@
+//! The follower's end of the link to a shard's leader; see [`ringlite_protocol::link`].
+//!
+//! Any thread makes calls on the link. The shard's event loop connects it, moves its bytes, and
+//! ends it when the leader changes.
+
+mod connection;
+mod session;
+pub(crate) mod transport;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+pub use connection::Connection;
+use connection::Dialer;
+use futures_lite::FutureExt as _;
+use ringlite_raft::NodeId;
+use ringlite_runtime::executor::{self, Receiver, Sender};
+use ringlite_runtime::tls::Tls;
+pub use session::{Forwarded, LinkFailure, LinkSession, RunOptions};
+
+use super::leadership::Leadership;
+
+/// How a request gets to the leader.
+pub enum Path {
+    /// On a link, which may still be connecting.
+    Link(Arc<Connection>),
+    /// By the protocols of a release that has no links.
+    Released,
+    /// Not at all: no other node is known to lead, or this one is stopping.
+    None,
+}
+
+/// Work for the event loop.
+enum Job {
+    Connect(Arc<Connection>),
+    /// Drops the sender after this time.
+    Sleep(Duration, flume::Sender<()>),
+}
+
+/// The link of one shard to its current leader.
+pub struct LeaderLink {
+    leadership: Arc<Leadership>,
+    state: Mutex<State>,
+    jobs: Sender<Job>,
+}
+
+#[derive(Default)]
+struct State {
+    /// This node's id, until it stops.
+    node: Option<NodeId>,
+    current: Option<Arc<Connection>>,
+    /// Each connection's task holds a receiver.
+    running: Option<flume::Sender<()>>,
+    /// Until the event loop takes it.
+    jobs: Option<Receiver<Job>>,
+}
+
+impl LeaderLink {
+    pub(super) fn new(leadership: Arc<Leadership>) -> Self {
+        let (jobs, receiver) = executor::channel();
+        let state = State {
+            jobs: Some(receiver),
+            ..State::default()
+        };
+        Self {
+            leadership,
+            state: Mutex::new(state),
+            jobs,
+        }
+    }
+
+    /// The path to the current leader. Starts to connect if there is no link.
+    pub fn path(&self) -> Path {
+        let mut state = lock(&self.state);
+        let leader = self.leadership.leader_id();
+        if leader.is_none() || state.node.is_none() || leader == state.node {
+            return Path::None;
+        }
+        match state
+            .current
+            .as_ref()
+            .filter(|at| Some(at.leader.id) == leader)
+        {
+            Some(current) if current.link.is_open() => return Path::Link(Arc::clone(current)),
+            // An upgrade restarts the leader, which begins another term.
+            Some(current) if current.is_released_in(self.leadership.term()) => {
+                return Path::Released;
+            }
+            _ => {}
+        }
+        let Some(leader) = self.leadership.leader() else {
+            return Path::None;
+        };
+        let connection = Arc::new(Connection::new(leader, Arc::clone(&self.leadership)));
+        if self
+            .jobs
+            .send(Job::Connect(Arc::clone(&connection)))
+            .is_err()
+        {
+            return Path::None;
+        }
+        state.current = Some(Arc::clone(&connection));
+        Path::Link(connection)
+    }
+
+    /// The path once the link's handshake has ended, for a caller that cannot retry.
+    pub(crate) async fn connected(&self) -> Path {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+        let Path::Link(connection) = self.path() else {
+            return self.path();
+        };
+        while connection.is_connecting() {
+            executor::sleep(POLL_INTERVAL).await;
+        }
+        match connection.is_released_in(self.leadership.term()) {
+            true => Path::Released,
+            false => Path::Link(connection),
+        }
+    }
+
+    /// Waits for `time`, or until leadership changes. It needs no thread or runtime of the caller.
+    pub async fn pause(&self, time: Duration) {
+        let changed = self.leadership.next_change();
+        let (timer, expired) = flume::bounded(0);
+        if self.jobs.send(Job::Sleep(time, timer)).is_ok() {
+            changed
+                .or(async { expired.recv_async().await.unwrap_or(()) })
+                .await;
+        }
+    }
+
+    /// Spawns the task that connects links and runs timers, on the shard's event loop.
+    pub fn start(&self, node: NodeId, shard: u32, tls: Option<Arc<Tls>>) {
+        /// Wakes the waiting callers however the event loop ends.
+        struct Stops(Arc<Leadership>);
+        impl Drop for Stops {
+            fn drop(&mut self) {
+                self.0.set_stopped();
+            }
+        }
+        let (running, is_running) = flume::bounded(0);
+        let mut state = lock(&self.state);
+        (state.node, state.running) = (Some(node), Some(running));
+        let jobs = state.jobs.take().expect("a shard starts once");
+        let stops = Stops(Arc::clone(&self.leadership));
+        let dialer = Dialer { node, shard, tls };
+        let serve = async move {
+            let _stops = stops;
+            while let Some(job) = jobs.recv().await {
+                spawn_job(job, dialer.clone(), is_running.clone());
+            }
+        };
+        executor::spawn(serve).detach();
+    }
+
+    /// Starts no more calls. Waits a bounded time for those in flight.
+    pub(crate) async fn drain(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(1);
+        const TIME_MAX: Duration = Duration::from_secs(5);
+        let started = Instant::now();
+        let running = {
+            let mut state = lock(&self.state);
+            state.node = None;
+            state.current.iter().for_each(|at| at.link.drain());
+            state.running.take()
+        };
+        // The task that spawns the connections has one receiver.
+        while running.as_ref().is_some_and(|at| at.receiver_count() > 1)
+            && started.elapsed() < TIME_MAX
+        {
+            executor::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// A connection that is never run must not keep its calls waiting.
+impl Drop for Job {
+    fn drop(&mut self) {
+        if let Self::Connect(connection) = self {
+            connection.link.close();
+        }
+    }
+}
+
+fn spawn_job(job: Job, dialer: Dialer, is_running: flume::Receiver<()>) {
+    let is_running = matches!(job, Job::Connect(_)).then_some(is_running);
+    let run = async move {
+        let _is_running = is_running;
+        match &job {
+            Job::Connect(connection) => Box::pin(connection.run(&dialer)).await,
+            Job::Sleep(time, _timer) => executor::sleep(*time).await,
+        }
+    };
+    executor::spawn(run).detach();
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

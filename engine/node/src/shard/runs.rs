@@ -1,0 +1,218 @@
+//! Runs statements for requests: on the event loop, on a worker, or on a borrowed connection (see
+//! [`ringlite_sql::borrowed_connection`]).
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use ringlite_replica::request::{MayWrite, Outcome, Ran, RequestId, SessionId, Work};
+use ringlite_replica::{Error, Input};
+use ringlite_runtime::executor;
+use ringlite_runtime::slow_commits::Cause;
+use ringlite_sql::borrowed_connection::BorrowedConnection;
+use ringlite_sql::workers::WorkerEvent;
+use ringlite_sql::{Paused, Started};
+
+use super::fetch::Continuation;
+use super::pending_requests::Waiter;
+use super::{Shard, time_of};
+
+impl Shard {
+    /// Runs SQL until it finishes or has used its time on the event loop.
+    pub(super) fn run(self: &Rc<Self>, request: RequestId, work: Work, may_write: MayWrite) {
+        if self.with_replica(|replica| replica.has_waited_for_lock(request))
+            && let Some(waiting) = self.waiters.borrow().get(&request)
+        {
+            (self.sql.borrow_mut()).end_lock_wait(request.session, waiting.received_at);
+        }
+        if work == Work::Borrow {
+            return self.lend(request, may_write);
+        }
+        let started_at = Instant::now();
+        self.trace(request, Cause::Sql, started_at);
+        let started = self.sql.borrow_mut().start(request, work, may_write);
+        let input = match started {
+            Started::Ran(ran) => {
+                if !ran.captures.is_empty() {
+                    self.time_write(request, started_at);
+                }
+                if matches!(ran.outcome, Outcome::NeedsWriteLock(_)) {
+                    self.mark_slow(request);
+                }
+                self.trace_end(&ran);
+                Input::Ran(ran)
+            }
+            Started::Left {
+                paused,
+                writes,
+                captures,
+            } => {
+                self.continue_paused(paused);
+                self.replica.step(Input::MovedToWorker { request, writes });
+                Input::Captured { captures }
+            }
+        };
+        self.replica.step(input);
+    }
+
+    /// Records the times of a run that has finished on the event loop with pages to commit.
+    fn time_write(&self, request: RequestId, started_at: Instant) {
+        if let Some(waiting) = self.waiters.borrow_mut().get_mut(&request) {
+            waiting.is_timed = true;
+            let capture = self.sql.borrow().capture_time();
+            self.times.ran(waiting.received_at, started_at, capture);
+        }
+    }
+
+    /// Records that a request begins to wait for `cause`.
+    fn trace(&self, request: RequestId, cause: Cause, now: Instant) {
+        if let Some(waiting) = self.waiters.borrow_mut().get_mut(&request) {
+            waiting.trace.enter(cause, now);
+        }
+    }
+
+    /// Records what a request waits for after a run.
+    fn trace_end(&self, ran: &Ran) {
+        if !ran.captures.is_empty() {
+            self.times.captured();
+        }
+        let cause = match ran.outcome {
+            Outcome::NeedsWriteLock(_) => {
+                match self.with_replica(|it| it.waits_for_checkpoint(ran.request.session)) {
+                    true => Cause::Checkpoint,
+                    false => Cause::Lock,
+                }
+            }
+            _ if ran.captures.is_empty() => return,
+            _ => Cause::EventLoop,
+        };
+        if let Some(waiting) = self.waiters.borrow_mut().get_mut(&ran.request) {
+            waiting.trace.enter(cause, Instant::now());
+            waiting.commits |= !ran.captures.is_empty();
+        }
+    }
+
+    fn continue_paused(self: &Rc<Self>, paused: Paused) {
+        let request = paused.request();
+        match Continuation::of(paused) {
+            Continuation::OnWorker(paused) => self.move_to_worker(paused),
+            Continuation::AfterFetch(fetch) => {
+                self.trace(request, Cause::ColdRead, Instant::now());
+                let shard = Rc::clone(self);
+                executor::spawn(async move {
+                    let paused = fetch.read().await;
+                    shard.trace(request, Cause::Sql, Instant::now());
+                    shard.queue_returned(WorkerEvent::NeedsEventLoop(paused));
+                    // The page is cached and a client is waiting, so continue immediately.
+                    shard.iterate();
+                })
+                .detach();
+            }
+        }
+    }
+
+    fn move_to_worker(&self, paused: Paused) {
+        self.mark_slow(paused.request());
+        self.paused_runs.move_to_worker(paused);
+    }
+
+    /// Resumes the runs that were waiting for the replica's decision on a large commit.
+    pub(super) fn resume_large_commits(&self) {
+        let decided = self.sql.borrow_mut().take_judged();
+        for paused in decided {
+            self.move_to_worker(paused);
+        }
+    }
+
+    /// The task that receives the runs which other threads return.
+    pub(super) async fn receive_returned(self: Rc<Self>) {
+        while let Some(run) = self.paused_runs.receive().await {
+            self.queue_returned(run);
+            self.activity.request_iteration();
+        }
+    }
+
+    fn queue_returned(&self, run: WorkerEvent) {
+        self.paused_runs.push_returned(run);
+        self.driver.borrow_mut().push_return();
+    }
+
+    /// Reports the state of the oldest returned run to the replica.
+    pub(super) fn process_returned(self: &Rc<Self>) {
+        let input = match self.paused_runs.pop_returned() {
+            None => None,
+            Some(WorkerEvent::Returned(returned)) => {
+                let ran = self.sql.borrow_mut().take_back(returned);
+                ran.map(Input::Ran)
+            }
+            Some(WorkerEvent::NeedsEventLoop(paused)) => {
+                let resumed = self.sql.borrow_mut().visit(paused);
+                resumed.map(|resumed| match resumed {
+                    Started::Ran(ran) => Input::Ran(ran),
+                    Started::Left {
+                        paused, captures, ..
+                    } => {
+                        self.continue_paused(paused);
+                        Input::Captured { captures }
+                    }
+                })
+            }
+            Some(WorkerEvent::Exclusive(step)) => {
+                let captures = self.sql.borrow_mut().wait_for_step(step);
+                Some(Input::Captured { captures })
+            }
+            Some(WorkerEvent::Panicked) => {
+                self.halt("a statement panicked on a worker thread: this is a bug".into());
+                None
+            }
+        };
+        if let Some(Input::Ran(ran)) = &input {
+            self.trace_end(ran);
+        }
+        if let Some(input) = input {
+            self.replica.step(input);
+        }
+    }
+
+    /// Lends a connection to the caller of a request, if the request may take the write lock.
+    fn lend(&self, request: RequestId, may_write: MayWrite) {
+        let returns = self.paused_runs.return_channel();
+        let lent = self.sql.borrow_mut().lend(request, may_write, returns);
+        let input = match lent {
+            Ok((connection, captures)) => {
+                self.trace(request, Cause::Sql, Instant::now());
+                self.replica.step(Input::MovedToWorker {
+                    request,
+                    writes: true,
+                });
+                self.send_to_borrower(request, connection);
+                Input::Captured { captures }
+            }
+            Err(ran) => {
+                self.trace_end(&ran);
+                Input::Ran(*ran)
+            }
+        };
+        self.replica.step(input);
+    }
+
+    /// If the caller no longer wants the connection, it returns immediately, or as soon as the
+    /// channel's receiver is dropped, since no sender is left.
+    fn send_to_borrower(&self, request: RequestId, connection: BorrowedConnection) {
+        let mut waiters = self.waiters.borrow_mut();
+        if let Some(waiting) = waiters.get_mut(&request)
+            && let Waiter::Remote(requester) = &mut waiting.waiter
+            && let Some(borrower) = requester.borrower.take()
+        {
+            drop(borrower.send(connection));
+        }
+    }
+
+    /// Takes back a borrowed connection if it has been unused for `ticks`.
+    pub(super) fn end_idle(&self, session: SessionId, ticks: u64, reason: Error) {
+        let time = time_of(ticks);
+        let ended = self.sql.borrow_mut().end_idle(session, time, reason);
+        if let Some(ran) = ended {
+            self.replica.step(Input::Ran(ran));
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The state that all parts of a replica share: configuration, Raft, time and the effect queue.
+//!
+//! A function that takes `&Context` only reads them. With `&mut Context` it may also propose
+//! entries and queue effects. Neither gives access to clients, databases, members or deltas.
+
+mod free_space;
+mod membership;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use ringlite_raft::{EntryKind, FormatLevel, LogIndex, Raft, Role};
+
+use crate::log_window::LogWindow;
+use crate::{Config, DiskSpace, Effect};
+
+/// The environment in which the parts of a replica work.
+pub(crate) struct Context {
+    pub(crate) config: Config,
+    pub(crate) raft: Raft,
+    pub(crate) log_window: LogWindow,
+    /// The time in ticks.
+    pub(crate) now: u64,
+    pub(crate) applied: LogIndex,
+    /// Whether this node is the leader and has applied its no-op entry.
+    pub(crate) serving: bool,
+    /// Whether the node is stopping: it accepts no new work, and checkpoints everything.
+    pub(crate) is_flushing: bool,
+    /// The state of this node's disk.
+    pub(crate) disk_space: DiskSpace,
+    /// The effects that the runtime has yet to perform, in order.
+    pub(crate) effects: VecDeque<Effect>,
+}
+
+impl Context {
+    pub(crate) fn new(config: Config, raft: Raft, applied: LogIndex) -> Self {
+        Self {
+            log_window: LogWindow::new(config.log_window_bytes, config.log_held_bytes_max),
+            config,
+            raft,
+            now: 0,
+            applied,
+            serving: false,
+            is_flushing: false,
+            disk_space: DiskSpace::default(),
+            effects: VecDeque::new(),
+        }
+    }
+
+    /// The format level that applies to new entries of this shard.
+    pub(crate) fn format_level(&self) -> FormatLevel {
+        self.raft.configuration().format_level()
+    }
+
+    /// Whether this node can propose entries now. Raft may already have stepped down in this
+    /// iteration. Its effects will then report that, and all waiting work is abandoned.
+    pub(crate) fn takes_proposals(&self) -> bool {
+        let raft = self.raft.status();
+        self.serving && raft.role == Role::Leader && raft.transferring_to.is_none()
+    }
+
+    pub(crate) fn propose_all(&mut self, parts: Vec<(EntryKind, Bytes)>) -> Option<LogIndex> {
+        let mut last = None;
+        for (kind, payload) in parts {
+            last = Some(self.raft.propose(kind, payload).ok()?);
+        }
+        last
+    }
+}

@@ -1,0 +1,163 @@
+//! Keeps checkpoints and writers in step.
+//!
+//! A checkpoint shares the disk with the log, so it is spread out: it is due to end when its WAL
+//! has grown by a third. If the disk cannot keep up even at full speed, the writers are slowed
+//! down, the more the closer the WAL is to its limit. A follower delays the appends of its leader
+//! instead.
+
+use super::checkpoint::{is_urgent, pending_log_bytes};
+use super::{DatabaseState, Databases};
+use crate::DatabaseId;
+use crate::context::Context;
+
+/// A checkpoint may last until the WAL has grown by this fraction. A longer one would lengthen the
+/// log that is replayed after a crash.
+const GROWTH_DIVISOR: u64 = 3;
+/// A checkpoint does not pause once its database has had no commit for this many ticks.
+const IDLE_TICKS: u64 = 10;
+
+/// How fast a running checkpoint should write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckpointPace {
+    /// How many of its pages should be written by now, in percent.
+    pub due_percent: u64,
+    /// Whether it should pause while it is ahead of that.
+    pub pauses: bool,
+}
+
+/// The moment at which a checkpoint has begun to write.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Start {
+    tick: u64,
+    retained_bytes: u64,
+}
+
+impl Start {
+    pub(super) fn new(context: &Context, state: &DatabaseState) -> Self {
+        Self {
+            tick: context.now,
+            retained_bytes: state.retained_bytes(),
+        }
+    }
+}
+
+/// The state of pacing that the databases of a shard share.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// How long the last checkpoint took.
+    checkpoint_ticks: u64,
+    /// The ticks for which some database has been throttled without interruption.
+    throttled_ticks: u64,
+    /// The last database in which applying has reached the limit.
+    throttled_apply: Option<DatabaseId>,
+}
+
+impl Pacing {
+    pub(super) fn checkpoint_ended(&mut self, context: &Context, start: Start) {
+        self.checkpoint_ticks = context.now - start.tick;
+        self.throttled_ticks = 0;
+    }
+}
+
+impl Databases {
+    /// The pace for the running checkpoint of a database.
+    pub(crate) fn checkpoint_pace(&self, context: &Context, id: DatabaseId) -> CheckpointPace {
+        let unpaced = |due_percent| CheckpointPace {
+            due_percent,
+            pauses: false,
+        };
+        let Some(state) = self.catalogue.get(id) else {
+            return unpaced(100);
+        };
+        if is_behind(context, state) || is_urgent(context, state) || self.snapshots.is_installing()
+        {
+            return unpaced(100);
+        }
+        let Some(start) = self.checkpoints.start_of(id) else {
+            return unpaced(0);
+        };
+        let grown_bytes = state.retained_bytes().saturating_sub(start.retained_bytes);
+        let due_percent = 100 * GROWTH_DIVISOR * grown_bytes / start.retained_bytes.max(1);
+        let is_idle = context.now - state.file.committed_at >= IDLE_TICKS;
+        CheckpointPace {
+            due_percent: due_percent.min(100),
+            pauses: !is_idle && !self.checkpoints.has_backlog,
+        }
+    }
+
+    /// Gives the writers of each database that is behind their allowance for one tick. At that
+    /// rate, the rest of its memory would last as long as a checkpoint takes.
+    pub(crate) fn renew_throttles(&mut self, context: &Context) {
+        let pacing = &mut self.pacing;
+        let ticks = pacing.checkpoint_ticks.max(pacing.throttled_ticks).max(1);
+        let mut is_any_behind = false;
+        for (id, state) in self.catalogue.iter_mut() {
+            // A blocked checkpoint ends immediately, so readers do not block this one.
+            let start = self.checkpoints.start_of(id);
+            if state.file.is_blocked && start.is_some_and(|it| context.now - it.tick > 1) {
+                (state.file.is_blocked, state.file.is_held) = (false, false);
+            }
+            state.file.frames_max = is_behind(context, state).then(|| {
+                let free_bytes =
+                    (context.config.wal_bytes_hard).saturating_sub(state.excess_bytes());
+                let allowance = free_bytes.div_ceil(state.bytes_of(ticks));
+                // An unused allowance expires, and an exceeded one is paid back.
+                let used = state.file.frames_max.unwrap_or(u64::MAX);
+                used.min(state.total_frames()) + allowance
+            });
+            is_any_behind |= state.file.frames_max.is_some();
+        }
+        pacing.throttled_ticks = u64::from(is_any_behind) * (pacing.throttled_ticks + 1);
+    }
+
+    /// Whether new writers of a database have to wait for a checkpoint, or for a WAL restart.
+    pub(crate) fn is_parked(&self, context: &Context, id: DatabaseId) -> bool {
+        let state = self.catalogue.get(id);
+        state.is_some_and(|state| self.awaits_restart(context, id, state))
+            || self.waits_for_checkpoint(context, id)
+    }
+
+    pub(crate) fn waits_for_checkpoint(&self, context: &Context, id: DatabaseId) -> bool {
+        let state = self.catalogue.get(id);
+        state.is_some_and(|it| self.is_throttled(context, id, it) || outgrows_space(context, it))
+    }
+
+    /// Waiting helps only while a checkpoint is in progress, and no reader or copy has blocked the
+    /// last one.
+    fn is_throttled(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
+        let is_used_up = |frames_max| state.total_frames() >= frames_max;
+        let is_full = state.excess_bytes() >= context.config.wal_bytes_hard;
+        is_behind(context, state)
+            && (is_full || state.file.frames_max.is_some_and(is_used_up))
+            && self.checkpoints.delays(id)
+            && !state.file.is_held
+    }
+
+    /// Checks the limit of a database after an entry was applied to it.
+    pub(super) fn throttle_appends(&mut self, context: &Context, id: DatabaseId) {
+        let state = self.catalogue.get(id);
+        if state.is_some_and(|state| self.is_throttled(context, id, state)) {
+            self.pacing.throttled_apply = Some(id);
+        }
+    }
+
+    /// Whether a follower has to wait for a checkpoint before it accepts more entries. Those that
+    /// it has are still applied, since they take more memory before that.
+    pub(crate) fn are_appends_throttled(&self, context: &Context) -> bool {
+        self.pacing.throttled_apply.is_some_and(|id| {
+            let state = self.catalogue.get(id);
+            state.is_some_and(|state| self.is_throttled(context, id, state))
+        })
+    }
+}
+
+/// Whether checkpoints have not kept up with the writers.
+fn is_behind(context: &Context, state: &DatabaseState) -> bool {
+    state.excess_bytes() >= context.config.wal_bytes_hard / 2
+}
+
+/// Whether writers have to wait for a checkpoint, because more pending pages might not fit the
+/// free space. Waiting would not help while the checkpoint is blocked.
+fn outgrows_space(context: &Context, state: &DatabaseState) -> bool {
+    pending_log_bytes(context, state) / 2 >= context.log_budget_bytes() && !state.file.is_held
+}

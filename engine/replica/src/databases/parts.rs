@@ -1,0 +1,90 @@
+//! Applies committed pages to the databases. The pages of a transaction that spans several entries
+//! are collected until its last entry.
+
+use ringlite_raft::LogIndex;
+
+use super::{DatabaseState, Databases};
+use crate::context::Context;
+use crate::payload::DatabaseChange;
+use crate::{DatabaseEffect, DatabaseId};
+
+impl Databases {
+    /// Makes this leader's own entries up to `up_to` visible to readers on other threads.
+    pub(crate) fn show_committed(&mut self, context: &mut Context, up_to: LogIndex) {
+        for (database, state) in self.catalogue.iter_mut() {
+            if let Some(to) = state.commit(up_to, context.now, context.config.large_bytes) {
+                context
+                    .effects
+                    .push_back(DatabaseEffect::ShowCommitted { database, to }.into());
+            }
+        }
+    }
+
+    /// Discards the transactions and restores that an earlier leader has left unfinished.
+    pub(crate) fn discard_unfinished(&mut self, context: &mut Context) {
+        if !mutation!(UnfinishedRunSurvives) {
+            self.parts.clear();
+        }
+        self.parts_first = None;
+        if !mutation!(PagesAheadSurvive) {
+            self.discard_all_staged(context);
+        }
+        self.restores.discard_restores(context);
+    }
+
+    /// Applies the collected parts of the transaction that ends with the entry `index`.
+    pub(crate) fn apply_parts(&mut self, context: &mut Context, index: LogIndex) {
+        self.parts_first = None;
+        for change in std::mem::take(&mut self.parts) {
+            if !self.lacks(change.database, index) {
+                self.discard_staged(context, change.database);
+                continue;
+            }
+            self.staged.forget(change.database);
+            context
+                .effects
+                .push_back(DatabaseEffect::Apply { index, change }.into());
+        }
+    }
+
+    /// Records that the transaction in the entry `index` continues in the next entry.
+    pub(crate) fn expect_more_parts(&mut self, index: LogIndex) {
+        self.parts_first.get_or_insert(index);
+    }
+
+    pub(crate) fn are_writers_busy(&self) -> bool {
+        self.are_writers_busy
+    }
+
+    pub(crate) fn note_writers_busy(&mut self, are_busy: bool) {
+        self.are_writers_busy = are_busy;
+    }
+
+    /// Joins a part of a large transaction to the parts before it.
+    pub(crate) fn add_part(&mut self, change: DatabaseChange) {
+        match self.parts.last_mut() {
+            Some(last) if last.database == change.database => {
+                last.page_count = change.page_count;
+                last.pages.extend(change.pages);
+            }
+            _ => self.parts.push(change),
+        }
+    }
+
+    /// Whether a database needs the pages of an entry. Its file may have them from before a
+    /// restart.
+    pub(super) fn lacks(&self, database: DatabaseId, index: LogIndex) -> bool {
+        let is_in_file = |state: &DatabaseState| match mutation!(TargetTakenForApplied) {
+            true => state.file.target >= index,
+            false => state.file.applied >= index,
+        };
+        let state = self.catalogue.get(database);
+        state.is_some_and(|state| !is_in_file(state)) && !self.ended.contains(&database)
+    }
+
+    /// The first applied entry of a transaction whose last entry is not applied yet.
+    pub(crate) fn first_unfinished(&self) -> Option<LogIndex> {
+        let staged = self.staged.oldest();
+        staged.into_iter().chain(self.parts_first).min()
+    }
+}

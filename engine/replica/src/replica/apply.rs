@@ -1,0 +1,273 @@
+//! Handles committed entries. This leader's own pages are already in its WAL; those of other
+//! leaders, and of log replay, are applied.
+
+use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
+
+use crate::databases::gone;
+use crate::error::{DROPPED, REPLACED};
+use crate::payload::{self, DatabaseAct, RestoreId, Section};
+use crate::speculation::LargeStep;
+use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
+
+/// A follower with this many bytes of unapplied entries, which stay in memory, blocks the event
+/// loop on its background writers instead. That also throttles what it receives.
+const BACKLOG_BYTES_MAX: u64 = 64 << 20;
+
+/// With such a backlog a slice is this many times larger, to outpace the log.
+const BACKLOG_SLICE_FACTOR: usize = 4;
+
+impl Replica {
+    /// Advances to the commit index `up_to`.
+    pub(super) fn commit(&mut self, up_to: LogIndex) {
+        if self.context.serving {
+            self.commit_own(up_to);
+        } else {
+            let waits = self.context.is_flushing || self.databases.snapshots.is_switching();
+            if !waits {
+                self.apply_slice(up_to);
+            }
+            if self.leading && self.context.raft.status().serving && self.context.applied >= up_to {
+                self.start_serving();
+            }
+        }
+        self.start_write_table();
+        self.context.raft.applied(self.context.applied);
+        self.drive_members();
+    }
+
+    /// Commits entries that this node has proposed: their pages are in its WAL already.
+    fn commit_own(&mut self, up_to: LogIndex) {
+        self.databases.show_committed(&mut self.context, up_to);
+        self.context.applied = self.speculation.commit(up_to);
+        while let Some((index, records)) = self.speculation.next_records(self.context.applied) {
+            self.apply_records(index, &records);
+        }
+        while let Some((index, step)) = self.speculation.next_large_step(self.context.applied) {
+            match step {
+                // If leadership is lost, the next leader may commit the rest.
+                LargeStep::Ahead(change) => {
+                    self.databases.stage_pages(&mut self.context, index, change);
+                }
+                LargeStep::Sent(database) => self.databases.note_staged(index, database),
+                LargeStep::Over(database) => {
+                    self.databases.discard_staged(&mut self.context, database);
+                }
+            }
+        }
+        while let Some((index, act)) = self.databases.catalogue.next_committed(up_to) {
+            self.perform_act(index, act);
+        }
+        self.clients.release_committed(&mut self.context, up_to);
+    }
+
+    /// Applies entries up to `up_to`, and defers those beyond one slice to the next iteration. A
+    /// backlog may have built up, and must not delay the acknowledgements to the leader.
+    fn apply_slice(&mut self, up_to: LogIndex) {
+        let has_backlog =
+            self.context.log_window.bytes_after(self.context.applied) > BACKLOG_BYTES_MAX;
+        let mut bytes_left = match (has_backlog, self.databases.are_writers_busy()) {
+            (true, _) => BACKLOG_SLICE_FACTOR * self.context.config.part_bytes,
+            (false, true) => return,
+            (false, false) => self.context.config.part_bytes,
+        };
+        while self.context.applied < up_to {
+            if bytes_left == 0 {
+                self.applies_later = true;
+                return;
+            }
+            let Some(bytes) = self.apply_next() else {
+                return;
+            };
+            bytes_left = bytes_left.saturating_sub(bytes);
+        }
+    }
+
+    /// Records whether threads are still writing earlier chunks to temporary files.
+    pub(crate) fn set_writers_busy(&mut self, are_busy: bool) {
+        self.databases.note_writers_busy(are_busy);
+        self.applies_later |= !are_busy && !self.context.serving;
+    }
+
+    /// Returns the size of the entry and its pages.
+    fn apply_next(&mut self) -> Option<usize> {
+        let index = self.context.applied.next();
+        let Some(entry) = self.context.raft.entry(index) else {
+            self.context.effects.push_back(Effect::Halt {
+                reason: format!("entry {index} is committed but not available: this is a bug"),
+            });
+            return None;
+        };
+        let (kind, payload) = (entry.kind, entry.payload.clone());
+        let page_bytes = self.apply_entry(index, kind, &payload);
+        self.context.applied = index;
+        Some(payload.len().max(page_bytes))
+    }
+
+    /// Applies a committed entry of another leader, or one that is replayed. Returns the size of
+    /// its pages, which may be much larger than their encoding.
+    pub(super) fn apply_entry(
+        &mut self,
+        index: LogIndex,
+        kind: EntryKind,
+        payload: &[u8],
+    ) -> usize {
+        if kind == EntryKind::Noop {
+            // A new leader: a run that its predecessor left unfinished will never be finished.
+            self.databases.discard_unfinished(&mut self.context);
+            return 0;
+        }
+        if kind == EntryKind::Configuration {
+            // Raft has read it, and it took effect when it was appended.
+            return 0;
+        }
+        let sections = match payload::decode(payload) {
+            Ok(sections) => sections,
+            Err(error) => {
+                self.context.effects.push_back(Effect::Halt {
+                    reason: format!("entry {index} cannot be applied: {error}"),
+                });
+                return 0;
+            }
+        };
+        let mut page_bytes = 0;
+        for section in sections {
+            if let Section::Pages(change) | Section::PagesAhead(change) = &section {
+                page_bytes += change
+                    .pages
+                    .iter()
+                    .map(|(_, page)| page.len())
+                    .sum::<usize>();
+            }
+            match section {
+                Section::Act(act) => self.perform_act(index, act),
+                Section::Pages(change) => self.databases.add_part(change),
+                Section::PagesAhead(change) => {
+                    self.databases.stage_pages(&mut self.context, index, change);
+                }
+                Section::DiscardAhead(database) => {
+                    self.databases.discard_staged(&mut self.context, database);
+                }
+                Section::Writes(records) => self.apply_records(index, &records),
+            }
+        }
+        if kind == EntryKind::Data || mutation!(PartsAppliedSingly) {
+            self.databases.apply_parts(&mut self.context, index);
+        } else {
+            self.databases.expect_more_parts(index);
+        }
+        page_bytes
+    }
+
+    fn apply_records(&mut self, index: LogIndex, records: &[u8]) {
+        if self.writes.apply(index, records).is_none() {
+            self.context.effects.push_back(Effect::Halt {
+                reason: format!("entry {index} cannot be applied: its write records are malformed"),
+            });
+        }
+    }
+
+    /// Starts the table of writes if the entry that raised the format level is applied.
+    pub(super) fn start_write_table(&mut self) {
+        if self.writes.start_index().is_some() {
+            return;
+        }
+        let is_raised = |index: &LogIndex| {
+            let configuration = self.context.raft.configuration_at(*index);
+            configuration.is_some_and(|at| at.format_level() >= FormatLevel::WRITE_IDS)
+        };
+        let newest_first = (0..=self.context.applied.0).rev().map(LogIndex);
+        if let Some(index) = newest_first.take_while(is_raised).last() {
+            self.writes.start(index);
+        }
+    }
+
+    /// Applies a committed act.
+    fn perform_act(&mut self, index: LogIndex, act: DatabaseAct) {
+        match act {
+            DatabaseAct::Create { name, page_size } => {
+                self.databases.catalogue.create_database(
+                    &mut self.context,
+                    DatabaseId(index),
+                    &name,
+                    page_size,
+                );
+                self.resume_opening(&name);
+            }
+            DatabaseAct::Drop { database } => self.remove_database(database, DROPPED),
+            DatabaseAct::BeginRestore { file_bytes } => {
+                self.databases.restores.restore_begun(
+                    &mut self.context,
+                    RestoreId(index),
+                    file_bytes,
+                );
+            }
+            DatabaseAct::RestoreChunk {
+                restore,
+                offset,
+                bytes,
+            } => self
+                .databases
+                .restores
+                .chunk_arrived(&mut self.context, restore, offset, bytes),
+            DatabaseAct::FinishRestore {
+                restore,
+                replaces,
+                name,
+            } => self.file_arrived(DatabaseId(index), restore, replaces, &name),
+            DatabaseAct::AbortRestore { restore } => self
+                .databases
+                .restores
+                .restore_aborted(&mut self.context, restore),
+        }
+    }
+
+    fn remove_database(&mut self, database: DatabaseId, how: &'static str) {
+        // Two leaders may each have proposed to drop it.
+        if let Some(name) = self.databases.forget_database(database) {
+            self.clients
+                .end_sessions_of(&mut self.context, database, &gone(&name, how));
+            self.context
+                .effects
+                .push_back(Effect::RemoveDatabase { database });
+        }
+    }
+
+    fn file_arrived(
+        &mut self,
+        id: DatabaseId,
+        restore: RestoreId,
+        replaces: Option<DatabaseId>,
+        name: &str,
+    ) {
+        let arrival = self.databases.restores.take_arrival(restore);
+        if self
+            .databases
+            .catalogue
+            .find(name)
+            .is_some_and(|found| found >= id)
+        {
+            // This was applied before a restart, and the file has advanced or the name was reused
+            // since.
+            self.context
+                .effects
+                .push_back(DatabaseEffect::DiscardRestore { restore }.into());
+            return;
+        }
+        // This is needed even if the log starts after the restore began: it may still hold the
+        // creation of the replaced database, and no other entry removes that.
+        if let Some(database) = replaces {
+            self.remove_database(database, REPLACED);
+        }
+        let Some(arrival) = arrival else {
+            // The manifest lists the new database, unless a later entry drops it.
+            return;
+        };
+        if self
+            .databases
+            .catalogue
+            .install_restored(&mut self.context, id, restore, &arrival, name)
+        {
+            self.resume_opening(name);
+        }
+    }
+}

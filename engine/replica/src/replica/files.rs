@@ -1,0 +1,97 @@
+//! Coordinates checkpoints, snapshots and digests with clients and with the applying of entries.
+
+use ringlite_raft::LogIndex;
+
+use super::Replica;
+use crate::context::Context;
+use crate::databases::{CheckpointInputs, Databases, Next};
+use crate::error::BusyReason;
+use crate::request::RequestId;
+use crate::{Effect, Error};
+
+impl Replica {
+    /// Stops accepting new work, so that the database files can catch up.
+    pub(super) fn flush(&mut self) {
+        self.context.is_flushing = true;
+        self.context.raft.step(ringlite_raft::Input::Retire);
+        self.drive_checkpoints();
+    }
+
+    /// Starts the next step of a checkpoint if one is due, and prunes the WALs.
+    pub(super) fn drive_checkpoints(&mut self) {
+        self.step_checkpoint(Databases::advance_checkpoint);
+        self.databases.prune_wals(&mut self.context);
+    }
+
+    /// Runs one step of a checkpoint, and the action that follows from it.
+    pub(super) fn step_checkpoint(
+        &mut self,
+        step: impl FnOnce(&mut Databases, &mut Context, &mut CheckpointInputs<'_>) -> Next,
+    ) {
+        let has_settled = self.members.following.has_settled(&self.context);
+        let mut inputs = CheckpointInputs {
+            writes: &mut self.writes,
+            has_settled,
+        };
+        match step(&mut self.databases, &mut self.context, &mut inputs) {
+            Next::Wait => {}
+            Next::Advance => self.drive_checkpoints(),
+        }
+    }
+
+    pub(super) fn restart_wals(&mut self) {
+        let is_locked = |database| self.clients.is_writing_in(database);
+        self.databases.restart_wals(&mut self.context, is_locked);
+    }
+
+    pub(super) fn install_snapshot(&mut self) {
+        self.databases
+            .snapshot_installed(&mut self.context, &mut self.writes);
+        self.clients.databases_replaced();
+        self.drive_checkpoints();
+    }
+
+    /// Handles a request for the digest of a database, which waits until `index_min` is applied.
+    pub(super) fn request_digest(
+        &mut self,
+        request: RequestId,
+        database: String,
+        index_min: LogIndex,
+    ) {
+        match self
+            .databases
+            .digests
+            .add(&self.context, request, database, index_min)
+        {
+            Ok(()) => self.start_digests(),
+            Err(error) => self.reject(request, error),
+        }
+    }
+
+    /// Starts the digests whose index is applied.
+    pub(super) fn start_digests(&mut self) {
+        let applied = self.context.applied;
+        for (request, name) in self.databases.take_ready_digests(&self.context) {
+            match self.databases.database(&self.context, &name) {
+                Some(found) => self.context.effects.push_back(Effect::Digest {
+                    request,
+                    database: found.id,
+                    at: found.commit_point,
+                    applied,
+                }),
+                None => {
+                    let reason = format!("there is no database named {name:?} on this node");
+                    let error = Error::misuse(rusqlite::ffi::SQLITE_NOTFOUND, reason);
+                    self.reject(request, error);
+                }
+            }
+        }
+    }
+
+    /// Rejects the digest requests that have timed out.
+    pub(super) fn expire_digests(&mut self) {
+        for request in self.databases.digests.take_expired(self.context.now) {
+            self.reject(request, Error::busy(BusyReason::IndexNotApplied));
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Carries out the decisions of `members/` that affect other parts, and handles changes of
+//! leadership.
+
+use ringlite_raft::{NodeId, Role, TransferOutcome};
+
+use super::Replica;
+use crate::members::{Progress, successor_timed_out};
+use crate::request::{MemberRequest, Reply, RequestId, Until};
+use crate::{ClusterEvent, DatabaseEffect, Effect, Error};
+
+impl Replica {
+    /// Handles a new Raft role, with which this node may gain or lose leadership.
+    pub(super) fn role_changed(&mut self, role: Role) {
+        let leads = role == Role::Leader;
+        if self.leading && !leads {
+            self.step_down();
+            let request = self.members.transfer.stepped_down(&self.context);
+            self.respond_to_transfer(request, Ok(Reply::Done));
+        }
+        if leads && !self.leading {
+            self.members.settle_as_leader(&self.context);
+        }
+        self.leading = leads;
+    }
+
+    /// Starts to serve. The leader's no-op entry is applied, so it has all earlier commits.
+    pub(super) fn start_serving(&mut self) {
+        self.context.serving = true;
+        self.context
+            .effects
+            .push_back(DatabaseEffect::SetWritable(true).into());
+    }
+
+    /// Handles the loss of leadership: speculative state must not reach clients, and is rolled
+    /// back.
+    fn step_down(&mut self) {
+        self.context.serving = false;
+        let changed = self.forget_clients(&self.context.not_leader());
+        self.context
+            .effects
+            .push_back(DatabaseEffect::SetWritable(false).into());
+        self.clients.end_all_sessions(&mut self.context);
+        self.databases.undo_speculation(&mut self.context, changed);
+    }
+
+    pub(super) fn take_cluster_event(&mut self, event: ClusterEvent) {
+        match event {
+            ClusterEvent::OptionsRecorded => self.options_recorded(),
+            ClusterEvent::VotersOfOtherShards(ids) => self.members.set_voters_of_other_shards(ids),
+            ClusterEvent::Recovered(all) => self.members.recovered.set(all),
+            ClusterEvent::Capture(reports) => self.members.capture.record(reports),
+            ClusterEvent::Settings(settings) => self.members.settings.adopt_settings(settings),
+        }
+    }
+
+    /// Handles a broken connection from a peer.
+    pub(super) fn peer_lost(&mut self, peer: NodeId) {
+        self.members.levels.disconnected(peer);
+        self.deltas.drop_appends_from(peer);
+        self.context
+            .raft
+            .step(ringlite_raft::Input::PeerLost { peer });
+    }
+
+    /// Reports the current members to the runtime, which connects to them.
+    pub(super) fn publish_members(&mut self) {
+        let members = self.context.members();
+        self.deltas.note_links(&members);
+        self.context
+            .effects
+            .push_back(Effect::SetMembers { members });
+    }
+
+    /// Advances the pending membership requests, and responds to those that are complete. Runs on
+    /// each tick, and after each commit.
+    pub(super) fn drive_members(&mut self) {
+        if !self.context.serving || self.context.is_flushing {
+            return;
+        }
+        if self.members.record_own_options(&mut self.context) {
+            self.options_recorded();
+        }
+        let mut goals = self.members.take_goals();
+        goals.retain_mut(|goal| {
+            let progress = self
+                .members
+                .pursue(&mut self.context, &self.databases.catalogue, goal);
+            self.act_on(goal.request(), progress)
+        });
+        self.members.put_back_goals(goals);
+    }
+
+    /// Acts on the progress of a membership request. Returns whether it is still pending.
+    fn act_on(&mut self, request: RequestId, progress: Progress) -> bool {
+        let is_pending = matches!(progress, Progress::Pending | Progress::NeedsTransfer);
+        match progress {
+            Progress::Pending => {}
+            Progress::NeedsTransfer => self.move_leadership(None),
+            Progress::Done(reply) => self.respond(request, reply, Until::AllOfTheLog),
+            Progress::Rejected(error) => self.reject(request, error),
+        }
+        is_pending
+    }
+
+    pub(super) fn change_members(&mut self, request: RequestId, wanted: MemberRequest) {
+        if let MemberRequest::Transfer { to } = wanted {
+            return self.transfer_leadership(Some(request), to);
+        }
+        match self.members.add_goal(&self.context, request, wanted) {
+            Ok(()) => self.drive_members(),
+            Err(error) => self.reject(request, error),
+        }
+    }
+
+    fn options_recorded(&mut self) {
+        self.members.settings.mark_options_recorded();
+        self.publish_members();
+    }
+
+    /// On each tick: transfers leadership to a voter with change capture, if this leader lacks it.
+    pub(super) fn yield_without_capture(&mut self) {
+        if let Some(to) = self.members.successor_with_capture(&self.context) {
+            self.move_leadership(Some(to));
+        }
+    }
+
+    /// On each tick: transfers leadership to a voter with space, or else updates the write limit.
+    pub(super) fn react_to_full_disks(&mut self) {
+        if !self.context.serving {
+            return self.members.disks.lift_write_limit(&mut self.context);
+        }
+        if !self.members.transfer.is_transferring_leadership()
+            && let Some(to) = self.members.successor_with_space(&self.context)
+        {
+            self.move_leadership(Some(to));
+        }
+        if !self.members.transfer.is_transferring_leadership() {
+            let has_settled = self.members.following.has_settled(&self.context);
+            self.members
+                .disks
+                .limit_writes(&mut self.context, has_settled);
+        }
+    }
+
+    /// On each tick: transfers leadership if this node's disk stays slower than those of a quorum.
+    pub(super) fn react_to_slow_disk(&mut self) {
+        self.members.disk_lag.tick(&self.context);
+        // A transfer would wait in vain for these, which also load the leader's disk the most.
+        if let Some(to) = self.members.successor_with_faster_disk(&self.context)
+            && !self.clients.long_run_may_commit()
+            && self.databases.no_uploads()
+            && !self.members.transfer.is_transferring_leadership()
+        {
+            self.move_leadership(Some(to));
+        }
+    }
+
+    /// Starts an automatic leadership transfer, unless one was attempted recently.
+    pub(super) fn move_leadership(&mut self, to: Option<NodeId>) {
+        if self.members.begin_attempt(&self.context, to) {
+            self.transfer_leadership(None, to);
+        }
+    }
+
+    /// Starts a leadership transfer to a voter, or to the best one.
+    pub(super) fn transfer_leadership(&mut self, request: Option<RequestId>, to: Option<NodeId>) {
+        match self.members.transfer.begin(&self.context, request, to) {
+            Ok(()) => self.drive_transfer(),
+            Err(error) => self.respond_to_transfer(request, Err(error)),
+        }
+    }
+
+    /// Advances a leadership transfer. Runs at the end of each iteration, and on each tick.
+    pub(super) fn drive_transfer(&mut self) {
+        let is_drained = self.members.transfer.is_draining() && self.is_quiescent();
+        if let Some(result) = self.members.transfer.advance(&mut self.context, is_drained) {
+            self.end_transfer(result);
+        }
+    }
+
+    /// Whether every entry is applied, and no request is in flight that could commit or awaits a
+    /// reply.
+    fn is_quiescent(&self) -> bool {
+        let raft = self.context.raft.status();
+        self.speculation.batch().is_empty()
+            && raft.commit == raft.last
+            && self.context.applied == raft.last
+            && self.clients.holds_no_replies()
+            && !self.can_resume()
+            && (!self.clients.long_run_may_commit() || mutation!(HandedOverInTheMiddle))
+    }
+
+    pub(super) fn transfer_ended(&mut self, outcome: TransferOutcome) {
+        if outcome == TransferOutcome::Abandoned
+            && self.members.transfer.is_transferring_leadership()
+        {
+            self.end_transfer(Err(successor_timed_out()));
+        }
+    }
+
+    fn end_transfer(&mut self, result: Result<(), Error>) {
+        let request = self.members.transfer.end();
+        self.respond_to_transfer(request, result.map(|()| Reply::Done));
+        self.databases
+            .restores
+            .abort_orphaned_restores(&mut self.context, &mut self.databases.catalogue);
+    }
+
+    fn respond_to_transfer(&mut self, request: Option<RequestId>, reply: Result<Reply, Error>) {
+        if let Some(request) = request {
+            self.respond(request, reply, Until::Now);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Adds captured transactions to the batch, and turns the batch into log entries.
+
+use bytes::Bytes;
+use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
+use ringlite_vfs::Capture;
+
+use super::Replica;
+use crate::batch::SealedBatch;
+use crate::positions::Positions;
+use crate::request::RequestId;
+use crate::speculation::Speculation;
+use crate::writes::Records;
+use crate::{DatabaseId, payload};
+
+/// The first format level at which large transactions enter the log in chunks.
+const CHUNKS_LEVEL: FormatLevel = FormatLevel(2);
+
+impl Replica {
+    /// Adds the captures that the run of `finder` returned, or that were taken between runs.
+    pub(super) fn all_captured(
+        &mut self,
+        captures: Vec<(DatabaseId, Capture)>,
+        finder: Option<RequestId>,
+    ) {
+        if captures.len() > 1 {
+            self.speculation.note_joint();
+        }
+        for (database, capture) in captures {
+            self.captured(database, capture, finder);
+        }
+    }
+
+    /// Adds a commit of one database, which the run of `finder` has returned, if any.
+    fn captured(&mut self, database: DatabaseId, mut capture: Capture, finder: Option<RequestId>) {
+        if self.context.format_level() < FormatLevel::WRITE_IDS {
+            capture.notes.clear();
+        }
+        let position = capture.commit_point.position;
+        // The sessions of a dropped database have ended, and their chunks no longer count.
+        let follows_sent = capture.follows_sent && self.databases.catalogue.is_live(database);
+        self.databases
+            .large
+            .captured(database, follows_sent, self.context.now);
+        self.speculation.add(database, capture);
+        self.clients.commit_captured(
+            &mut self.context,
+            &self.databases.catalogue,
+            &self.speculation,
+            database,
+            position,
+            finder,
+        );
+    }
+
+    pub(super) fn propose_batch(&mut self) {
+        let durable = self.context.raft.durable();
+        let in_flight = self.speculation.runs_after(durable);
+        if in_flight < self.context.config.batches_in_flight_max {
+            let part_bytes = self.context.config.part_bytes;
+            self.propose_sealed(|speculation, allows_chunks| match allows_chunks {
+                true => speculation.seal_next(part_bytes),
+                false => speculation.seal_all(part_bytes),
+            });
+        }
+    }
+
+    /// Proposes the whole batch now, regardless of the entries in flight.
+    pub(super) fn seal_batch(&mut self) {
+        let part_bytes = self.context.config.part_bytes;
+        self.propose_sealed(|speculation, _| speculation.seal_all(part_bytes));
+    }
+
+    /// Proposes the part of the batch that `seal` takes out. Its second argument says whether a
+    /// large transaction may enter the log in chunks.
+    fn propose_sealed(&mut self, seal: impl FnOnce(&mut Speculation, bool) -> SealedBatch) {
+        if self.speculation.batch().is_empty() || !self.context.takes_proposals() {
+            return;
+        }
+        self.databases
+            .large
+            .propose_discards(&mut self.context, &mut self.speculation);
+        let first = self.context.raft.last().next();
+        let allows_chunks = self.context.format_level() >= CHUNKS_LEVEL;
+        let mut sealed = seal(&mut self.speculation, allows_chunks);
+        let mut parts = std::mem::take(&mut sealed.parts);
+        let Some((kind, payload)) = parts.pop() else {
+            return;
+        };
+        let records = std::mem::take(&mut sealed.records);
+        let index = LogIndex(first.0 + parts.len() as u64);
+        parts.push((kind, self.with_records(index, payload, records)));
+        let Some(last) = self.context.propose_all(parts) else {
+            unreachable!("a leader accepts proposals");
+        };
+        self.deltas.request_bases(
+            &mut self.context,
+            &self.databases.catalogue,
+            &self.members.levels,
+            first,
+            sealed.page_bytes,
+        );
+        let mut ends = Positions::default();
+        for (database, end) in &sealed.ends {
+            self.databases.large.assert_no_chunks(*database);
+            self.databases.proposed(*database, last, *end);
+            ends.raise(*database, end.position);
+        }
+        self.speculation.proposed(first, last, sealed);
+        self.clients.batch_sealed(
+            &mut self.context,
+            &self.databases.catalogue,
+            &self.speculation,
+            &ends,
+        );
+    }
+
+    /// Adds write records to the payload that is about to be proposed as the entry `index`.
+    fn with_records(&mut self, index: LogIndex, payload: Bytes, records: Records) -> Bytes {
+        if records.is_empty() {
+            return payload;
+        }
+        let is_in_flight = |owner| self.speculation.has_proposed_record(owner);
+        let section = self.writes.encode_section(index, &records, is_in_flight);
+        let payload = payload::append_writes(payload, &section);
+        self.speculation.records_proposed(index, records, section);
+        payload
+    }
+
+    /// A tagged request is about to drop its database, which commits no pages. A record without
+    /// progress keeps a retry from dropping a later database of that name.
+    pub(super) fn record_deletion(&mut self, request: RequestId) {
+        let id = self.clients.write_id_of(request);
+        let Some(id) = id.filter(|_| self.context.takes_proposals()) else {
+            return;
+        };
+        self.seal_batch();
+        let mut records = Records::default();
+        records.add(id, Vec::new());
+        let payload = self.with_records(self.context.raft.last().next(), Bytes::new(), records);
+        self.context.propose_all(vec![(EntryKind::Data, payload)]);
+    }
+}

@@ -1,0 +1,35 @@
+//! Stores a database's id in an extended attribute of its file.
+//!
+//! A name can be reused for another database, and a node can crash before the next manifest records
+//! that. The file is then newer than the manifest's entry for its name. The attribute is set before
+//! the file gets its name, so it always identifies the file.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use rustix::fs::XattrFlags;
+use rustix::io::Errno;
+
+const ATTRIBUTE: &str = "user.ringlite.database";
+
+/// Marks a file that has no name yet. On a file system without extended attributes, the file stays
+/// unmarked.
+pub fn set(file: &File, id: u64) -> io::Result<()> {
+    let value = id.to_le_bytes();
+    match rustix::fs::fsetxattr(file, ATTRIBUTE, &value, XattrFlags::empty()) {
+        Err(error) if error != Errno::NOTSUP => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Whether the file is marked with another database's id. An unmarked file, such as a copy, is
+/// assumed to be the database that its name indicates.
+pub fn belongs_to_another(path: &Path, id: u64) -> io::Result<bool> {
+    let mut value = [0; 8];
+    match rustix::fs::getxattr(path, ATTRIBUTE, &mut value) {
+        Ok(8) => Ok(u64::from_le_bytes(value) != id),
+        Ok(_) | Err(Errno::NODATA | Errno::NOTSUP | Errno::NOENT) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,67 @@
+//! The scheduling priority of a node's threads.
+//!
+//! A commit passes through several threads, and each waits for a whole time slice if a process of
+//! equal priority has its core. So `ringlite serve` lowers the nice value of all its threads where
+//! it may. The kernel derives their IO priority from that too. An embedded node's threads have the
+//! priority of the thread that starts it.
+
+use rustix::process::{getpriority_process, setpriority_process};
+
+/// The nice value of a raised process. Its threads get nine times the share of a normal one.
+const RAISED_NICE: i32 = -10;
+/// Background work is this much nicer than the rest of the node. It then leaves the core to the
+/// event loop, but still keeps up on a saturated machine.
+const BACKGROUND_NICENESS: i32 = 10;
+
+/// Raises the priority of this thread, and of the threads that it starts later, as far as that is
+/// permitted. A nice value other than 0 is the operator's choice, and is kept. Returns the new one.
+pub fn raise() -> i32 {
+    match own_nice() {
+        // RLIMIT_NICE may allow only a part of the way.
+        0 => (RAISED_NICE..0)
+            .find(|nice| setpriority_process(None, *nice).is_ok())
+            .unwrap_or(0),
+        chosen => chosen,
+    }
+}
+
+/// The nice value that [`raise`] would reach. It changes nothing.
+pub fn attainable() -> i32 {
+    let probe = std::thread::spawn(raise).join();
+    probe.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// On Linux, each thread has its own nice value.
+fn own_nice() -> i32 {
+    getpriority_process(None).unwrap_or(0)
+}
+
+/// Lowers this thread's priority below that of the thread which has started it.
+///
+/// # Errors
+/// The kernel denies it, as under a seccomp filter.
+pub fn lower_for_background() -> std::io::Result<()> {
+    Ok(setpriority_process(None, own_nice() + BACKGROUND_NICENESS)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nice_value_is_raised_only_from_zero_and_if_that_is_permitted() {
+        let before = own_nice();
+        let check = move || {
+            if setpriority_process(None, RAISED_NICE).is_ok() {
+                setpriority_process(None, 0).unwrap();
+                assert_eq!((attainable(), own_nice()), (RAISED_NICE, 0));
+                assert_eq!((raise(), own_nice()), (RAISED_NICE, RAISED_NICE));
+            }
+            setpriority_process(None, before.max(1)).unwrap();
+            lower_for_background().unwrap();
+            assert_eq!(raise(), (before.max(1) + BACKGROUND_NICENESS).min(19));
+        };
+        std::thread::spawn(check).join().unwrap();
+        assert_eq!(own_nice(), before);
+    }
+}

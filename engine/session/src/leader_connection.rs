@@ -1,0 +1,74 @@
+//! Blocking connections to the leader of one shard, for bulk transfers and administration.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_node::shard::readers::Readers;
+use ringlite_runtime::tls::Tls;
+
+use crate::failure::{Attempted, Failure};
+
+/// How long to wait for a response from a former leader. After a leadership transfer one comes.
+const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(2);
+/// How often to check whether a silent node is still the leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a leader may be silent beyond the statement timeout.
+const RESPONSE_GRACE: Duration = Duration::from_secs(10);
+/// The same if there is no statement timeout.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+#[derive(Clone)]
+pub(crate) struct LeaderDialer {
+    pub(crate) readers: Arc<Readers>,
+    pub(crate) tls: Option<Arc<Tls>>,
+}
+
+impl LeaderDialer {
+    /// The leader's address, if that is another node.
+    pub(crate) fn leader_address(&self) -> Attempted<String> {
+        let leader = self.readers.leadership().leader();
+        let leader = leader.filter(|_| !self.readers.leadership().is_serving());
+        leader.map(|at| at.address).ok_or(Failure::NotExecuted)
+    }
+
+    /// A connection to the leader for a request that needs no session.
+    pub(crate) fn connect(&self) -> Attempted<Client> {
+        self.dial(&self.leader_address()?, false)
+    }
+
+    /// `has_ids`: all writes on the connection have ids, so they need not wait for a former leader.
+    pub(crate) fn dial(&self, address: &str, has_ids: bool) -> Attempted<Client> {
+        let options = ClientOptions {
+            request_timeout: match self.readers.statement_time() {
+                Duration::ZERO => RESPONSE_TIME_MAX,
+                time => time.min(RESPONSE_TIME_MAX) + RESPONSE_GRACE,
+            },
+            ..ClientOptions::default()
+        };
+        let connected = Client::dial_to(address, options, self.tls.clone());
+        let mut client = connected.map_err(unreachable_leader)?;
+        let (readers, address) = (Arc::clone(&self.readers), address.to_owned());
+        let mut deposed_at = None;
+        let is_lost = move || {
+            match readers.leadership().leader() {
+                Some(leader) if leader.address == address => {
+                    deposed_at = None;
+                    return false;
+                }
+                Some(_) if has_ids && readers.write_ids().is_recorded() => return true,
+                _ => {}
+            }
+            deposed_at.get_or_insert_with(Instant::now).elapsed() >= FORMER_LEADER_TIME_MAX
+        };
+        let watched = client.watch_server(LEADER_CHECK_INTERVAL, is_lost);
+        watched.map_err(unreachable_leader)?;
+        Ok(client)
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn unreachable_leader(error: ClientError) -> Failure {
+    debug!("cannot reach the leader: {error}");
+    Failure::NotExecuted
+}

@@ -1,0 +1,584 @@
+//! Rejects SQL that would bypass replication or break the node.
+//!
+//! SQLite calls the authorizer for each action of a statement while compiling it, and reports only
+//! "not authorized". The reason is therefore stored with the connection, for the caller to read
+//! ([`observe`]). A thread-local would not do: a call of SQLite may return on another thread.
+
+mod column_names;
+mod exposure;
+mod policy;
+
+use std::ffi::{CStr, c_void};
+use std::mem::take;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicPtr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use column_names::ColumnNames;
+pub(super) use exposure::Exposure;
+pub(super) use policy::{Policy, vacuum_into};
+use ringlite_replica::Error;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization, TransactionOperation};
+use rusqlite::{Connection, ffi};
+
+use super::access::{Allowed, Needs};
+use super::pragmas;
+use super::settings::Settings;
+use super::statement::{CapturePragma, Control, Special};
+use super::subject::Subject;
+use super::verb::Verb;
+use super::watch::Watch;
+use crate::changes::configuration::Command;
+use crate::users::Permissions;
+
+/// The number of actions between two checks whether the run must pause or stop. Most statements
+/// have fewer.
+const CHECK_ACTIONS: u32 = 16;
+
+/// Why the authorizer has denied an action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Denial {
+    /// No session may do it. The string is the reason for the client.
+    Because(String),
+    /// The user lacks a permission.
+    Lacking(Error),
+    /// `VACUUM INTO` names a file that is allowed, but that this VFS cannot write: run
+    /// [`vacuum_into`] instead.
+    VacuumInto(PathBuf),
+    /// The statement's [`Kind`] no longer holds, because the schema has changed or a virtual table
+    /// reads a view.
+    Changed,
+    /// SQLite was about to recompile a statement whose program must be inspected before it runs.
+    Recompilation,
+    /// The run has to stop.
+    Interrupted,
+}
+
+/// The classification of a compiled statement, which decides where and when it runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Kind {
+    /// It changes no database.
+    pub(super) is_readonly: bool,
+    /// It writes rows, and depends only on the database and the change counts.
+    pub(super) is_lone_write: bool,
+}
+
+/// The purpose of a call into SQLite.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Call {
+    /// Compiling a text.
+    Prepare,
+    /// Compiling or running an internal statement, which may do anything.
+    Internal,
+    /// Running a statement of this kind. SQLite recompiles it if the schema has changed, and VACUUM
+    /// compiles further statements.
+    Step(Kind),
+    /// Running ATTACH or DETACH, which may be recompiled.
+    Attach,
+    /// Running [`vacuum_into`].
+    VacuumInto,
+}
+
+/// The properties of a statement, as the authorizer has seen them during a call.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    pub(super) denial: Option<Denial>,
+    /// The number of actions that SQLite has reported.
+    actions: u32,
+    /// Set if Ringlite implements the statement, wholly or in part.
+    pub(super) special: Option<Special>,
+    /// It is a PRAGMA.
+    pub(super) is_pragma: bool,
+    /// It may call `optimize`, which writes although SQLite considers the statement read-only.
+    pub(super) optimizes: bool,
+    /// It begins or ends a transaction.
+    pub(super) control: Option<Control>,
+    /// It uses a function of which a single call can be slow.
+    pub(super) is_costly: bool,
+    /// It creates a view.
+    pub(super) creates_view: bool,
+    /// It switches `auto_vacuum` on for this schema.
+    pub(super) switches_auto_vacuum_on: Option<Box<str>>,
+    /// Its kind, if it writes.
+    pub(super) verb: Verb,
+    /// It writes rows.
+    writes_rows: bool,
+    /// One of its triggers writes rows.
+    trigger_writes: bool,
+    /// It does more than read and write rows.
+    does_more: bool,
+    /// It uses or changes state that only its connection has.
+    pub(super) touches_connection: bool,
+    /// One of its triggers calls `changes()` after a write by a trigger.
+    pub(super) triggers_read_changes: bool,
+    /// It calls `changes()`, `last_insert_rowid()` or a similar function.
+    pub(super) reads_counts: bool,
+    /// The permissions that it needs.
+    pub(super) needs: Needs,
+    /// It contains a SELECT.
+    pub(super) selects: bool,
+    /// `read` for each database in which it updates or deletes rows.
+    pub(super) modified: Needs,
+    pub(super) subject: Option<Subject>,
+    /// The columns that it reads or updates, if [`Call::Prepare`] has compiled it.
+    pub(super) columns: ColumnNames,
+}
+
+impl Observed {
+    /// Whether it has reported no action that changes a database or the connection. VACUUM reports
+    /// none.
+    pub(super) fn is_silent(&self) -> bool {
+        let changes = self.writes_rows || self.does_more || self.is_pragma;
+        !changes && self.control.is_none() && self.special.is_none()
+    }
+
+    /// Whether it is an INSERT, an UPDATE or a DELETE, provided that it writes. The authorizer also
+    /// sees the statements that a virtual table compiles on first use.
+    pub(super) fn is_write_of_rows(&self) -> bool {
+        self.writes_rows && !self.does_more
+    }
+
+    fn note(&mut self, context: &AuthContext<'_>) {
+        self.verb = self.verb.after(context);
+        if self.subject.is_none() {
+            self.subject = Subject::of(context);
+        }
+        if let AuthAction::Update { .. } | AuthAction::Delete { .. } = context.action {
+            self.modified.add(context.database_name, Permissions::READ);
+        }
+        // Temporary tables, and their indexes and triggers, belong to the connection.
+        self.touches_connection |= context.database_name == Some("temp");
+        match context.action {
+            AuthAction::Insert { .. } | AuthAction::Update { .. } | AuthAction::Delete { .. } => {
+                self.writes_rows = true;
+                self.trigger_writes |= context.accessor.is_some();
+            }
+            // Its value depends on the connection: it changes when other connections write.
+            AuthAction::Read { table_name, .. } => {
+                self.touches_connection |= table_name.eq_ignore_ascii_case("pragma_data_version");
+            }
+            AuthAction::Pragma {
+                pragma_name,
+                pragma_value,
+            } => {
+                let is_data_version = pragma_name.eq_ignore_ascii_case("data_version");
+                // Lasting settings are recorded one by one instead.
+                let is_recorded =
+                    matches!(self.subject, Some(Subject::Setting(at)) if !at.is_transient());
+                self.touches_connection |= is_data_version
+                    || !is_recorded && pragmas::changes_session(pragma_name, pragma_value);
+                if pragmas::switches_auto_vacuum_on(pragma_name, pragma_value) {
+                    self.switches_auto_vacuum_on =
+                        Some(context.database_name.unwrap_or("main").into());
+                }
+            }
+            AuthAction::Function { function_name } => {
+                // SQLite keeps the counts for each connection. A view or a common table expression
+                // of the statement is an accessor like a trigger, but is compiled before any write
+                // of a trigger.
+                let counts = function_name.eq_ignore_ascii_case("changes");
+                let names = [
+                    "total_changes",
+                    "last_insert_rowid",
+                    "ringlite_reset_counts",
+                ];
+                let mut names = names.iter();
+                self.reads_counts |=
+                    counts || names.any(|name| function_name.eq_ignore_ascii_case(name));
+                let is_within = counts && context.accessor.is_some();
+                self.touches_connection |= is_within;
+                self.triggers_read_changes |= is_within && self.trigger_writes;
+            }
+            AuthAction::Select | AuthAction::Recursive => self.selects = true,
+            AuthAction::Attach { .. } | AuthAction::Detach { .. } | AuthAction::Unknown { .. } => {
+                self.does_more = true;
+                self.touches_connection = true;
+            }
+            _ => self.does_more = true,
+        }
+    }
+
+    /// Records the properties that go beyond reading and writing rows.
+    fn classify(&mut self, context: &AuthContext<'_>) {
+        match context.action {
+            AuthAction::Attach { filename } => {
+                self.special = Some(Special::Attach(filename.into()));
+            }
+            // If the name is not a literal, SQLite omits it, and rusqlite reports an unknown
+            // action.
+            AuthAction::Detach { .. }
+            | AuthAction::Unknown {
+                code: ffi::SQLITE_DETACH,
+                ..
+            } => self.special = Some(Special::Detach),
+            AuthAction::Pragma {
+                pragma_name,
+                pragma_value,
+            } => {
+                self.is_pragma = true;
+                if pragma_name.eq_ignore_ascii_case("adopt_virtual_table") {
+                    let value = pragma_value.unwrap_or_default();
+                    self.special = Some(Special::AdoptVirtualTable(value.into()));
+                }
+                if Command::is_pragma(pragma_name) {
+                    self.special = Some(Special::Capture(Box::new(CapturePragma {
+                        schema: context.database_name.unwrap_or("main").into(),
+                        name: pragma_name.into(),
+                        value: pragma_value.map(String::from),
+                    })));
+                }
+                self.optimizes |= pragma_name.eq_ignore_ascii_case("optimize");
+                if pragma_name.eq_ignore_ascii_case("delete_database") {
+                    self.special = Some(Special::DeleteDatabase);
+                }
+            }
+            // `optimize()` is a function of full-text indexes (FTS3, FTS4).
+            AuthAction::Function { function_name } => {
+                self.optimizes |= function_name.eq_ignore_ascii_case("optimize");
+                self.is_costly |= super::functions::is_costly(function_name);
+            }
+            AuthAction::Transaction { operation } => {
+                self.control = Some(match operation {
+                    TransactionOperation::Begin => Control::Begin,
+                    TransactionOperation::Rollback => Control::RollBack,
+                    _ => Control::Commit,
+                });
+            }
+            AuthAction::Savepoint { .. } => self.control = Some(Control::Savepoint),
+            AuthAction::CreateView { .. } | AuthAction::CreateTempView { .. } => {
+                self.creates_view = true;
+            }
+            // The table-valued form of the PRAGMA, which is compiled only when it is read.
+            AuthAction::Read { table_name, .. } => {
+                self.optimizes |= table_name.eq_ignore_ascii_case("pragma_optimize");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The state that a connection's authorizer shares with the code that calls SQLite.
+struct State {
+    call: Call,
+    observed: Observed,
+    /// Whether any compiled or recompiled statement has used state that only the connection has.
+    has_state: bool,
+    /// The permissions of the session's user. `None` allows everything.
+    allowed: Option<Arc<Allowed>>,
+    /// The lasting settings that PRAGMAs have applied to the connection.
+    settings: Settings,
+    /// The statement that SQLite may not recompile during this call, or null.
+    inspected: AtomicPtr<ffi::sqlite3_stmt>,
+    /// Whether a SELECT that is compiled during this call needs `read` in every database.
+    distrusts_selects: bool,
+    /// Set while application code uses the connection.
+    exposure: Option<Exposure>,
+    watch: Arc<Watch>,
+}
+
+impl State {
+    /// Whether SQLite is recompiling the inspected statement. A statement that runs compiles only
+    /// others, for virtual tables or VACUUM.
+    fn is_recompiling_inspected(&mut self) -> bool {
+        let statement = *self.inspected.get_mut();
+        // SAFETY: the pointer is set only for one step of that statement, during which it is live.
+        // The call reads a field and does not allocate.
+        !statement.is_null() && unsafe { ffi::sqlite3_stmt_busy(statement) } == 0
+    }
+
+    /// Records an action and decides on it.
+    fn authorize(&mut self, policy: &Policy, context: &AuthContext<'_>) -> Authorization {
+        if self.is_recompiling_inspected() {
+            return self.deny(Denial::Recompilation);
+        }
+        if let Some(Err(reason)) = self.exposure.as_mut().map(|at| at.check(context)) {
+            return self.deny(Denial::Because(reason));
+        }
+        self.observed.note(context);
+        self.observed.classify(context);
+        if self.call == Call::Prepare {
+            self.observed.columns.note(context);
+        }
+        if self.distrusts_selects && context.action == AuthAction::Select {
+            self.observed.needs.add(None, Permissions::READ);
+        }
+        if let Call::Step(kind) = self.call {
+            let observed = &self.observed;
+            // The statements that virtual tables compile for themselves mostly have no accessor,
+            // since they are outside any trigger or view.
+            let is_no_longer_lone =
+                kind.is_lone_write && observed.touches_connection && context.accessor.is_some();
+            if kind.is_readonly && observed.optimizes || is_no_longer_lone {
+                return self.deny(Denial::Changed);
+            }
+        }
+        if self.call != Call::Internal
+            && let Err(denied) = self.note_needs(context)
+        {
+            return denied;
+        }
+        match policy.decide(self.call, context) {
+            Ok(authorization) => {
+                if let Some(Subject::Setting(setting)) = self.observed.subject {
+                    self.settings.set(setting);
+                    self.settings.forget_transient();
+                }
+                authorization
+            }
+            Err(denial) => self.deny(denial),
+        }
+    }
+
+    fn deny(&mut self, denial: Denial) -> Authorization {
+        self.observed.denial = Some(denial);
+        Authorization::Deny
+    }
+
+    /// Records the permissions that an action needs. SQL that is compiled while a statement runs is
+    /// checked immediately. Other SQL is checked by its [`Statement`](super::statement::Statement).
+    fn note_needs(&mut self, context: &AuthContext<'_>) -> Result<(), Authorization> {
+        let Some(allowed) = &self.allowed else {
+            self.observed.needs.note(context);
+            return Ok(());
+        };
+        // Applications send `PRAGMA optimize` when they disconnect, and it is only a hint. No other
+        // action may be ignored: SQLite would still execute a DELETE.
+        if let AuthAction::Pragma { pragma_name, .. } = context.action
+            && pragma_name.eq_ignore_ascii_case("optimize")
+            && !allowed.may_optimize()
+        {
+            return Err(Authorization::Ignore);
+        }
+        self.observed.needs.note(context);
+        let checked = match self.call {
+            // The permission `backup` covers the statements that make the copy.
+            Call::Prepare | Call::Internal | Call::VacuumInto => Ok(()),
+            _ if self.observed.control == Some(Control::RollBack) => Ok(()),
+            Call::Step(kind) if kind.is_readonly => {
+                self.observed.needs.keep_reading();
+                allowed.check(&self.observed.needs)
+            }
+            Call::Step(_) | Call::Attach => allowed.check(&self.observed.needs),
+        };
+        checked.map_err(|error| self.deny(Denial::Lacking(error)))
+    }
+}
+
+/// The authorizer holds one reference. Another is the connection's client data, where callers find
+/// it.
+type SharedState = Arc<Mutex<State>>;
+
+/// The name of the client data.
+const CLIENT_DATA: &CStr = c"ringlite authorizer";
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The state of a connection's authorizer, if [`install`] has added one.
+fn state_of(connection: &Connection) -> Option<&Mutex<State>> {
+    // SAFETY: the connection is open. The client data of this name is the reference that `install`
+    // has stored, which stays until the connection is closed.
+    unsafe {
+        let data = ffi::sqlite3_get_clientdata(connection.handle(), CLIENT_DATA.as_ptr());
+        data.cast::<Mutex<State>>().as_ref()
+    }
+}
+
+/// Drops the connection's reference to the state.
+unsafe extern "C" fn drop_shared(data: *mut c_void) {
+    // SAFETY: SQLite calls this once, with the pointer that `install` got from `into_raw`.
+    drop(unsafe { SharedState::from_raw(data.cast()) });
+}
+
+/// Calls SQLite, and also returns the authorizer's observations.
+pub(super) fn observe<T>(
+    connection: &Connection,
+    call: Call,
+    sqlite: impl FnOnce() -> T,
+) -> (T, Observed) {
+    let state = state_of(connection);
+    if let Some(state) = state {
+        let mut state = lock(state);
+        state.call = call;
+        state.observed = Observed::default();
+    }
+    let result = sqlite();
+    let Some(state) = state else {
+        return (result, Observed::default());
+    };
+    let mut state = lock(state);
+    state.inspected = AtomicPtr::default();
+    state.distrusts_selects = false;
+    let observed = take(&mut state.observed);
+    // Also for an invalid text: a PRAGMA may have taken effect before SQLite found the error.
+    let is_compiled = call == Call::Prepare || observed.denial == Some(Denial::Changed);
+    state.has_state |= is_compiled && observed.touches_connection;
+    (result, observed)
+}
+
+/// Runs internal statements from within a call of SQLite, without affecting the observations of
+/// that call.
+pub(super) fn nested<T>(connection: &Connection, statements: impl FnOnce() -> T) -> T {
+    let Some(state) = state_of(connection) else {
+        return statements();
+    };
+    let outer = {
+        let it = &mut *lock(state);
+        let taken = (
+            take(&mut it.observed),
+            take(&mut it.inspected),
+            it.exposure.take(),
+        );
+        (it.call, take(&mut it.distrusts_selects), taken)
+    };
+    let result = statements();
+    let it = &mut *lock(state);
+    (
+        it.call,
+        it.distrusts_selects,
+        (it.observed, it.inspected, it.exposure),
+    ) = outer;
+    result
+}
+
+/// Runs application code that uses the connection. Also returns the last denial.
+pub(super) fn expose<T>(
+    connection: &Connection,
+    exposure: Exposure,
+    application: impl FnOnce() -> T,
+) -> (T, Option<Denial>) {
+    let set = |exposure| {
+        if let Some(state) = state_of(connection) {
+            lock(state).exposure = exposure;
+        }
+    };
+    set(Some(exposure));
+    let (result, observed) = observe(connection, Call::Prepare, application);
+    set(None);
+    (result, observed.denial)
+}
+
+/// Whether the connection may differ from a new one, by its settings or otherwise.
+pub(super) fn has_state(connection: &Connection) -> bool {
+    has_private_state(connection) || settings(connection) != Settings::NONE
+}
+
+/// Whether the connection may have state that cannot move to another one, such as a temporary
+/// table.
+pub(super) fn has_private_state(connection: &Connection) -> bool {
+    state_of(connection).is_some_and(|state| lock(state).has_state)
+}
+
+/// The lasting settings of a connection.
+pub(super) fn settings(connection: &Connection) -> Settings {
+    state_of(connection).map_or(Settings::NONE, |at| lock(at).settings)
+}
+
+/// The choice about foreign keys among those settings.
+pub(super) fn foreign_keys(connection: &Connection) -> Option<bool> {
+    lock(state_of(connection)?).settings.foreign_keys()
+}
+
+/// Replaces the record of the settings.
+pub(super) fn set_settings(connection: &Connection, mut settings: Settings) {
+    settings.forget_transient();
+    if let Some(state) = state_of(connection) {
+        lock(state).settings = settings;
+    }
+}
+
+/// Whether the program of a statement with these needs must be inspected before it runs.
+pub(super) fn must_inspect(connection: &Connection, needs: &Needs) -> bool {
+    state_of(connection).is_some_and(|state| {
+        let state = lock(state);
+        let allowed = state.allowed.as_ref();
+        allowed.is_some_and(|allowed| allowed.must_inspect(needs))
+    })
+}
+
+/// Keeps the next call, which steps an inspected statement, from running other programs unchecked.
+///
+/// The step fails with [`Denial::Recompilation`] rather than recompile the statement. A SELECT
+/// that an SQL function compiles cannot be inspected, so it needs `read` everywhere. Those of a
+/// virtual table stay within its database, for which the statement needs `read` already.
+pub(super) fn guard(
+    connection: &Connection,
+    statement: *mut ffi::sqlite3_stmt,
+    uses_virtual_table: bool,
+) {
+    if let Some(state) = state_of(connection) {
+        let mut state = lock(state);
+        state.inspected = AtomicPtr::new(statement);
+        state.distrusts_selects = !uses_virtual_table;
+    }
+}
+
+/// Whether the run has to stop. It may pause here.
+pub(super) fn must_stop(connection: &Connection) -> bool {
+    let watch = state_of(connection).map(|at| Arc::clone(&lock(at).watch));
+    watch.is_some_and(|watch| watch.must_stop())
+}
+
+/// Checks that the connection's user has the permissions of a compiled statement.
+pub(super) fn check(connection: &Connection, needs: &mut Needs) -> Result<(), Error> {
+    let allowed = state_of(connection).and_then(|at| lock(at).allowed.clone());
+    allowed.map_or(Ok(()), |allowed| {
+        needs.resolve_tables(connection);
+        allowed.check(needs)
+    })
+}
+
+/// Sets the permissions of a connection. `None` allows everything.
+pub(super) fn allow(connection: &Connection, allowed: Option<Arc<Allowed>>) {
+    if let Some(state) = state_of(connection) {
+        lock(state).allowed = allowed;
+    }
+}
+
+/// Installs the authorizer, which also checks during a compilation whether the run must pause or
+/// stop. A short text over nested views takes seconds to compile, in which SQLite hardly calls its
+/// progress handler.
+pub(super) fn install(
+    connection: &mut Connection,
+    policy: Policy,
+    watch: Arc<Watch>,
+) -> rusqlite::Result<()> {
+    let state = SharedState::new(Mutex::new(State {
+        call: Call::Prepare,
+        observed: Observed::default(),
+        has_state: false,
+        allowed: None,
+        settings: Settings::NONE,
+        inspected: AtomicPtr::default(),
+        distrusts_selects: false,
+        exposure: None,
+        watch: Arc::clone(&watch),
+    }));
+    let reference = SharedState::into_raw(SharedState::clone(&state));
+    // SAFETY: the connection is open. The destructor drops the reference, and SQLite also calls it
+    // if this fails.
+    let code = unsafe {
+        ffi::sqlite3_set_clientdata(
+            connection.handle(),
+            CLIENT_DATA.as_ptr(),
+            reference.cast_mut().cast(),
+            Some(drop_shared),
+        )
+    };
+    if code != ffi::SQLITE_OK {
+        return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
+    }
+    connection.authorizer(Some(move |context: AuthContext<'_>| {
+        let mut locked = lock(&state);
+        locked.observed.actions += 1;
+        let checks = locked.observed.actions.is_multiple_of(CHECK_ACTIONS);
+        // The run may pause in the check and resume on another thread, so the lock is released
+        // first.
+        drop(locked);
+        if checks && watch.must_stop() {
+            return lock(&state).deny(Denial::Interrupted);
+        }
+        lock(&state).authorize(&policy, &context)
+    }))
+}

@@ -1,0 +1,169 @@
+//! The results of `changes()` and `total_changes()`, which belong to a session rather than to the
+//! connection that has run its statements.
+
+use std::ffi::{CStr, c_int, c_void};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rusqlite::{Connection, ffi};
+
+use super::functions::Callback;
+
+/// The change counts of a session, which may have written on several connections. Each connection
+/// has one of these, and continues from the counts that were last set.
+#[derive(Default)]
+pub(super) struct Counts(Mutex<Offsets>);
+
+/// The difference between the session's counts and the connection's.
+#[derive(Default)]
+struct Offsets {
+    /// The rows changed by the session's latest INSERT, UPDATE or DELETE, and the connection's own
+    /// counts when that was set. `None` after another such statement on this connection.
+    changes: Option<(i64, OwnCounts)>,
+    /// How many more rows the session has changed in total than the connection.
+    total_ahead: i64,
+}
+
+/// SQLite's own `changes()` and `total_changes()` for a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct OwnCounts {
+    changes: i64,
+    total: i64,
+}
+
+impl OwnCounts {
+    /// # Safety
+    /// The connection must be open.
+    unsafe fn of(connection: *mut ffi::sqlite3) -> Self {
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            Self {
+                changes: ffi::sqlite3_changes64(connection),
+                total: ffi::sqlite3_total_changes64(connection),
+            }
+        }
+    }
+}
+
+impl Counts {
+    fn offsets(&self) -> MutexGuard<'_, Offsets> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The session's `changes()` and `total_changes()`.
+    ///
+    /// # Safety
+    /// `connection` must be open, and the one to which these counts belong.
+    pub(super) unsafe fn get(&self, connection: *mut ffi::sqlite3) -> (i64, i64) {
+        // SAFETY: guaranteed by the caller.
+        let own = unsafe { OwnCounts::of(connection) };
+        let offsets = self.offsets();
+        let changes = match offsets.changes {
+            // If the connection's counts differ, a statement of a trigger has run since.
+            Some((changes, before)) if before == own => changes,
+            _ => own.changes,
+        };
+        (changes, own.total + offsets.total_ahead)
+    }
+
+    /// Continues from the counts that the session had on another connection.
+    ///
+    /// # Safety
+    /// As for [`Counts::get`].
+    pub(super) unsafe fn set(&self, connection: *mut ffi::sqlite3, (changes, total): (i64, i64)) {
+        // SAFETY: guaranteed by the caller.
+        let own = unsafe { OwnCounts::of(connection) };
+        *self.offsets() = Offsets {
+            changes: Some((changes, own)),
+            total_ahead: total - own.total,
+        };
+    }
+
+    /// Records that an INSERT, UPDATE or DELETE has run on this connection.
+    pub(super) fn note_write(&self) {
+        self.offsets().changes = None;
+    }
+
+    /// Replaces the SQL functions `changes` and `total_changes` with ones that return these counts.
+    /// A client that reuses a session clears them, and the last rowid, with
+    /// `ringlite_reset_counts`.
+    pub(super) fn install(self: &Arc<Self>, connection: &Connection) -> rusqlite::Result<()> {
+        let functions: [(&CStr, Callback, c_int); 3] = [
+            (c"changes", changes, ffi::SQLITE_INNOCUOUS),
+            (c"total_changes", total_changes, ffi::SQLITE_INNOCUOUS),
+            (
+                c"ringlite_reset_counts",
+                reset_counts,
+                ffi::SQLITE_DIRECTONLY,
+            ),
+        ];
+        for (name, function, flags) in functions {
+            let reference = Arc::into_raw(Arc::clone(self)).cast_mut();
+            // SAFETY: the connection is open, and `function` expects a `Counts` as its user data.
+            // The destructor drops the reference, and SQLite also calls it if this fails.
+            let code = unsafe {
+                ffi::sqlite3_create_function_v2(
+                    connection.handle(),
+                    name.as_ptr(),
+                    0,
+                    ffi::SQLITE_UTF8 | flags,
+                    reference.cast(),
+                    Some(function),
+                    None,
+                    None,
+                    Some(drop_reference),
+                )
+            };
+            if code != ffi::SQLITE_OK {
+                return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
+            }
+        }
+        Ok(())
+    }
+}
+
+unsafe extern "C" fn drop_reference(reference: *mut c_void) {
+    // SAFETY: SQLite calls this once, with the pointer that `install` got from `into_raw`.
+    drop(unsafe { Arc::from_raw(reference.cast::<Counts>()) });
+}
+
+/// # Safety
+/// `context` must be that of a call of a function that `install` has added.
+unsafe fn counts_of(context: *mut ffi::sqlite3_context) -> (i64, i64) {
+    // SAFETY: the caller guarantees that the user data is the `Counts` that `install` has stored
+    // for this connection.
+    unsafe {
+        let counts = &*ffi::sqlite3_user_data(context).cast::<Counts>();
+        counts.get(ffi::sqlite3_context_db_handle(context))
+    }
+}
+
+unsafe extern "C" fn changes(
+    context: *mut ffi::sqlite3_context,
+    _: c_int,
+    _: *mut *mut ffi::sqlite3_value,
+) {
+    // SAFETY: SQLite calls this as the function of that name.
+    unsafe { ffi::sqlite3_result_int64(context, counts_of(context).0) };
+}
+
+unsafe extern "C" fn total_changes(
+    context: *mut ffi::sqlite3_context,
+    _: c_int,
+    _: *mut *mut ffi::sqlite3_value,
+) {
+    // SAFETY: as above.
+    unsafe { ffi::sqlite3_result_int64(context, counts_of(context).1) };
+}
+
+unsafe extern "C" fn reset_counts(
+    context: *mut ffi::sqlite3_context,
+    _: c_int,
+    _: *mut *mut ffi::sqlite3_value,
+) {
+    // SAFETY: as in `counts_of`.
+    unsafe {
+        let connection = ffi::sqlite3_context_db_handle(context);
+        (*ffi::sqlite3_user_data(context).cast::<Counts>()).set(connection, (0, 0));
+        ffi::sqlite3_set_last_insert_rowid(connection, 0);
+    }
+}

@@ -1,0 +1,512 @@
+//! Opens and removes databases, applies pages to them, and reads their past states.
+
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ringlite_raft::LogIndex;
+use ringlite_replica::{
+    DatabaseEffect, DatabaseId, Error, Input,
+    deltas::Bases,
+    payload::{DatabaseChange, RestoreId},
+    request::Digest,
+};
+use ringlite_vfs::{
+    Backfill, CommitPoint, Database, PageNumber, PageSize, PastState, Reach, VfsError,
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::Sql;
+use super::restore::RestoreFile;
+use ringlite_runtime::database_mark;
+
+/// How long a restart of a WAL waits for readers on other threads.
+const RESTART_WAIT: Duration = Duration::from_micros(500);
+
+impl Sql {
+    /// Performs an effect of the replica. Returns the input that reports its result, if any.
+    pub fn perform(&mut self, effect: DatabaseEffect) -> Result<Option<Input>, VfsError> {
+        match effect {
+            DatabaseEffect::CloseSession { session } => self.close_session(session),
+            DatabaseEffect::SetWritable(writable) => self.set_writable(writable),
+            DatabaseEffect::LimitGrowth(limit) => self.vfs.limit_growth(limit),
+            DatabaseEffect::Open {
+                id,
+                name,
+                page_size,
+            } => return self.open_database(id, &name, page_size),
+            DatabaseEffect::Create {
+                id,
+                name,
+                page_size,
+            } => return self.create_database(id, &name, page_size).map(Some),
+            DatabaseEffect::BeginRestore { restore } => self.begin_restore(restore)?,
+            DatabaseEffect::WriteRestore { restore, bytes } => self.write_restore(restore, bytes),
+            DatabaseEffect::FinishRestore { restore, id, name } => {
+                return self.finish_restore(restore, id, &name);
+            }
+            DatabaseEffect::DiscardRestore { restore } => self.discard_restore(restore),
+            DatabaseEffect::Judge { database, verdict } => self.judge(database, verdict),
+            DatabaseEffect::Stage { change } => self.stage(change),
+            DatabaseEffect::DiscardStaged { database } => self.discard_staged(database),
+            DatabaseEffect::Apply { index, change } => {
+                let applied = self.apply(&change)?;
+                return Ok(applied.map(|commit_point| Input::Applied {
+                    database: change.database,
+                    index,
+                    commit_point,
+                }));
+            }
+            DatabaseEffect::ShowCommitted { database, to } => self.show_committed(database, &to)?,
+            DatabaseEffect::PruneWal { database, ends } => {
+                let Some(wal) = self.databases.get(&database) else {
+                    return Ok(None);
+                };
+                wal.prune(&ends)?;
+                return Ok(Some(Input::WalPruned {
+                    database,
+                    retention: wal.retention(),
+                }));
+            }
+            DatabaseEffect::RollBack { database, to } => {
+                let rolled_back = self.roll_back(database, &to)?;
+                return Ok(rolled_back.map(|to| Input::RolledBack { database, to }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Sets whether SQL may write to the databases.
+    pub fn set_writable(&mut self, writable: bool) {
+        self.environment.end_leader_period();
+        self.writable = writable;
+        for database in self.databases.values() {
+            database.set_writable(writable);
+        }
+    }
+
+    /// Creates a database's file and opens it.
+    pub fn create_database(
+        &mut self,
+        id: DatabaseId,
+        name: &str,
+        page_size: PageSize,
+    ) -> Result<Input, VfsError> {
+        // An existing file is from before a restart, and the log has all that has happened since.
+        self.vfs.remove(name)?;
+        let page_one = ringlite_vfs::first_page(page_size);
+        ringlite_vfs::create_marked_database_file(&self.directory, name, &page_one, |file| {
+            database_mark::set(file, id.0.0)
+        })?;
+        let database = self.vfs.open(name)?;
+        Ok(self.opened(id, database))
+    }
+
+    /// A function for another thread that makes the creation, restore or removal of these
+    /// databases durable. It has to succeed before a manifest that follows them is saved; until
+    /// then a restart repeats them from the log.
+    pub fn file_syncer(
+        &self,
+        ids: &[DatabaseId],
+    ) -> impl FnOnce() -> Result<(), VfsError> + Send + use<> {
+        let existing = ids.iter().filter_map(|id| self.databases.get(id));
+        let existing: Vec<Database> = existing.cloned().collect();
+        let directory = self.directory.clone();
+        move || {
+            existing.iter().try_for_each(Database::sync_file)?;
+            super::sync_directory(&directory)
+        }
+    }
+
+    /// Opens an existing database after a restart. Its file may lack pages that are still in the
+    /// log, and need not even be a valid database. Returns `None` if a log entry has removed the
+    /// file, or if it already belongs to a later database of the same name.
+    pub(crate) fn open_database(
+        &mut self,
+        id: DatabaseId,
+        name: &str,
+        page_size: PageSize,
+    ) -> Result<Option<Input>, VfsError> {
+        let path = self.directory.join(name);
+        let belongs_to_another =
+            database_mark::belongs_to_another(&path, id.0.0).map_err(|source| VfsError::Io {
+                operation: "examine",
+                path,
+                source,
+            })?;
+        if belongs_to_another {
+            warn!("the file of database {name:?} has already been replaced");
+            return Ok(None);
+        }
+        match self.vfs.reopen(name, page_size) {
+            Ok(database) => Ok(Some(self.opened(id, database))),
+            Err(VfsError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => {
+                warn!("the file of database {name:?} is gone");
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn opened(&mut self, id: DatabaseId, database: Database) -> Input {
+        database.set_label(id.0.0);
+        database.set_writable(self.writable);
+        let opened = Input::Opened {
+            database: id,
+            page_size: database.page_size(),
+            commit_point: database.commit_point(),
+        };
+        self.databases.insert(id, database);
+        opened
+    }
+
+    /// Begins a checkpoint of a database, as far as its readers allow. Also returns the entry up to
+    /// which the file will then be complete.
+    pub fn begin_checkpoint(
+        &self,
+        id: DatabaseId,
+        ends: &[(LogIndex, CommitPoint)],
+    ) -> Result<Option<(LogIndex, Backfill)>, VfsError> {
+        let Some(database) = self.databases.get(&id) else {
+            return Ok(None);
+        };
+        let points: Vec<CommitPoint> = ends.iter().map(|(_, point)| *point).collect();
+        let backfill = database.begin_backfill(&points)?;
+        Ok(backfill.and_then(|backfill| {
+            let reached = ends.iter().find(|(_, point)| point == backfill.end())?;
+            Some((reached.0, backfill))
+        }))
+    }
+
+    /// Attempts to restart a database's WAL, and returns the result for the replica.
+    pub fn restart_wal(&self, id: DatabaseId, waits_for_readers: bool) -> Input {
+        let is_hindered = self.is_pinned(id);
+        let restart = |database: &Database| {
+            let mut is_restarted = database.restart_carrying_over();
+            if !is_restarted && waits_for_readers && !is_hindered {
+                // Readers on other threads finish their transactions, and start no new ones.
+                let _parking = database.park(RESTART_WAIT);
+                let deadline = Instant::now() + RESTART_WAIT;
+                while !is_restarted && Instant::now() < deadline {
+                    std::thread::yield_now();
+                    is_restarted = database.restart_carrying_over();
+                }
+            }
+            is_restarted
+        };
+        Input::WalRestarted {
+            database: id,
+            is_restarted: self.databases.get(&id).is_some_and(restart),
+            is_hindered,
+        }
+    }
+
+    /// Removes a database and its file, if it exists. It must have no sessions. Dropping the
+    /// returned handle makes the file system free the file's blocks, which is slow for a large one.
+    pub fn remove_database(&mut self, id: DatabaseId) -> Result<Option<Database>, VfsError> {
+        self.writers.forget(id);
+        self.discard_staged(id);
+        let removed = self.databases.remove(&id);
+        if let Some(database) = &removed {
+            self.vfs.remove(database.name())?;
+        }
+        Ok(removed)
+    }
+
+    /// Like [`Sql::remove_database`], for all databases.
+    pub fn remove_databases(&mut self) -> Result<Vec<Database>, VfsError> {
+        let ids: Vec<DatabaseId> = self.databases.keys().copied().collect();
+        let removed = ids.into_iter().map(|id| self.remove_database(id));
+        removed.filter_map(Result::transpose).collect()
+    }
+
+    /// The directory of the database files.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Opens the file with a database's name plus `suffix`, to read its raw bytes. `None` if the
+    /// database does not exist.
+    pub fn open_file(&self, id: DatabaseId, suffix: &str) -> std::io::Result<Option<File>> {
+        let Some(database) = self.databases.get(&id) else {
+            return Ok(None);
+        };
+        let name = format!("{}{suffix}", database.name());
+        File::open(self.directory.join(name)).map(Some)
+    }
+
+    /// Creates the temporary file of a restore.
+    pub(crate) fn begin_restore(&mut self, restore: RestoreId) -> Result<(), VfsError> {
+        let file = RestoreFile::create(&self.temporary_directory, restore)?;
+        self.restores.insert(restore, file);
+        Ok(())
+    }
+
+    /// Appends to the file of a restore.
+    pub(crate) fn write_restore(&self, restore: RestoreId, bytes: Bytes) {
+        if let Some(file) = self.restores.get(&restore) {
+            file.write(bytes);
+        }
+    }
+
+    /// Whether chunks of restored files are waiting to be written.
+    pub fn has_queued_chunks(&self) -> bool {
+        self.restores.values().any(RestoreFile::has_queued)
+    }
+
+    /// The restores for which a write to this node's disk has failed.
+    pub fn failed_restores(&self) -> impl Iterator<Item = RestoreId> {
+        let failed = self.restores.iter().filter(|(_, file)| file.has_failed());
+        failed.map(|(restore, _)| *restore)
+    }
+
+    /// Installs the file of a restore as a new database, and opens it. `None` if the restore does
+    /// not exist.
+    pub(crate) fn finish_restore(
+        &mut self,
+        restore: RestoreId,
+        id: DatabaseId,
+        name: &str,
+    ) -> Result<Option<Input>, VfsError> {
+        let Some(file) = self.restores.remove(&restore) else {
+            return Ok(None);
+        };
+        file.finish(&self.directory, name, id)?;
+        let database = self.vfs.open(name)?;
+        Ok(Some(self.opened(id, database)))
+    }
+
+    /// Removes the file of a restore.
+    pub(crate) fn discard_restore(&mut self, restore: RestoreId) {
+        self.restores.remove(&restore);
+    }
+
+    /// The databases in which a corrupt page was found since the last call.
+    pub fn take_corrupt(&self) -> Vec<DatabaseId> {
+        let corrupt = self.vfs.take_damaged().into_iter();
+        corrupt.map(|label| DatabaseId(LogIndex(label))).collect()
+    }
+
+    /// The size of a database's pages.
+    pub fn page_size(&self, id: DatabaseId) -> Option<PageSize> {
+        self.databases.get(&id).map(Database::page_size)
+    }
+
+    /// Whether a past state of a database is being read.
+    pub fn is_pinned(&self, id: DatabaseId) -> bool {
+        self.databases.get(&id).is_some_and(Database::is_pinned)
+    }
+
+    /// The handle of a database.
+    pub fn database(&self, id: DatabaseId) -> Result<&Database, Error> {
+        self.databases.get(&id).ok_or_else(|| {
+            Error::misuse(
+                rusqlite::ffi::SQLITE_NOTFOUND,
+                "the database no longer exists",
+            )
+        })
+    }
+
+    /// Applies committed pages after the staged ones. `None` if the database does not exist.
+    pub fn apply(&mut self, change: &DatabaseChange) -> Result<Option<CommitPoint>, VfsError> {
+        let staged = self.take_staged(change.database)?;
+        self.databases
+            .get(&change.database)
+            .map(|database| database.apply_staged(staged, &change.pages, change.page_count))
+            .transpose()
+    }
+
+    /// A function that fills in the missing bases of a delta, on this thread or another.
+    pub fn base_reader(&self, mut bases: Bases, reach: Reach) -> impl FnOnce() -> Bases + use<> {
+        let of_one = bases.pages.chunk_by(|a, b| a.database == b.database);
+        let databases = of_one.map(|pages| self.databases.get(&pages[0].database).cloned());
+        let databases: Vec<_> = databases.collect();
+        move || {
+            let of_one = bases.pages.chunk_by_mut(|a, b| a.database == b.database);
+            for (pages, database) in of_one.zip(databases) {
+                for page in pages.iter_mut().filter(|page| page.image.is_none()) {
+                    let state = database.as_ref().zip(page.at);
+                    page.image = state.and_then(|(it, at)| it.base_page(&at, page.number, reach));
+                }
+            }
+            bases
+        }
+    }
+
+    /// The aligned windows of database files that hold the missing bases, by their offsets.
+    pub fn cold_windows(&self, bases: &Bases, window_bytes: u64) -> Vec<(Database, u64)> {
+        let missing = bases.pages.iter().filter(|page| page.image.is_none());
+        let windows = missing.filter_map(|page| {
+            let database = self.databases.get(&page.database)?;
+            let page_bytes = u64::from(database.page_size().bytes());
+            let offset = u64::from(page.number.0.saturating_sub(1)) * page_bytes;
+            Some((database.clone(), offset - offset % window_bytes))
+        });
+        let mut windows: Vec<_> = windows.collect();
+        windows.dedup_by_key(|(database, offset)| (database.label(), *offset));
+        windows
+    }
+
+    /// Extends the committed view, which readers on other threads see, up to `to`.
+    pub(crate) fn show_committed(&self, id: DatabaseId, to: &CommitPoint) -> Result<(), VfsError> {
+        match self.databases.get(&id) {
+            Some(database) => database.show_committed(to),
+            // The database's removal has been committed too.
+            None => Ok(()),
+        }
+    }
+
+    /// Undoes the commits after `to`. Returns the same state in the new VFS epoch, or `None` if the
+    /// database does not exist.
+    ///
+    /// It does not wait for runs on other threads. They continue in the old epoch, where they can
+    /// neither commit nor be captured, until they notice that they are stopped.
+    pub fn roll_back(
+        &mut self,
+        id: DatabaseId,
+        to: &CommitPoint,
+    ) -> Result<Option<CommitPoint>, VfsError> {
+        let Some(database) = self.databases.get(&id) else {
+            return Ok(None);
+        };
+        // The writer's epoch ends.
+        self.writers.forget(id);
+        database.roll_back(to)?;
+        Ok(Some(database.commit_point()))
+    }
+
+    /// How often SQLite has requested the recovery of an in-memory WAL. More than 0 is a bug.
+    pub fn recovery_requests(&self) -> u64 {
+        let databases = self.databases.values();
+        databases.map(Database::recovery_requests).sum()
+    }
+
+    /// Pins the pages of a database as of `at`, to be read on any thread.
+    pub fn pin_pages(
+        &self,
+        id: DatabaseId,
+        at: &CommitPoint,
+        applied: LogIndex,
+    ) -> Result<PinnedPages, Error> {
+        let database = self.database(id)?.clone();
+        let past = database
+            .past_state(at)
+            .map_err(|error| cannot_read(&error))?;
+        Ok(PinnedPages {
+            database,
+            past,
+            applied,
+        })
+    }
+}
+
+/// The number of pages that are hashed between two checks for a cancelled digest.
+const HASHED_PAGES: u32 = 16 << 10;
+
+/// A digest that is being computed.
+pub struct Hashing {
+    pages: PinnedPages,
+    hash: Xxh3,
+    page_count: u32,
+    next: u32,
+}
+
+impl Hashing {
+    /// Starts a digest of these pages.
+    pub fn of(pages: PinnedPages) -> Self {
+        Self {
+            pages,
+            hash: Xxh3::new(),
+            page_count: 0,
+            next: 1,
+        }
+    }
+
+    /// Hashes the next pages. Returns false if none are left.
+    pub fn hash_next(&mut self) -> Result<bool, Error> {
+        let end = self.next.saturating_add(HASHED_PAGES);
+        let before = self.page_count;
+        let (hash, page_count) = (&mut self.hash, &mut self.page_count);
+        let PinnedPages { database, past, .. } = &self.pages;
+        database
+            .read_page_range_at(past, self.next..end, &mut |_, page| {
+                *page_count += 1;
+                hash.update(page);
+            })
+            .map_err(|error| cannot_read(&error))?;
+        self.next = end;
+        Ok(self.page_count > before)
+    }
+
+    /// The digest of the pages hashed so far.
+    pub fn digest(&self) -> Digest {
+        Digest {
+            applied: self.pages.applied,
+            page_count: self.page_count,
+            page_size: self.pages.database.page_size().bytes(),
+            digest: format!("{:032x}", self.hash.digest128()),
+        }
+    }
+}
+
+/// The pages of a database as of one commit.
+pub struct PinnedPages {
+    database: Database,
+    past: PastState,
+    applied: LogIndex,
+}
+
+impl PinnedPages {
+    /// The applied index that the pages correspond to.
+    pub fn applied(&self) -> LogIndex {
+        self.applied
+    }
+
+    /// Reads and hashes all pages, which is slow.
+    pub fn digest(self) -> Result<Digest, Error> {
+        let mut hashing = Hashing::of(self);
+        while hashing.hash_next()? {}
+        Ok(hashing.digest())
+    }
+
+    /// Consecutive pages from `first`: about `bytes_max` bytes, but at least one page. Empty after
+    /// the last page.
+    pub fn slice(&self, first: u32, bytes_max: usize) -> Result<Vec<u8>, Error> {
+        let pages = (bytes_max as u32 / self.database.page_size().bytes()).max(1);
+        let mut slice = Vec::with_capacity(bytes_max);
+        self.database
+            .read_page_range_at(
+                &self.past,
+                first..first.saturating_add(pages),
+                &mut |_, page| {
+                    slice.extend_from_slice(page);
+                },
+            )
+            .map_err(|error| cannot_read(&error))?;
+        Ok(slice)
+    }
+
+    /// Reads the given pages, omitting those that do not exist or are corrupt on this node.
+    pub fn read(&self, numbers: &[PageNumber]) -> Result<Vec<(PageNumber, Bytes)>, Error> {
+        let mut pages = Vec::with_capacity(numbers.len());
+        for number in numbers {
+            let only = number.0..number.0.saturating_add(1);
+            let read = self
+                .database
+                .read_page_range_at(&self.past, only, &mut |number, page| {
+                    pages.push((number, Bytes::copy_from_slice(page)));
+                });
+            match read {
+                Ok(()) | Err(VfsError::DamagedPage { .. }) => {}
+                Err(error) => return Err(cannot_read(&error)),
+            }
+        }
+        Ok(pages)
+    }
+}
+
+fn cannot_read(error: &VfsError) -> Error {
+    Error::misuse(rusqlite::ffi::SQLITE_IOERR, error.to_string())
+}

@@ -1,0 +1,55 @@
+//! Converts the last error of a connection into an error that names the cause.
+
+use std::ffi::{CStr, c_int};
+
+use ringlite_replica::Error;
+use ringlite_vfs::Refusal;
+use rusqlite::{Connection, ffi};
+
+use super::schemas::schemas;
+
+/// The connection's last error, with SQLite's message unless a better one is known.
+pub(super) fn last_error(connection: &Connection, code: c_int) -> Error {
+    // SAFETY: the connection is open, and SQLite has a message for each error. It is copied before
+    // the next call on the connection.
+    let (extended, message) = unsafe {
+        let handle = connection.handle();
+        let message = CStr::from_ptr(ffi::sqlite3_errmsg(handle));
+        let message = message.to_string_lossy().into_owned();
+        (ffi::sqlite3_extended_errcode(handle), message)
+    };
+    let code = match extended {
+        ffi::SQLITE_OK => code,
+        extended => extended,
+    };
+    let message = match code {
+        ffi::SQLITE_BUSY_SNAPSHOT => "this transaction cannot write, because another one has \
+            committed since its first read: roll back and run it again, or begin it with BEGIN \
+            IMMEDIATE"
+            .into(),
+        ffi::SQLITE_NOMEM | ffi::SQLITE_IOERR_NOMEM => {
+            "out of memory: the statement exceeds this node's memory limit for SQLite".into()
+        }
+        ffi::SQLITE_FULL => match rejection(connection) {
+            None => message,
+            Some(Refusal::Stopped) => return Error::interrupted(),
+            Some(Refusal::Because(reason)) => reason,
+            Some(Refusal::TooLarge) => "the transaction exceeds the size limit, and was rolled \
+                back: make it smaller, or start the nodes with a greater --transaction-size"
+                .into(),
+            Some(Refusal::NoRoom) => "the leader's disk is too full for a transaction of this \
+                size: free some space, or change or delete fewer rows at a time"
+                .into(),
+        },
+        _ => message,
+    };
+    Error::Sqlite { code, message }
+}
+
+/// Why the VFS rejected a write of the transaction, if it did.
+fn rejection(connection: &Connection) -> Option<Refusal> {
+    schemas(connection).iter().find_map(|schema| {
+        let schema = schema.to_str().unwrap_or_default();
+        ringlite_vfs::take_refusal(connection, schema)
+    })
+}

@@ -1,0 +1,688 @@
+//! The SQL layer of a Ringlite node: the open databases, and the sessions' connections to them.
+//! Applications use the `ringlite` crate instead, because this interface changes with every
+//! version.
+//!
+//! Start reading at [`Sql`]. A *run* is the execution of one request. It starts on the shard's
+//! event loop ([`Sql::start`]). A long run moves to one of the [`workers`] with its session
+//! ([`Started::Left`]), and returns when it has ended ([`Sql::take_back`]). Other threads use a
+//! [`reader`] or a [`borrowed_connection`]. Only this crate and the VFS open live databases.
+
+#[macro_use]
+extern crate ringlite_runtime;
+
+/// Whether a known bug is enabled. Always false, except in builds for mutation tests.
+#[cfg(not(feature = "mutations"))]
+macro_rules! mutation {
+    ($name:ident) => {
+        false
+    };
+}
+#[cfg(feature = "mutations")]
+macro_rules! mutation {
+    ($name:ident) => {
+        ringlite_raft::mutation::is_on(stringify!($name))
+    };
+}
+
+mod access;
+mod authorizer;
+pub mod borrowed_connection;
+mod capture;
+pub mod changes;
+mod counts;
+mod databases;
+pub mod direct;
+pub mod functions;
+mod joint_commit;
+mod large;
+mod last_error;
+mod leader_clock;
+mod limits;
+mod long_work;
+pub mod memory;
+mod page_buffer;
+mod pragmas;
+mod program;
+pub mod progress;
+pub mod reader;
+mod restore;
+mod run;
+mod schemas;
+mod session;
+pub mod settings;
+mod statement;
+mod subject;
+mod text_functions;
+pub mod users;
+mod verb;
+mod watch;
+pub mod workers;
+mod writers;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+pub use access::Access;
+pub use databases::{Hashing, PinnedPages};
+use direct::Direct;
+use large::Large;
+pub use long_work::{Cancelled, LongWrite};
+use restore::RestoreFile;
+use ringlite_raft::FormatLevel;
+use ringlite_replica::{
+    DatabaseId, Error, ShardPlace,
+    payload::RestoreId,
+    request::{
+        ConnectionState, MayWrite, Outcome, Ran, RecordedWork, Reply, RequestId, SessionId,
+        SessionOptions, Source, StopReason, Work,
+    },
+};
+use ringlite_runtime::statements::Totals;
+use ringlite_vfs::{Capture, Database, Vfs, VfsError, VfsOptions};
+use run::{Begun, Finished, Stacks};
+pub use run::{Paused, Resumed, Returned};
+use schemas::SessionDatabase;
+pub use session::ExpectedParameters;
+use session::SqlSession;
+pub use session::managed_transaction_error;
+use settings::{Environment, Settings};
+pub use verb::Verb;
+pub use watch::RunLimits;
+use watch::Stopper;
+pub use watch::cancellation::{is_cancelled, with_cancellation};
+use workers::ExclusiveStep;
+use writers::Writers;
+
+use crate::users::Users;
+
+/// Whether SQLite was built with the pre-update hook, which change capture needs.
+pub const HAS_CAPTURE: bool = cfg!(capture);
+
+/// The maximum number of long runs that are off the event loop. Runs that wait for the disk, or
+/// that have moved as a precaution, do not count.
+const LONG_RUNS_MAX: usize = 256;
+
+/// The state of a run when it returns control to the event loop.
+pub enum Started {
+    /// It has ended.
+    Ran(Ran),
+    /// It has to continue on a worker.
+    Left {
+        /// The run, for [`workers::Workers::take_over`].
+        paused: Paused,
+        /// Whether it has started to write, and thus holds the write locks of its databases.
+        writes: bool,
+        /// The commits in its databases so far.
+        captures: Vec<(DatabaseId, Capture)>,
+    },
+}
+
+/// A run on a worker, or a borrowed connection.
+struct OffLoopRun {
+    databases: Arc<[SessionDatabase]>,
+    /// The number of the run within the shard.
+    serial: u64,
+    writes: bool,
+    is_long: bool,
+    /// The request and the connection, if the connection is borrowed.
+    borrowed: Option<(RequestId, Arc<Direct>)>,
+    stopper: Arc<Stopper>,
+}
+
+/// The default limit on the bytes of pages that a transaction writes.
+pub const TRANSACTION_BYTES_DEFAULT: u64 = VfsOptions::TRANSACTION_BYTES_MAX_DEFAULT;
+
+/// The databases of a shard and their sessions.
+pub struct Sql {
+    /// Declared before the databases, because a paused run needs them while it is dropped.
+    large: Large,
+    vfs: Vfs,
+    directory: PathBuf,
+    temporary_directory: PathBuf,
+    databases: HashMap<DatabaseId, Database>,
+    restores: HashMap<RestoreId, RestoreFile>,
+    /// `None` while the session runs, on any thread.
+    sessions: HashMap<SessionId, Option<Box<SqlSession>>>,
+    writers: Writers,
+    /// Sessions then run only on workers. They do not use the shared writer, because an extension
+    /// may keep state for each connection.
+    has_extensions: bool,
+    /// Ordered, so that the order of captures is deterministic in the simulator.
+    off_loop: BTreeMap<SessionId, OffLoopRun>,
+    runs: u64,
+    /// The duration of the capture after the last run.
+    capture_time: Duration,
+    /// How long the next run has waited for the write lock.
+    lock_wait: Duration,
+    stacks: Stacks,
+    limits: RunLimits,
+    writable: bool,
+    vacuum_directory: Option<Arc<Path>>,
+    place: ShardPlace,
+    users: Arc<Users>,
+    environment: Environment,
+}
+
+impl Sql {
+    /// Keeps database files in `directory` and spilled temporary files in `temporary_directory`.
+    /// Transactions are limited to [`TRANSACTION_BYTES_DEFAULT`].
+    pub fn new(directory: PathBuf, temporary_directory: PathBuf) -> Result<Self, VfsError> {
+        Self::with_options(VfsOptions::new(directory, temporary_directory))
+    }
+
+    /// Like [`Sql::new`], with all options of the VFS.
+    pub fn with_options(options: VfsOptions) -> Result<Self, VfsError> {
+        limits::bound_heap();
+        let has_extensions = !options.extensions.is_empty();
+        let directory = options.directory.clone();
+        let temporary_directory = options.temporary_directory.clone();
+        let environment = Environment::new(&temporary_directory);
+        let vfs = Vfs::register(options)?;
+        restore::remove_leftovers(&temporary_directory)?;
+        Ok(Self {
+            large: Large::default(),
+            vfs,
+            directory,
+            temporary_directory,
+            databases: HashMap::new(),
+            sessions: HashMap::new(),
+            writers: Writers::default(),
+            has_extensions,
+            restores: HashMap::new(),
+            off_loop: BTreeMap::new(),
+            runs: 0,
+            capture_time: Duration::ZERO,
+            lock_wait: Duration::ZERO,
+            stacks: Stacks::default(),
+            limits: RunLimits::default(),
+            writable: false,
+            vacuum_directory: None,
+            place: ShardPlace::LONE,
+            users: Arc::default(),
+            environment,
+        })
+    }
+
+    /// Lets `VACUUM INTO` write files into `directory`, an absolute path.
+    pub fn allow_vacuum_into(&mut self, directory: PathBuf) {
+        self.vacuum_directory = Some(directory.into());
+    }
+
+    /// Sets the shard that owns the databases. Those of other shards cannot be attached.
+    pub fn set_place(&mut self, place: ShardPlace) {
+        self.place = place;
+    }
+
+    /// Sets the users, whose permissions apply to all sessions except the node's own.
+    pub fn set_users(&mut self, users: Arc<Users>) {
+        self.users = users;
+    }
+
+    /// Sets whether foreign keys are enforced in sessions that have not chosen. Open transactions
+    /// keep the value that they began with.
+    pub fn set_foreign_keys_default(&mut self, is_on: bool) {
+        self.environment.foreign_keys.set(is_on);
+    }
+
+    /// Sets the cluster's format level, on which some statements depend.
+    pub fn set_format_level(&self, level: FormatLevel) {
+        self.environment.set_format_level(level);
+    }
+
+    /// Sets the low half of the cluster's id, from which change cursors are derived.
+    pub fn set_cluster(&self, cluster: u64) {
+        self.environment.tenure.set_cluster(cluster);
+    }
+
+    /// Sets the application's functions, for sessions that are opened from now on.
+    pub fn set_functions(&mut self, functions: functions::Functions) {
+        self.environment.functions = functions;
+    }
+
+    /// Sets the totals in which the statements of sessions that are opened from now on count.
+    pub fn set_statement_totals(&mut self, totals: Arc<Totals>) {
+        self.environment.statement_totals = Some(totals);
+    }
+
+    /// The environment that all sessions share, for read-only connections.
+    pub fn environment(&self) -> Environment {
+        self.environment.clone()
+    }
+
+    /// The idle sessions whose open transactions have used permissions that are now revoked.
+    /// Running sessions check their own permissions.
+    pub fn sessions_with_revoked_permissions(&self) -> Vec<SessionId> {
+        let lost = |session: &Option<Box<SqlSession>>| {
+            session
+                .as_ref()
+                .is_some_and(|session| session.has_used_revoked_permission())
+        };
+        let sessions = self.sessions.iter().filter(|(_, session)| lost(session));
+        sessions.map(|(id, _)| *id).collect()
+    }
+
+    /// Sets the time limits of runs.
+    pub fn set_limits(&mut self, limits: RunLimits) {
+        self.limits = limits;
+    }
+
+    /// Runs SQL for a session to its end, on this thread.
+    pub fn run(&mut self, request: RequestId, work: Work, may_write: MayWrite) -> Ran {
+        match self.prepare_run(request, work, may_write) {
+            Ok((session, work)) => {
+                let databases = session.databases();
+                let finished = run::run_to_end(session, work);
+                self.finish(request, finished, &databases)
+            }
+            Err(ran) => *ran,
+        }
+    }
+
+    /// Runs SQL for a session until it ends or has to leave the event loop.
+    pub fn start(&mut self, request: RequestId, work: Work, may_write: MayWrite) -> Started {
+        let (session, work) = match self.prepare_run(request, work, may_write) {
+            Ok(ready) => ready,
+            Err(ran) => return Started::Ran(*ran),
+        };
+        self.runs += 1;
+        let databases = session.databases();
+        let begun = match self.has_extensions {
+            true => run::begin_bound(session, work, request, self.runs),
+            false => run::begin(&mut self.stacks, session, work, request, self.runs),
+        };
+        match begun {
+            Begun::Finished(finished) => Started::Ran(self.finish(request, finished, &databases)),
+            Begun::Paused(paused) => self.leave(paused),
+        }
+    }
+
+    /// Returns the connection, ready to run, or the result if the request has already ended.
+    fn prepare_run(
+        &mut self,
+        request: RequestId,
+        work: Work,
+        may_write: MayWrite,
+    ) -> Result<(Box<SqlSession>, Work), Box<Ran>> {
+        let ended = |outcome| {
+            Box::new(Ran {
+                request,
+                outcome,
+                connection_state: ConnectionState::default(),
+                captures: Vec::new(),
+                ahead: Vec::new(),
+            })
+        };
+        let lock_wait = std::mem::take(&mut self.lock_wait);
+        if let Work::Connect { database, options } = work {
+            return Err(ended(self.connect(request.session, database, options)));
+        }
+        let Some(session) = self.sessions.get_mut(&request.session) else {
+            return Err(ended(Outcome::Failed(Error::NoDatabaseOpened)));
+        };
+        let Some(session) = session.take() else {
+            unreachable!("a session runs one request at a time")
+        };
+        let (work, recorded) = match work {
+            Work::Recorded(mut at) => (std::mem::replace(&mut at.work, Work::Abort), Some(*at)),
+            work => (work, None),
+        };
+        let is_retry = recorded.as_ref().is_some_and(|at| at.progress.is_some());
+        let (mut session, mut work) =
+            match may_write != MayWrite::No && !self.has_extensions && !is_retry {
+                true => self.choose_connection(request.session, session, work),
+                false => (session, work),
+            };
+        session.end_delegation();
+        session.stopper().tracker.set_lock_wait(lock_wait);
+        if let Some(recorded) = recorded {
+            work = session.record(RecordedWork { work, ..recorded });
+        }
+        let has_write_lock = session.has_write_lock();
+        let writes = has_write_lock || may_write == MayWrite::Anywhere;
+        let watch = &session.stopper().watch;
+        watch.begin(&self.limits, may_write != MayWrite::No, writes);
+        if !has_write_lock {
+            watch.begin_transaction();
+        }
+        Ok((session, work))
+    }
+
+    fn connect(&mut self, id: SessionId, database: DatabaseId, options: SessionOptions) -> Outcome {
+        let connected = self.database(database).and_then(|handle| {
+            let (check_steps, directory) = (self.limits.check_steps, self.vacuum_directory.clone());
+            let mut session = SqlSession::connect(
+                database,
+                handle,
+                options,
+                check_steps,
+                directory,
+                self.place,
+            )?;
+            session.set_environment(&self.environment).map(|()| session)
+        });
+        match connected {
+            Ok(mut session) => {
+                session.user = Some(self.writers.join(database));
+                session.run_for(Access::of(&self.users, options.account));
+                self.sessions.insert(id, Some(Box::new(session)));
+                Outcome::Reply(Reply::Opened)
+            }
+            Err(error) => Outcome::Failed(error),
+        }
+    }
+
+    /// The shared writer of a database, unless it is in use.
+    fn writer_of(&mut self, database: DatabaseId) -> Option<Box<SqlSession>> {
+        let connect = || {
+            let handle = self.databases.get(&database)?;
+            let options = SessionOptions::default();
+            let check_steps = self.limits.check_steps;
+            let place = self.place;
+            let writer =
+                SqlSession::connect(database, handle, options, check_steps, None, place).ok()?;
+            let mut writer = Box::new(writer);
+            writer.make_shared_writer();
+            writer.set_environment(&self.environment).ok()?;
+            Some(writer)
+        };
+        self.writers.take(database, connect)
+    }
+
+    /// Chooses the connection for a request. An autocommit write runs on the shared writer.
+    fn choose_connection(
+        &mut self,
+        id: SessionId,
+        session: Box<SqlSession>,
+        work: Work,
+    ) -> (Box<SqlSession>, Work) {
+        let Some((sql, compiled_bytes)) = session.shareable_write(&work) else {
+            return (session, work);
+        };
+        let database = session.database_id;
+        let Some(mut writer) = self.writer_of(database) else {
+            return (session, work);
+        };
+        writer.stopper().watch.begin(&self.limits, false, false);
+        writer.load_schema();
+        writer.run_for(session.access.clone());
+        // A transaction of the application may have left its settings behind.
+        let is_ready = writer.set_settings(&Settings::NONE).is_ok();
+        // The statement may need compiling. A slow compile is left to the session's own connection,
+        // whose run can move to a worker.
+        let limits = RunLimits {
+            statement_time: self.limits.event_loop_time,
+            ..self.limits
+        };
+        let watch = Arc::clone(&writer.stopper().watch);
+        watch.begin(&limits, false, false);
+        if !is_ready || !watch.trial(|| writer.accepts_write(&sql, compiled_bytes)) {
+            self.writers.put_back(database, writer);
+            return (session, work);
+        }
+        writer.set_counts(session.session_counts());
+        let work = match work {
+            Work::Execute(
+                Source::Prepared { parameters, .. } | Source::Text { parameters, .. },
+            ) => Work::Execute(Source::text(sql, parameters)),
+            batch => batch,
+        };
+        self.sessions.insert(id, Some(session));
+        (writer, work)
+    }
+
+    /// Registers a run that leaves the event loop, or stops it if there are too many long ones.
+    fn leave(&mut self, paused: Paused) -> Started {
+        let is_long = paused.is_long();
+        let long = self.off_loop.values().filter(|run| run.is_long);
+        if is_long && long.count() >= LONG_RUNS_MAX {
+            paused.stop(StopReason::TooManyLong);
+            return Started::Ran(self.finish_stopped(paused));
+        }
+        let writes = paused.stopper.watch.leave();
+        let captures = capture(paused.databases.iter());
+        let run = OffLoopRun {
+            databases: Arc::clone(&paused.databases),
+            serial: paused.run,
+            writes,
+            is_long,
+            borrowed: None,
+            stopper: Arc::clone(&paused.stopper),
+        };
+        self.off_loop.insert(paused.request.session, run);
+        Started::Left {
+            paused,
+            writes,
+            captures,
+        }
+    }
+
+    /// Resumes a run on the event loop: briefly if it has requested that
+    /// ([`Resumed::NeedsEventLoop`]), or for a full time slice if it was only waiting for the disk.
+    /// Unless it ends, it then leaves again.
+    ///
+    /// Returns `None` if its session was closed meanwhile, or if it waits before a large commit. In
+    /// the latter case, [`Sql::take_judged`] returns it later.
+    pub fn visit(&mut self, paused: Paused) -> Option<Started> {
+        if paused.stopper.watch.has_large_commit() {
+            self.large.parked.push(paused);
+            return None;
+        }
+        let run = self.off_loop.get(&paused.request.session);
+        if run.is_none_or(|run| run.serial != paused.run) {
+            // Dropping the run stops it and rolls it back.
+            return None;
+        }
+        let slice = match paused.missing() {
+            Some(_) => self.limits.event_loop_time,
+            None => Duration::ZERO,
+        };
+        paused.stopper.watch.set_off_loop(false);
+        match paused.resume_on_event_loop(slice) {
+            Resumed::Returned(returned) => self.take_back(returned).map(Started::Ran),
+            Resumed::Paused(paused) | Resumed::NeedsEventLoop(paused) => {
+                self.off_loop.remove(&paused.request.session);
+                Some(self.leave(paused))
+            }
+        }
+    }
+
+    /// Blocks while a thread-bound run takes a step that excludes the event loop's other work.
+    /// Returns the commits in its databases, which include the whole of a joint commit.
+    pub fn wait_for_step(&mut self, step: ExclusiveStep) -> Vec<(DatabaseId, Capture)> {
+        let run = self.off_loop.get(&step.session);
+        let Some(run) = run.filter(|run| run.serial == step.run) else {
+            // Its session has been closed. Dropping the request stops the run.
+            return Vec::new();
+        };
+        step.request.grant();
+        capture(run.databases.iter())
+    }
+
+    /// Runs a stopped run to its end on this thread.
+    fn finish_stopped(&mut self, mut paused: Paused) -> Ran {
+        let databases = Arc::clone(&paused.databases);
+        loop {
+            match paused.resume(std::time::Duration::MAX) {
+                Resumed::Paused(again) | Resumed::NeedsEventLoop(again) => paused = again,
+                Resumed::Returned(returned) => {
+                    self.stacks.put_back(returned.stack);
+                    return self.finish(returned.request, returned.finished, &databases);
+                }
+            }
+        }
+    }
+
+    /// Completes a run that has ended on another thread. `None` if its session was closed
+    /// meanwhile.
+    pub fn take_back(&mut self, returned: Returned) -> Option<Ran> {
+        self.stacks.put_back(returned.stack);
+        let session = returned.request.session;
+        // The id may belong to a new session by now.
+        if self.off_loop.get(&session)?.serial != returned.run {
+            return None;
+        }
+        let run = self.off_loop.remove(&session)?;
+        Some(self.finish(returned.request, returned.finished, &run.databases))
+    }
+
+    /// Completes a run. `databases` are those that its session had at the start.
+    fn finish(
+        &mut self,
+        request: RequestId,
+        finished: Finished,
+        databases: &[SessionDatabase],
+    ) -> Ran {
+        let Finished {
+            mut session,
+            outcome,
+            mut connection_state,
+        } = finished;
+        session.stopper().watch.set_may_block(false);
+        if session.stopper().watch.take_unannounced_commit() {
+            // Another run may have captured the commit, and the replica then does not know whose
+            // it is. The reply must wait for it all the same.
+            for at in databases {
+                (connection_state.snapshots).raise(at.id, at.database.commit_point().position);
+            }
+        }
+        // Capturing after the run includes every commit that it can have seen, from any session,
+        // except one that another thread is making right now.
+        let current = session.databases();
+        let attached = current
+            .iter()
+            .filter(|at| databases.iter().all(|had| had.id != at.id));
+        let begun = Instant::now();
+        let captures = capture(databases.iter().chain(attached));
+        self.capture_time = begun.elapsed();
+        let mut ahead = Vec::new();
+        if !self.off_loop.is_empty() {
+            let is_ahead = |at: &&SessionDatabase| {
+                let seen = connection_state.snapshots.get(at.id);
+                // Another thread may be committing at this moment.
+                seen.is_some_and(|seen| seen > at.database.captured_position())
+            };
+            ahead.extend(current.iter().filter(is_ahead).map(|at| at.id));
+        }
+        let slot = self.sessions.get_mut(&request.session);
+        let has_leftovers = std::mem::take(&mut session.was_borrowed) && !session.is_shareable();
+        if session.is_writer {
+            if let Some(Some(requester)) = slot {
+                requester.note_delegated(session.session_counts());
+            }
+            // State that the application's transaction has left there would affect other sessions.
+            if !has_leftovers {
+                self.writers.put_back(current[0].id, session);
+            }
+        } else if let Some(slot) = slot {
+            *slot = Some(session);
+        }
+        Ran {
+            request,
+            outcome,
+            connection_state,
+            captures,
+            ahead,
+        }
+    }
+
+    /// Whether a session may differ from a new one. True for a running session.
+    pub fn has_state(&self, session: SessionId) -> bool {
+        let session = self.sessions.get(&session);
+        session.is_some_and(|session| session.as_ref().is_none_or(|session| !session.is_as_new()))
+    }
+
+    /// The time that it took to capture the commits of the last completed run.
+    pub fn capture_time(&self) -> Duration {
+        self.capture_time
+    }
+
+    /// The commits that runs on other threads have made since the last capture.
+    pub fn take_captures(&self) -> Vec<(DatabaseId, Capture)> {
+        self.captures_of(|_| true)
+    }
+
+    fn captures_of(&self, matches: impl Fn(&OffLoopRun) -> bool) -> Vec<(DatabaseId, Capture)> {
+        let writers = self
+            .off_loop
+            .values()
+            .filter(|run| run.writes && matches(run));
+        capture(writers.flat_map(|run| run.databases.iter()))
+    }
+
+    /// Stops a session's run on another thread. A run on the event loop has already ended.
+    pub fn stop(&self, session: SessionId, reason: StopReason) {
+        if let Some(run) = self.off_loop.get(&session) {
+            match reason {
+                StopReason::Interrupted => run.stopper.interrupt_for_client(),
+                reason => run.stopper.stop(reason),
+            }
+        }
+    }
+
+    /// Stops all runs on other threads.
+    pub fn stop_all(&self) {
+        for run in self.off_loop.values() {
+            run.stopper.abandon();
+        }
+    }
+
+    /// Drops a session's connection, which rolls back its transaction. If it runs on another
+    /// thread, the run is stopped, and the connection is dropped when it returns.
+    pub fn close_session(&mut self, session: SessionId) {
+        if let Some(run) = self.off_loop.remove(&session) {
+            run.stopper.abandon();
+        }
+        self.sessions.remove(&session);
+        self.writers.forget_unused();
+    }
+}
+
+/// The commits in these databases that have not been captured yet.
+fn capture<'a>(databases: impl Iterator<Item = &'a SessionDatabase>) -> Vec<(DatabaseId, Capture)> {
+    let captures = databases.filter_map(|at| Some((at.id, at.database.take_capture()?)));
+    captures.collect()
+}
+
+/// Removes the files in `directory` whose names match.
+fn remove_files(directory: &Path, matches: impl Fn(&str) -> bool) -> Result<(), VfsError> {
+    let failed = |source| VfsError::Io {
+        operation: "list",
+        path: directory.to_owned(),
+        source,
+    };
+    for file in std::fs::read_dir(directory).map_err(failed)? {
+        let file = file.map_err(failed)?;
+        if file.file_name().to_str().is_some_and(&matches) {
+            remove_file(&file.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes a file, if it exists.
+fn remove_file(path: &Path) -> Result<(), VfsError> {
+    match std::fs::remove_file(path) {
+        Err(source) if source.kind() != std::io::ErrorKind::NotFound => Err(VfsError::Io {
+            operation: "remove",
+            path: path.to_owned(),
+            source,
+        }),
+        _ => Ok(()),
+    }
+}
+
+fn sync_directory(path: &Path) -> Result<(), VfsError> {
+    File::open(path)
+        .and_then(|directory| directory.sync_all())
+        .map_err(|source| VfsError::Io {
+            operation: "sync",
+            path: path.to_owned(),
+            source,
+        })
+}
+
+#[cfg(test)]
+mod tests;

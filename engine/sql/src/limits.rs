@@ -1,0 +1,73 @@
+//! Resource limits for statements. `docs/reference/sql.md` lists them.
+
+mod memory_limit;
+
+use rusqlite::limits::Limit;
+use rusqlite::{Connection, ffi};
+
+use super::watch::allocations;
+
+/// The maximum size of a string, BLOB or row, in bytes. Larger transactions would not fit into a
+/// log entry either.
+pub(super) const LENGTH_MAX: i32 = 64 << 20;
+
+/// The maximum size of a request's SQL, in bytes.
+pub const SQL_BYTES_MAX: usize = 16 << 20;
+
+/// The maximum size of `trim`'s list of characters, in bytes. Each may take 512 bytes of memory.
+pub(super) const TRIMMED_BYTES_MAX: usize = 64 << 10;
+
+/// The limits that differ from SQLite's defaults, or must not change with them.
+const LIMITS: [(Limit, i32); 13] = [
+    (Limit::SQLITE_LIMIT_LENGTH, LENGTH_MAX),
+    (Limit::SQLITE_LIMIT_SQL_LENGTH, SQL_BYTES_MAX as i32),
+    (Limit::SQLITE_LIMIT_COLUMN, 2_000),
+    // Compiling recurses on the thread's stack.
+    (Limit::SQLITE_LIMIT_EXPR_DEPTH, 1_000),
+    (Limit::SQLITE_LIMIT_PARSER_DEPTH, 2_500),
+    (Limit::SQLITE_LIMIT_COMPOUND_SELECT, 500),
+    // An instruction takes 24 bytes.
+    (Limit::SQLITE_LIMIT_VDBE_OP, 5_000_000),
+    (Limit::SQLITE_LIMIT_FUNCTION_ARG, 1_000),
+    (Limit::SQLITE_LIMIT_ATTACHED, 10),
+    // Matching takes pattern x text steps, and cannot be interrupted.
+    (Limit::SQLITE_LIMIT_LIKE_PATTERN_LENGTH, 1_000),
+    (Limit::SQLITE_LIMIT_VARIABLE_NUMBER, 32_766),
+    (Limit::SQLITE_LIMIT_TRIGGER_DEPTH, 1_000),
+    // Sorting stays on the thread of the statement.
+    (Limit::SQLITE_LIMIT_WORKER_THREADS, 0),
+];
+
+/// Above the heap limit divided by this, page caches release pages instead of growing.
+const HEAP_SOFT_DIVISOR: i64 = 4;
+/// SQLite's memory in this process above which statements fail with `SQLITE_NOMEM`. It is less
+/// if the process has a memory limit.
+const HEAP_BYTES_MAX: i64 = 1 << 30;
+
+/// Sets the limits of a session's connection.
+pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
+    for (limit, value) in LIMITS {
+        connection.set_limit(limit, value)?;
+    }
+    Ok(())
+}
+
+/// Limits SQLite's memory in this process, unless the application has already done so.
+pub(super) fn bound_heap() {
+    // The calls below initialise SQLite, after which its allocator cannot be changed.
+    allocations::install();
+    let share = memory_limit::for_sqlite().and_then(|bytes| i64::try_from(bytes).ok());
+    let heap_bytes = share.map_or(HEAP_BYTES_MAX, |share| share.min(HEAP_BYTES_MAX));
+    // SAFETY: both functions may be called at any time and from any thread. A negative argument
+    // only reads the limit, and 0 means no limit.
+    unsafe {
+        if ffi::sqlite3_hard_heap_limit64(-1) == 0 {
+            ffi::sqlite3_hard_heap_limit64(heap_bytes);
+        }
+        // Setting a hard limit also sets an equal soft one.
+        let soft = ffi::sqlite3_soft_heap_limit64(-1);
+        if soft == 0 || soft == heap_bytes {
+            ffi::sqlite3_soft_heap_limit64(heap_bytes / HEAP_SOFT_DIVISOR);
+        }
+    }
+}

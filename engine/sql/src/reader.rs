@@ -1,0 +1,229 @@
+//! A read-only connection, for any thread.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use ringlite_replica::{
+    DatabaseId, Error,
+    request::{Batch, Nanoseconds, Outcome, Reply, StatementResult, StopReason},
+    rows::{RowBatch, Value},
+};
+use ringlite_runtime::statements::RunningStatement;
+use ringlite_vfs::Database;
+use rusqlite::ffi;
+
+use super::RunLimits;
+use super::access::Access;
+use super::direct::Direct;
+use super::session::{ExpectedParameters, SqlSession, Stop, too_many_parameters};
+use super::settings::Environment;
+use super::watch::Stopper;
+use crate::memory::Reservation;
+
+/// A read-only connection, which sees the committed view.
+pub struct Reader {
+    session: Box<SqlSession>,
+}
+
+// SAFETY: all clones of the session's `Rc`s are inside the session, and SQLite does not tie a
+// connection without mutexes to a thread (see `Paused`).
+unsafe impl Send for Reader {}
+
+/// Why a reader could not run a request.
+pub enum ReadFailure {
+    /// The request writes.
+    Writes,
+    /// The connection has become unusable, for example after a rollback of the database.
+    Connection(Error),
+}
+
+/// Stops a reader's statement from another thread.
+pub struct ReadStopper(Arc<Stopper>);
+
+impl ReadStopper {
+    /// Ends the read snapshot. The read fails with "snapshot too old".
+    pub fn end_snapshot(&self, reason: StopReason) {
+        self.0.stop(reason);
+    }
+
+    /// Interrupts the read, whose result is no longer wanted.
+    pub fn interrupt(&self) {
+        self.0.stop(StopReason::Interrupted);
+    }
+
+    /// The reader's statement, if it has been running for long enough to be listed.
+    pub fn running_statement(&self) -> Option<RunningStatement> {
+        self.0.tracker.describe(None)
+    }
+
+    /// Stops the statement for an operator. Returns false unless it is running and has this id.
+    pub fn cancel(&self, id: u64) -> bool {
+        self.0.cancel_read(id)
+    }
+}
+
+impl Reader {
+    /// A handle that stops this reader's statements.
+    pub fn stopper(&self) -> ReadStopper {
+        ReadStopper(Arc::clone(self.session.stopper()))
+    }
+
+    /// Applies the environment that all sessions of the node share to a new reader.
+    pub fn follow(&mut self, environment: &Environment) -> Result<(), Error> {
+        self.session.set_environment(environment)
+    }
+
+    /// Opens a read-only connection to a database.
+    pub fn connect(id: DatabaseId, database: &Database) -> Result<Self, Error> {
+        let session = Box::new(SqlSession::connect_reader(id, database)?);
+        Ok(Self { session })
+    }
+
+    /// Begins a transaction, for a thread that uses the reader exclusively.
+    pub fn begin(self, limits: RunLimits) -> Result<Direct, (Error, Option<Self>)> {
+        let direct = Direct::new(self.session, limits, false);
+        match direct.begin_read() {
+            Ok(()) => Ok(direct),
+            Err(error) => Err((error, Self::of(&direct))),
+        }
+    }
+
+    /// Ends a transaction of [`Reader::begin`], and returns its reader.
+    pub fn of(direct: &Direct) -> Option<Self> {
+        direct.end_read().map(|session| Self { session })
+    }
+
+    /// Sets the user of later reads. `None` is the node itself.
+    pub fn run_for(&mut self, access: Option<Access>) {
+        self.session.stopper().watch.forget_stop();
+        self.session.run_for(access);
+    }
+
+    /// Whether it has no state of its own, so that other callers may reuse it.
+    pub fn is_as_new(&self) -> bool {
+        self.session.is_as_new()
+    }
+
+    /// Whether a rollback or the removal of the database has made it unusable.
+    pub fn is_ended(&self) -> bool {
+        self.session.is_ended()
+    }
+
+    /// Runs read-only statements in order.
+    pub fn batch(
+        &mut self,
+        batch: Batch,
+        limits: &RunLimits,
+    ) -> Result<Result<Vec<(StatementResult, Nanoseconds)>, Error>, ReadFailure> {
+        self.session.stopper().watch.begin(limits, false, false);
+        match self.session.run_read_batch(batch) {
+            Outcome::NeedsWriteLock(_) => stopped_early(Stop::NeedsWriteLock),
+            Outcome::Failed(error) => stopped_early(Stop::Failed(error)),
+            Outcome::Reply(Reply::Batch { answers, .. }) => Ok(Ok(answers)),
+            Outcome::Reply(other) => {
+                unreachable!("a batch returns a result for each statement, not {other:?}")
+            }
+        }
+    }
+
+    /// Runs one statement, and returns at most `bytes_max` of rows, or SQLite's error. If `is_own`,
+    /// it may read the session's counters, such as `changes()`.
+    pub fn query(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        bytes_max: usize,
+        limits: &RunLimits,
+        is_own: bool,
+    ) -> Result<Result<RowBatch, Error>, ReadFailure> {
+        let rows = self.gather(sql, parameters, limits, is_own, |bytes| {
+            match bytes > bytes_max {
+                true => Err(Error::result_too_large()),
+                false => Ok(()),
+            }
+        })?;
+        Ok(rows.map(|(rows, _)| rows))
+    }
+
+    /// The same for a network client, whose rows count in the memory budget.
+    pub fn query_counted(
+        &mut self,
+        sql: &str,
+        bytes_max: usize,
+        limits: &RunLimits,
+    ) -> Result<Result<(RowBatch, Reservation), Error>, ReadFailure> {
+        let mut memory = Reservation::default();
+        let rows = self.gather(sql, &[], limits, true, |bytes| match bytes > bytes_max {
+            true => Err(Error::result_too_large()),
+            false => Ok(memory.resize(bytes)?),
+        })?;
+        Ok(rows.and_then(|(rows, bytes)| {
+            memory.resize(bytes)?;
+            Ok((rows, memory))
+        }))
+    }
+
+    /// Returns the rows and their memory. Before each row, `admit` gets the memory so far.
+    fn gather(
+        &mut self,
+        sql: &str,
+        parameters: &[Value],
+        limits: &RunLimits,
+        is_own: bool,
+        mut admit: impl FnMut(usize) -> Result<(), Error>,
+    ) -> Result<Result<(RowBatch, usize), Error>, ReadFailure> {
+        let session = &mut self.session;
+        let arrange = |wanted: ExpectedParameters<'_>| match parameters.len() > wanted.parameters()
+        {
+            true => Err(too_many_parameters(wanted.parameters(), parameters.len()).into()),
+            false if !is_own && wanted.reads_counts() => Err(Stop::NeedsWriteLock),
+            false => Ok(Cow::Borrowed(parameters)),
+        };
+        let mut running = match session.start_rows(limits, sql, arrange) {
+            Ok(running) => running,
+            Err(stop) => return stopped_early(stop),
+        };
+        if running.columns.is_empty() {
+            drop(session.end_statement(running));
+            return Err(ReadFailure::Connection(Error::misuse(
+                ffi::SQLITE_MISUSE,
+                "a read at this level must be one statement that returns rows",
+            )));
+        }
+        let mut batch = RowBatch {
+            columns: Arc::clone(&running.columns),
+            rows: Vec::new(),
+            complete: true,
+        };
+        let mut bytes = 0;
+        let read = loop {
+            match session.next_row(&mut running) {
+                Ok(Some((row, row_bytes))) => {
+                    if let Err(error) = admit(bytes) {
+                        break Err(error);
+                    }
+                    bytes += row_bytes;
+                    batch.rows.push(row);
+                }
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(error),
+            }
+        };
+        let ended = session.end_statement(running);
+        match read.and(ended) {
+            Ok(()) => Ok(Ok((batch, bytes))),
+            Err(error) => stopped_early(Stop::Failed(error)),
+        }
+    }
+}
+
+/// The result of a read that has stopped early.
+fn stopped_early<T>(stop: Stop) -> Result<Result<T, Error>, ReadFailure> {
+    match stop {
+        Stop::NeedsWriteLock => Err(ReadFailure::Writes),
+        Stop::Failed(error) if error.code() & 0xff == ffi::SQLITE_IOERR => {
+            Err(ReadFailure::Connection(error))
+        }
+        Stop::Failed(error) => Ok(Err(error)),
+    }
+}

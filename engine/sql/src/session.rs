@@ -1,0 +1,335 @@
+//! A session: its SQLite connection, statements, running query and open transaction.
+//!
+//! [`SqlSession`] only coordinates. Each of its parts has its own module and private state, and
+//! gets its dependencies as parameters. The coordinating code is in:
+//!
+//! - this file, which dispatches a run's work;
+//! - `execution.rs` and `batch.rs`, for single statements, scripts, queries and batches;
+//! - `first_step.rs`, through which every statement of a client starts;
+//! - `exclusive.rs`, for threads that have the session to themselves;
+//! - `shared_writer.rs`, for writes on the connection that all sessions share.
+
+mod adoption;
+mod attached;
+mod auto_vacuum;
+mod batch;
+mod change_capture;
+mod configuration;
+mod connection;
+mod connection_setup;
+mod cursor;
+mod deletion;
+mod exclusive;
+mod execution;
+mod exposure;
+mod first_step;
+mod marks;
+mod permissions;
+mod prepared;
+mod read_validation;
+mod rebuild;
+mod recording;
+mod replay;
+mod savepoint;
+mod shared_writer;
+mod statement_cache;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use attached::Attachments;
+use change_capture::ChangeCapture;
+use configuration::Configuration;
+use connection::{SessionConnection, SessionCounts};
+use cursor::Cursor;
+use deletion::Deletion;
+pub(super) use exclusive::Running;
+pub use exclusive::{ExpectedParameters, managed_transaction_error};
+use permissions::PermissionChecks;
+use read_validation::ReadValidation;
+use rebuild::Rebuilds;
+use recording::Recording;
+use ringlite_replica::{
+    DatabaseId, Error, ShardPlace,
+    request::{ConnectionState, Outcome, RecordedWork, Reply, SessionOptions, Work},
+};
+use ringlite_vfs::Database;
+use rusqlite::ffi;
+use statement_cache::Statements;
+
+use super::access::Access;
+use super::authorizer::Policy;
+use super::schemas::SessionDatabase;
+use super::settings::{Environment, Settings};
+use super::watch::{RunLimits, Stopper};
+use super::writers::User;
+
+/// The number of rows, and of their bytes, between two checks whether the run must pause or stop.
+const PAUSE_ROWS: usize = 64;
+const PAUSE_BYTES: usize = 64 << 10;
+
+/// Why a run stops early.
+pub(super) enum Stop {
+    NeedsWriteLock,
+    Failed(Error),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// A session with its connection. Dropping it rolls back its transaction.
+pub(super) struct SqlSession {
+    /// The running query.
+    cursor: Option<Cursor>,
+    /// Whether no transaction was open after one of the run's statements.
+    was_outside: bool,
+    attachments: Attachments,
+    reads: ReadValidation,
+    deletion: Deletion,
+    recording: Recording,
+    configuration: Configuration,
+    capture: ChangeCapture,
+    rebuilds: Rebuilds,
+    statements: Statements,
+    /// The session's counts while the shared writer runs its statements. Its own connection then
+    /// has no state, and is not touched: with many sessions, each access would be a cache miss.
+    delegated: Option<SessionCounts>,
+    /// Whether it is the shared writer of its database.
+    pub(super) is_writer: bool,
+    /// Whether an application thread was the last to use it.
+    pub(super) was_borrowed: bool,
+    was_exposed: bool,
+    /// Keeps the database's shared writer open.
+    pub(super) user: Option<User>,
+    /// The account for which it runs. `None` for the node itself.
+    pub(super) access: Option<Access>,
+    permissions: PermissionChecks,
+    // After the parts that hold statements, so that it is dropped last.
+    connection: SessionConnection,
+    pub(super) database_id: DatabaseId,
+    options: SessionOptions,
+}
+
+impl SqlSession {
+    pub(super) fn connect(
+        id: DatabaseId,
+        database: &Database,
+        options: SessionOptions,
+        check_steps: i32,
+        vacuum_directory: Option<Arc<Path>>,
+        place: ShardPlace,
+    ) -> Result<Self, Error> {
+        let policy = Policy {
+            page_bytes: database.page_size().bytes(),
+            vacuum_directory,
+            attaches_in: Some(place),
+        };
+        let connection = SessionConnection::open(id, database, policy, check_steps)?;
+        Ok(Self::new(connection, id, options))
+    }
+
+    /// Opens a read-only session that sees only committed data.
+    pub(super) fn connect_reader(id: DatabaseId, database: &Database) -> Result<Self, Error> {
+        let policy = Policy {
+            page_bytes: database.page_size().bytes(),
+            vacuum_directory: None,
+            attaches_in: None,
+        };
+        let check_steps = RunLimits::default().check_steps;
+        let connection = SessionConnection::open(id, database, policy, check_steps)?;
+        Ok(Self::new(connection, id, SessionOptions::default()))
+    }
+
+    fn new(connection: SessionConnection, id: DatabaseId, options: SessionOptions) -> Self {
+        Self {
+            cursor: None,
+            was_outside: false,
+            attachments: Attachments::default(),
+            reads: ReadValidation::new(options.repeats_reads),
+            deletion: Deletion::default(),
+            recording: Recording::default(),
+            configuration: Configuration::default(),
+            capture: ChangeCapture::default(),
+            rebuilds: Rebuilds::default(),
+            statements: Statements::new(),
+            delegated: None,
+            is_writer: false,
+            was_borrowed: false,
+            was_exposed: false,
+            user: None,
+            access: None,
+            permissions: PermissionChecks::default(),
+            connection,
+            database_id: id,
+            options,
+        }
+    }
+
+    /// Gives a new session the environment that all sessions of its shard share.
+    pub(super) fn set_environment(&mut self, environment: &Environment) -> Result<(), Error> {
+        self.connection.set_environment(environment)
+    }
+
+    /// Replaces all settings of the connection.
+    pub(super) fn set_settings(&mut self, wanted: &Settings) -> Result<(), Error> {
+        self.configuration.replace(&self.connection, wanted)
+    }
+
+    /// Sets the account for which the session runs. `None` is the node itself.
+    pub(super) fn run_for(&mut self, access: Option<Access>) {
+        if self.access.is_none() && access.is_none() {
+            return;
+        }
+        self.access = access;
+        self.permissions
+            .reload(&self.connection, self.access.as_ref());
+    }
+
+    /// Whether the open transaction has used a permission that has since been revoked.
+    pub(super) fn has_used_revoked_permission(&self) -> bool {
+        let is_revoked = |access| self.permissions.has_used_revoked(&self.connection, access);
+        self.in_transaction() && self.access.as_ref().is_some_and(is_revoked)
+    }
+
+    /// The handle with which other threads stop the session's runs.
+    pub(super) fn stopper(&self) -> &Arc<Stopper> {
+        self.connection.stopper()
+    }
+
+    /// Makes the next run record its progress as this tagged write. Returns the work to run.
+    pub(super) fn record(&mut self, recorded: RecordedWork) -> Work {
+        self.recording
+            .set_write(&self.connection, self.access.as_ref(), recorded)
+    }
+
+    /// Runs one unit of work, within the limits that were given to the session's watch.
+    pub(super) fn run(&mut self, work: Work) -> Outcome {
+        if work != Work::Continue {
+            self.connection.watch().forget_stop();
+        }
+        self.begin_run();
+        let outcome = match self.run_work(work) {
+            Outcome::Failed(error) => Outcome::Failed(self.connection.explain(error)),
+            outcome => outcome,
+        };
+        self.recording
+            .end_run(&self.connection, self.cursor.is_some(), outcome)
+    }
+
+    fn begin_run(&mut self) {
+        self.was_outside = false;
+        self.attachments.begin_run();
+        self.reads.begin_run();
+        self.deletion.begin_run();
+        self.permissions
+            .refresh(&self.connection, self.access.as_ref());
+    }
+
+    fn run_work(&mut self, mut work: Work) -> Outcome {
+        if let Work::Batch(batch) = &mut work
+            && std::mem::take(&mut batch.resets_counts)
+        {
+            self.connection.set_counts(SessionCounts::default());
+        }
+        if let Work::Execute(_) | Work::Query { .. } | Work::Batch(_) = work {
+            if let Err(error) = self.end_query() {
+                return Outcome::Failed(error);
+            }
+            let access = self.access.as_ref();
+            if let Some(outcome) = self
+                .recording
+                .begin_run(&self.connection, access, &mut work)
+            {
+                return outcome;
+            }
+        }
+        let result = match work {
+            Work::Connect { .. } => unreachable!("a connected session is not connected again"),
+            Work::Borrow => unreachable!("a borrowed session runs no work here"),
+            Work::Recorded(_) => unreachable!("the recording was set up before the run"),
+            Work::Prepare { sql, allow_tail } => self.prepare(&sql, allow_tail),
+            Work::Finalize(id) => self.finalize(id),
+            Work::Continue => self.fetch(),
+            Work::Interrupt => self.end_query().map(|()| Reply::Done),
+            Work::Abort | Work::Abandon(_) => self.abort(),
+            Work::Execute(source) => return self.execute(source),
+            Work::Query { source, limit } => return self.query(source, limit),
+            Work::Batch(batch) => return self.batch(batch),
+        };
+        match result {
+            Ok(reply) => Outcome::Reply(reply),
+            Err(error) => Outcome::Failed(error),
+        }
+    }
+
+    /// Ends the running query, and rolls back the open transaction.
+    fn abort(&mut self) -> Result<Reply, Error> {
+        // The rollback must follow even if ending the query fails.
+        let _ = self.end_query();
+        self.connection.roll_back().map(|()| Reply::Done)
+    }
+
+    /// The session's databases, with the main one first.
+    pub(super) fn databases(&self) -> Arc<[SessionDatabase]> {
+        self.connection.databases()
+    }
+
+    /// Whether the session holds the write lock of any of its databases.
+    pub(super) fn has_write_lock(&self) -> bool {
+        self.connection.has_write_lock()
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        self.connection.in_transaction()
+    }
+
+    /// Whether a WAL rollback, or the removal of the database, has invalidated the connection.
+    pub(super) fn is_ended(&self) -> bool {
+        ringlite_vfs::is_ended(self.connection.sqlite(), "main")
+    }
+
+    /// The state of the connection after a run.
+    pub(super) fn connection_state(&self) -> ConnectionState {
+        let databases = self.databases();
+        let mut snapshots = self.attachments.detached_snapshots().clone();
+        self.connection.add_snapshots(&mut snapshots);
+        let states = databases
+            .iter()
+            .map(|at| self.connection.transaction_state(&at.schema));
+        let state = states.max().unwrap_or(ffi::SQLITE_TXN_NONE);
+        ConnectionState {
+            in_transaction: self.in_transaction(),
+            was_outside: self.was_outside,
+            has_snapshot: state != ffi::SQLITE_TXN_NONE,
+            has_write_lock: state == ffi::SQLITE_TXN_WRITE,
+            is_renewed: self.reads.is_renewed(),
+            ends_database: self.deletion.is_committed(),
+            snapshots,
+            attached: databases[1..].iter().map(|at| at.id).collect(),
+        }
+    }
+}
+
+/// dqlite reports this with code 0, after which the Go driver treats the connection as broken,
+/// three times over.
+fn empty_statement() -> Error {
+    Error::misuse(ffi::SQLITE_ERROR, "empty statement")
+}
+
+/// The error for a transaction that an earlier statement has ended.
+pub(super) fn rolled_back() -> Error {
+    Error::misuse(
+        ffi::SQLITE_ABORT_ROLLBACK,
+        "the transaction was rolled back when an earlier statement failed; run it again",
+    )
+}
+
+pub(super) fn too_many_parameters(takes: usize, given: usize) -> Error {
+    Error::Misuse {
+        what: format!("the statement takes {takes} parameters, and {given} were given"),
+        code: ffi::SQLITE_RANGE,
+    }
+}

@@ -1,0 +1,437 @@
+//! Runs a batch of statements in order, with a result for each.
+
+use std::borrow::Cow;
+use std::time::{Duration, Instant};
+
+use ringlite_replica::{
+    Error,
+    request::{Batch, BatchStatement, BatchUse, Executed, Outcome, StatementResult, Work},
+    rows::{PackedRows, Value},
+};
+use ringlite_syntax::statement_text::{reads_journal_mode, statement_starts};
+use rusqlite::ffi;
+
+use super::marks::{self, Marks};
+use super::recording::batch_reply;
+use super::statement_cache::Ready;
+use super::{PAUSE_BYTES, SqlSession, Stop};
+use crate::authorizer;
+use crate::statement::{Statement, Step};
+use ringlite_runtime::printable::shorten;
+
+/// The limit for the packed rows of one statement.
+const ROWS_BYTES_MAX: usize = 64 << 20;
+/// Memory for rows is reserved in steps of this size.
+const RESERVE_BYTES: usize = 4 << 10;
+
+impl SqlSession {
+    pub(super) fn batch(&mut self, mut batch: Batch) -> Outcome {
+        let ran = match batch.usage {
+            BatchUse::Check => self.check_batch(&mut batch),
+            _ => self.run_batch(&mut batch),
+        };
+        match ran {
+            Ok(()) => Outcome::Reply(batch_reply(&self.connection, batch.progress.answers)),
+            Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Batch(batch)),
+            Err(Stop::Failed(error)) => Outcome::Failed(error),
+        }
+    }
+
+    /// Runs a batch on a reader. Unlike [`SqlSession::run`], this does not clear an interrupt that
+    /// arrived just before.
+    pub(crate) fn run_read_batch(&mut self, batch: Batch) -> Outcome {
+        self.begin_run();
+        match self.batch(batch) {
+            Outcome::Failed(error) => Outcome::Failed(self.connection.explain(error)),
+            outcome => outcome,
+        }
+    }
+
+    /// SQLite applies a PRAGMA when it compiles it, which a check has to undo.
+    fn check_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        let settings = authorizer::settings(self.connection.sqlite());
+        let checked = self.run_batch(batch);
+        self.set_settings(&settings)?;
+        checked
+    }
+
+    fn run_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        if let Some(time) = batch.time_max {
+            self.connection.watch().shorten(Duration::from_nanos(time));
+        }
+        if batch.is_transaction && !batch.progress.has_begun {
+            self.control("BEGIN")?;
+            batch.progress.has_begun = true;
+        }
+        let statements = batch.statements.clone();
+        let answers = &mut batch.progress.answers;
+        answers.reserve_exact(statements.len() - answers.len());
+        while let Some(statement) = statements.get(batch.progress.answers.len()) {
+            let begun = Instant::now();
+            let mut answer = match self.run_statement(statement, batch) {
+                Ok(answer) => answer,
+                Err(Stop::NeedsWriteLock) => return Err(Stop::NeedsWriteLock),
+                // The request was cancelled or has timed out, so the other statements do not run.
+                Err(Stop::Failed(error)) if error.is_interrupt() => return Err(error.into()),
+                // Nothing is committed, so the client can retry the whole request.
+                Err(Stop::Failed(error @ Error::Busy { .. }))
+                    if batch.is_transaction || batch.usage == BatchUse::Query =>
+                {
+                    self.abort()?;
+                    return Err(error.into());
+                }
+                Err(Stop::Failed(error)) => StatementResult::Failed(error),
+            };
+            let has_memory = count_failure(batch, &mut answer);
+            (batch.progress.from, batch.progress.parameters_used) = (0, 0);
+            batch.progress.executed = Executed::default();
+            let has_failed = matches!(answer, StatementResult::Failed(_));
+            let time = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+            batch.progress.answers.push((answer, time));
+            self.was_outside |= !self.in_transaction();
+            // As in rqlite, the other queries of a read transaction still run.
+            let continues = has_memory && batch.usage == BatchUse::Query && self.in_transaction();
+            if has_failed && batch.is_transaction && !continues {
+                self.abort()?;
+                return Ok(());
+            }
+            if !has_memory || has_failed && batch.is_chain {
+                break;
+            }
+            // A batch of short statements can be long too, so the run may pause between them.
+            let has_more = batch.progress.answers.len() < statements.len();
+            if has_more {
+                self.recording.record_batch(&self.connection, batch);
+            }
+            if has_more && self.connection.watch().must_stop() {
+                return Err(Error::interrupted().into());
+            }
+            if has_more && batch.is_chain {
+                self.connection.watch().restart_timeout();
+            }
+            // A permission that was revoked during one statement does not apply to the next.
+            self.permissions
+                .refresh(&self.connection, self.access.as_ref());
+        }
+        self.end_batch(batch)
+    }
+
+    fn end_batch(&mut self, batch: &mut Batch) -> Result<(), Stop> {
+        if batch.leaves_marks {
+            match (self.leave_marks(), batch.progress.answers.last_mut()) {
+                (Err(Stop::Failed(error)), Some((last, _))) if !error.is_interrupt() => {
+                    *last = StatementResult::Failed(error);
+                }
+                (left, _) => left?,
+            }
+        }
+        // A setting lasts only as long as its request, so one that nothing has used is an error.
+        if !batch.keeps_transaction
+            && let Err(error) = self.configuration.check_request_end()
+            && let Some((last, _)) = batch.progress.answers.last_mut()
+            && !matches!(last, StatementResult::Failed(_))
+        {
+            *last = StatementResult::Failed(error);
+            if batch.is_transaction {
+                self.abort()?;
+            }
+        }
+        match (batch.is_transaction, self.in_transaction()) {
+            (true, true) => self.control("COMMIT"),
+            (false, true) if batch.keeps_transaction => Ok(()),
+            (false, true) => {
+                // Otherwise the session's next request would run in this transaction.
+                self.abort()?;
+                let mut answers = batch.progress.answers.iter();
+                if let Some(error) = answers.find_map(|(answer, _)| match answer {
+                    StatementResult::Failed(error) => Some(error.clone()),
+                    _ => None,
+                }) {
+                    // This error is why the batch did not reach its COMMIT.
+                    return Err(error.into());
+                }
+                let what = "a transaction must end in the request that begins it, and was rolled \
+                            back: send all of it in one request, or use `transaction`";
+                Err(Error::misuse(ffi::SQLITE_ERROR, what).into())
+            }
+            (_, false) => Ok(()),
+        }
+    }
+
+    /// Updates the marks from the settings that no statement has followed.
+    fn leave_marks(&mut self) -> Result<(), Stop> {
+        let settings = self.configuration.take_trailing();
+        let marks = Marks::new(&self.connection, self.access.as_ref());
+        let writes = marks.writes_for(&settings)?;
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let (counts, internal) = (self.session_counts(), self.connection.internal().clone());
+        let written = marks::write(&internal, &writes, |sql| self.execute_internal(sql));
+        self.connection.set_counts(counts);
+        if written.is_err() {
+            self.abort()?;
+        }
+        if matches!(written, Err(Stop::NeedsWriteLock)) {
+            self.configuration.restore_trailing(settings);
+        }
+        written
+    }
+
+    /// Begins or ends the transaction.
+    fn control(&mut self, sql: &str) -> Result<(), Stop> {
+        let Some(Ready {
+            mut statement,
+            home,
+            ..
+        }) = self.take_text(sql, 0)?
+        else {
+            unreachable!("the text is a statement")
+        };
+        let started = self.start(&mut statement, &[]);
+        self.put_back(statement, home);
+        started.map(drop)
+    }
+
+    /// Runs the remaining statements of one SQL text of the batch.
+    fn run_statement(
+        &mut self,
+        all: &BatchStatement,
+        batch: &mut Batch,
+    ) -> Result<StatementResult, Stop> {
+        let mut answer = StatementResult::Executed(batch.progress.executed);
+        let mut answer_bytes = 0;
+        while let Some(mut ready) = self.take_text(&all.sql, batch.progress.from)? {
+            // Only the last statement of a text has a result.
+            drop(answer);
+            let given = &all.parameters[batch.progress.parameters_used..];
+            let ran = match batch.usage {
+                BatchUse::Check => self
+                    .check_one(&mut ready.statement, batch)
+                    .map_err(Stop::Failed),
+                _ => arrange(&ready.statement, given, &all.named)
+                    .map_err(Stop::Failed)
+                    .and_then(|(parameters, taken)| {
+                        let ran = self.run_one(&mut ready.statement, &parameters, batch)?;
+                        batch.progress.parameters_used += taken;
+                        Ok(ran)
+                    }),
+            };
+            self.put_back(ready.statement, ready.home);
+            // One text can end a transaction and begin another.
+            self.was_outside |= !self.in_transaction();
+            (answer, answer_bytes) = ran?;
+            batch.progress.from = ready.end;
+            // Before the next compile, which may move the run to a worker thread: a commit in
+            // several databases must be captured on the event loop, and needs its record for that.
+            if statement_starts(&all.sql[ready.end..]).next().is_some() {
+                self.recording.record_batch(&self.connection, batch);
+            }
+        }
+        batch.progress.answer_bytes += answer_bytes;
+        Ok(answer)
+    }
+
+    fn check_one(
+        &mut self,
+        statement: &mut Statement,
+        batch: &Batch,
+    ) -> Result<(StatementResult, usize), Error> {
+        self.permissions.check(&self.connection, statement)?;
+        self.read_all(statement, Step::Done, batch)
+    }
+
+    /// Returns the result, and its size in bytes.
+    fn run_one(
+        &mut self,
+        statement: &mut Statement,
+        parameters: &[Value],
+        batch: &mut Batch,
+    ) -> Result<(StatementResult, usize), Stop> {
+        if batch.usage == BatchUse::Query && !only_reads(statement) {
+            let what = "attempt to change database via query operation";
+            return Err(Error::misuse(ffi::SQLITE_READONLY, what).into());
+        }
+        let step = self.start(statement, parameters)?;
+        let mut step = self.skip_empty_rows(statement, step)?;
+        let returns_rows = batch.usage != BatchUse::Execute
+            || statement.explains()
+            || statement.is_write_of_rows();
+        if statement.has_columns() && returns_rows {
+            let mut read = self
+                .reads
+                .begin_read(&self.connection, statement, parameters);
+            let result = self.read_all(statement, step, batch)?;
+            if let (Some(read), StatementResult::Rows(rows)) = (&mut read, &result.0) {
+                read.add_all(rows);
+            }
+            self.reads.end_read(read, statement);
+            return Ok(result);
+        }
+        while step == Step::Row {
+            step = self.connection.step(statement)?;
+        }
+        if batch.keeps_columns && statement.has_columns() {
+            return Ok(self.read_all(statement, step, batch)?);
+        }
+        if statement.is_write_of_rows() {
+            batch.progress.executed = self.connection.executed_counts();
+        }
+        Ok((StatementResult::Executed(batch.progress.executed), 0))
+    }
+
+    /// Gathers the rows, and counts the memory of each value before it is copied.
+    fn read_all(
+        &self,
+        statement: &mut Statement,
+        mut step: Step,
+        batch: &Batch,
+    ) -> Result<(StatementResult, usize), Error> {
+        let columns = match batch.names_tables {
+            true => statement.columns_of_tables(),
+            false => statement.columns(),
+        };
+        let mut rows = PackedRows::new(columns, statement.declared_types());
+        let writes = !only_reads(statement);
+        let mut size = ResultSize::new(batch);
+        let mut gathered = size.add(rows.overhead_bytes());
+        let mut checked_at = 0;
+        while gathered.is_ok() && step == Step::Row {
+            gathered = statement.values().enumerate().try_for_each(|(at, value)| {
+                let value = value?;
+                size.add(PackedRows::bytes_of(value))?;
+                rows.push(at, value);
+                // Large values take long in few steps of SQLite. A write is not abandoned here.
+                if size.bytes >= checked_at + PAUSE_BYTES {
+                    checked_at = size.bytes;
+                    if self.connection.watch().must_stop() && !writes {
+                        return Err(Error::interrupted());
+                    }
+                }
+                Ok(())
+            });
+            if gathered.is_ok() {
+                step = self.connection.step(statement)?;
+            }
+        }
+        if let Err(error) = gathered {
+            drop(rows);
+            // Other requests need the memory more urgently than this batch's next statement.
+            reserve(batch, 0)?;
+            // A write commits now.
+            self.connection.reset(statement)?;
+            return Err(match writes && !batch.is_transaction {
+                true => rows_not_returned(),
+                false => error,
+            });
+        }
+        rows.finish();
+        rows.is_readonly = statement.is_readonly();
+        if writes {
+            rows.last_insert_rowid = self.connection.sqlite().last_insert_rowid();
+        }
+        Ok((StatementResult::Rows(Box::new(rows)), size.bytes))
+    }
+}
+
+/// The memory of the result that is being gathered.
+struct ResultSize<'a> {
+    batch: &'a Batch,
+    bytes: usize,
+    reserved_bytes: usize,
+}
+
+impl<'a> ResultSize<'a> {
+    fn new(batch: &'a Batch) -> Self {
+        Self {
+            batch,
+            bytes: 0,
+            reserved_bytes: 0,
+        }
+    }
+
+    fn add(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes += bytes;
+        if self.bytes > ROWS_BYTES_MAX {
+            return Err(too_large(format!(
+                "the result is larger than the limit of {} MiB for one statement: select fewer \
+                 rows or columns, for example with LIMIT",
+                ROWS_BYTES_MAX >> 20
+            )));
+        }
+        if self.bytes > self.reserved_bytes {
+            self.reserved_bytes = self.bytes.next_multiple_of(RESERVE_BYTES);
+            reserve(self.batch, self.reserved_bytes)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reserves memory in addition to that of the batch's finished statements.
+fn reserve(batch: &Batch, bytes: usize) -> Result<(), Error> {
+    let meter = batch.meter.as_ref();
+    meter.map_or(Ok(()), |at| at.set(batch.progress.answer_bytes + bytes))
+}
+
+/// Counts an error message, which can quote a value of any size. Returns false if there is no
+/// memory for it: the batch ends then, and the error reports that.
+fn count_failure(batch: &mut Batch, answer: &mut StatementResult) -> bool {
+    const QUOTED_CHARACTERS_MAX: usize = 200;
+    let StatementResult::Failed(
+        Error::Sqlite { message, .. } | Error::Misuse { what: message, .. },
+    ) = answer
+    else {
+        return true;
+    };
+    if reserve(batch, message.len()).is_ok() {
+        batch.progress.answer_bytes += message.len();
+        return true;
+    }
+    let message = format!(
+        "{}; the statements after this one were not executed, because the node has no memory for \
+         more results: send them in another request",
+        shorten(message, QUOTED_CHARACTERS_MAX)
+    );
+    let code = ffi::SQLITE_NOMEM;
+    *answer = StatementResult::Failed(Error::Sqlite { code, message });
+    false
+}
+
+fn too_large(message: String) -> Error {
+    let code = ffi::SQLITE_TOOBIG;
+    Error::Sqlite { code, message }
+}
+
+fn rows_not_returned() -> Error {
+    too_large(format!(
+        "the statement's changes were applied, but its rows exceed the limit of {} MiB or the \
+         node's free memory: do not repeat it, and read the rows with SELECT",
+        ROWS_BYTES_MAX >> 20
+    ))
+}
+
+/// The parameter values of a statement, and how many positional ones it consumes.
+fn arrange<'a>(
+    statement: &Statement,
+    positional: &'a [Value],
+    named: &[(String, Value)],
+) -> Result<(Cow<'a, [Value]>, usize), Error> {
+    let wanted = statement.parameters() as usize;
+    if let ([], Some(values)) = (named, positional.get(..wanted)) {
+        return Ok((Cow::Borrowed(values), wanted));
+    }
+    let mut taken = 0;
+    let mut given = positional.iter().cloned().inspect(|_| taken += 1);
+    let values = statement.arrange(&mut given, named)?;
+    Ok((Cow::Owned(values), taken))
+}
+
+/// SQLite also counts the EXPLAIN of a write and a query of the journal mode as writes.
+fn only_reads(statement: &Statement) -> bool {
+    statement.is_readonly()
+        || statement.explains()
+        || !statement.is_write_of_rows()
+            && statement
+                .text()
+                .is_some_and(|text| reads_journal_mode(&text))
+}

@@ -1,0 +1,180 @@
+//! Applies the settings of a session to its connection.
+
+use ringlite_replica::Error;
+use rusqlite::config::DbConfig;
+use rusqlite::ffi;
+
+use super::connection::SessionConnection;
+use super::marks;
+use crate::authorizer;
+use crate::settings::{Setting, Settings};
+use crate::statement::{Control, Statement};
+use crate::subject::Subject;
+
+/// Tracks the use of a session's settings. Their values are recorded by the authorizer, because
+/// SQLite applies a PRAGMA when it compiles it.
+#[derive(Default)]
+pub(super) struct Configuration {
+    /// The default for foreign keys when the open transaction began.
+    default_in_transaction: bool,
+    /// Whether foreign keys have been off in the open transaction.
+    were_off_in_transaction: bool,
+    /// The settings that have applied to a statement.
+    used: Settings,
+    /// The other settings that differ from their defaults.
+    unused: Settings,
+    has_unused: bool,
+    /// The settings that can leave or remove a mark, and that no other statement has followed.
+    trailing: Vec<Setting>,
+}
+
+impl Configuration {
+    /// Replaces all settings of the connection.
+    pub(super) fn replace(
+        &mut self,
+        connection: &SessionConnection,
+        wanted: &Settings,
+    ) -> Result<(), Error> {
+        self.used = Settings::NONE;
+        let current = authorizer::settings(connection.sqlite());
+        if current == *wanted {
+            return Ok(());
+        }
+        for setting in current.changes_to(wanted) {
+            connection.internal().run(&setting.statement())?;
+        }
+        authorizer::set_settings(connection.sqlite(), *wanted);
+        Ok(())
+    }
+
+    /// Switches foreign keys to the session's choice, or else to the default. Unlike the PRAGMA,
+    /// this also works within a transaction. Returns whether they are on by default only, or
+    /// by a PRAGMA that SQLite would have ignored for the rest of a transaction that had them off.
+    pub(super) fn apply_foreign_keys(
+        &mut self,
+        connection: &SessionConnection,
+    ) -> Result<bool, Error> {
+        if !connection.in_transaction() {
+            self.default_in_transaction = connection.environment().foreign_keys.get();
+            self.were_off_in_transaction = false;
+        }
+        let chosen = authorizer::foreign_keys(connection.sqlite());
+        let is_on = chosen.unwrap_or(self.default_in_transaction);
+        connection.set_flag(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, is_on)?;
+        self.were_off_in_transaction |= !is_on;
+        Ok(is_on && (chosen.is_none() || self.were_off_in_transaction))
+    }
+
+    /// Records that a statement has started.
+    ///
+    /// # Errors
+    /// The statement is a PRAGMA that SQLite has ignored.
+    pub(super) fn note_statement(
+        &mut self,
+        connection: &SessionConnection,
+        statement: &Statement,
+    ) -> Result<(), Error> {
+        match statement.subject() {
+            Some(Subject::Setting(setting)) => {
+                check_encoding(connection, *setting)?;
+                if marks::concerns(*setting) {
+                    self.trailing.retain(|at| at.name() != setting.name());
+                    self.trailing.push(*setting);
+                }
+                self.unused.unset(*setting);
+                if !setting.is_hint() && !setting.is_initial(self.default_in_transaction) {
+                    self.unused.set(*setting);
+                    self.has_unused = true;
+                }
+            }
+            Some(Subject::OtherPragma) => {}
+            _ => {
+                self.trailing.clear();
+                if std::mem::take(&mut self.has_unused) {
+                    let unused = std::mem::take(&mut self.unused);
+                    unused.iter().for_each(|at| self.used.set(at));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the settings that no statement has followed, and that can leave or remove a mark.
+    pub(super) fn take_trailing(&mut self) -> Vec<Setting> {
+        std::mem::take(&mut self.trailing)
+    }
+
+    /// Puts them back, for a run that is retried with the write lock.
+    pub(super) fn restore_trailing(&mut self, settings: Vec<Setting>) {
+        self.trailing = settings;
+    }
+
+    /// Rejects an unused setting in a session that ends with its HTTP request.
+    pub(super) fn check_request_end(&mut self) -> Result<(), Error> {
+        self.reject_unused_setting(
+            "its HTTP request, so send it in the same request as the statements that need it, \
+             before them",
+        )
+    }
+
+    /// Rejects an unused setting at the COMMIT of a transaction of the Rust API, which has a
+    /// session of its own.
+    pub(super) fn check_transaction_end(&mut self, statement: &Statement) -> Result<(), Error> {
+        if statement.control() != Some(Control::Commit) {
+            return Ok(());
+        }
+        self.reject_unused_setting(
+            "this transaction, so run it before the statements that need it, or with \
+             `Database::execute` for all later transactions",
+        )
+    }
+
+    /// # Errors
+    /// A setting was changed and no statement has run with it. The caller presumably expects it to
+    /// last longer than it does.
+    fn reject_unused_setting(&mut self, advice: &str) -> Result<(), Error> {
+        let used = std::mem::take(&mut self.used);
+        let unused = std::mem::take(&mut self.unused);
+        let Some(setting) = unused.iter().find(|setting| !used.has(*setting)) else {
+            return Ok(());
+        };
+        Err(Error::Sqlite {
+            code: ffi::SQLITE_ERROR,
+            message: format!(
+                "PRAGMA {} has no effect here: a setting lasts until the end of {advice}",
+                setting.name()
+            ),
+        })
+    }
+}
+
+/// Whether all settings have the values of a new connection.
+pub(super) fn has_initial_settings(connection: &SessionConnection) -> bool {
+    let settings = authorizer::settings(connection.sqlite());
+    let default = connection.environment().foreign_keys.get();
+    settings == Settings::NONE || settings.iter().all(|at| at.is_initial(default))
+}
+
+fn check_encoding(connection: &SessionConnection, setting: Setting) -> Result<(), Error> {
+    if !setting.is_encoding() {
+        return Ok(());
+    }
+    let current = connection
+        .internal()
+        .texts("PRAGMA encoding")?
+        .concat()
+        .concat();
+    if Setting::parse(None, setting.name(), &current) == Some(setting) {
+        return Ok(());
+    }
+    let mut settings = authorizer::settings(connection.sqlite());
+    settings.unset(setting);
+    authorizer::set_settings(connection.sqlite(), settings);
+    Err(Error::Sqlite {
+        code: ffi::SQLITE_ERROR,
+        message: format!(
+            "the encoding of this database is {current}; it can be chosen only before the \
+             first table is created"
+        ),
+    })
+}

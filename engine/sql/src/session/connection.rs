@@ -1,0 +1,342 @@
+//! A session's SQLite connection, on which all parts of the session work.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::ffi::{CStr, c_int};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ringlite_replica::{DatabaseId, Error, Positions, request::Executed};
+use ringlite_runtime::statements::Tracker;
+use ringlite_vfs::Database;
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ffi};
+
+use super::connection_setup::{cannot_open, configure, connection_to, corruption_error};
+use crate::authorizer::Policy;
+use crate::counts::Counts;
+use crate::joint_commit::JointCommits;
+use crate::schemas::SessionDatabase;
+use crate::settings::Environment;
+use crate::statement::{InternalStatements, Statement, Step};
+use crate::watch::{Stopper, Watch};
+
+/// The counters that SQLite keeps for a connection.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct SessionCounts {
+    pub(super) last_insert_rowid: i64,
+    /// `changes()` and `total_changes()`.
+    pub(super) changes: (i64, i64),
+}
+
+/// An internal statement that begins or ends a transaction.
+#[derive(Clone, Copy)]
+enum Control {
+    Begin,
+    Commit,
+    RollBack,
+}
+
+/// A connection with its hooks, and the state of its transaction.
+///
+/// An autocommit statement can be wrapped in an *implicit* transaction, which change capture needs.
+/// It ends with that statement, and [`SessionConnection::in_transaction`] does not count it.
+pub(super) struct SessionConnection {
+    /// The id of the statement whose implicit transaction is open.
+    implicit: Cell<Option<usize>>,
+    /// One for each [`Control`], compiled on first use.
+    controls: RefCell<[Option<Statement>; 3]>,
+    environment: Environment,
+    counts: Arc<Counts>,
+    stopper: Arc<Stopper>,
+    /// Each statement holds a reference. The connection closes when the last one is dropped.
+    sqlite: InternalStatements,
+    joint: Arc<JointCommits>,
+    database: Database,
+}
+
+impl SessionConnection {
+    /// Opens a connection, which is read-only if the policy allows no ATTACH.
+    pub(super) fn open(
+        id: DatabaseId,
+        database: &Database,
+        policy: Policy,
+        check_steps: i32,
+    ) -> Result<Self, Error> {
+        let failed = |error: &dyn std::fmt::Display| cannot_open(database, error);
+        let mut connection = connection_to(database, policy.attaches_in.is_none())?;
+        let counts = Arc::new(Counts::default());
+        let watch = Watch::new();
+        configure(&mut connection, database, policy, &watch)
+            .and_then(|()| counts.install(&connection))
+            .map_err(|error| failed(&error))?;
+        ringlite_vfs::accompany(&connection, "main", watch.clone());
+        let own = SessionDatabase {
+            schema: c"main".into(),
+            id,
+            database: database.clone(),
+        };
+        let joint = Arc::new(JointCommits::new(Arc::clone(&watch), own));
+        watch
+            .watch_progress(&connection, check_steps)
+            .and_then(|()| joint.install(&mut connection))
+            .map_err(|error| failed(&error))?;
+        Ok(Self {
+            implicit: Cell::default(),
+            controls: RefCell::default(),
+            environment: Environment::default(),
+            counts,
+            stopper: Arc::new(Stopper {
+                watch,
+                interrupt: connection.get_interrupt_handle(),
+                tracker: Tracker::new(database.name()),
+            }),
+            sqlite: InternalStatements::new(Rc::new(connection)),
+            joint,
+            database: database.clone(),
+        })
+    }
+
+    /// Sets the shard's environment, and registers the application's functions.
+    pub(super) fn set_environment(&mut self, environment: &Environment) -> Result<(), Error> {
+        self.environment = environment.clone();
+        if let Some(totals) = &environment.statement_totals {
+            self.stopper.tracker.count_in(totals);
+        }
+        let watch = Some(self.watch());
+        let registered = environment.functions.register(self.sqlite(), watch);
+        registered.map_err(|error| cannot_open(&self.database, &error))
+    }
+
+    pub(super) fn environment(&self) -> &Environment {
+        &self.environment
+    }
+
+    pub(super) fn sqlite(&self) -> &Rc<Connection> {
+        self.sqlite.connection()
+    }
+
+    /// Runs the node's internal statements, which need no permissions.
+    pub(super) fn internal(&self) -> &InternalStatements {
+        &self.sqlite
+    }
+
+    pub(super) fn stopper(&self) -> &Arc<Stopper> {
+        &self.stopper
+    }
+
+    pub(super) fn watch(&self) -> &Arc<Watch> {
+        &self.stopper.watch
+    }
+
+    pub(super) fn joint(&self) -> &Arc<JointCommits> {
+        &self.joint
+    }
+
+    /// The main database.
+    pub(super) fn database(&self) -> &Database {
+        &self.database
+    }
+
+    /// All databases, with the main one first.
+    pub(super) fn databases(&self) -> Arc<[SessionDatabase]> {
+        self.joint.databases()
+    }
+
+    pub(super) fn has_attached(&self) -> bool {
+        self.joint.has_attached()
+    }
+
+    /// The result of `sqlite3_txn_state`.
+    pub(super) fn transaction_state(&self, schema: &CStr) -> c_int {
+        // SAFETY: the connection is open, and the schema name is NUL-terminated.
+        unsafe { ffi::sqlite3_txn_state(self.sqlite().handle(), schema.as_ptr()) }
+    }
+
+    /// Whether the connection holds the write lock of any of its databases.
+    pub(super) fn has_write_lock(&self) -> bool {
+        self.databases()
+            .iter()
+            .any(|at| self.transaction_state(&at.schema) == ffi::SQLITE_TXN_WRITE)
+    }
+
+    /// Whether a transaction is open, other than an implicit one.
+    pub(super) fn in_transaction(&self) -> bool {
+        !self.sqlite().is_autocommit() && !self.has_implicit()
+    }
+
+    /// Adds the position of the latest read snapshot in each database.
+    pub(super) fn add_snapshots(&self, snapshots: &mut Positions) {
+        for at in self.databases().iter() {
+            let schema = at.schema.to_str().unwrap_or_default();
+            if let Some(position) = ringlite_vfs::read_position(self.sqlite(), schema) {
+                snapshots.raise(at.id, position);
+            }
+        }
+    }
+
+    /// Runs a statement to its next row or its end, where its implicit transaction ends too.
+    pub(super) fn step(&self, statement: &mut Statement) -> Result<Step, Error> {
+        let stepped = self.step_only(statement);
+        if stepped != Ok(Step::Row) {
+            self.end_implicit(statement, stepped.as_ref().err())?;
+        }
+        stepped
+    }
+
+    /// As [`SessionConnection::step`], but leaves an implicit transaction open.
+    pub(super) fn step_only(&self, statement: &mut Statement) -> Result<Step, Error> {
+        self.joint.step(statement, self.sqlite())
+    }
+
+    /// Resets a statement. This commits an autocommit write that has not reached its end.
+    ///
+    /// # Errors
+    /// Those of [`Statement::reset`].
+    pub(super) fn reset(&self, statement: &mut Statement) -> Result<(), Error> {
+        let ended = statement.reset();
+        self.joint.settle(&ended);
+        self.end_implicit(statement, ended.as_ref().err())
+            .and(ended)
+    }
+
+    /// Rolls back the open transaction, if there is one.
+    pub(super) fn roll_back(&self) -> Result<(), Error> {
+        if self.in_transaction() {
+            let (statement, _) = Statement::prepare(self.sqlite(), "ROLLBACK")?;
+            self.step(&mut statement.expect("the text is a statement"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_implicit(&self) -> bool {
+        self.implicit.get().is_some()
+    }
+
+    /// Begins an implicit transaction for a statement, unless a transaction is open.
+    pub(super) fn begin_implicit(&self, statement: &Statement) -> Result<(), Error> {
+        if self.in_transaction() || self.has_implicit() {
+            return Ok(());
+        }
+        // Even a BEGIN that reports an interrupt may have taken effect.
+        self.implicit.set(Some(statement.id()));
+        self.run_control(Control::Begin)
+    }
+
+    /// Ends the implicit transaction of a statement that has ended, as autocommit would.
+    pub(super) fn end_implicit(
+        &self,
+        statement: &Statement,
+        error: Option<&Error>,
+    ) -> Result<(), Error> {
+        if self.implicit.get() != Some(statement.id()) {
+            return Ok(());
+        }
+        self.implicit.set(None);
+        let commits = error.is_none_or(may_keep_changes);
+        let ended = match commits && self.in_transaction() {
+            true => self.run_control(Control::Commit),
+            false => Ok(()),
+        };
+        if self.in_transaction() {
+            // If even this fails, the connection has been invalidated, which ends its transaction.
+            drop(self.run_control(Control::RollBack));
+        }
+        ended
+    }
+
+    /// Begins or ends a read transaction, without the session's bookkeeping.
+    pub(super) fn hold_snapshot(&self, begins: bool) -> Result<(), Error> {
+        let control = if begins {
+            Control::Begin
+        } else {
+            Control::Commit
+        };
+        self.control(control)?.run_unobserved()
+    }
+
+    fn run_control(&self, control: Control) -> Result<(), Error> {
+        let mut statement = self.control(control)?;
+        let stepped = self.step_only(&mut statement);
+        drop(statement.reset());
+        stepped.map(drop)
+    }
+
+    fn control(&self, control: Control) -> Result<RefMut<'_, Statement>, Error> {
+        let (mut controls, index) = (self.controls.borrow_mut(), control as usize);
+        if controls[index].is_none() {
+            let sql = ["BEGIN", "COMMIT", "ROLLBACK"][index];
+            controls[index] = Some(self.internal().prepare(sql)?);
+        }
+        Ok(RefMut::map(controls, |all| {
+            all[index].as_mut().expect("it was just compiled")
+        }))
+    }
+
+    /// Sets a flag of the connection. If it changes, SQLite recompiles all statements.
+    pub(super) fn set_flag(&self, flag: DbConfig, is_on: bool) -> Result<(), Error> {
+        let switched = self.sqlite().set_db_config(flag, is_on);
+        let failed = |error: rusqlite::Error| Error::misuse(ffi::SQLITE_ERROR, error.to_string());
+        switched.map(drop).map_err(failed)
+    }
+
+    /// The state behind `changes()` and `total_changes()`.
+    pub(super) fn change_counts(&self) -> &Arc<Counts> {
+        &self.counts
+    }
+
+    pub(super) fn counts(&self) -> SessionCounts {
+        SessionCounts {
+            last_insert_rowid: self.sqlite().last_insert_rowid(),
+            // SAFETY: the connection is open, and the counts belong to it.
+            changes: unsafe { self.counts.get(self.sqlite().handle()) },
+        }
+    }
+
+    /// Makes the connection continue from these counts, which may be those of another one.
+    pub(super) fn set_counts(&self, counts: SessionCounts) {
+        // SAFETY: the connection is open, and the counts are its own.
+        unsafe {
+            let connection = self.sqlite().handle();
+            ffi::sqlite3_set_last_insert_rowid(connection, counts.last_insert_rowid);
+            self.counts.set(connection, counts.changes);
+        }
+    }
+
+    /// The counts that are reported to the client after a write.
+    pub(super) fn executed_counts(&self) -> Executed {
+        let counts = self.counts();
+        Executed {
+            last_insert_rowid: counts.last_insert_rowid,
+            changes: counts.changes.0.cast_unsigned(),
+        }
+    }
+
+    /// Replaces an error whose cause SQLite does not report with one that names it.
+    pub(super) fn explain(&self, error: Error) -> Error {
+        match error {
+            // SQLite reports only an interrupt, or that the commit hook has rejected the commit.
+            Error::Sqlite {
+                code: ffi::SQLITE_INTERRUPT | ffi::SQLITE_CONSTRAINT_COMMITHOOK,
+                ..
+            } => self.stopper.watch.stop_error().unwrap_or(error),
+            // SQLite reports only "disk I/O error".
+            Error::Sqlite {
+                code: ffi::SQLITE_IOERR_DATA,
+                ..
+            } => {
+                let databases = self.databases();
+                let corrupt = databases.iter().find(|at| at.database.damage().is_some());
+                corruption_error(corrupt.map_or(&self.database, |at| &at.database))
+            }
+            error => error,
+        }
+    }
+}
+
+/// Whether autocommit would keep the changes that a statement made before this error, as with `OR
+/// FAIL`. With any other conflict clause, SQLite has undone them already. A type error in a STRICT
+/// table has no such clause, and within a transaction SQLite does not always undo the changes.
+fn may_keep_changes(error: &Error) -> bool {
+    let code = error.code();
+    code & 0xff == ffi::SQLITE_CONSTRAINT && code != ffi::SQLITE_CONSTRAINT_DATATYPE
+}

@@ -1,0 +1,142 @@
+//! A running query, whose rows the client fetches in batches.
+
+use std::sync::Arc;
+
+use ringlite_replica::Error;
+use ringlite_replica::request::RowLimit;
+use ringlite_replica::rows::{Column, RowBatch};
+
+use super::connection::SessionConnection;
+use super::read_validation::{ReadValidation, RecordedRead};
+use super::statement_cache::{Home, Ready, Statements};
+use super::{PAUSE_BYTES, PAUSE_ROWS};
+use crate::statement::{Statement, Step};
+
+/// A query that has started.
+pub(super) struct Cursor {
+    statement: Statement,
+    home: Home,
+    columns: Arc<[Column]>,
+    limit: RowLimit,
+    /// The rows so far, if the query may have to be repeated for read validation.
+    read: Option<RecordedRead>,
+}
+
+/// The result of [`Cursor::fetch`].
+pub(super) struct Fetched {
+    pub(super) rows: Result<RowBatch, Error>,
+    /// Whether the cursor has to be closed now.
+    pub(super) is_last: bool,
+    /// Whether closing it may commit a write, so that an error from that replaces `rows`.
+    pub(super) commits: bool,
+}
+
+impl Cursor {
+    /// The statement has made its first step.
+    pub(super) fn new(ready: Ready, limit: RowLimit, read: Option<RecordedRead>) -> Self {
+        Self {
+            columns: ready.statement.columns(),
+            statement: ready.statement,
+            home: ready.home,
+            limit,
+            read,
+        }
+    }
+
+    pub(super) fn statement(&self) -> &Statement {
+        &self.statement
+    }
+
+    /// Makes the first step of the next batch.
+    pub(super) fn step(&mut self, connection: &SessionConnection) -> Result<Step, Error> {
+        connection.step_only(&mut self.statement)
+    }
+
+    /// Reads a batch of rows. `step` is the result of its first step.
+    pub(super) fn fetch(&mut self, connection: &SessionConnection, mut step: Step) -> Fetched {
+        // A write makes all its changes before its first row, and keeps them if it is reset between
+        // two rows. So it is not abandoned here: if SQLite sees the interrupt, it rolls it back.
+        let writes = !self.statement.is_readonly();
+        let returns = self.statement.is_write_of_rows();
+        connection.watch().set_returning(returns);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        let mut failed = None;
+        let mut is_truncated = false;
+        let mut checked_at = 0;
+        while step == Step::Row {
+            let (row, row_bytes) = match self.statement.row() {
+                Ok(row) => row,
+                Err(error) => {
+                    failed = Some(error);
+                    break;
+                }
+            };
+            self.read.iter_mut().for_each(|read| read.add(&row));
+            rows.push(row);
+            bytes += row_bytes;
+            if matches!(self.limit, RowLimit::Batches { bytes: limit } if bytes >= limit) {
+                // Before the pause below, during which the run would hold a huge row that no memory
+                // budget counts.
+                break;
+            }
+            if rows.len() % PAUSE_ROWS == 0 || bytes >= checked_at + PAUSE_BYTES {
+                checked_at = bytes;
+                if connection.watch().must_stop() && !writes {
+                    failed = Some(Error::interrupted());
+                    break;
+                }
+            }
+            if matches!(self.limit, RowLimit::Whole { bytes_max } if bytes > bytes_max) {
+                is_truncated = true;
+                failed = Some(too_many_rows(writes));
+                break;
+            }
+            match self.step(connection) {
+                Ok(next) => step = next,
+                Err(error) => {
+                    failed = Some(error);
+                    break;
+                }
+            }
+        }
+        if let (Step::Done, Some(read)) = (step, &mut self.read) {
+            read.finish();
+        }
+        let batch = RowBatch {
+            columns: Arc::clone(&self.columns),
+            rows,
+            complete: step == Step::Done,
+        };
+        Fetched {
+            is_last: batch.complete || failed.is_some(),
+            commits: writes && (is_truncated || batch.complete),
+            rows: failed.map_or(Ok(batch), Err),
+        }
+    }
+
+    /// Ends the query, and returns its statement to the cache.
+    ///
+    /// # Errors
+    /// Those of [`Statement::reset`].
+    pub(super) fn close(
+        mut self,
+        connection: &SessionConnection,
+        reads: &mut ReadValidation,
+        statements: &mut Statements,
+    ) -> Result<(), Error> {
+        reads.end_read(self.read, &self.statement);
+        let ended = connection.reset(&mut self.statement);
+        connection.watch().set_returning(false);
+        statements.keep(connection, self.statement, self.home);
+        ended
+    }
+}
+
+/// The error for a result that exceeds its limit.
+fn too_many_rows(writes: bool) -> Error {
+    match writes {
+        true => Error::returned_too_much(),
+        false => Error::result_too_large(),
+    }
+}

@@ -1,0 +1,251 @@
+//! Prepares and runs a client's statements, scripts and queries.
+
+use ringlite_replica::{
+    Error,
+    request::{Outcome, Reply, RowLimit, Source, StatementId, Work},
+    rows::Value,
+};
+use rusqlite::ffi;
+
+use super::cursor::Cursor;
+use super::statement_cache::{Home, Ready, reject_tail};
+use super::{SqlSession, Stop, empty_statement, too_many_parameters};
+use crate::statement::{Statement, Step};
+
+impl SqlSession {
+    pub(super) fn prepare(&mut self, sql: &str, allow_tail: bool) -> Result<Reply, Error> {
+        let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
+        self.statements
+            .prepare(&self.connection, sql, allow_tail, compile)
+    }
+
+    pub(super) fn finalize(&mut self, id: StatementId) -> Result<Reply, Error> {
+        self.end_query()?;
+        self.statements.finalize(id).map(|()| Reply::Done)
+    }
+
+    /// Takes the first statement at or after `from` out of the cache, or compiles it.
+    pub(super) fn take_text(&mut self, sql: &str, from: usize) -> Result<Option<Ready>, Error> {
+        let compile = |sql: &str| self.rebuilds.compile(&self.connection, sql);
+        let taken = self.statements.take_text(sql, from, compile);
+        let stopper = self.stopper();
+        if taken.is_err() && !stopper.watch.is_trial() {
+            // The compilation may have been slow.
+            stopper.end_statement(stopper.watch.statement_begun_at(), || sql[from..].into());
+        }
+        taken
+    }
+
+    /// Resets a statement that has finished or failed, and returns it to the cache.
+    pub(super) fn put_back(&mut self, mut statement: Statement, home: Home) {
+        // The last step has already reported any error.
+        let _ = self.connection.reset(&mut statement);
+        self.statements.keep(&self.connection, statement, home);
+    }
+
+    /// Runs a prepared statement, or a script whose statements return no rows.
+    pub(super) fn execute(&mut self, source: Source) -> Outcome {
+        match source {
+            Source::Prepared {
+                statement: id,
+                parameters,
+            } => {
+                let ran = self
+                    .statements
+                    .take_prepared(&self.connection, id)
+                    .map_err(Stop::Failed)
+                    .and_then(|ready| self.execute_one(ready, &parameters));
+                self.executed(ran, || Source::Prepared {
+                    statement: id,
+                    parameters,
+                })
+            }
+            Source::Text {
+                sql,
+                mut from,
+                parameters,
+                mut parameters_used,
+            } => {
+                let ran = loop {
+                    let ready = match self.take_text(&sql, from) {
+                        Ok(Some(ready)) => ready,
+                        Ok(None) => break Ok(()),
+                        Err(error) => break Err(Stop::Failed(error)),
+                    };
+                    let end = ready.end;
+                    let takes = ready.statement.parameters() as usize;
+                    let given = &parameters[parameters_used.min(parameters.len())..];
+                    let given = &given[..takes.min(given.len())];
+                    if let Err(stop) = self.execute_one(ready, given) {
+                        break Err(stop);
+                    }
+                    self.was_outside |= !self.in_transaction();
+                    parameters_used += given.len();
+                    from = end;
+                    // A script is long although each of its statements is short.
+                    let has_more = !sql[from..].trim_ascii_start().is_empty();
+                    if has_more {
+                        self.recording
+                            .record_script(&self.connection, from, parameters_used);
+                    }
+                    if has_more && self.connection.watch().must_stop() {
+                        break Err(Stop::Failed(Error::interrupted()));
+                    }
+                };
+                self.executed(ran, || Source::Text {
+                    sql,
+                    from,
+                    parameters,
+                    parameters_used,
+                })
+            }
+        }
+    }
+
+    fn executed(&self, ran: Result<(), Stop>, rest: impl FnOnce() -> Source) -> Outcome {
+        match ran {
+            Ok(()) => Outcome::Reply(Reply::Executed(self.connection.executed_counts())),
+            Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Execute(rest())),
+            Err(Stop::Failed(error)) => Outcome::Failed(error),
+        }
+    }
+
+    pub(super) fn execute_one(
+        &mut self,
+        mut ready: Ready,
+        parameters: &[Value],
+    ) -> Result<(), Stop> {
+        let yields_rows = || {
+            Stop::Failed(Error::Misuse {
+                what: "rows yielded when none expected for EXEC request".into(),
+                code: ffi::SQLITE_ERROR,
+            })
+        };
+        // A write that returns rows is rejected first: it makes its changes before its first row.
+        let result = match !ready.statement.is_readonly() && ready.statement.returns_rows() {
+            true => Err(yields_rows()),
+            false => self
+                .start(&mut ready.statement, parameters)
+                .and_then(|step| self.skip_empty_rows(&mut ready.statement, step))
+                .and_then(|step| match step {
+                    Step::Done => Ok(()),
+                    Step::Row => Err(yields_rows()),
+                }),
+        };
+        self.put_back(ready.statement, ready.home);
+        result
+    }
+
+    /// Runs an internal statement to its end. Unlike one that runs directly on the connection, it
+    /// can take the write lock and commit.
+    pub(super) fn execute_internal(&mut self, sql: &str) -> Result<(), Stop> {
+        let mut statement = self.connection.internal().prepare(sql)?;
+        let mut step = self.start(&mut statement, &[])?;
+        while step == Step::Row {
+            step = self.connection.step(&mut statement)?;
+        }
+        Ok(())
+    }
+
+    /// SQLite returns a row without columns for each page that `PRAGMA incremental_vacuum` frees.
+    pub(super) fn skip_empty_rows(
+        &self,
+        statement: &mut Statement,
+        mut step: Step,
+    ) -> Result<Step, Stop> {
+        while step == Step::Row && !statement.has_columns() {
+            step = self.connection.step(statement)?;
+        }
+        Ok(step)
+    }
+
+    pub(super) fn query(&mut self, source: Source, limit: RowLimit) -> Outcome {
+        match self.start_query(&source, limit) {
+            Ok(reply) => Outcome::Reply(reply),
+            Err(Stop::NeedsWriteLock) => Outcome::NeedsWriteLock(Work::Query { source, limit }),
+            Err(Stop::Failed(error)) => Outcome::Failed(error),
+        }
+    }
+
+    fn start_query(&mut self, source: &Source, limit: RowLimit) -> Result<Reply, Stop> {
+        let (mut ready, parameters) = match source {
+            Source::Prepared {
+                statement,
+                parameters,
+            } => (
+                self.statements
+                    .take_prepared(&self.connection, *statement)?,
+                parameters,
+            ),
+            Source::Text {
+                sql, parameters, ..
+            } => {
+                let ready = self.take_text(sql, 0)?.ok_or_else(empty_statement)?;
+                if let Err(error) = reject_tail(&self.connection, &sql[ready.end..]) {
+                    self.put_back(ready.statement, ready.home);
+                    return Err(error.into());
+                }
+                (ready, parameters)
+            }
+        };
+        if parameters.len() > ready.statement.parameters() as usize {
+            let takes = ready.statement.parameters() as usize;
+            self.put_back(ready.statement, ready.home);
+            return Err(too_many_parameters(takes, parameters.len()).into());
+        }
+        let first = match self.start(&mut ready.statement, parameters) {
+            Ok(step) => step,
+            Err(stop) => {
+                self.put_back(ready.statement, ready.home);
+                return Err(stop);
+            }
+        };
+        let read = self
+            .reads
+            .begin_read(&self.connection, &ready.statement, parameters);
+        let limit = self.recording.row_limit(&ready.statement, limit);
+        self.cursor = Some(Cursor::new(ready, limit, read));
+        Ok(self.fetch_from(first)?)
+    }
+
+    pub(super) fn fetch(&mut self) -> Result<Reply, Error> {
+        // A write has already made its changes, so only reads are checked again.
+        let reads = |cursor: &Cursor| cursor.statement().is_readonly();
+        if self.cursor.as_ref().is_some_and(reads)
+            && let Err(denied) = self.permissions.check_used(&self.connection)
+        {
+            drop(self.end_query());
+            return Err(denied);
+        }
+        let Some(cursor) = &mut self.cursor else {
+            return Err(Error::misuse(ffi::SQLITE_MISUSE, "no query is running"));
+        };
+        let step = cursor.step(&self.connection);
+        let step = step.inspect_err(|_| drop(self.end_query()))?;
+        self.fetch_from(step)
+    }
+
+    /// Reads a batch of rows. `step` is the result of its first step.
+    fn fetch_from(&mut self, step: Step) -> Result<Reply, Error> {
+        let cursor = self.cursor.as_mut().expect("the query is running");
+        let fetched = cursor.fetch(&self.connection, step);
+        if fetched.is_last {
+            let ended = self.end_query();
+            if fetched.commits {
+                ended?;
+            }
+        }
+        fetched.rows.map(Reply::Rows)
+    }
+
+    /// Ends the running query, if there is one.
+    ///
+    /// # Errors
+    /// Those of [`Statement::reset`].
+    pub(super) fn end_query(&mut self) -> Result<(), Error> {
+        match self.cursor.take() {
+            Some(cursor) => cursor.close(&self.connection, &mut self.reads, &mut self.statements),
+            None => Ok(()),
+        }
+    }
+}

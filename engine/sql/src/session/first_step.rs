@@ -1,0 +1,350 @@
+//! Starts a statement: the checks before its first step, and the bookkeeping after it.
+
+use ringlite_replica::request::{Account, SessionOptions};
+use ringlite_replica::{Error, ShardPlace, rows::Value};
+use rusqlite::ffi;
+
+use super::connection::SessionConnection;
+use super::marks::Marks;
+use super::{SqlSession, Stop, adoption, attached, auto_vacuum, read_validation, rebuild};
+use crate::access::Access;
+use crate::authorizer;
+use crate::statement::{Special, Statement, Step};
+use crate::subject::Subject;
+use crate::watch::RunLimits;
+
+/// SQLite expands nested views recursively, and limits the depth only for views that it resolves
+/// for the first time. A few thousand would overflow the stack.
+const VIEWS_MAX: i64 = 1_000;
+/// How often a statement may start again, as in SQLite after schema changes.
+const START_ATTEMPTS_MAX: usize = 50;
+
+impl SqlSession {
+    /// Checks that a statement may run now.
+    fn admit(&mut self, statement: &mut Statement) -> Result<(), Stop> {
+        statement.renew()?;
+        self.permissions.check(&self.connection, statement)?;
+        self.deletion.check(statement)?;
+        if self.options.is_transaction || self.was_borrowed {
+            self.configuration.check_transaction_end(statement)?;
+        }
+        if !statement.is_readonly() {
+            let watch = self.connection.watch();
+            if !watch.may_write() {
+                return Err(Stop::NeedsWriteLock);
+            }
+            watch.note_write(statement.verb());
+            if statement.control().is_none() {
+                watch.note_change(statement.only_removes());
+            }
+        }
+        if statement.optimizes() && self.connection.has_attached() {
+            return Err(Stop::Failed(optimizes_while_attached()));
+        }
+        if statement.creates_view() && count_views(&self.connection)? >= VIEWS_MAX {
+            return Err(Stop::Failed(too_many_views()));
+        }
+        Ok(())
+    }
+
+    /// Binds the parameters and steps once. A write in a run that may not write stops before it has
+    /// any effect.
+    pub(super) fn start(
+        &mut self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Step, Stop> {
+        let account = self.access.as_ref().map_or(Account::NODE, Access::account);
+        statement.begin_call(self.stopper(), account);
+        let started = self.start_with_retries(statement, parameters);
+        if matches!(started, Err(Stop::NeedsWriteLock)) {
+            statement.postpone_call();
+        }
+        started
+    }
+
+    fn start_with_retries(
+        &mut self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Step, Stop> {
+        for _ in 0..START_ATTEMPTS_MAX {
+            if let Some(step) = self.try_start(statement, parameters)? {
+                return Ok(step);
+            }
+        }
+        let what = "the statement was recompiled repeatedly without running: retry it";
+        Err(Error::misuse(ffi::SQLITE_SCHEMA, what).into())
+    }
+
+    /// One attempt of [`SqlSession::start`]. `None` if the statement was reset and has to be
+    /// started again.
+    fn try_start(
+        &mut self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Option<Step>, Stop> {
+        self.recording.note_statement(statement);
+        let defers_drops = self.configuration.apply_foreign_keys(&self.connection)?;
+        self.admit(statement)?;
+        if statement.special().is_some() {
+            let stepped = self.step_special(statement, parameters);
+            return match is_outdated_snapshot(&stepped) && self.renew_snapshot()? {
+                true => Ok(None),
+                false => stepped.map(Some).map_err(|error| stop_of(statement, error)),
+            };
+        }
+        let connection = &self.connection;
+        let binds_first = bind_before_snapshots(connection, statement, parameters)?;
+        let takes_snapshots = attached::take_snapshots(connection)?;
+        let was_open = connection.in_transaction();
+        let context = rebuild::Context {
+            connection,
+            configuration: &mut self.configuration,
+            permissions: &mut self.permissions,
+            marks: Marks::new(connection, self.access.as_ref()),
+        };
+        let parent = self
+            .rebuilds
+            .before_step(context, statement, defers_drops)?;
+        if !binds_first {
+            statement.bind(parameters)?;
+        }
+        let is_captured = self.capture.before_step(connection, statement);
+        if statement.triggers_read_changes() && statement.is_write_of_rows() {
+            // Its trigger calls `changes()`, and must get the connection's own count.
+            self.connection.change_counts().note_write();
+        }
+        let recompilations = statement.recompilations();
+        let (watch, is_costly) = (connection.watch(), statement.is_costly());
+        let step =
+            || (is_captured.clone()).and_then(|_| step_past_drop_count(connection, statement));
+        let stepped = watch.first_step(connection.sqlite(), is_costly, takes_snapshots, step);
+        self.rebuilds
+            .after_step(connection, statement, parent, was_open, stepped.is_ok());
+        // A BEGIN or SAVEPOINT has taken no snapshot, and must not run twice.
+        let is_recompiled = statement.recompilations() > recompilations && !self.in_transaction();
+        if self.must_restart(statement, &stepped, takes_snapshots && is_recompiled)? {
+            return Ok(None);
+        }
+        let stepped = self.note_first_step(statement, stepped);
+        match is_captured {
+            Ok(false) => stepped.map(Some),
+            _ => self
+                .capture
+                .after_step(&self.connection, statement, stepped)
+                .map(Some),
+        }
+    }
+
+    /// Whether a statement has to start again after its first step. If so, it has been reset.
+    /// `was_recompiled`: it was recompiled in the step that took the snapshots of all databases.
+    fn must_restart(
+        &mut self,
+        statement: &mut Statement,
+        stepped: &Result<Step, Error>,
+        was_recompiled: bool,
+    ) -> Result<bool, Stop> {
+        if was_recompiled && statement.is_readonly() && self.connection.watch().is_off_loop() {
+            // The schema has changed. During the recompilation the run has moved to a worker, so
+            // its snapshots were not taken at the same moment. A write needs no retry, because no
+            // other session commits meanwhile.
+            drop(self.connection.reset(statement));
+            return Ok(true);
+        }
+        if statement.take_outdated() {
+            drop(self.connection.reset(statement));
+            return match self.is_writer {
+                // The retry decides again on which connection it runs.
+                true => Err(Stop::NeedsWriteLock),
+                false => Ok(true),
+            };
+        }
+        if is_outdated_snapshot(stepped) {
+            drop(self.connection.reset(statement));
+            return Ok(self.renew_snapshot()?);
+        }
+        Ok(false)
+    }
+
+    /// Runs a statement that Ringlite implements, wholly or in part.
+    fn step_special(
+        &mut self,
+        statement: &mut Statement,
+        parameters: &[Value],
+    ) -> Result<Step, Error> {
+        statement.bind(parameters)?;
+        let (connection, access) = (&self.connection, self.access.as_ref());
+        match statement.special() {
+            Some(Special::DeleteDatabase) => {
+                let is_first = !self.reads.has_statements();
+                self.deletion
+                    .request(connection, is_first)
+                    .map(|()| Step::Done)
+            }
+            Some(Special::AdoptVirtualTable(value)) => {
+                adoption::adopt_virtual_table(connection, value).map(|()| Step::Done)
+            }
+            Some(Special::Capture(pragma)) => {
+                self.capture
+                    .configure(connection, &mut self.configuration, statement, pragma)
+            }
+            _ => {
+                attached::admit(connection, access, statement, parameters)?;
+                let stepped = self.attachments.step(connection, statement);
+                self.capture.forget_check();
+                self.permissions.reload(connection, access);
+                stepped
+            }
+        }
+    }
+
+    /// Records the effects of a statement's first step on the session.
+    fn note_first_step(
+        &mut self,
+        statement: &mut Statement,
+        stepped: Result<Step, Error>,
+    ) -> Result<Step, Stop> {
+        self.reads.note_statement(statement.control());
+        self.deletion.note_statement(&self.connection, statement);
+        let has_run = stepped.is_ok() || !statement.is_expired();
+        let stepped = stepped.map_err(|error| stop_of(statement, error));
+        if has_run && statement.is_write_of_rows() && !matches!(stepped, Err(Stop::NeedsWriteLock))
+        {
+            self.connection.change_counts().note_write();
+        }
+        if stepped.is_ok() {
+            self.permissions.note_used(statement);
+            self.configuration
+                .note_statement(&self.connection, statement)?;
+        }
+        if matches!(stepped, Ok(Step::Done))
+            && let Some(mut vacuum) = auto_vacuum::vacuum_after(&self.connection, statement)?
+        {
+            self.start(&mut vacuum, &[])?;
+        }
+        stepped
+    }
+
+    /// Moves the open transaction to the newest snapshot, if all its reads have the same results
+    /// there. Otherwise the transaction is unchanged, and the result is false.
+    fn renew_snapshot(&mut self) -> Result<bool, Error> {
+        if !self.reads.can_validate(&self.connection) {
+            return Ok(false);
+        }
+        match self.connect_for_validation()? {
+            Some(newest) => self.reads.renew(&self.connection, &newest.connection),
+            None => Ok(false),
+        }
+    }
+
+    /// Opens a session with the same user and read settings, which sees the newest snapshot. `None`
+    /// if the settings cannot be applied.
+    fn connect_for_validation(&self) -> Result<Option<Self>, Error> {
+        // The run must not move to a worker while it opens a connection.
+        self.connection.watch().set_committing(true);
+        let newest = Self::connect(
+            self.database_id,
+            self.connection.database(),
+            SessionOptions::default(),
+            RunLimits::default().check_steps,
+            None,
+            ShardPlace::LONE,
+        );
+        self.connection.watch().set_committing(false);
+        let mut newest = newest?;
+        newest.set_environment(self.connection.environment())?;
+        // A name that refers to a temporary table here may refer to a forbidden table there.
+        newest.run_for(self.access.clone());
+        let limits = RunLimits {
+            statement_time: read_validation::TIME_MAX,
+            ..RunLimits::default()
+        };
+        newest.connection.watch().begin(&limits, false, false);
+        // It has no coroutine, so a read that calls a slow function counts as changed.
+        newest.connection.watch().stay();
+        let settings = authorizer::settings(self.connection.sqlite()).for_reads();
+        Ok(newest.set_settings(&settings).is_ok().then_some(newest))
+    }
+}
+
+/// Binding can move the run to a worker, and so can the recompilation that some bindings cause.
+/// Both have to finish before it returns to the event loop for the snapshots of a query. Returns
+/// whether that applies, in which case the parameters are now bound.
+fn bind_before_snapshots(
+    connection: &SessionConnection,
+    statement: &mut Statement,
+    parameters: &[Value],
+) -> Result<bool, Error> {
+    let applies = connection.has_attached()
+        && !connection.in_transaction()
+        && statement.is_readonly()
+        && statement.parameters() > 0;
+    if applies {
+        statement.bind(parameters)?;
+        statement.compile_for_bindings()?;
+    }
+    Ok(applies)
+}
+
+/// The first step of a statement. With `count_changes`, a DROP returns a row when it has
+/// emptied a parent table. A reset then would commit the deletion and keep the table.
+fn step_past_drop_count(
+    connection: &SessionConnection,
+    statement: &mut Statement,
+) -> Result<Step, Error> {
+    let step = connection.step_only(statement)?;
+    let is_drop = matches!(statement.subject(), Some(Subject::DropTable(_)));
+    match step == Step::Row && is_drop && !statement.explains() {
+        true => connection.step_only(statement),
+        false => Ok(step),
+    }
+}
+
+/// The number of views in all of a connection's schemas.
+fn count_views(connection: &SessionConnection) -> Result<i64, Error> {
+    let databases = connection.databases();
+    let schemas = databases
+        .iter()
+        .map(|at| at.schema.to_string_lossy().replace('"', "\"\""));
+    let mut views = 0;
+    for schema in schemas.chain(["temp".to_owned()]) {
+        let count = format!("SELECT count(*) FROM \"{schema}\".sqlite_schema WHERE type = 'view'");
+        views += connection.internal().number(&count)?;
+    }
+    Ok(views)
+}
+
+fn stop_of(statement: &Statement, error: Error) -> Stop {
+    match error {
+        // Another session on this node holds the write lock, so the run has to wait for it.
+        Error::Sqlite {
+            code: ffi::SQLITE_BUSY,
+            ..
+        } if !statement.is_readonly() => Stop::NeedsWriteLock,
+        error => Stop::Failed(error),
+    }
+}
+
+/// Whether a transaction cannot write because others have committed since it read.
+fn is_outdated_snapshot(stepped: &Result<Step, Error>) -> bool {
+    let code = stepped.as_ref().err().map(Error::code);
+    code == Some(ffi::SQLITE_BUSY_SNAPSHOT)
+}
+
+fn too_many_views() -> Error {
+    Error::misuse(
+        ffi::SQLITE_ERROR,
+        format!("there are already {VIEWS_MAX} views, which is the limit"),
+    )
+}
+
+/// Such a statement commits while it runs. With several databases, each commit blocks the event
+/// loop until SQLite returns, which may be much later.
+fn optimizes_while_attached() -> Error {
+    Error::misuse(
+        ffi::SQLITE_ERROR,
+        "what is called \"optimize\" cannot run while databases are attached: detach them, or use \
+         another session",
+    )
+}

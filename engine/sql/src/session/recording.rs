@@ -1,0 +1,268 @@
+//! Tagged writes in a session: recording their progress at each commit, and resuming from it.
+
+use ringlite_raft::FormatLevel;
+use ringlite_replica::{
+    request::{
+        Batch, Executed, Nanoseconds, Outcome, RecordedWork, Reply, RowLimit, Source,
+        StatementResult, Work,
+    },
+    writes::WriteId,
+};
+
+use super::connection::{SessionConnection, SessionCounts};
+use super::replay::check_replay;
+use crate::access::Access;
+use crate::authorizer;
+use crate::progress::{self, BatchEncoder, Progress, ResumePoint};
+use crate::statement::Statement;
+
+/// The first batch of a tagged write's rows may be this large, so that every result that is small
+/// enough to be recorded is complete in it.
+const FIRST_BATCH_BYTES: usize = 256 << 10;
+
+/// The tagged write that a session is running.
+struct TaggedWrite {
+    id: WriteId,
+    /// The progress of an earlier attempt.
+    earlier: Option<Vec<u8>>,
+    /// The user to record with the progress.
+    user: Option<i64>,
+    /// Encodes the results of a batch.
+    answers: BatchEncoder,
+}
+
+/// Records the progress of a session's tagged writes.
+#[derive(Default)]
+pub(super) struct Recording {
+    write: Option<TaggedWrite>,
+    /// Whether the write has used state that only this session has.
+    has_used_session_state: bool,
+}
+
+impl Recording {
+    /// Makes the next run this write. Returns its work.
+    pub(super) fn set_write(
+        &mut self,
+        connection: &SessionConnection,
+        access: Option<&Access>,
+        recorded: RecordedWork,
+    ) -> Work {
+        self.has_used_session_state = recorded.has_changed_session;
+        self.write = Some(TaggedWrite {
+            id: recorded.id,
+            earlier: recorded.progress,
+            user: user_to_record(connection, access, recorded.id),
+            answers: BatchEncoder::default(),
+        });
+        recorded.work
+    }
+
+    /// Records that a statement is about to start.
+    pub(super) fn note_statement(&mut self, statement: &Statement) {
+        self.has_used_session_state |= statement.uses_session_state();
+    }
+
+    /// Prepares a run of statements, after the previous query has ended. Returns the outcome if an
+    /// earlier attempt has already decided it.
+    pub(super) fn begin_run(
+        &mut self,
+        connection: &SessionConnection,
+        access: Option<&Access>,
+        work: &mut Work,
+    ) -> Option<Outcome> {
+        let id = self.write.as_ref().map(|write| write.id);
+        connection.watch().record_as(id);
+        let earlier = self.write.as_mut()?.earlier.take()?;
+        let answers_max = match work {
+            Work::Batch(batch) => batch.statements.len(),
+            _ => 0,
+        };
+        let unknown = Some(Outcome::Reply(Reply::Expired));
+        let (user, earlier) = progress::split_user(&earlier);
+        let Some((counts, progress)) = progress::decode(earlier, answers_max) else {
+            return unknown;
+        };
+        // Any other retry comes from the node itself, within the request that was authorized.
+        if id.is_some_and(WriteId::is_key)
+            && let Err(denied) = check_replay(connection, access, user, work, &progress)
+        {
+            return Some(Outcome::Failed(denied));
+        }
+        let total_changes = match &progress {
+            Progress::Script(point) | Progress::PartialBatch(point, ..) => point.total_changes,
+            _ => connection
+                .counts()
+                .changes
+                .1
+                .saturating_add_unsigned(counts.changes),
+        };
+        connection.set_counts(SessionCounts {
+            last_insert_rowid: counts.last_insert_rowid,
+            changes: (counts.changes.cast_signed(), total_changes),
+        });
+        Some(match progress {
+            Progress::Executed => Outcome::Reply(Reply::Executed(counts)),
+            Progress::Rows(rows) => Outcome::Reply(Reply::Rows(rows)),
+            Progress::Failed(error) => Outcome::Failed(error),
+            Progress::Batch(answers) => Outcome::Reply(batch_reply(connection, answers)),
+            unfinished => return resume(work, unfinished).map_or(unknown, |()| None),
+        })
+    }
+
+    /// Records the outcome of a run with its last commit, unless that already has its progress.
+    pub(super) fn end_run(
+        &mut self,
+        connection: &SessionConnection,
+        has_cursor: bool,
+        outcome: Outcome,
+    ) -> Outcome {
+        let watch = connection.watch();
+        let Some(mut write) = self.write.take() else {
+            if !has_cursor {
+                watch.record_as(None);
+            }
+            return outcome;
+        };
+        watch.complete_note(|| {
+            let counts = connection.executed_counts();
+            let progress = match &outcome {
+                Outcome::Reply(Reply::Executed(_)) => progress::executed(counts),
+                Outcome::Reply(Reply::Rows(rows)) if rows.complete => progress::rows(counts, rows),
+                Outcome::Reply(Reply::Batch { answers, .. }) => {
+                    write.answers.finished(counts, answers)
+                }
+                // An interrupt can hide the result of the statement that has committed.
+                Outcome::Failed(error) if !error.is_interrupt() && !error.is_retryable() => {
+                    progress::failed(counts, error)
+                }
+                _ => Vec::new(),
+            };
+            progress::of_user(write.user, progress)
+        });
+        match has_cursor && connection.has_write_lock() && !connection.in_transaction() {
+            // The query commits when it ends, which another request will cause.
+            true => watch.record_with(write.id, &progress::lost(connection.executed_counts())),
+            false => watch.record_as(None),
+        }
+        match outcome {
+            Outcome::NeedsWriteLock(work) => {
+                Outcome::NeedsWriteLock(Work::Recorded(Box::new(RecordedWork {
+                    work,
+                    id: write.id,
+                    progress: None,
+                    has_changed_session: self.has_used_session_state,
+                })))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Records the progress of a script that is about to run its next statement.
+    pub(super) fn record_script(
+        &self,
+        connection: &SessionConnection,
+        from: usize,
+        parameters_used: usize,
+    ) {
+        if self.write.is_none() {
+            return;
+        }
+        record_unfinished(
+            connection,
+            self.has_used_session_state,
+            |counts, total_changes| {
+                let point = ResumePoint {
+                    from,
+                    parameters_used,
+                    total_changes,
+                };
+                progress::script(counts, point)
+            },
+        );
+    }
+
+    /// Records the progress of a batch that is about to run its next statement.
+    pub(super) fn record_batch(&mut self, connection: &SessionConnection, batch: &Batch) {
+        if let Some(TaggedWrite { user, answers, .. }) = &mut self.write {
+            record_unfinished(connection, self.has_used_session_state, |counts, total| {
+                progress::of_user(*user, answers.partial(counts, total, &batch.progress))
+            });
+        }
+    }
+
+    /// The row limit of a query that has started.
+    pub(super) fn row_limit(&self, statement: &Statement, limit: RowLimit) -> RowLimit {
+        let is_recorded = self.write.is_some() && !statement.is_readonly();
+        match limit {
+            RowLimit::Batches { bytes } if is_recorded => RowLimit::Batches {
+                bytes: bytes.max(FIRST_BATCH_BYTES),
+            },
+            limit => limit,
+        }
+    }
+}
+
+/// The reply to a batch that has these results, whether they are new or replayed.
+pub(super) fn batch_reply(
+    connection: &SessionConnection,
+    answers: Vec<(StatementResult, Nanoseconds)>,
+) -> Reply {
+    let has_state = authorizer::has_state(connection.sqlite());
+    Reply::Batch { answers, has_state }
+}
+
+/// The user to store with a key. The key's hash covers only the name, which can be reused.
+fn user_to_record(
+    connection: &SessionConnection,
+    access: Option<&Access>,
+    id: WriteId,
+) -> Option<i64> {
+    let user = access.filter(|_| id.is_key())?.user_id()?;
+    (connection.environment().format_level() >= FormatLevel::UNATTENDED).then_some(user)
+}
+
+fn record_unfinished(
+    connection: &SessionConnection,
+    has_used_session_state: bool,
+    encode: impl FnOnce(Executed, i64) -> Vec<u8>,
+) {
+    // Another session would lack the settings, temporary tables or attached databases that the
+    // remaining statements may depend on.
+    connection
+        .watch()
+        .complete_note(|| match has_used_session_state {
+            true => Vec::new(),
+            false => encode(connection.executed_counts(), connection.counts().changes.1),
+        });
+}
+
+/// Skips the part of `work` that is committed. Returns `None` if the progress does not fit it.
+fn resume(work: &mut Work, progress: Progress) -> Option<()> {
+    match (work, progress) {
+        (
+            Work::Execute(Source::Text {
+                sql,
+                from,
+                parameters_used,
+                ..
+            }),
+            Progress::Script(point),
+        ) if sql.is_char_boundary(point.from) => {
+            if !mutation!(ScriptRestartsOnRetry) {
+                (*from, *parameters_used) = (point.from, point.parameters_used);
+            }
+            Some(())
+        }
+        (Work::Batch(batch), Progress::PartialBatch(point, executed, answers)) => {
+            let next = batch.statements.get(answers.len())?;
+            let fits = next.sql.is_char_boundary(point.from)
+                && point.parameters_used <= next.parameters.len();
+            let progress = &mut batch.progress;
+            (progress.from, progress.parameters_used) = (point.from, point.parameters_used);
+            (progress.executed, progress.answers) = (executed, answers);
+            progress.has_begun = true;
+            fits.then_some(())
+        }
+        _ => None,
+    }
+}

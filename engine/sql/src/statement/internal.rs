@@ -1,0 +1,86 @@
+//! Internal statements: those that the node itself runs on a session's connection.
+
+use std::rc::Rc;
+
+use ringlite_replica::{Result, rows::Value};
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use super::{Statement, Step};
+use crate::authorizer::Call;
+use crate::changes::tables::Queries;
+
+/// Runs statements that need no permissions, and that bypass the session's bookkeeping.
+#[derive(Clone)]
+pub(crate) struct InternalStatements(Rc<Connection>);
+
+impl InternalStatements {
+    pub(crate) fn new(connection: Rc<Connection>) -> Self {
+        Self(connection)
+    }
+
+    pub(crate) fn connection(&self) -> &Rc<Connection> {
+        &self.0
+    }
+
+    pub(crate) fn prepare(&self, sql: &str) -> Result<Statement> {
+        let (statement, _) = Statement::prepare_as(Call::Internal, &self.0, sql)?;
+        Ok(statement.expect("the text is a statement"))
+    }
+
+    /// Runs a statement, and discards its rows.
+    pub(crate) fn run(&self, sql: &str) -> Result<()> {
+        self.prepare(sql)?.run_to_end()
+    }
+
+    /// As [`InternalStatements::run`], with parameters.
+    pub(crate) fn execute(&self, sql: &str, parameters: &[Value]) -> Result<()> {
+        let mut statement = self.prepare(sql)?;
+        statement.bind(parameters)?;
+        statement.run_to_end()
+    }
+
+    /// The result of a query for one integer. Any other result counts as 0.
+    pub(crate) fn number(&self, sql: &str) -> Result<i64> {
+        Ok(self.numbers(sql)?.map_or(0, |[number]| number))
+    }
+
+    /// The first row of a query. NULL counts as 0.
+    pub(crate) fn numbers<const COUNT: usize>(&self, sql: &str) -> Result<Option<[i64; COUNT]>> {
+        let number = |value: &Value| ValueRef::from(value).as_i64().unwrap_or(0);
+        let numbers = |row: &Vec<Value>| std::array::from_fn(|column| number(&row[column]));
+        Ok(self.rows(sql)?.first().map(numbers))
+    }
+
+    /// The rows of a query as strings. Values other than TEXT and INTEGER are empty.
+    pub(crate) fn texts(&self, sql: &str) -> Result<Vec<Vec<String>>> {
+        let text = |value| match value {
+            Value::Text(text) => text,
+            Value::Integer(number) => number.to_string(),
+            _ => String::new(),
+        };
+        let texts = |row: Vec<Value>| row.into_iter().map(text).collect();
+        Ok(self.rows(sql)?.into_iter().map(texts).collect())
+    }
+}
+
+impl Queries for InternalStatements {
+    fn for_each(
+        &self,
+        sql: &str,
+        parameters: &[Value],
+        each: &mut dyn FnMut(Vec<Value>) -> Result<()>,
+    ) -> Result<()> {
+        let mut statement = self.prepare(sql)?;
+        statement.bind(parameters)?;
+        while statement.step()? == Step::Row {
+            each(statement.row()?.0)?;
+        }
+        Ok(())
+    }
+}
+
+/// A string as an SQL literal.
+pub(crate) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

@@ -1,0 +1,292 @@
+//! SQLite's allocator as a point at which a run can pause.
+//!
+//! SQLite calls no hook within one instruction of its virtual machine, and hardly any while it
+//! expands views. But it allocates before it builds a large value, and constantly while it
+//! compiles. So a large allocation moves a run off the event loop before the value exists, and a
+//! series of small ones checks the clock.
+//!
+//! The hooks wrap SQLite's existing allocator. They depend on SQLite's internals, and are installed
+//! only for the versions in [`AUDITED_SOURCES`]. They also can be installed only before SQLite is
+//! initialised: a Rust application that uses the same SQLite before it starts a node runs without
+//! them.
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_int, c_void};
+use std::mem::MaybeUninit;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Once, OnceLock};
+
+use rusqlite::ffi;
+
+use super::Watch;
+use super::offload::LARGE_BYTES;
+
+/// The source ids of the SQLite versions whose allocator may pause. Before adding one, check in its
+/// `sqlite3.c` that:
+///
+/// - only `mallocWithAlarm`, `sqlite3Malloc`, `sqlite3Realloc` and `sqlite3_free` call `xMalloc`,
+///   `xRealloc` and `xFree`, and hold `mem0.mutex` meanwhile exactly if `bMemstat` is set;
+/// - they keep nothing that this mutex guards across the call, except for the checked heap limit;
+/// - [`OTHER_MUTEXES`] has every other static mutex that SQLite itself locks, and
+///   `sqlite3_mutex_try` fails for one that the calling thread holds;
+/// - a session holds no dynamic mutex while it allocates. Those of a connection, a shared cache, a
+///   named in-memory database and the unix VFS's WAL index are never used, and the unix VFS's
+///   `pLockMutex` (for `VACUUM INTO`) is not held across an allocation;
+/// - SQLite uses no thread-local storage.
+const AUDITED_SOURCES: [&CStr; 1] = [
+    // 3.54.1
+    c"2026-10-16 14:45:20 555e07ef33f69a0957d24d8e555b702464a131d6f1607f4c3c1e4551e8e6ca76",
+];
+
+/// The clock is checked whenever [`LARGE_BYTES`] have been allocated in total, where each
+/// allocation counts as at least this size. A short statement never gets there.
+const COUNTED_BYTES_MIN: usize = 1 << 10;
+
+/// SQLite's static mutexes, except that of its allocator.
+const OTHER_MUTEXES: [c_int; 8] = [
+    ffi::SQLITE_MUTEX_STATIC_MAIN,
+    ffi::SQLITE_MUTEX_STATIC_OPEN,
+    ffi::SQLITE_MUTEX_STATIC_PRNG,
+    ffi::SQLITE_MUTEX_STATIC_LRU,
+    ffi::SQLITE_MUTEX_STATIC_PMEM,
+    ffi::SQLITE_MUTEX_STATIC_VFS1,
+    ffi::SQLITE_MUTEX_STATIC_VFS2,
+    ffi::SQLITE_MUTEX_STATIC_VFS3,
+];
+
+/// The allocator behind the hooks.
+struct Allocator {
+    allocate: unsafe extern "C" fn(c_int) -> *mut c_void,
+    reallocate: unsafe extern "C" fn(*mut c_void, c_int) -> *mut c_void,
+    free: unsafe extern "C" fn(*mut c_void),
+    size: unsafe extern "C" fn(*mut c_void) -> c_int,
+}
+
+static INNER: OnceLock<Allocator> = OnceLock::new();
+
+/// Whether SQLite holds its allocator's mutex while it calls a hook. It does if it counts memory.
+static IS_CALLED_LOCKED: AtomicBool = AtomicBool::new(false);
+
+thread_local! {
+    /// Whether runs pause at allocations on this thread. The simulator's must not: the number of
+    /// allocations depends on other threads.
+    static IS_ENABLED: Cell<bool> = const { Cell::new(false) };
+    /// The watch of the run that this thread executes, or null.
+    static RUNNING: Cell<*const Watch> = const { Cell::new(std::ptr::null()) };
+    /// Bytes allocated since the run was resumed or the clock was checked.
+    static ALLOCATED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Installs the hooks, unless SQLite is already initialised or is not an audited version.
+pub(in super::super) fn install() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        if !is_audited() {
+            debug!("this SQLite has not been audited: allocations do not pause statements");
+            return;
+        }
+        if wrap_allocator().is_none() {
+            debug!("SQLite is already in use: allocations do not pause statements");
+            return;
+        }
+        // SAFETY: these calls are allowed at any time, and the block is freed once.
+        let counts_memory = unsafe {
+            let block = ffi::sqlite3_malloc(1);
+            let used = ffi::sqlite3_memory_used();
+            ffi::sqlite3_free(block);
+            used > 0
+        };
+        IS_CALLED_LOCKED.store(counts_memory, Ordering::Relaxed);
+    });
+}
+
+/// Whether SQLite is the bundled library, in an audited version. A system library may have patches
+/// or other options, even with the same source id.
+fn is_audited() -> bool {
+    // SAFETY: this returns a static string, and does not initialise SQLite.
+    let source = unsafe { CStr::from_ptr(ffi::sqlite3_sourceid()) };
+    option_env!("SQLITE_SOURCE").is_some() && AUDITED_SOURCES.contains(&source)
+}
+
+fn wrap_allocator() -> Option<()> {
+    let mut methods = MaybeUninit::<ffi::sqlite3_mem_methods>::zeroed();
+    // SAFETY: SQLite fills the structure, or fails if it is initialised. Zeros are valid in it.
+    let mut methods = unsafe {
+        ffi::sqlite3_config(ffi::SQLITE_CONFIG_GETMALLOC, methods.as_mut_ptr());
+        methods.assume_init()
+    };
+    let inner = Allocator {
+        allocate: methods.xMalloc.replace(allocate)?,
+        reallocate: methods.xRealloc.replace(reallocate)?,
+        free: methods.xFree.replace(free)?,
+        size: methods.xSize?,
+    };
+    INNER.set(inner).ok()?;
+    // SAFETY: SQLite copies the structure. Old and new methods accept each other's blocks, so a
+    // thread that initialises SQLite at this moment may see any mix of them.
+    let code = unsafe { ffi::sqlite3_config(ffi::SQLITE_CONFIG_MALLOC, &raw mut methods) };
+    (code == ffi::SQLITE_OK).then_some(())
+}
+
+/// From now on runs pause at allocations while the calling thread executes them.
+pub(in super::super) fn enable_on_this_thread() {
+    IS_ENABLED.set(true);
+}
+
+/// Calls `resume`, which executes the run of `watch` on this thread until it pauses or ends.
+pub(in super::super) fn while_running<T>(watch: &Watch, resume: impl FnOnce() -> T) -> T {
+    struct Restore(*const Watch);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            RUNNING.set(self.0);
+        }
+    }
+    if !IS_ENABLED.get() {
+        return resume();
+    }
+    ALLOCATED.set(0);
+    let _restore = Restore(RUNNING.replace(watch));
+    resume()
+}
+
+impl Watch {
+    /// Calls `compile`, which cannot pause and whose failure does no harm. Its allocations fail
+    /// once its time is over.
+    pub(in super::super) fn trial<T>(&self, compile: impl FnOnce() -> T) -> T {
+        self.is_trial.store(true, Ordering::Relaxed);
+        let compiled = while_running(self, compile);
+        self.is_trial.store(false, Ordering::Relaxed);
+        compiled
+    }
+}
+
+/// The watch of the current run, if an allocation of `bytes` is a reason to consult it.
+///
+/// Not inlined: the caller may continue on another thread, and must not keep the address of this
+/// thread's variables.
+#[inline(never)]
+fn watch_to_consult<'run>(bytes: usize) -> Option<&'run Watch> {
+    // SAFETY: the pointer is set only while the run executes, and the run's session keeps its
+    // watch alive on whichever thread it continues.
+    let watch = unsafe { RUNNING.get().as_ref() }?;
+    let allocated = ALLOCATED.get() + bytes.max(COUNTED_BYTES_MIN);
+    let is_due = allocated >= LARGE_BYTES;
+    ALLOCATED.set(if is_due { 0 } else { allocated });
+    (is_due && !std::thread::panicking()).then_some(watch)
+}
+
+/// Lets the current run pause before an SQL function of ours processes this many bytes.
+pub(in super::super) fn before_processing(bytes: usize) {
+    if let Some(watch) = watch_to_consult(bytes)
+        && watch.should_pause_before(bytes)
+    {
+        watch.pause();
+    }
+}
+
+/// Lets the current run pause before SQLite allocates `bytes`, `growth` more than before. Returns
+/// whether the allocation may still succeed.
+fn before_allocating(bytes: c_int, growth: c_int) -> bool {
+    let bytes = usize::try_from(bytes).unwrap_or(0);
+    let Some(watch) = watch_to_consult(bytes) else {
+        return true;
+    };
+    if watch.is_trial.load(Ordering::Relaxed) {
+        return !watch.must_stop();
+    }
+    if !watch.should_pause_before(bytes) || !holds_no_other_mutex() {
+        return true;
+    }
+    unlocked(|| {
+        watch.pause();
+        // SQLite checked its limit before the pause, and other runs have allocated since.
+        // SAFETY: both calls are allowed at any time; -1 only reads the limit.
+        let (limit, used) = unsafe {
+            (
+                ffi::sqlite3_hard_heap_limit64(-1),
+                ffi::sqlite3_memory_used(),
+            )
+        };
+        limit == 0 || used + i64::from(growth) < limit
+    })
+}
+
+/// False also if another thread happens to hold one: the next check then tries again.
+fn holds_no_other_mutex() -> bool {
+    let is_free = |id| {
+        // SAFETY: static mutexes exist once SQLite is initialised. They are not recursive, so the
+        // attempt fails if this thread holds one.
+        unsafe {
+            let mutex = ffi::sqlite3_mutex_alloc(id);
+            let is_free = ffi::sqlite3_mutex_try(mutex) == ffi::SQLITE_OK;
+            if is_free {
+                ffi::sqlite3_mutex_leave(mutex);
+            }
+            is_free
+        }
+    };
+    OTHER_MUTEXES.into_iter().all(is_free)
+}
+
+/// Runs `body` within a hook without the allocator's mutex, which every thread's SQL needs.
+fn unlocked<T>(body: impl FnOnce() -> T) -> T {
+    if !IS_CALLED_LOCKED.load(Ordering::Relaxed) {
+        return body();
+    }
+    // SAFETY: SQLite holds this mutex around each hook. It guards only the statistics, which SQLite
+    // updates wholly before or wholly after the call (`mallocWithAlarm`, `sqlite3Realloc`,
+    // `sqlite3_free`). The thread that returns to SQLite holds it again.
+    unsafe {
+        let mutex = ffi::sqlite3_mutex_alloc(ffi::SQLITE_MUTEX_STATIC_MEM);
+        ffi::sqlite3_mutex_leave(mutex);
+        let result = body();
+        ffi::sqlite3_mutex_enter(mutex);
+        result
+    }
+}
+
+unsafe extern "C" fn allocate(bytes: c_int) -> *mut c_void {
+    match INNER.get() {
+        // SAFETY: the argument is SQLite's.
+        Some(inner) if before_allocating(bytes, bytes) => unsafe { (inner.allocate)(bytes) },
+        _ => std::ptr::null_mut(),
+    }
+}
+
+unsafe extern "C" fn reallocate(block: *mut c_void, bytes: c_int) -> *mut c_void {
+    // SAFETY: the arguments are SQLite's, and the block is one of the inner allocator.
+    unsafe {
+        match INNER.get() {
+            Some(inner) if before_allocating(bytes, bytes - (inner.size)(block)) => {
+                (inner.reallocate)(block, bytes)
+            }
+            _ => std::ptr::null_mut(),
+        }
+    }
+}
+
+unsafe extern "C" fn free(block: *mut c_void) {
+    let Some(inner) = INNER.get() else {
+        return;
+    };
+    // SAFETY: the block is one of the inner allocator, and SQLite frees it once.
+    unsafe {
+        match usize::try_from((inner.size)(block)) {
+            // Unmapping tens of megabytes takes milliseconds.
+            Ok(LARGE_BYTES..) => unlocked(|| (inner.free)(block)),
+            _ => (inner.free)(block),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_bundled_sqlite_has_been_audited() {
+        assert!(
+            super::is_audited(),
+            "audit SQLite {} as AUDITED_SOURCES describes, and add its source id",
+            rusqlite::version()
+        );
+    }
+}

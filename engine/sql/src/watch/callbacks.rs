@@ -1,0 +1,77 @@
+//! Calls of an application's functions and collations during a run.
+
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+
+use ringlite_replica::Error;
+use rusqlite::ffi;
+
+use super::{Pauser, Watch};
+
+impl Watch {
+    /// Whether this is a compile on the event loop that cannot pause.
+    pub(in super::super) fn is_trial(&self) -> bool {
+        self.is_trial.load(Ordering::Relaxed)
+    }
+
+    /// Moves the run off the event loop. Returns false if it cannot leave.
+    pub(in super::super) fn leave_event_loop(&self) -> bool {
+        while self.can_yield() && !self.is_off_loop() {
+            if !self.may_pause() || self.is_stopped() {
+                return false;
+            }
+            self.is_heavy.store(true, Ordering::Relaxed);
+            self.pause();
+        }
+        !self.is_trial() && self.may_leave.load(Ordering::Relaxed)
+    }
+
+    /// Calls code that may depend on its thread, as an interpreter does. It runs on the thread's
+    /// own stack, and the run cannot pause meanwhile.
+    pub(in super::super) fn call_out<T>(&self, body: impl FnOnce() -> T) -> T {
+        struct SameThread<F>(F);
+        // SAFETY: `on_parent_stack` runs the closure on the calling thread, before it returns.
+        unsafe impl<F> Send for SameThread<F> {}
+        struct Restore<'a>(&'a Watch, *mut Pauser);
+        impl Drop for Restore<'_> {
+            fn drop(&mut self) {
+                self.0.set_pauser(self.1);
+            }
+        }
+        let restore = Restore(
+            self,
+            self.pauser.swap(std::ptr::null_mut(), Ordering::Relaxed),
+        );
+        // SAFETY: the pointer is that of the coroutine in which this runs, as in `Watch::pause`.
+        let Some(pauser) = (unsafe { restore.1.as_ref() }) else {
+            return body();
+        };
+        let body = SameThread(body);
+        // The braces make the closure capture the wrapper, and not only its field.
+        pauser.on_parent_stack(move || ({ body }.0)())
+    }
+
+    /// Records that a collation has failed. Nothing may commit until the error has been taken.
+    pub(in super::super) fn fail_comparison(&self, reason: &str) {
+        (self.failed_comparison()).get_or_insert_with(|| reason.to_owned());
+        self.has_failed_comparison.store(true, Ordering::Relaxed);
+    }
+
+    pub(in super::super) fn has_failed_comparison(&self) -> bool {
+        self.has_failed_comparison.load(Ordering::Relaxed)
+    }
+
+    /// The error for a failed comparison, once its transaction has been rolled back.
+    pub(in super::super) fn take_failed_comparison(&self) -> Error {
+        self.has_failed_comparison.store(false, Ordering::Relaxed);
+        let reason = self.failed_comparison().take().unwrap_or_default();
+        self.stop_error().unwrap_or_else(|| Error::Sqlite {
+            code: ffi::SQLITE_ERROR,
+            message: format!("a collation failed, and the transaction was rolled back: {reason}"),
+        })
+    }
+
+    fn failed_comparison(&self) -> MutexGuard<'_, Option<String>> {
+        (self.failed_comparison.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,78 @@
+//! The notes that attach a write's id and progress to its commits.
+
+use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
+
+use ringlite_replica::writes::WriteId;
+use ringlite_vfs::CommitNote;
+
+use super::Watch;
+
+/// SQLite calls its progress handler after a commit, before the statement returns. An interrupt
+/// there would replace the statement's result, and a pause would delay the capture. The number is
+/// bounded because a few statements, such as `PRAGMA optimize`, continue after a commit.
+const GRACE_CHECKS: u8 = 64;
+
+/// What the next commit of a connection is recorded as.
+#[derive(Default)]
+pub(super) struct Notes {
+    /// The write that the connection runs, if it has an id.
+    id: Option<WriteId>,
+    /// The note of the last commit while it has no content, or that of the next commit if its
+    /// content is already known.
+    note: Option<CommitNote>,
+}
+
+impl Watch {
+    fn notes(&self) -> MutexGuard<'_, Notes> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Later commits belong to this write, or to none. [`Watch::complete_note`] must follow each.
+    pub(in super::super) fn record_as(&self, id: Option<WriteId>) {
+        *self.notes() = Notes { id, note: None };
+        self.grace_checks.store(0, Ordering::Relaxed);
+    }
+
+    /// Later commits belong to this write, with progress that is known in advance.
+    pub(in super::super) fn record_with(&self, id: WriteId, progress: &[u8]) {
+        let note = CommitNote::default();
+        note.complete(id.note(progress));
+        *self.notes() = Notes {
+            id: None,
+            note: Some(note),
+        };
+    }
+
+    /// Completes the note of the last commit, if one waits for its content, and so lets the commit
+    /// be captured.
+    pub(in super::super) fn complete_note(&self, progress: impl FnOnce() -> Vec<u8>) {
+        let notes = &mut *self.notes();
+        if let Some(id) = notes.id
+            && let Some(note) = notes.note.take()
+        {
+            note.complete(id.note(&progress()));
+            self.grace_checks.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The note for a commit that has just been made. All databases of a joint commit get the same.
+    pub(super) fn note_for_commit(&self) -> Option<CommitNote> {
+        let notes = &mut *self.notes();
+        let note = match notes.id {
+            Some(_) => notes.note.get_or_insert_default(),
+            None => notes.note.as_mut()?,
+        };
+        self.grace_checks.store(GRACE_CHECKS, Ordering::Relaxed);
+        Some(note.clone())
+    }
+
+    /// Whether this check for an interrupt is skipped.
+    pub(super) fn use_grace(&self) -> bool {
+        let left = self.grace_checks.load(Ordering::Relaxed);
+        if left > 0 {
+            self.grace_checks.store(left - 1, Ordering::Relaxed);
+        }
+        left > 0
+    }
+}

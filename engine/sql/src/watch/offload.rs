@@ -1,0 +1,165 @@
+//! Moves a statement off the event loop early if its next step may take long and cannot pause.
+
+use std::ffi::{CStr, c_int, c_void};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use ringlite_replica::request::{Source, Work};
+use ringlite_replica::rows::Value;
+use rusqlite::{Connection, ffi};
+
+use super::{NEVER, Watch};
+
+/// A request or a value of this size is not processed on the event loop.
+pub(super) const LARGE_BYTES: usize = 256 << 10;
+
+/// The same for the values of a session with attached databases. It must not pause between the
+/// snapshots of two databases, where SQLite may allocate its first 20 cache pages as one block.
+const LARGE_BYTES_WITH_ATTACHED: usize = 2 << 20;
+
+/// The name under which a connection keeps the watch of its progress handler alive.
+const CLIENT_DATA: &CStr = c"ringlite watch";
+
+unsafe extern "C" fn must_stop(watch: *mut c_void) -> c_int {
+    // SAFETY: the argument is the watch, of which the connection owns a reference.
+    c_int::from(unsafe { &*watch.cast::<Watch>() }.must_stop())
+}
+
+unsafe extern "C" fn release(watch: *mut c_void) {
+    // SAFETY: SQLite calls this once, with the reference that `watch_progress` gave it.
+    drop(unsafe { Arc::from_raw(watch.cast::<Watch>()) });
+}
+
+/// Changes the interval of the connection's progress handler.
+fn set_progress_steps(connection: &Connection, steps: c_int) {
+    // SAFETY: the connection is open, and keeps its client data until it closes.
+    unsafe {
+        let watch = ffi::sqlite3_get_clientdata(connection.handle(), CLIENT_DATA.as_ptr());
+        if !watch.is_null() {
+            ffi::sqlite3_progress_handler(connection.handle(), steps, Some(must_stop), watch);
+        }
+    }
+}
+
+impl Watch {
+    /// Makes a new connection consult this watch after every `steps` instructions.
+    pub(in super::super) fn watch_progress(
+        self: &Arc<Self>,
+        connection: &Connection,
+        steps: c_int,
+    ) -> rusqlite::Result<()> {
+        self.check_steps.store(steps, Ordering::Relaxed);
+        let share = Arc::into_raw(Arc::clone(self)).cast_mut().cast();
+        // SAFETY: the connection is open. SQLite calls the destructor also if it fails.
+        let code = unsafe {
+            let name = CLIENT_DATA.as_ptr();
+            ffi::sqlite3_set_clientdata(connection.handle(), name, share, Some(release))
+        };
+        if code != ffi::SQLITE_OK {
+            return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
+        }
+        set_progress_steps(connection, steps);
+        Ok(())
+    }
+
+    /// Whether the run, or the query that it continues, is heavy.
+    pub(in super::super) fn is_heavy(&self) -> bool {
+        self.is_heavy.load(Ordering::Relaxed)
+    }
+
+    /// A run starts. It is heavy if its request is large or it continues a heavy query.
+    pub(in super::super) fn before_work(&self, work: &Work) {
+        if *work != Work::Continue {
+            let is_large = request_bytes(work) >= LARGE_BYTES;
+            self.is_heavy.store(is_large, Ordering::Relaxed);
+        } else if self.must_leave() {
+            self.pause();
+        }
+    }
+
+    /// Runs the first `step` of a statement, off the event loop if the run is heavy or the
+    /// statement `is_costly`. One that `takes_snapshots` of several databases has to take them on
+    /// the event loop, and leaves at the first jump of its program, which follows them.
+    pub(in super::super) fn first_step<T>(
+        &self,
+        connection: &Connection,
+        is_costly: bool,
+        takes_snapshots: bool,
+        step: impl FnOnce() -> T,
+    ) -> T {
+        if is_costly {
+            self.is_heavy.store(true, Ordering::Relaxed);
+        }
+        if !self.is_heavy() {
+            return step();
+        }
+        if self.must_leave() && !takes_snapshots {
+            self.pause();
+        }
+        if self.must_leave() {
+            self.pauses_at.store(0, Ordering::Relaxed);
+        } else if !self.is_stopped() {
+            return step();
+        }
+        // It leaves or stops at the first call of the progress handler.
+        set_progress_steps(connection, 1);
+        let stepped = step();
+        set_progress_steps(connection, self.check_steps.load(Ordering::Relaxed));
+        stepped
+    }
+
+    /// Whether the run has to pause before it allocates or processes this many bytes.
+    pub(super) fn should_pause_before(&self, bytes: usize) -> bool {
+        let large_bytes = match self.has_attached() {
+            true => LARGE_BYTES_WITH_ATTACHED,
+            false => LARGE_BYTES,
+        };
+        if bytes >= large_bytes {
+            self.is_heavy.store(true, Ordering::Relaxed);
+        } else if self.has_attached() && !self.is_off_loop() {
+            return false;
+        }
+        let is_late = || self.now() >= self.pauses_at.load(Ordering::Relaxed);
+        self.must_leave() || self.may_pause() && is_late()
+    }
+
+    fn must_leave(&self) -> bool {
+        let has_time_limit = self.pauses_at.load(Ordering::Relaxed) != NEVER;
+        self.is_heavy() && !self.is_off_loop() && has_time_limit && self.may_pause()
+    }
+}
+
+/// Roughly the size of the SQL and the parameters of a request, counted up to [`LARGE_BYTES`].
+fn request_bytes(work: &Work) -> usize {
+    fn value_bytes(value: &Value) -> usize {
+        size_of::<Value>()
+            + match value {
+                Value::Text(text) => text.len(),
+                Value::Blob(blob) => blob.len(),
+                _ => 0,
+            }
+    }
+    let all = |values: &[Value]| values.iter().map(value_bytes).sum::<usize>();
+    match work {
+        Work::Prepare { sql, .. } => sql.len(),
+        Work::Execute(source) | Work::Query { source, .. } => match source {
+            Source::Prepared { parameters, .. } => all(parameters),
+            Source::Text {
+                sql, parameters, ..
+            } => sql.len() + all(parameters),
+        },
+        Work::Batch(batch) => {
+            let mut bytes = 0;
+            for statement in batch.statements.iter() {
+                let named = statement.named.iter().map(|(_, value)| value_bytes(value));
+                bytes += size_of_val(statement) + statement.sql.len();
+                bytes += all(&statement.parameters) + named.sum::<usize>();
+                if bytes >= LARGE_BYTES {
+                    break;
+                }
+            }
+            bytes
+        }
+        _ => 0,
+    }
+}

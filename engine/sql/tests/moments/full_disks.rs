@@ -1,0 +1,157 @@
+//! Disks that are nearly full.
+
+use ringlite_raft::{FormatLevel, Message, NodeId};
+
+use super::test_node::TestNode;
+use super::{INSERT, Input, WHOLE};
+use ringlite_replica::request::Reply;
+use ringlite_replica::{DiskSpace, Error, Guidance, ShardPlace};
+
+const FULL: u64 = 0;
+const AMPLE: u64 = 1 << 40;
+
+/// The replica ticks, and then its peers report their free space.
+fn tick(node: &mut TestNode, spaces: [u64; 2]) {
+    node.handle_inputs([Input::Tick]);
+    for (peer, free_bytes) in (2..).zip(spaces) {
+        node.confirm_by(peer, free_bytes);
+    }
+}
+
+/// Otherwise each node's log would grow until it stopped that node.
+#[test]
+fn writes_are_rejected_unless_a_quorum_has_space() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    tick(&mut node, [AMPLE, FULL]);
+    node.handle_inputs([Input::Tick]);
+    let written = node.execute(session, INSERT);
+    node.commit_all();
+    assert!(matches!(node.reply(written), Ok(Reply::Executed(_))));
+
+    for _ in 0..100 {
+        tick(&mut node, [FULL, FULL]);
+    }
+    let rejected = node.execute(session, INSERT);
+    node.handle_inputs([Input::Tick]);
+    let rejected = node.reply(rejected).unwrap_err().to_string();
+    assert!(rejected.contains("full on node 2 and node 3"), "{rejected}");
+
+    tick(&mut node, [AMPLE, FULL]);
+    node.handle_inputs([Input::Tick]);
+    let written = node.execute(session, INSERT);
+    node.commit_all();
+    assert!(matches!(node.reply(written), Ok(Reply::Executed(_))));
+    assert_eq!(node.rows(), 2);
+}
+
+#[test]
+fn a_leader_without_space_transfers_leadership_if_a_quorum_has_space() {
+    let (mut node, _) = TestNode::leading(|_| ());
+    node.handle_inputs([Input::DiskSpace(DiskSpace::Exhausted)]);
+    let is_asked_to_campaign = |node: &TestNode| {
+        let mut sent = node.sent.iter();
+        sent.any(|message| matches!(message, Message::TimeoutNow { .. }))
+    };
+    for _ in 0..100 {
+        tick(&mut node, [FULL, AMPLE]);
+        assert!(!is_asked_to_campaign(&node));
+    }
+    assert!(node.replica().check_writes().is_err());
+    let accepted = node.accepted(node.last());
+    node.handle_inputs([accepted]);
+    tick(&mut node, [AMPLE, AMPLE]);
+    node.handle_inputs([Input::Tick]);
+    // Node 2, as the other one has not caught up.
+    assert!(is_asked_to_campaign(&node));
+}
+
+/// Until then it does not transfer leadership, and its reserve takes the writes.
+#[test]
+fn a_leader_without_space_accepts_writes_until_it_has_settled() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    node.handle_inputs([Input::DiskSpace(DiskSpace::Exhausted)]);
+    tick(&mut node, [AMPLE, AMPLE]);
+    let written = node.execute(session, INSERT);
+    node.commit_all();
+    assert!(matches!(node.reply(written), Ok(Reply::Executed(_))));
+    for _ in 0..100 {
+        if !node.replica().is_transferring_leadership() {
+            assert!(node.replica().check_writes().is_ok());
+            tick(&mut node, [AMPLE, AMPLE]);
+        }
+    }
+    assert!(node.replica().is_transferring_leadership());
+}
+
+/// It would transfer that leadership away immediately.
+#[test]
+fn other_shards_follow_no_leader_without_space() {
+    let place = ShardPlace {
+        number: 1,
+        count: 2,
+    };
+    let (mut node, _) = TestNode::leading(|config| config.shard = place);
+    node.handle_inputs([Input::Guided(Guidance {
+        members: node.replica().members(),
+        leader: Some(NodeId(2)),
+        is_removed: false,
+        format_level: FormatLevel::default(),
+    })]);
+    let accepted = node.accepted(node.last());
+    node.handle_inputs([accepted]);
+    for _ in 0..100 {
+        tick(&mut node, [FULL, AMPLE]);
+        assert!(!node.replica().is_transferring_leadership());
+    }
+    tick(&mut node, [AMPLE, AMPLE]);
+    node.handle_inputs([Input::Tick]);
+    assert!(node.replica().is_transferring_leadership());
+}
+
+#[test]
+fn with_only_the_reserve_left_no_database_grows_but_free_pages_are_reused() {
+    let (mut node, session) = TestNode::leading(|_| ());
+    let execute = |node: &mut TestNode, spaces, sql: &str| {
+        (0..2).for_each(|_| tick(node, spaces));
+        let request = node.execute(session, sql);
+        node.commit_all();
+        // An error depends on the data that was read, so it waits for a quorum's confirmation.
+        (0..2).for_each(|_| tick(node, spaces));
+        node.reply(request).map(drop).map_err(|it| it.to_string())
+    };
+    let (roomy, reserve) = ([AMPLE; 2], [DiskSpace::Reserve(0).encode(); 2]);
+    let insert = "INSERT INTO large VALUES (zeroblob(10000))";
+    execute(&mut node, roomy, "CREATE TABLE large (a)").unwrap();
+    execute(&mut node, roomy, insert).unwrap();
+    let rejected = execute(&mut node, reserve, insert).unwrap_err();
+    assert!(rejected.contains("no database can grow"), "{rejected}");
+    execute(&mut node, reserve, "DELETE FROM large").unwrap();
+    execute(&mut node, reserve, insert).unwrap();
+    assert_eq!(execute(&mut node, reserve, insert), Err(rejected));
+    execute(&mut node, [AMPLE, FULL], insert).unwrap();
+}
+
+#[test]
+fn a_reader_that_blocks_the_compaction_of_an_exhausted_log_is_ended() {
+    const SELECT: &str = "SELECT id FROM t";
+    let (mut node, writer) = TestNode::leading(|_| ());
+    let reader = node.open(2);
+    node.execute(reader, "BEGIN");
+    let first = node.query(reader, SELECT, WHOLE);
+    node.confirm();
+    node.reply(first).unwrap();
+    let written = node.execute(writer, INSERT);
+    node.commit_all();
+    node.reply(written).unwrap();
+    // The WAL is short, so the reader may block the checkpoint while the log has space.
+    node.wait(600);
+    let in_time = node.query(reader, SELECT, WHOLE);
+    node.confirm();
+    node.reply(in_time).unwrap();
+
+    node.handle_inputs([Input::DiskSpace(DiskSpace::Exhausted)]);
+    node.wait(30);
+    let late = node.query(reader, SELECT, WHOLE);
+    node.confirm();
+    assert_eq!(node.reply(late), Err(Error::snapshot_blocks_checkpoint()));
+}

@@ -271,7 +271,8 @@ impl Nodes {
         })
     }
 
-    /// Waits until there are so many voters, standbys and spares.
+    /// Waits until there are so many voters, standbys and spares, and those that run accept
+    /// clients. A node that joins gets its role before it has opened its shards.
     ///
     /// # Panics
     /// If that takes longer than a minute.
@@ -282,6 +283,25 @@ impl Nodes {
                 .then_some(())
                 .ok_or_else(|| format!("{:#?}", self.members()))
         });
+        let members = self.members();
+        let is_member = |node: &&Node| members.iter().any(|it| it["address"] == node.address);
+        let running = self.nodes.iter().filter(|node| node.child.is_some());
+        for node in running.filter(is_member) {
+            wait_until(&format!("the start of {}", node.address), || {
+                match self.client_of(&node.listen).and_then(|mut it| it.status()) {
+                    Err(error) if error.is_not_leader() => Err(error.to_string()),
+                    _ => Ok(()),
+                }
+            });
+        }
+    }
+
+    /// A client of the node at `address`, which need not be the leader.
+    fn client_of(&self, address: &str) -> Result<Client, ClientError> {
+        match self.tls() {
+            Some(files) => Client::connect_to_with_tls(address, ClientOptions::default(), &files),
+            None => Client::connect_to(address),
+        }
     }
 
     /// Runs `ringlite cluster`, at the first node that runs.
@@ -325,11 +345,7 @@ impl Nodes {
         database: &str,
     ) -> Result<(DatabaseDigest, DatabaseDigest), ClientError> {
         let wanted = self.leader().digest(database, 0)?;
-        let mut client = match self.tls() {
-            Some(files) => Client::connect_to_with_tls(address, ClientOptions::default(), &files),
-            None => Client::connect_to(address),
-        }?;
-        let found = client.digest(database, wanted.applied)?;
+        let found = self.client_of(address)?.digest(database, wanted.applied)?;
         Ok((found, wanted))
     }
 

@@ -68,10 +68,28 @@ impl RawConnection {
     /// # Panics
     /// If the database cannot be opened.
     pub fn with_database(address: &str, database: &str) -> Self {
+        Self::with_flags(address, database, 0)
+    }
+
+    /// Sends a write that waits this long for the write lock, and does not wait for its result.
+    ///
+    /// # Panics
+    /// If the database cannot be opened.
+    pub fn with_write(address: &str, database: &str, sql: &str, busy_timeout_ms: u64) -> Self {
+        let mut connection = Self::with_flags(address, database, (busy_timeout_ms / 10) << 48);
+        connection.say(&Request::ExecuteSql {
+            database: 0,
+            sql: sql.into(),
+            parameters: Vec::new(),
+        });
+        connection
+    }
+
+    fn with_flags(address: &str, database: &str, flags: u64) -> Self {
         let mut connection = Self::client(address);
         let answer = connection.ask(&Request::Open {
             name: database.to_owned(),
-            flags: 0,
+            flags,
             vfs: String::new(),
         });
         assert_eq!(answer, Answer::Response(Response::Database { id: 0 }));

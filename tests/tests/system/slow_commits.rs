@@ -1,26 +1,10 @@
 //! The attribution of the slowest commits.
 
-use ringlite::wire::{Request, Response};
+use ringlite::wire::Response;
 use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::raw::{Answer, RawConnection};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
-
-/// Sends a write that waits this long for the write lock, and does not wait for its result.
-fn send_write(nodes: &Nodes, busy_timeout_ms: u64) -> RawConnection {
-    let mut connection = RawConnection::client(&nodes.addresses()[0]);
-    connection.ask(&Request::Open {
-        name: "app".into(),
-        flags: (busy_timeout_ms / 10) << 48,
-        vfs: String::new(),
-    });
-    connection.say(&Request::ExecuteSql {
-        database: 0,
-        sql: "CREATE TABLE second (a)".into(),
-        parameters: Vec::new(),
-    });
-    connection
-}
 
 #[test]
 fn a_wait_for_the_write_lock_is_attributed_to_the_lock() {
@@ -30,9 +14,11 @@ fn a_wait_for_the_write_lock_is_attributed_to_the_lock() {
     let mut holder = nodes.leader();
     holder.open("app").unwrap();
     holder.execute("BEGIN; CREATE TABLE t (a)", &[]).unwrap();
-    let mut waiting = send_write(&nodes, 600_000);
+    let (address, sql) = (&nodes.addresses()[0], "CREATE TABLE second (a)");
+    let send_write = |timeout_ms| RawConnection::with_write(address, "app", sql, timeout_ms);
+    let mut waiting = send_write(600_000);
     // The first write has waited at least as long as this one.
-    send_write(&nodes, 500).hear().failure();
+    send_write(500).hear().failure();
     holder.execute("COMMIT", &[]).unwrap();
     let result = waiting.hear();
     assert!(matches!(result, Answer::Response(Response::Result { .. })));

@@ -170,20 +170,8 @@ fn lock_waits_count_whether_they_succeed_or_time_out() {
     let endless = format!("{NUMBERS} INSERT INTO t SELECT count(*) FROM n");
     let mut holder = send_query(&nodes, &endless);
     let listed = wait_for_running(&nodes, "count(*) FROM n");
-    let send_write = |sql: &str, busy_timeout_ms: u64| {
-        let mut connection = RawConnection::client(&nodes.addresses()[0]);
-        connection.ask(&Request::Open {
-            name: "app".into(),
-            flags: (busy_timeout_ms / 10) << 48,
-            vfs: String::new(),
-        });
-        connection.say(&Request::ExecuteSql {
-            database: 0,
-            sql: sql.into(),
-            parameters: Vec::new(),
-        });
-        connection
-    };
+    let address = &nodes.addresses()[0];
+    let send_write = |sql, timeout_ms| RawConnection::with_write(address, "app", sql, timeout_ms);
     let mut patient = send_write("INSERT INTO t VALUES (1)", 600_000);
     send_write("DELETE FROM t", 100).hear().failure();
     cancel(&nodes, &listed);

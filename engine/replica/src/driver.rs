@@ -156,7 +156,6 @@ impl Driver {
             | Input::Interrupted { .. }
             | Input::SessionClosed { .. }
             | Input::PermissionsRevoked { .. }
-            | Input::HolderCancelled { .. }
             | Input::Abandoned { .. }
             | Input::ReadCancelled { .. }
             | Input::DigestRequested { .. }

@@ -35,7 +35,9 @@ impl Shard {
         let holders = self.with_replica(Replica::lock_holders);
         let cancelled = self.sql.borrow().cancel_statement(id, &holders);
         if let Some(Cancelled::Holder(session)) = cancelled {
-            self.push(Input::HolderCancelled { session });
+            // Queued requests could otherwise commit this transaction, and begin another.
+            self.step(Input::HolderCancelled { session });
+            self.activity.request_iteration();
         }
         let mut is_found = cancelled.is_some();
         (self.handle().readers).for_each_stopper(|reader| is_found |= reader.cancel(id));

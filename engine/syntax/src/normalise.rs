@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::tokens::{all_tokens, is_blank, is_one_of, unquoted};
+use crate::tokens::{all_tokens, first_token, is_blank, is_one_of, unquoted};
 
 /// A normalised text ends with `...` once it is this long.
 const BYTES_MAX: usize = 16 << 10;
@@ -67,31 +67,40 @@ pub fn normalise(sql: &str, is_column: impl Fn(&str) -> bool) -> String {
     out
 }
 
-/// A hash of a statement without its strings and integers. Statements with the same hash have the
-/// same normalised form, and it is much cheaper. `None` if the text has a comment, a quoted
-/// name or a named parameter, which only the lexer can delimit.
+/// A hash of a statement without its strings, integers and comments. Statements with the same hash
+/// and columns have the same normalised form, and it is much cheaper. `None` if the text has a `$`
+/// outside quotes, which may or may not start a token.
 pub fn fingerprint(sql: &str) -> Option<u64> {
+    // FNV-1a.
+    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     let (mut bytes, mut is_in_word) = (sql.as_bytes().iter(), false);
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    let mut hash = 0xcbf2_9ce4_8422_2325;
     while let Some(mut byte) = bytes.next().copied() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'_' | 0x80.. => is_in_word = true,
-            b'0'..=b'9' if is_in_word => {}
-            b'0'..=b'9' => {
-                let rest = bytes.as_slice();
+        let rest = bytes.as_slice();
+        match (byte, rest) {
+            (b'a'..=b'z' | b'A'..=b'Z' | b'_' | 0x80.., _) => is_in_word = true,
+            (b'0'..=b'9', _) if is_in_word => {}
+            (b'0'..=b'9', _) => {
                 let digits = rest.iter().take_while(|it| it.is_ascii_digit()).count();
                 (byte, bytes) = (b'0', rest[digits..].iter());
             }
-            b'\'' => {
+            (b'\'', _) => {
                 bytes.find(|it| **it == b'\'')?;
                 is_in_word = false;
             }
-            b'"' | b'`' | b'[' | b':' | b'@' | b'$' | b'#' => return None,
-            b'-' | b'/' if matches!(bytes.as_slice(), [b'-' | b'*', ..]) => return None,
+            (b'$', _) => return None,
+            (b'"' | b'`' | b'[' | b':' | b'@' | b'#', _)
+            | (b'-', [b'-', ..])
+            | (b'/', [b'*', ..]) => {
+                let (token, _) = first_token(&sql[sql.len() - rest.len() - 1..])?;
+                (bytes, is_in_word) = (rest[token.len() - 1..].iter(), false);
+                let kept = if is_blank(token) { " " } else { token };
+                hash = kept.bytes().fold(hash, mix);
+                continue;
+            }
             _ => is_in_word = false,
         }
-        // FNV-1a.
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        hash = mix(hash, byte);
     }
     Some(hash)
 }

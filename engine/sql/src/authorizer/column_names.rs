@@ -20,6 +20,11 @@ impl ColumnNames {
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.0.contains(&hash(name))
     }
+
+    /// A hash of the whole set.
+    pub(crate) fn digest(&self) -> u64 {
+        self.0.iter().fold(0, |all, name| all ^ name)
+    }
 }
 
 /// FNV-1a.

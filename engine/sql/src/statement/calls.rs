@@ -40,7 +40,9 @@ pub(super) fn meter(call: Call, sql: &str, observed: &Observed) -> Option<Meter>
         return None;
     }
     let new = || Meter::new(&normalise(sql, |name| observed.columns.contains(name)));
-    let recent = fingerprint(sql).and_then(|key| {
+    let recent = fingerprint(sql).and_then(|text| {
+        // The schema decides whether a word in double quotes is a column or a string.
+        let key = text ^ observed.columns.digest();
         // This fails while the thread exits.
         let found = RECENT.try_with(|recent| {
             let slot = &mut recent.borrow_mut()[(key >> 32) as usize % RECENT_MAX];

@@ -78,7 +78,10 @@ fn a_fingerprint_ignores_values_but_not_names() {
     assert!(first.is_some());
     assert_eq!(first, fingerprint("INSERT INTO t1 VALUES (345, -0.25, '')"));
     assert_ne!(first, fingerprint("INSERT INTO t2 VALUES (345, -0.25, '')"));
-    assert_eq!(fingerprint("SELECT /* ' */ a /* ' */"), None);
+    let quoted = fingerprint("SELECT /* ' */ \"a'1\" /* ' */, :b");
+    assert!(quoted.is_some());
+    assert_eq!(quoted, fingerprint("SELECT /**/ \"a'1\" /* 7f */, :b"));
+    assert_ne!(quoted, fingerprint("SELECT /* ' */ \"a'2\" /* ' */, :b"));
 }
 
 #[test]
@@ -110,6 +113,7 @@ fn the_form_does_not_depend_on_values_comments_or_lengths_of_lists() {
 
 #[test]
 fn no_string_survives_in_any_text() {
-    let sql = "(IN|VALUES|INTO|DEFAULT|PRAGMA|SELECT|--|/\\*|\\*/|[-(),.;=1?äx'\"\\[\\] \n]){0,30}";
+    let sql =
+        "(IN|VALUES|INTO|DEFAULT|PRAGMA|SELECT|--|/\\*|\\*/|[-(),.;=1?:$äx'\"\\[\\] \n]){0,30}";
     proptest!(seeded(), |(sql in sql)| assert_hides_strings(&sql));
 }

@@ -4,6 +4,7 @@ mod dqlite;
 mod embedded;
 mod hrana;
 mod migration;
+mod operator;
 mod rqlite;
 
 use std::thread::Scope;
@@ -62,7 +63,9 @@ pub(super) fn start<'scope>(world: &'scope World<'_>, scope: &'scope Scope<'scop
         let random = random.fork();
         scope.spawn(move || use_ledgers(world, name, front_end, random));
     }
+    let of_operator = random.fork();
     scope.spawn(move || migration::run(world, random));
+    scope.spawn(move || operator::run(world, of_operator));
 }
 
 /// A user whose writes must be denied.

@@ -163,9 +163,7 @@ impl Backfill {
         let slice = written + pages_max.max(1).min(newest.len() - written);
         let images = self.look_up(|frames| frames.images(&newest[*written..slice]))?;
         let pages = self.database.load(images)?;
-        for (number, page) in &pages {
-            self.database.file.write_page(*number, page)?;
-        }
+        self.database.file.write_pages(&pages)?;
         let more = slice < newest.len() || self.resize_step(pages_max)?;
         if !more {
             self.stage = Stage::Written;

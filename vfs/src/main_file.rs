@@ -12,13 +12,15 @@ use crate::error::VfsError;
 use crate::lock;
 use crate::page::{Page, PageNumber, PageSize};
 use crate::page_pool::{PagePool, PooledPage};
-use crate::page_sums::PageSums;
+use crate::page_sums::{self, PageSums};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::unnamed_file::{shrink, sync_range};
 
 /// The length of the header of a database file.
 const HEADER_BYTES: usize = 100;
+/// The most pages that are replaced at once. A reader of one of them waits for all.
+const GROUP_PAGES_MAX: usize = 32;
 
 /// Gives each opened file a unique number.
 static FILES_OPENED: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
@@ -50,7 +52,7 @@ pub(crate) struct MainFile {
     number: u64,
     /// Its size.
     bytes: AtomicU64,
-    /// Held while a page and its checksum, which are in different files, are replaced.
+    /// Held while pages and their checksums, which are in different files, are replaced.
     replacing: Mutex<()>,
     /// Whether a sync has failed. Locked for the duration of each sync.
     sync_failed: Mutex<bool>,
@@ -172,17 +174,28 @@ impl MainFile {
         ));
     }
 
-    /// Writes one page and its checksum into the page cache.
-    pub(crate) fn write_page(&self, number: PageNumber, page: &[u8]) -> Result<(), VfsError> {
+    /// Writes pages and their checksums into the page cache. Ascending page numbers are fastest.
+    pub(crate) fn write_pages(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
+        let groups = pages.chunk_by(|a, b| a.0 < b.0 && page_sums::are_near(a.0, b.0));
+        let mut groups = groups.flat_map(|group| group.chunks(GROUP_PAGES_MAX));
+        groups.try_for_each(|group| self.write_group(group))
+    }
+
+    /// Writes pages whose checksums are near each other.
+    fn write_group(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
         let _replacing = lock(&self.replacing);
-        let written = self.file.write_all_at(page, self.offset_of(number));
-        let written = written
-            .map_err(|source| VfsError::io("write", &self.path, source))
-            .and_then(|()| self.sums.write(number, page));
-        // If the write failed, a later read from the file reports the bad page.
-        self.pool
-            .update((self.number, number), self.page_size, page);
-        written
+        let mut written = 0;
+        let result = pages.iter().try_for_each(|(number, page)| {
+            // If the write fails, a later read from the file reports the bad page.
+            let result = self.file.write_all_at(page, self.offset_of(*number));
+            (self.pool).update((self.number, *number), self.page_size, page);
+            written += usize::from(result.is_ok());
+            result
+        });
+        // The pages before a failed one must be valid too.
+        let sums_result = self.sums.write(&pages[..written]);
+        result.map_err(|source| VfsError::io("write", &self.path, source))?;
+        sums_result
     }
 
     /// Makes it `page_count` pages long.
@@ -273,6 +286,30 @@ mod tests {
         MainFile::open(directory, "app", Some(page_size), pool).unwrap()
     }
 
+    fn filled(number: u32) -> (PageNumber, Page) {
+        (
+            PageNumber(number),
+            Page::from(&[number as u8 | 1; 4096][..]),
+        )
+    }
+
+    #[test]
+    fn written_pages_and_those_between_them_are_valid() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = file_of(directory.path(), 1);
+        // With gaps, across blocks of checksums, beyond the end, and out of order.
+        let rounds: [&[u32]; 3] = [&[3, 4, 9, 1_024, 1_025, 1_100], &[2, 7, 1_030], &[8, 5]];
+        for numbers in rounds {
+            let pages = Vec::from_iter(numbers.iter().copied().map(filled));
+            file.write_pages(&pages).unwrap();
+        }
+        let mut page = [0; 4096];
+        for number in 1..=1_100 {
+            file.read_page(PageNumber(number), &mut page).unwrap();
+            assert_eq!(page[0] != 0, rounds.concat().contains(&number));
+        }
+    }
+
     #[test]
     fn a_page_that_is_truncated_during_a_read_is_not_corrupt() {
         let directory = tempfile::tempdir().unwrap();
@@ -282,7 +319,7 @@ mod tests {
             scope.spawn(|| {
                 for _ in 0..20_000 {
                     file.resize(2).unwrap();
-                    file.write_page(PageNumber(2), &[1; 4096]).unwrap();
+                    file.write_pages(&[filled(2)]).unwrap();
                     file.resize(1).unwrap();
                 }
                 is_over.store(true, Ordering::Relaxed);

@@ -14,7 +14,7 @@ use crc32fast::Hasher;
 
 use crate::disk_wait;
 use crate::error::VfsError;
-use crate::page::{PageNumber, PageSize};
+use crate::page::{Page, PageNumber, PageSize};
 
 /// The suffix that is appended to the database's name.
 pub(crate) const SUFFIX: &str = ".sum";
@@ -25,6 +25,8 @@ pub const DATABASE_FILE_SUFFIXES: [&str; 2] = ["", SUFFIX];
 /// Checksums that are not in the page cache are read in blocks of this size. One block covers 64
 /// MiB of 4 KiB pages, and costs little more than a single checksum.
 const BLOCK_BYTES: u64 = 64 << 10;
+/// The usual unit in which the kernel writes a file.
+const FILE_BLOCK_BYTES: u64 = 4 << 10;
 /// The size of one checksum.
 const SUM_BYTES: usize = 4;
 /// The size of each read when the checksums of a database file are computed.
@@ -97,11 +99,23 @@ impl PageSums {
         Ok(crc32fast::hash(page) ^ self.zeros == u32::from_le_bytes(expected))
     }
 
-    /// Writes the checksum of a page into the page cache.
-    pub(crate) fn write(&self, number: PageNumber, page: &[u8]) -> Result<(), VfsError> {
-        let sum = crc32fast::hash(page) ^ self.zeros;
+    /// Writes the checksums of ascending pages into the page cache. One write covers them and the
+    /// checksums between them, so the caller must exclude other writers.
+    pub(crate) fn write(&self, pages: &[(PageNumber, Page)]) -> Result<(), VfsError> {
+        let (Some((first, _)), Some((last, _))) = (pages.first(), pages.last()) else {
+            return Ok(());
+        };
+        let mut sums = vec![[0; SUM_BYTES]; (last.0 - first.0) as usize + 1];
+        if sums.len() > pages.len() {
+            disk_wait::read_blocking(&self.file, offset_of(*first), sums.as_flattened_mut())
+                .map_err(|source| VfsError::io("read", &self.path, source))?;
+        }
+        for (number, page) in pages {
+            let sum = crc32fast::hash(page) ^ self.zeros;
+            sums[(number.0 - first.0) as usize] = sum.to_le_bytes();
+        }
         self.file
-            .write_all_at(&sum.to_le_bytes(), offset_of(number))
+            .write_all_at(sums.as_flattened(), offset_of(*first))
             .map_err(|source| VfsError::io("write", &self.path, source))
     }
 
@@ -118,6 +132,11 @@ impl PageSums {
             .sync_data()
             .map_err(|source| VfsError::io("sync", &self.path, source))
     }
+}
+
+/// Whether the checksums of two pages are in the same block of the file system.
+pub(crate) fn are_near(a: PageNumber, b: PageNumber) -> bool {
+    offset_of(a) / FILE_BLOCK_BYTES == offset_of(b) / FILE_BLOCK_BYTES
 }
 
 fn offset_of(number: PageNumber) -> u64 {

@@ -13,7 +13,7 @@ use std::ops::Range;
 use crate::database::Database;
 use crate::error::VfsError;
 use crate::frames::{FrameFault, NewestFrame};
-use crate::page::PageNumber;
+use crate::page::{Page, PageNumber};
 use crate::pin::Pin;
 use crate::{lock, main_file};
 
@@ -110,7 +110,7 @@ impl FileCheck {
                 });
             }
             if self.damaged.contains(number) && !has(&changed, *number) {
-                inner.file.write_page(*number, page)?;
+                inner.file.write_pages(&[(*number, Page::from(*page))])?;
                 repaired += 1;
             }
         }

@@ -11,6 +11,7 @@ use super::{BasePage, Bases, Delta, DeltaAppend, DeltaMessage, Deltas, Reader, e
 use crate::Effect;
 use crate::context::Context;
 use crate::databases::Databases;
+use crate::payload::Section;
 
 /// Appends beyond this many are dropped while they wait. The leader's window bounds their
 /// size.
@@ -67,6 +68,11 @@ impl Deltas {
             waiting.push_back((from, append));
         }
         self.expand_waiting(context, databases);
+    }
+
+    /// The sections of an entry that is about to be applied, if expanding has produced them.
+    pub(crate) fn take_sections(&mut self, entry: EntryId) -> Option<Vec<Section>> {
+        self.receiving.unapplied.take_sections(entry)
     }
 
     /// Whether appends wait only for the next iteration.

@@ -1,7 +1,7 @@
 //! The newest image of each page in the entries that a follower has logged but not yet applied.
 //! These take precedence over the databases as bases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use ringlite_raft::{EntryId, EntryKind, LogIndex, Raft};
 use ringlite_vfs::{Page, PageNumber, PageSize};
@@ -13,6 +13,8 @@ use crate::payload::{self, Section};
 const BYTES_MAX: usize = 32 << 20;
 /// Of a longer backlog, only the newest entries are decoded. This bounds the time of one step.
 const DECODED_BYTES_MAX: usize = 8 << 20;
+/// How many entries keep their sections. Unless a follower lags, at most two are unapplied.
+const DECODED_ENTRIES_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Unapplied {
@@ -21,6 +23,8 @@ pub(super) struct Unapplied {
     bytes: usize,
     /// The last entry that was added.
     last: Option<EntryId>,
+    /// The sections of the newest entries, oldest first, so that applying need not decode them.
+    decoded: VecDeque<(EntryId, Vec<Section>)>,
 }
 
 impl Unapplied {
@@ -64,22 +68,33 @@ impl Unapplied {
             *self = Self::default();
         }
         self.last = Some(entry);
-        for section in sections {
-            let (Section::Pages(change) | Section::PagesAhead(change)) = section else {
-                continue;
-            };
-            for (number, page) in change.pages {
+        for change in sections.iter().filter_map(Section::change) {
+            for (number, page) in &change.pages {
                 self.bytes += page.len();
-                let key = (change.database, number);
-                let replaced = self.pages.insert(key, (entry.index, page));
+                let key = (change.database, *number);
+                let replaced = self.pages.insert(key, (entry.index, page.clone()));
                 self.bytes -= replaced.map_or(0, |(_, page)| page.len());
             }
         }
+        if self.decoded.len() == DECODED_ENTRIES_MAX {
+            self.decoded.pop_front();
+        }
+        // An entry that could not be decoded has none, and must fail when it is applied.
+        if !sections.is_empty() {
+            self.decoded.push_back((entry, sections));
+        }
+    }
+
+    /// Removes the sections of an entry, if they are known.
+    pub(super) fn take_sections(&mut self, entry: EntryId) -> Option<Vec<Section>> {
+        let place = self.decoded.iter().position(|(id, _)| *id == entry)?;
+        self.decoded.remove(place).map(|(_, sections)| sections)
     }
 
     /// Drops the images that the databases now hold.
     pub(super) fn forget_up_to(&mut self, visible: LogIndex) {
         let applied = self.pages.extract_if(.., |_, (index, _)| *index <= visible);
         self.bytes -= applied.map(|(_, (_, page))| page.len()).sum::<usize>();
+        self.decoded.retain(|(id, _)| id.index > visible);
     }
 }

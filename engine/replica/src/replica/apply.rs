@@ -1,7 +1,7 @@
 //! Handles committed entries. This leader's own pages are already in its WAL; those of other
 //! leaders, and of log replay, are applied.
 
-use ringlite_raft::{EntryKind, FormatLevel, LogIndex};
+use ringlite_raft::{Entry, EntryKind, FormatLevel, LogIndex};
 
 use crate::databases::gone;
 use crate::error::{DROPPED, REPLACED};
@@ -97,20 +97,16 @@ impl Replica {
             });
             return None;
         };
-        let (kind, payload) = (entry.kind, entry.payload.clone());
-        let page_bytes = self.apply_entry(index, kind, &payload);
+        let entry = entry.clone();
+        let page_bytes = self.apply_entry(&entry);
         self.context.applied = index;
-        Some(payload.len().max(page_bytes))
+        Some(entry.payload.len().max(page_bytes))
     }
 
     /// Applies a committed entry of another leader, or one that is replayed. Returns the size of
     /// its pages, which may be much larger than their encoding.
-    pub(super) fn apply_entry(
-        &mut self,
-        index: LogIndex,
-        kind: EntryKind,
-        payload: &[u8],
-    ) -> usize {
+    pub(super) fn apply_entry(&mut self, entry: &Entry) -> usize {
+        let Entry { index, kind, .. } = *entry;
         if kind == EntryKind::Noop {
             // A new leader: a run that its predecessor left unfinished will never be finished.
             self.databases.discard_unfinished(&mut self.context);
@@ -120,7 +116,8 @@ impl Replica {
             // Raft has read it, and it took effect when it was appended.
             return 0;
         }
-        let sections = match payload::decode(payload) {
+        let expanded = self.deltas.take_sections(entry.id());
+        let sections = match expanded.map_or_else(|| payload::decode(&entry.payload), Ok) {
             Ok(sections) => sections,
             Err(error) => {
                 self.context.effects.push_back(Effect::Halt {

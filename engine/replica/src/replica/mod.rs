@@ -101,7 +101,7 @@ impl Replica {
             "replay is in order"
         );
         self.context.log_window.appended(entry);
-        self.apply_entry(entry.index, entry.kind, &entry.payload);
+        self.apply_entry(entry);
         self.context.applied = entry.index;
         self.start_write_table();
         self.context.raft.applied(entry.index);

@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ringlite_raft::LogIndex;
 use ringlite_replica::{
@@ -20,6 +21,11 @@ use ringlite_sql::{PinnedPages, Sql};
 
 /// The approximate size of a slice.
 const SLICE_BYTES: usize = 256 << 10;
+/// The pause after each slice while the shard commits. At full speed, reading and sending keep two
+/// threads busy, and commits wait for their time slices to end.
+const SLICE_PAUSE: Duration = Duration::from_millis(1);
+/// The pauses continue for this long after a commit.
+const PACED_TIME: Duration = Duration::from_millis(100);
 
 /// All databases of a shard, pinned at one applied index.
 pub struct PinnedShard {
@@ -54,6 +60,11 @@ pub(crate) struct Backup {
     pages: Arc<PinnedPages>,
     head: BackupHead,
     next_page: u32,
+    shard: Rc<Shard>,
+    /// The applied index at the last slice.
+    applied: LogIndex,
+    paced_until: Instant,
+    next_slice_at: Instant,
 }
 
 impl Backup {
@@ -91,6 +102,10 @@ impl Backup {
             pages: Arc::new(pages),
             head,
             next_page: 1,
+            shard,
+            applied,
+            paced_until: Instant::now(),
+            next_slice_at: Instant::now(),
         })
     }
 
@@ -110,9 +125,25 @@ impl Backup {
     /// The state is no longer available: the database was dropped, or was rolled back when this
     /// node lost leadership. The backup must then be restarted.
     pub(crate) async fn next_slice(&mut self) -> Result<Vec<u8>> {
+        let pause = self.next_slice_at.saturating_duration_since(Instant::now());
+        if !pause.is_zero() {
+            executor::sleep(pause).await;
+        }
         let (pages, first) = (Arc::clone(&self.pages), self.next_page);
         let slice = executor::unblock(move || pages.slice(first, SLICE_BYTES)).await?;
         self.next_page += slice.len() as u32 / self.head.page_size.max(1);
+        self.schedule_next_slice();
         Ok(slice)
+    }
+
+    fn schedule_next_slice(&mut self) {
+        let now = Instant::now();
+        let applied = self.shard.with_replica(|replica| replica.status().applied);
+        if std::mem::replace(&mut self.applied, applied) != applied {
+            self.paced_until = now + PACED_TIME;
+        }
+        if now < self.paced_until {
+            self.next_slice_at = now + SLICE_PAUSE;
+        }
     }
 }

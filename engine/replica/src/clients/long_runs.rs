@@ -201,6 +201,22 @@ impl Clients {
         true
     }
 
+    /// Starts the rollback of a session's cancelled transaction, which a held reply may have
+    /// postponed. Returns the error for a request that would otherwise run before that rollback.
+    pub(super) fn finish_cancellation(
+        &mut self,
+        context: &mut Context,
+        id: SessionId,
+    ) -> Option<Error> {
+        let session = self.sessions.get(&id).filter(|it| it.is_cancelled)?;
+        self.lock_holders().find(|holder| *holder == id)?;
+        // A request that was taken from the queue would lose its place by waiting again.
+        if session.waiting.is_empty() {
+            self.stop_writers(context);
+        }
+        Some(Error::stopped_by_operator())
+    }
+
     /// Stops the runs of cancelled sessions, and rolls back their transactions as soon as possible.
     pub(super) fn stop_writers(&mut self, context: &mut Context) {
         let holders: Vec<_> = self.queues.holders().collect();

@@ -46,6 +46,7 @@ impl Clients {
         work: Work,
     ) {
         let now = context.now;
+        let cancelled = self.finish_cancellation(context, id.session);
         let Some(work) = self.wait_for_session(context, id, work) else {
             return;
         };
@@ -56,7 +57,7 @@ impl Clients {
         session.last_active_tick = now;
         let is_only_transaction = session.options.is_transaction;
         if work.is_awaited()
-            && let Some(error) = session.ending.take_error(is_only_transaction)
+            && let Some(error) = session.ending.take_error(is_only_transaction).or(cancelled)
         {
             self.reject(context, id, error);
             return;

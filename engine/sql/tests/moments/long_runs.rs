@@ -678,3 +678,23 @@ fn a_cancelled_read_ends_and_the_other_requests_of_its_session_continue() {
     assert!(is_interrupted(&node.reply(running)));
     assert_eq!(count(node.reply(other)), 0);
 }
+
+#[test]
+fn a_transaction_that_is_cancelled_while_its_reply_is_held_cannot_commit() {
+    for is_pipelined in [false, true] {
+        let (mut node, session) = TestNode::leading(|_| ());
+        let held = node.execute(session, &format!("BEGIN; {INSERT}"));
+        assert!(node.answer(held).is_none());
+        node.handle_inputs([Input::HolderCancelled { session }]);
+        if !is_pipelined {
+            node.confirm();
+        }
+        let commit = node.execute(session, "COMMIT");
+        node.commit_all();
+        node.confirm();
+        assert_eq!(node.reply(commit), Err(Error::stopped_by_operator()));
+        node.wait(1);
+        assert!(node.replica().lock_holders().is_empty());
+        assert_eq!(node.rows(), 0);
+    }
+}

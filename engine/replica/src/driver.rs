@@ -155,7 +155,6 @@ impl Driver {
             Input::Request { .. }
             | Input::Interrupted { .. }
             | Input::SessionClosed { .. }
-            | Input::PermissionsRevoked { .. }
             | Input::Abandoned { .. }
             | Input::ReadCancelled { .. }
             | Input::DigestRequested { .. }

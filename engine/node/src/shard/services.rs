@@ -77,7 +77,9 @@ impl Shard {
     /// whose holder can no longer use it.
     pub(super) fn revoke_permissions(&self) {
         for session in self.sql.borrow().sessions_with_revoked_permissions() {
-            self.push(Input::PermissionsRevoked { session });
+            // A queued request could otherwise end this transaction, and begin another.
+            self.step(Input::PermissionsRevoked { session });
+            self.activity.request_iteration();
         }
     }
 }

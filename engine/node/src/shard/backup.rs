@@ -61,6 +61,7 @@ pub(crate) struct Backup {
     head: BackupHead,
     next_page: u32,
     shard: Rc<Shard>,
+    database: DatabaseId,
     /// The applied index at the last slice.
     applied: LogIndex,
     paced_until: Instant,
@@ -103,6 +104,7 @@ impl Backup {
             head,
             next_page: 1,
             shard,
+            database: status.id,
             applied,
             paced_until: Instant::now(),
             next_slice_at: Instant::now(),
@@ -142,7 +144,9 @@ impl Backup {
         if std::mem::replace(&mut self.applied, applied) != applied {
             self.paced_until = now + PACED_TIME;
         }
-        if now < self.paced_until {
+        // The backup blocks checkpoints, so a longer one needs more memory.
+        let is_urgent = (self.shard).with_replica(|it| it.is_checkpoint_behind(self.database));
+        if now < self.paced_until && !is_urgent {
             self.next_slice_at = now + SLICE_PAUSE;
         }
     }

@@ -60,6 +60,10 @@ impl Pacing {
 }
 
 impl Databases {
+    pub(crate) fn is_checkpoint_behind(&self, context: &Context, id: DatabaseId) -> bool {
+        (self.catalogue.get(id)).is_some_and(|state| is_behind(context, state))
+    }
+
     /// The pace for the running checkpoint of a database.
     pub(crate) fn checkpoint_pace(&self, context: &Context, id: DatabaseId) -> CheckpointPace {
         let unpaced = |due_percent| CheckpointPace {

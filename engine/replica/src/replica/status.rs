@@ -194,6 +194,11 @@ impl Replica {
         databases.any(|id| self.databases.waits_for_checkpoint(&self.context, *id))
     }
 
+    /// Whether the WAL of a database takes so much memory that a checkpoint is overdue.
+    pub fn is_checkpoint_behind(&self, database: DatabaseId) -> bool {
+        self.databases.is_checkpoint_behind(&self.context, database)
+    }
+
     /// How fast the running checkpoint of a database should write.
     pub fn checkpoint_pace(&self, database: DatabaseId) -> crate::CheckpointPace {
         self.databases.checkpoint_pace(&self.context, database)

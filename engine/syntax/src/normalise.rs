@@ -85,7 +85,7 @@ pub fn fingerprint(sql: &str) -> Option<u64> {
                 (byte, bytes) = (b'0', rest[digits..].iter());
             }
             (b'\'', _) => {
-                bytes.find(|it| **it == b'\'')?;
+                bytes = rest[memchr::memchr(b'\'', rest)? + 1..].iter();
                 is_in_word = false;
             }
             (b'$', _) => return None,
@@ -94,7 +94,7 @@ pub fn fingerprint(sql: &str) -> Option<u64> {
             | (b'/', [b'*', ..]) => {
                 let (token, _) = first_token(&sql[sql.len() - rest.len() - 1..])?;
                 (bytes, is_in_word) = (rest[token.len() - 1..].iter(), false);
-                let kept = if is_blank(token) { " " } else { token };
+                let kept = if is_blank(token) { "/**/" } else { token };
                 hash = kept.bytes().fold(hash, mix);
                 continue;
             }

@@ -7,7 +7,7 @@
 //! starts at the highest rank that was evicted. So expensive statements stay, and a cheap but
 //! frequent one can still displace those that are no longer called.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -153,7 +153,7 @@ type Deferred = (Arc<str>, Meter, Sample);
 
 struct Table {
     /// By the hash of the database and the text.
-    entries: HashMap<u64, Arc<Entry>>,
+    entries: BTreeMap<u64, Arc<Entry>>,
     evicted_rank: u64,
     deferred: Receiver<Deferred>,
 }
@@ -207,7 +207,7 @@ impl Default for Totals {
     fn default() -> Self {
         let (defer, deferred) = sync_channel(DEFERRED_MAX);
         let table = Mutex::new(Table {
-            entries: HashMap::new(),
+            entries: BTreeMap::new(),
             evicted_rank: 0,
             deferred,
         });

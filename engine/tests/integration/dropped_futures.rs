@@ -7,7 +7,7 @@ use futures_lite::FutureExt as _;
 use futures_lite::future::{block_on, poll_once};
 use ringlite::{Database, Error, Function, ReadLevel, Statements};
 
-use crate::embedded_cluster::Cluster;
+use crate::embedded_cluster::{Cluster, HEARTBEAT, STABLE_ELECTION_TIMEOUT};
 
 /// It calls `started()` once, and never ends.
 const ENDLESS: &str = "WITH RECURSIVE n(i) AS (SELECT started() UNION ALL SELECT i + 1 FROM n) \
@@ -31,6 +31,7 @@ impl Fixture {
         let cluster = Cluster::start_each(|_, builder| {
             let builder = builder.function(function.clone()).statement_timeout(NEVER);
             builder
+                .timeouts(HEARTBEAT, STABLE_ELECTION_TIMEOUT)
                 .idle_transaction_timeout(NEVER)
                 .busy_timeout(TIMEOUT)
         });
@@ -45,7 +46,9 @@ impl Fixture {
     fn run_until_started<T>(&self, call: Pin<&mut impl Future<Output = T>>) {
         let ends = async {
             call.await;
-            panic!("the call has ended");
+            // A stalled thread sees the end of a finite call before its start.
+            self.started.try_recv().expect("the call has ended");
+            Ok(())
         };
         block_on(ends.or(self.started.recv_async())).unwrap();
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_lite::future::{block_on, poll_fn, poll_once};
 use ringlite::{Client, Database, Error, ReadLevel, Statements, Value};
 
-use crate::embedded_cluster::Cluster;
+use crate::embedded_cluster::{Cluster, STABLE_ELECTION_TIMEOUT};
 
 type Call<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + 'a>>;
 
@@ -67,7 +67,7 @@ fn calls_on_one_handle_take_effect_in_order_and_share_commits() {
 
 #[test]
 fn their_order_survives_leader_changes() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(STABLE_ELECTION_TIMEOUT);
     let node = cluster.followers()[0];
     let database = node.database("app").unwrap();
     // The handle's node is a follower twice, then the leader, and then a follower again.
@@ -147,7 +147,7 @@ fn writes_that_wait_for_a_leader_leave_the_reader_threads_free() {
 
 #[test]
 fn a_pipelined_transaction_waits_for_the_write_lock_as_a_whole() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(STABLE_ELECTION_TIMEOUT);
     for node in [cluster.followers()[0], cluster.leader()] {
         let database = node.database("app").unwrap();
         database.execute("DELETE FROM t", ()).unwrap();
@@ -156,6 +156,8 @@ fn a_pipelined_transaction_waits_for_the_write_lock_as_a_whole() {
         let statements = ["BEGIN", "INSERT INTO t VALUES (1)", "ROLLBACK"];
         let mut calls = start(statements.into_iter().map(execute));
         block_on(calls.remove(0)).unwrap();
+        // The other statements are sent only when they are polled after the BEGIN.
+        let calls = start(calls.into_iter());
         holder.commit().unwrap();
         assert!(finish(calls).iter().all(Result::is_ok));
         assert_eq!(rows(&database), [0; 0]);
@@ -164,7 +166,7 @@ fn a_pipelined_transaction_waits_for_the_write_lock_as_a_whole() {
 
 #[test]
 fn a_streamed_result_blocks_no_other_statement_and_can_be_interrupted() {
-    let cluster = Cluster::start();
+    let cluster = Cluster::start_with(STABLE_ELECTION_TIMEOUT);
     let database = cluster.followers()[0].database("app").unwrap();
     let transaction = database.transaction().unwrap();
     let endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n";

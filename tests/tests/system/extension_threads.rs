@@ -30,7 +30,8 @@ fn start(nodes: usize, statement_timeout: &str) -> (tempfile::TempDir, LocalClus
     let errors = String::from_utf8_lossy(&built.stderr);
     assert!(built.status.success(), "{errors}");
     let launch = Launch::program(PROGRAM)
-        .with_arguments(scene::STEADY)
+        // The event loop waits for workers here, which a busy machine can stall.
+        .with_arguments(["--election-timeout", "6s"])
         .with_arguments(["--statement-timeout", statement_timeout])
         .with_arguments(["--extension", library.to_str().unwrap()]);
     let cluster = scene::launch_nodes(directory.path(), nodes, launch);

@@ -81,7 +81,7 @@ impl Site {
         panic!("the disk never filled up");
     }
 
-    fn wait_for_warnings(&self, are_expected: impl Fn(&[String]) -> bool) {
+    fn wait_for_warnings(&self, mut are_expected: impl FnMut(&[String]) -> bool) {
         wait_until("the expected warnings", || {
             let warnings = self.nodes.leader().node_status().unwrap().warnings;
             (are_expected(&warnings).then_some(())).ok_or_else(|| format!("{warnings:?}"))
@@ -211,9 +211,12 @@ fn a_transaction_that_exceeds_the_reserve_is_rejected() {
     site.wait_for_reserve();
     // The pending pages might not fit into the space that is left.
     site.wait_for_file(76 * ROW_BYTES);
-    // The log gives up the segments that it keeps for reuse.
-    let _most = site.disks[0].fill(3 << 20);
-    site.wait_for_warnings(|all| all.iter().any(|it| it.contains("nearly full")));
+    // The log gives up the segments that it keeps for reuse, which can end the warning.
+    let mut most = Vec::new();
+    site.wait_for_warnings(|all| {
+        most.push(site.disks[0].fill(3 << 20));
+        all.iter().any(|it| it.contains("nearly full"))
+    });
     let _rest = site.disks[0].fill(0);
     site.wait_for_warnings(|all| all.iter().any(|it| it.contains("no database can grow")));
     let rejected = site.write_until_full("UPDATE t SET a = randomblob(200000)");

@@ -29,7 +29,11 @@ const SOON: Duration = Duration::from_secs(15);
 
 fn start(directory: &std::path::Path, arguments: &[&str]) -> LocalCluster {
     let launch = Launch::program(PROGRAM)
-        .with_arguments(scene::STEADY)
+        .with_arguments(
+            scene::STEADY
+                .into_iter()
+                .filter(|_| !arguments.contains(&scene::STEADY[0])),
+        )
         .with_arguments(arguments.iter().copied());
     let mut cluster = scene::launch_nodes(directory, 3, launch);
     for database in [SLOW, QUICK] {
@@ -84,7 +88,8 @@ fn counting_to(client: &mut Client, time: Duration) -> String {
 #[test]
 fn other_databases_commit_during_an_endless_scan_and_an_endless_write() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut cluster = start(directory.path(), &["--statement-timeout", "10min"]);
+    let options = ["--statement-timeout", "10min", "--election-timeout", "6s"];
+    let mut cluster = start(directory.path(), &options);
     let mut quick = patient_client(&mut cluster, QUICK);
     let term = quick.status().unwrap()["term"].clone();
     let mut reader = endless(&mut cluster, &query());

@@ -387,7 +387,7 @@ fn leadership_is_transferred_on_request_under_load() {
 #[test]
 fn a_transfer_waits_for_a_voter_that_has_not_responded_to_the_new_leader() {
     let directory = directory();
-    let nodes = grown(&directory, 3, &["--election-timeout", "5s"]);
+    let nodes = grown(&directory, 3, &["--election-timeout", "15s"]);
     let id_at = |node: usize| {
         let status = Client::connect_to(&nodes.addresses()[node]).and_then(|mut it| it.status());
         status.unwrap()["id"].as_u64().unwrap()

@@ -18,7 +18,7 @@ fn a_wait_for_the_write_lock_is_attributed_to_the_lock() {
     let send_write = |timeout_ms| RawConnection::with_write(address, "app", sql, timeout_ms);
     let mut waiting = send_write(600_000);
     // The first write has waited at least as long as this one.
-    send_write(500).hear().failure();
+    send_write(3_000).hear().failure();
     holder.execute("COMMIT", &[]).unwrap();
     let result = waiting.hear();
     assert!(matches!(result, Answer::Response(Response::Result { .. })));

@@ -100,16 +100,21 @@ mod tests {
     #[test]
     fn the_longest_stall_is_attributed_to_its_longest_activity() {
         let stalls = StallTracker::default();
-        for (first, second) in [(0, 30), (60, 20), (5, 5)] {
+        let pass_seconds = |seconds: u64| {
+            for start in [&stalls.task_start_ms, &stalls.activity_start_ms] {
+                start.set(start.get() - seconds * 1_000);
+            }
+        };
+        for (first, second) in [(0, 12), (18, 6), (1, 1)] {
             stalls.task_begins();
             stalls.activity_begins("first");
-            std::thread::sleep(Duration::from_millis(first));
+            pass_seconds(first);
             stalls.activity_begins("second");
-            std::thread::sleep(Duration::from_millis(second));
+            pass_seconds(second);
             stalls.task_ends();
         }
         let longest = stalls.longest();
         assert_eq!(longest.by(), "first");
-        assert!(longest.time() >= Duration::from_millis(70));
+        assert!(longest.time() >= Duration::from_secs(24));
     }
 }

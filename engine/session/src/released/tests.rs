@@ -253,8 +253,11 @@ fn an_interrupt_does_not_split_its_request() {
     leader.0.peek(&mut [0]).unwrap();
     thread::scope(|scope| {
         // It may wait for room in the socket, if it is sent after all.
-        scope.spawn(|| session.interrupt());
-        thread::sleep(SILENCE);
+        let interrupts = scope.spawn(|| session.interrupt());
+        let begun = std::time::Instant::now();
+        while !interrupts.is_finished() && begun.elapsed() < 100 * SILENCE {
+            thread::sleep(Duration::from_millis(1));
+        }
         match leader.next() {
             ringlite_protocol::Request::ExecuteSql { parameters, .. } => {
                 assert!(parameters == [Value::Blob(vec![7; LARGE_BYTES])]);
@@ -264,8 +267,7 @@ fn an_interrupt_does_not_split_its_request() {
     });
     assert!(leader.is_silent(), "an INTERRUPT was sent before its time");
     // It is sent as soon as it can be.
-    session.interrupt();
-    leader.expects_interrupt();
+    wait_until_interrupted(&session, &mut leader);
     let interrupted = Response::Failure {
         code: 9,
         message: "interrupted".into(),

@@ -9,9 +9,11 @@ use ringlite::{Node, NodeBuilder, ReadLevel};
 use tempfile::TempDir;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const HEARTBEAT: Duration = Duration::from_millis(50);
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(50);
 /// Long, because many nodes share the cores.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// For tests that any unplanned election would fail.
+pub(crate) const STABLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Option<Node>>,

@@ -11,6 +11,13 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
     let (_directory, mut nodes) = start(3, &["--http-allow-origin", ORIGIN]);
     write(&nodes, CAPTURED_TABLE);
     let address = &nodes.addresses()[2];
+    // The node may replay the write, which a watch of an earlier position would report.
+    let mut watch = Events::request(&nodes.addresses()[0], "/db/watch", "").unwrap();
+    let watch: Value = serde_json::from_str(&watch.text()).unwrap();
+    let unreached = format!(
+        "/db/watch?after={}000&",
+        watch["position"].as_str().unwrap()
+    );
     (0..3).for_each(|node| nodes.kill(node));
     nodes.restart(2);
     let response = |method: &str, path: &str, accept: &str| {
@@ -18,21 +25,21 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
             TcpStream::connect(address).map_err(|error| error.to_string())
         });
         let headers = format!("Origin: {ORIGIN}\r\nAccept: {accept}\r\n");
-        let request = format!("{method} {path}?timeout=50ms HTTP/1.0\r\n{headers}\r\n");
+        let request = format!("{method} {path}timeout=50ms HTTP/1.0\r\n{headers}\r\n");
         // A node that is still starting resets the connection.
         let sent = stream.write_all(request.as_bytes());
         let response = sent.and_then(|()| std::io::read_to_string(stream));
         response.map_or_else(|error| error.to_string(), |text| text.to_lowercase())
     };
     let preflight = wait_until("the node serves HTTP", || {
-        let preflight = response("OPTIONS", "/db/changes", "*/*");
+        let preflight = response("OPTIONS", "/db/changes?", "*/*");
         match preflight.starts_with("http/1.0 200") {
             true => Ok(preflight),
             false => Err(preflight),
         }
     });
     assert!(preflight.contains("last-event-id"), "{preflight}");
-    let retry = response("GET", "/db/changes", "text/event-stream");
+    let retry = response("GET", "/db/changes?", "text/event-stream");
     for expected in [
         "http/1.0 200",
         "content-type: text/event-stream",
@@ -42,7 +49,7 @@ fn only_an_event_source_gets_no_503_from_a_node_without_a_leader() {
     ] {
         assert!(retry.contains(expected), "{retry}");
     }
-    for (path, accept) in [("/db/changes", "*/*"), ("/db/watch", "text/event-stream")] {
+    for (path, accept) in [("/db/changes?", "*/*"), (&unreached, "text/event-stream")] {
         let other = response("GET", path, accept);
         assert!(other.starts_with("http/1.0 503"), "{other}");
     }

@@ -153,6 +153,8 @@ fn small_requests_never_wake_the_http_thread() {
     let insert = "INSERT INTO t VALUES (1)";
     let pipeline = json!({"requests": [{"type": "execute", "stmt": {"sql": insert}}]});
     let mut connection = Connection::to(&address);
+    // The HTTP thread serves this. It has no name before it has run.
+    assert_eq!(ask(&address, "GET", "/livez", "").status, 200);
     let before = sleeps_of_http_thread(nodes.process_of(0));
     for _ in 0..ROUNDS {
         for request in [

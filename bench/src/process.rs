@@ -159,7 +159,14 @@ pub(crate) fn find(program: &str, first: Option<&Path>) -> Option<PathBuf> {
 /// The first line that `program` says when it is run with `arguments`, as versions are said.
 pub(crate) fn first_line(program: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok()?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    // rqlite 10.2 prints its version to standard error.
+    let uses_stderr = output.stdout.is_empty() && output.status.success();
+    let said = if uses_stderr {
+        &output.stderr
+    } else {
+        &output.stdout
+    };
+    let said = String::from_utf8_lossy(said);
     said.lines().next().map(|line| line.trim().to_owned())
 }
 

@@ -104,13 +104,15 @@ impl Process {
         self.child.stdin.take().zip(self.child.stdout.take())
     }
 
-    /// Its last words, if it has ended by itself.
+    /// Its last log line and exit status, if it has exited.
     pub(crate) fn last_words_if_ended(&mut self) -> Option<String> {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            return None;
-        }
+        let status = match self.child.try_wait() {
+            Ok(status) => status?.to_string(),
+            Err(error) => error.to_string(),
+        };
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
-        Some(log.lines().last().unwrap_or("(none)").to_owned())
+        let line = log.lines().last().unwrap_or("(none)");
+        Some(format!("{line} ({status})"))
     }
 }
 

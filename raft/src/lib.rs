@@ -38,15 +38,19 @@
 
 /// Whether a deliberate bug is enabled. Always false, except in builds for mutation tests.
 #[cfg(not(feature = "mutations"))]
+#[doc(hidden)]
+#[macro_export]
 macro_rules! mutation {
     ($name:ident) => {
         false
     };
 }
 #[cfg(feature = "mutations")]
+#[doc(hidden)]
+#[macro_export]
 macro_rules! mutation {
     ($name:ident) => {
-        crate::mutation::is_on(stringify!($name))
+        $crate::mutation::is_on(stringify!($name))
     };
 }
 

@@ -27,19 +27,8 @@
 #[macro_use]
 extern crate ringlite_runtime;
 
-/// Whether a known bug is enabled. It is always false, except in builds for mutation tests.
-#[cfg(not(feature = "mutations"))]
-macro_rules! mutation {
-    ($name:ident) => {
-        false
-    };
-}
-#[cfg(feature = "mutations")]
-macro_rules! mutation {
-    ($name:ident) => {
-        ringlite_raft::mutation::is_on(stringify!($name))
-    };
-}
+#[macro_use(mutation)]
+extern crate ringlite_raft;
 
 mod age;
 mod direct_file;

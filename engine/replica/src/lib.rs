@@ -26,19 +26,8 @@
 
 #![forbid(unsafe_code)]
 
-/// Whether a known bug is switched on. That happens only in builds for mutation tests.
-#[cfg(not(feature = "mutations"))]
-macro_rules! mutation {
-    ($name:ident) => {
-        false
-    };
-}
-#[cfg(feature = "mutations")]
-macro_rules! mutation {
-    ($name:ident) => {
-        ringlite_raft::mutation::is_on(stringify!($name))
-    };
-}
+#[macro_use(mutation)]
+extern crate ringlite_raft;
 
 mod bases;
 mod batch;

@@ -10,19 +10,8 @@
 #[macro_use]
 extern crate ringlite_runtime;
 
-/// Whether a known bug is enabled. Always false, except in builds for mutation tests.
-#[cfg(not(feature = "mutations"))]
-macro_rules! mutation {
-    ($name:ident) => {
-        false
-    };
-}
-#[cfg(feature = "mutations")]
-macro_rules! mutation {
-    ($name:ident) => {
-        ringlite_raft::mutation::is_on(stringify!($name))
-    };
-}
+#[macro_use(mutation)]
+extern crate ringlite_raft;
 
 mod access;
 mod authorizer;

@@ -171,7 +171,7 @@ impl Cluster {
         }
     }
 
-    /// Newcomers go on asking, as in `engine/node/src/peers/joining.rs`; nodes that were removed
+    /// Newcomers go on asking, as in `engine/peers/src/joining.rs`; nodes that were removed
     /// are switched off.
     pub(super) fn carry_on_changes(&mut self) {
         self.call_strangers();

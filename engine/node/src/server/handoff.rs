@@ -8,7 +8,7 @@ use event_listener::Event;
 use super::admission::{Admission, Place};
 use super::http::HttpFactory;
 use super::{Gateway, dqlite, greet_peer};
-use crate::peers::handshake::Hello;
+use ringlite_peers::handshake::Hello;
 use ringlite_runtime::executor::{self, Closed, Receiver, Sender};
 use ringlite_runtime::tls::{Detached, Stream};
 

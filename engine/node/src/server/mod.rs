@@ -25,11 +25,11 @@ use handoff::MovedConnection;
 pub(crate) use handoff::{Handoff, HandoffReceiver};
 use logins::Logins;
 
-use crate::peers::discovery::Seeking;
-use crate::peers::formation::{self, SharedIdentity};
-use crate::peers::handshake::{HELLO_BYTES, Hello, PEER_MAGIC, Purpose, Verdict};
 use crate::shard::Shard;
 use crate::shard::handles::Shards;
+use ringlite_peers::discovery::Seeking;
+use ringlite_peers::formation::{self, SharedIdentity};
+use ringlite_peers::handshake::{HELLO_BYTES, Hello, PEER_MAGIC, Purpose, Verdict};
 use ringlite_protocol::FailureCode;
 use ringlite_runtime::executor::{self, TcpListener, TcpStream, with_timeout};
 use ringlite_runtime::machine::cores::WorkerCores;

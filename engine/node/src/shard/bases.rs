@@ -8,7 +8,7 @@ use ringlite_replica::Input;
 use ringlite_replica::deltas::{Bases, Reader};
 
 use super::replica_handle::ReplicaHandle;
-use crate::peers::Peers;
+use ringlite_peers::Peers;
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
 

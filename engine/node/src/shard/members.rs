@@ -19,12 +19,12 @@ use super::TICK;
 use super::halt::Halt;
 use super::handles::Shards;
 use super::replica_handle::ReplicaHandle;
-use crate::peers::handshake::Hello;
-use crate::peers::joining::{self, Introduction};
-use crate::peers::link::{self, PeerLink};
-use crate::peers::seeds::Seeds;
-use crate::peers::{Incoming, Peers};
 use ringlite_client::ClientError;
+use ringlite_peers::handshake::Hello;
+use ringlite_peers::joining::{self, Introduction};
+use ringlite_peers::link::{self, PeerLink};
+use ringlite_peers::seeds::Seeds;
+use ringlite_peers::{Incoming, Peers};
 use ringlite_runtime::executor;
 use ringlite_runtime::tls::Stream;
 

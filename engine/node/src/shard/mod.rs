@@ -81,8 +81,8 @@ use snapshots::{SnapshotReceiver, SnapshotSender};
 use users::UsersDatabase;
 use watches::Watches;
 
-use crate::peers::Peers;
 use ringlite_log::{Log, LogWriter, ManifestFile, StagingArea, WriteDone};
+use ringlite_peers::Peers;
 use ringlite_runtime::executor;
 use ringlite_runtime::machine::awake::Awake;
 use ringlite_runtime::machine::cores::WorkerCores;

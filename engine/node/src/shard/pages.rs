@@ -11,9 +11,9 @@ use ringlite_sql::{PinnedPages, Sql};
 use ringlite_vfs::{PageNumber, PageSize};
 
 use super::replica_handle::ReplicaHandle;
-use crate::peers::Peers;
-use crate::peers::frame::Frame;
-use crate::peers::handshake::Purpose;
+use ringlite_peers::Peers;
+use ringlite_peers::frame::Frame;
+use ringlite_peers::handshake::Purpose;
 use ringlite_runtime::executor;
 use ringlite_runtime::tls::Stream;
 

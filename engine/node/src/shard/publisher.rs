@@ -12,7 +12,7 @@ use super::clock::Clock;
 use super::handles::{ShardHandle, Shards};
 use super::readers::Published;
 use super::replica_handle::ReplicaHandle;
-use crate::peers::Peers;
+use ringlite_peers::Peers;
 
 /// Remembers the last published state, so that an iteration publishes only changes.
 pub(super) struct Publisher {

@@ -16,7 +16,7 @@ use ringlite_vfs::{PageNumber, VfsError};
 use super::halt::Halt;
 use super::pages::{FetchedPages, PageRequest, REQUEST_BYTES_MAX, await_applied, fetch_pages};
 use super::replica_handle::ReplicaHandle;
-use crate::peers::Peers;
+use ringlite_peers::Peers;
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use ringlite_replica::{Driver, Input, NodeAddress, Replica};
 
 use super::activity::Activity;
-use crate::peers::Peers;
+use ringlite_peers::Peers;
 
 /// Read access to a shard's replica, and its input queue. Only the event loop performs effects.
 #[derive(Clone)]

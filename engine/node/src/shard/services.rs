@@ -21,10 +21,10 @@ use super::long_work::{self, LongWork};
 use super::members::{self, RecoveredMembers, settings};
 use super::snapshots::Sent;
 use super::{Shard, TICK, pages};
-use crate::peers::Incoming;
-use crate::peers::handshake::Hello;
-use crate::peers::joining::Introduction;
-use crate::peers::seeds::Seeds;
+use ringlite_peers::Incoming;
+use ringlite_peers::handshake::Hello;
+use ringlite_peers::joining::Introduction;
+use ringlite_peers::seeds::Seeds;
 
 /// Status and databases.
 impl Shard {

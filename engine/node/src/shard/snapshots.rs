@@ -16,12 +16,12 @@ mod window;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-pub use crate::peers::frame::delta::{BlockHash, Delta};
-pub use crate::peers::frame::{Frame, FrameError};
 pub use arrival::{Arrival, Progress};
 pub use departure::{Departure, Slice};
 pub use local_blocks::BLOCKS_AHEAD_MAX;
 pub(super) use receiver::SnapshotReceiver;
+pub use ringlite_peers::frame::delta::{BlockHash, Delta};
+pub use ringlite_peers::frame::{Frame, FrameError};
 pub(super) use sender::SnapshotSender;
 
 /// The default limit of a snapshot, in bytes per second on the wire: half of a 1 Gbit/s network,

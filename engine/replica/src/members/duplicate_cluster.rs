@@ -10,8 +10,7 @@
 //! node. So a node stops only if it is alone and has just bootstrapped.
 //!
 //! Other nodes that lost their directories may join the new cluster first. Such a cluster stops
-//! on stronger evidence, which its nodes exchange (`peers/duplicate_cluster.rs` in
-//! `ringlite-node`).
+//! on stronger evidence, which its nodes exchange (`duplicate_cluster.rs` in `ringlite-peers`).
 
 /// How long after its bootstrap a node can be stopped as a duplicate, in seconds.
 const YOUNG_SECONDS: u64 = 3_600;

@@ -9,9 +9,9 @@ use ringlite_replica::{
 };
 
 use super::{ClientConnection, ShardRequest};
-use crate::peers::joining::Introduction;
 use crate::shard::commands::ShardCommand;
 use ringlite_client::{Client, ClientError, ClientOptions};
+use ringlite_peers::joining::Introduction;
 use ringlite_protocol::status::{NodeStatus, ShardStatus, SnapshotProgress};
 use ringlite_protocol::{FailureCode, MemberEntry, Request, Response, Role, ServerEntry};
 use ringlite_runtime::executor;

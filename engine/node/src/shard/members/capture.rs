@@ -5,9 +5,9 @@ use std::cell::RefCell;
 use ringlite_raft::NodeId;
 use ringlite_replica::{ClusterEvent, Input, Replica};
 
-use crate::peers::Peers;
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
+use ringlite_peers::Peers;
 
 #[derive(Default)]
 pub(in crate::shard) struct CaptureSupport {

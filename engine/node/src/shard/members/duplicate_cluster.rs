@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ringlite_replica::is_young;
 
-use crate::peers::Peers;
-use crate::peers::duplicate_cluster;
-use crate::peers::handshake::{Hello, Purpose, Verdict};
 use crate::shard::halt::Halt;
 use crate::shard::handles::Shards;
 use ringlite_log::Claim;
+use ringlite_peers::Peers;
+use ringlite_peers::duplicate_cluster;
+use ringlite_peers::handshake::{Hello, Purpose, Verdict};
 use ringlite_runtime::executor;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

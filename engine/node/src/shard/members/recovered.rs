@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use ringlite_replica::{ClusterEvent, Input, Replica};
 
-use crate::peers::Peers;
 use crate::shard::TICK;
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
 use ringlite_log::{DataDirectory, Hint};
+use ringlite_peers::Peers;
 use ringlite_runtime::executor;
 
 /// How long a sole voter waits at its start for the responses of its members.

@@ -6,13 +6,13 @@ use ringlite_raft::FormatLevel;
 use ringlite_replica::{ClusterEvent, ClusterSettings, Input, Replica};
 
 use super::introduce_to_leader;
-use crate::peers::Peers;
-use crate::peers::joining::{self, Introduction};
 use crate::shard::halt::Halt;
 use crate::shard::handles::Shards;
 use crate::shard::replica_handle::ReplicaHandle;
 use crate::shard::ticks_to_ms;
 use ringlite_client::ClientError;
+use ringlite_peers::Peers;
+use ringlite_peers::joining::{self, Introduction};
 use ringlite_runtime::executor;
 use ringlite_sql::Sql;
 

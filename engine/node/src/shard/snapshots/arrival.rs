@@ -8,8 +8,8 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::SnapshotHead;
 
 use super::local_blocks::LocalBlocks;
-use crate::peers::frame::{self, Frame, delta};
 use ringlite_log::{Position, StagedFile, Staging, StagingArea, StorageError};
+use ringlite_peers::frame::{self, Frame, delta};
 
 /// An incoming snapshot.
 #[derive(Debug)]

@@ -12,10 +12,10 @@ use ringlite_replica::SnapshotHead;
 use super::arrival::out_of_sequence;
 use super::local_blocks::BLOCKS_AHEAD_MAX;
 use super::window::Window;
-use crate::peers::compression::Compressor;
-use crate::peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
-use crate::peers::frame::{CHUNK_BYTES_MAX, Frame};
 use ringlite_log::Position;
+use ringlite_peers::compression::Compressor;
+use ringlite_peers::frame::delta::{self, BlockHash, Delta, REUSED_BLOCKS_MAX};
+use ringlite_peers::frame::{CHUNK_BYTES_MAX, Frame};
 
 /// An outgoing snapshot on one connection. Times are measured from any fixed instant.
 pub struct Departure {

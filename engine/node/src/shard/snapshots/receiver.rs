@@ -10,9 +10,9 @@ use ringlite_replica::{Input, SnapshotHead, SnapshotOutcome};
 
 use super::arrival::{Arrival, Progress, out_of_sequence};
 use super::local_blocks::BLOCKS_AHEAD_MAX;
-use crate::peers::frame::Frame;
 use crate::shard::replica_handle::ReplicaHandle;
 use ringlite_log::{STAGING_RETENTION, StagingArea, StorageError};
+use ringlite_peers::frame::Frame;
 use ringlite_runtime::executor::{self, Signal};
 use ringlite_runtime::tls::Stream;
 

@@ -19,13 +19,13 @@ use ringlite_raft::NodeId;
 use ringlite_replica::{Input, NodeAddress, SnapshotHead};
 
 use super::{Departure, read_slice};
-use crate::peers::Peers;
-use crate::peers::frame::Frame;
-use crate::peers::handshake::Purpose;
-use crate::peers::pacer::SocketState;
 use crate::shard::replica_handle::ReplicaHandle;
 use crate::shard::snapshots::Sent;
 use ringlite_log::Position;
+use ringlite_peers::Peers;
+use ringlite_peers::frame::Frame;
+use ringlite_peers::handshake::Purpose;
+use ringlite_peers::pacer::SocketState;
 use ringlite_runtime::executor;
 use ringlite_runtime::tls;
 use ringlite_sql::Sql;

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use ringlite_vfs::PageSize;
 
 use super::FrameError;
-use crate::peers::compression::Compressor;
+use crate::compression::Compressor;
 use ringlite_log::Position;
 
 /// The number of blocks that [`Delta::reused`] can name.
-pub(crate) const REUSED_BLOCKS_MAX: usize = u32::BITS as usize;
+pub const REUSED_BLOCKS_MAX: usize = u32::BITS as usize;
 /// Larger pages are compared in parts, so that a chunk can be small enough for a slow link.
 const BLOCK_BYTES_MAX: usize = 4 << 10;
 
@@ -16,11 +16,12 @@ const BLOCK_BYTES_MAX: usize = 4 << 10;
 pub type BlockHash = [u8; 16];
 
 /// The unit in which both files of a database are compared. A file's last block may be shorter.
-pub(crate) fn block_bytes(page_size: PageSize) -> usize {
+pub fn block_bytes(page_size: PageSize) -> usize {
     page_size.as_usize().min(BLOCK_BYTES_MAX)
 }
 
-pub(crate) fn hash(mut block: &[u8]) -> BlockHash {
+/// The hash by which two blocks are compared.
+pub fn hash(mut block: &[u8]) -> BlockHash {
     if mutation!(BlocksComparedByHeader) {
         block = &block[..block.len().min(8)];
     }
@@ -76,7 +77,7 @@ impl Delta {
     }
 
     /// Compresses the literals of a new delta if that saves enough.
-    pub(crate) fn compress(&mut self, compressor: &mut Compressor) {
+    pub fn compress(&mut self, compressor: &mut Compressor) {
         if !self.literals.is_empty()
             && let Some(compressed) = compressor.compress(&self.literals)
         {

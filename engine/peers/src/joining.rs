@@ -26,20 +26,20 @@ const LOG_EVERY_ROUNDS: u32 = 20;
 
 /// The details that a node reports to the leader.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Introduction {
+pub struct Introduction {
     /// The address at which others reach the node.
-    pub(crate) address: String,
+    pub address: String,
     /// `None` keeps the value that the cluster has.
-    pub(crate) failure_domain: Option<u64>,
+    pub failure_domain: Option<u64>,
     /// `None` keeps the value that the cluster has.
-    pub(crate) weight: Option<u64>,
+    pub weight: Option<u64>,
     /// The number of databases for which the node has file descriptors. `None` keeps the value that
     /// the cluster has.
-    pub(crate) databases_max: Option<u16>,
+    pub databases_max: Option<u16>,
     /// `None` keeps the value that the cluster has.
-    pub(crate) is_read_replica: Option<bool>,
+    pub is_read_replica: Option<bool>,
     /// Cluster-wide settings for the leader to record.
-    pub(crate) options: ClusterSettings,
+    pub options: ClusterSettings,
 }
 
 impl Introduction {
@@ -63,7 +63,7 @@ impl Introduction {
     }
 
     /// The same request, for the replica of a node that is itself the leader.
-    pub(crate) fn member_request(&self, identity: &Identity) -> MemberRequest {
+    pub fn member_request(&self, identity: &Identity) -> MemberRequest {
         MemberRequest::Join {
             id: Some(NodeId(identity.node)),
             incarnation: identity.incarnation,
@@ -82,7 +82,7 @@ impl Introduction {
 ///
 /// # Errors
 /// The leader rejects the node.
-pub(crate) async fn join(
+pub async fn join(
     identity: &Identity,
     introduction: &Introduction,
     seeds: &[String],
@@ -104,7 +104,7 @@ pub(crate) async fn join(
 }
 
 /// Finds the leader through `nodes`, and sends it one request.
-pub(crate) async fn introduce(
+pub async fn introduce(
     identity: &Identity,
     introduction: &Introduction,
     nodes: &[String],
@@ -162,7 +162,7 @@ fn check_read_replicas(leader: &mut Client) -> Result<(), ClientError> {
 }
 
 /// Whether a retry can succeed.
-pub(crate) fn is_retryable(error: &ClientError) -> bool {
+pub fn is_retryable(error: &ClientError) -> bool {
     let is_busy = matches!(error, ClientError::Failure { code: 5, .. });
     let is_no_leader = matches!(error, ClientError::NoLeader { .. });
     is_busy

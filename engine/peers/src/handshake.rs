@@ -8,14 +8,14 @@ use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::member::ADDRESS_BYTES_MAX;
 
 /// The first bytes of every connection between nodes.
-pub(crate) const PEER_MAGIC: [u8; 8] = *b"RNGLPEER";
+pub const PEER_MAGIC: [u8; 8] = *b"RNGLPEER";
 /// The size of a hello, including the magic number.
-pub(crate) const HELLO_BYTES: usize = 352;
+pub const HELLO_BYTES: usize = 352;
 
 /// The peer protocol version that corresponds to a format level. A node supports the versions from
 /// the level that its cluster has reached to the highest level that it understands. So a node that
 /// is too old finds no common version, whichever side connects, even if it predates format levels.
-pub(crate) const fn version_at(level: FormatLevel) -> u16 {
+pub const fn version_at(level: FormatLevel) -> u16 {
     level.0.saturating_add(1)
 }
 
@@ -43,7 +43,7 @@ const FLAG_LACKS_CAPTURE: u16 = 1 << 15;
 /// Why a node connects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// To send consensus messages.
     Link = 1,
     /// To find out, at a node's first start, which other nodes are also starting for the first
@@ -61,7 +61,7 @@ pub(crate) enum Purpose {
 /// The responding node's decision on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// The value in a request.
     None = 0,
     /// The connection is accepted.
@@ -127,45 +127,49 @@ impl std::fmt::Display for Verdict {
 
 /// A handshake message, which describes its sender and the intended receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Hello {
+pub struct Hello {
     /// See [`version_at`].
-    pub(crate) version_min: u16,
+    pub version_min: u16,
     /// See [`version_at`].
-    pub(crate) version_max: u16,
-    pub(crate) purpose: Purpose,
-    pub(crate) verdict: Verdict,
+    pub version_max: u16,
+    /// Why the connection is opened.
+    pub purpose: Purpose,
+    /// The decision, in a response.
+    pub verdict: Verdict,
     /// The cluster that the sender belongs to; 0 while it has none.
-    pub(crate) cluster: u128,
-    pub(crate) sender: NodeId,
+    pub cluster: u128,
+    /// The sender's id.
+    pub sender: NodeId,
     /// Chosen at random when the sender's directory was created.
-    pub(crate) incarnation: u64,
+    pub incarnation: u64,
     /// The id that the sender expects the receiver to have.
-    pub(crate) target: NodeId,
+    pub target: NodeId,
     /// The receiver's incarnation as the sender knows it; 0 if unknown.
-    pub(crate) target_incarnation: u64,
+    pub target_incarnation: u64,
     /// Identifies a node's machine and directory: the sender's in a response, and otherwise the
     /// receiver's as the sender knows them; 0 if unknown.
-    pub(crate) home: u32,
+    pub home: u32,
     /// The number of the shard that the connection is for, on both nodes.
-    pub(crate) shard: u16,
+    pub shard: u16,
     /// The sender's number of shards; 0 if it does not know that yet.
-    pub(crate) shards: u16,
+    pub shards: u16,
     /// The digest of the SQLite extensions that the sender loads; 0 if there are none.
-    pub(crate) extensions: u64,
+    pub extensions: u64,
     /// For how many milliseconds after a leader's message the sender rejects votes for another
     /// node; 0 without leases.
-    pub(crate) lease_promise_ms: u32,
+    pub lease_promise_ms: u32,
     /// The sender was built without change capture. Set only in a response to a node that supports
     /// [`FormatLevel::UNATTENDED`].
-    pub(crate) lacks_capture: bool,
+    pub lacks_capture: bool,
     /// The sender's `HOST:PORT`, of at most [`ADDRESS_BYTES_MAX`] bytes, or empty. Messages for the
     /// sender go there, even if the log has another address.
-    pub(crate) address: String,
+    pub address: String,
 }
 
 /// Why a hello cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum HelloError {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum HelloError {
     #[error("it does not start with a node's magic number")]
     Magic,
     #[error("checksum mismatch")]
@@ -175,7 +179,8 @@ pub(crate) enum HelloError {
 }
 
 impl Hello {
-    pub(crate) fn encode(&self) -> [u8; HELLO_BYTES] {
+    /// The bytes on the wire.
+    pub fn encode(&self) -> [u8; HELLO_BYTES] {
         let mut out = [0; HELLO_BYTES];
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &PEER_MAGIC);
@@ -205,7 +210,8 @@ impl Hello {
         out
     }
 
-    pub(crate) fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Self, HelloError> {
+    /// Decodes the output of [`Hello::encode`].
+    pub fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Self, HelloError> {
         fn field<const N: usize>(bytes: &[u8; HELLO_BYTES], at: usize) -> [u8; N] {
             let mut out = [0; N];
             out.copy_from_slice(&bytes[at..at + N]);
@@ -265,18 +271,18 @@ impl Hello {
     }
 
     /// Whether the senders of two hellos have a version in common.
-    pub(crate) fn has_common_version(&self, other: &Self) -> bool {
+    pub fn has_common_version(&self, other: &Self) -> bool {
         self.version_min <= other.version_max && other.version_min <= self.version_max
     }
 
     /// The highest format level that the sender understands.
-    pub(crate) fn format_level_max(&self) -> FormatLevel {
+    pub fn format_level_max(&self) -> FormatLevel {
         FormatLevel(self.version_max.saturating_sub(1))
     }
 
     /// Why the sender rejects the node that sent `request`. Completes the same sentence as
     /// [`Verdict`].
-    pub(crate) fn reason(&self, request: &Self) -> String {
+    pub fn reason(&self, request: &Self) -> String {
         if self.verdict != Verdict::NoCommonVersion {
             return self.verdict.to_string();
         }

@@ -5,7 +5,7 @@ use proptest::test_runner::RngSeed;
 use ringlite_raft::{Entry, EntryId, EntryKind, LogIndex};
 
 use super::*;
-use crate::peers::inbox::{Inbox, Measurements, assert_independent_of_reads};
+use crate::inbox::{Inbox, Measurements, assert_independent_of_reads};
 
 fn append(bytes: usize, is_compressible: bool) -> Message {
     let byte = |at: usize| match is_compressible {

@@ -15,11 +15,11 @@ const LABEL_BYTES_MAX: usize = 63;
 
 /// An address at which a node may be listening.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Seed {
+pub struct Seed {
     /// `HOST:PORT`.
-    pub(crate) address: String,
+    pub address: String,
     /// The host name for which the node's certificate must be valid.
-    pub(crate) host: String,
+    pub host: String,
 }
 
 impl Seed {
@@ -33,7 +33,7 @@ impl Seed {
     /// The address to use from now on for the node at this seed, given the one that it advertises.
     /// An IP address that was resolved from a name may soon belong to another node, and is in no
     /// certificate.
-    pub(crate) fn address_of<'a>(&'a self, advertised: &'a str) -> &'a str {
+    pub fn address_of<'a>(&'a self, advertised: &'a str) -> &'a str {
         match self.host == host_of(&self.address) || advertised.is_empty() {
             true => &self.address,
             false => advertised,
@@ -43,7 +43,8 @@ impl Seed {
 
 /// A DNS name that lists all nodes of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Source {
     /// Each address of the name is a node, and all use the same port.
     Addresses { name: String, port: u16 },
     /// Each SRV record of the name is a node.
@@ -55,7 +56,7 @@ impl Source {
     ///
     /// # Errors
     /// The name does not exist, or no name server responds.
-    pub(crate) async fn look_up(&self) -> io::Result<Vec<Seed>> {
+    pub async fn look_up(&self) -> io::Result<Vec<Seed>> {
         let source = self.clone();
         let mut seeds = executor::unblock(move || source.resolve()).await?;
         seeds.sort();
@@ -119,7 +120,8 @@ impl fmt::Display for Source {
 
 /// The configured way to find the other nodes.
 #[derive(Clone, Debug)]
-pub(crate) enum Seeds {
+#[allow(missing_docs, reason = "the variants describe their fields")]
+pub enum Seeds {
     /// The addresses of some members of a running cluster; may be empty.
     Named(Vec<String>),
     /// A name that lists all nodes. If there is no cluster yet, `expected` nodes bootstrap it.
@@ -128,12 +130,12 @@ pub(crate) enum Seeds {
 
 impl Seeds {
     /// Whether no source is configured.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         matches!(self, Self::Named(addresses) if addresses.is_empty())
     }
 
     /// The addresses at which members may currently be.
-    pub(crate) async fn look_up(&self) -> Vec<Seed> {
+    pub async fn look_up(&self) -> Vec<Seed> {
         match self {
             Self::Named(addresses) => addresses.iter().map(|at| Seed::at(at)).collect(),
             Self::Discovered { source, .. } => source.look_up().await.unwrap_or_default(),

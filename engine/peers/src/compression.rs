@@ -7,7 +7,7 @@ const SKIPPED_BLOCKS_MAX: u32 = 16;
 
 /// Compresses the blocks of one connection independently of each other.
 #[derive(Default)]
-pub(crate) struct Compressor {
+pub struct Compressor {
     output: Vec<u8>,
     /// The number of blocks to skip after the next failed attempt, and the number left to skip now.
     pause: u32,
@@ -17,7 +17,7 @@ pub(crate) struct Compressor {
 impl Compressor {
     /// Returns `input` as an LZ4 block if that saves at least an eighth. Incompressible data is
     /// only sampled.
-    pub(crate) fn compress(&mut self, input: &[u8]) -> Option<&[u8]> {
+    pub fn compress(&mut self, input: &[u8]) -> Option<&[u8]> {
         if self.skip > 0 {
             self.skip -= 1;
             return None;

@@ -21,7 +21,7 @@ const SLOW_BYTES_PER_SECOND: u64 = 50_000_000;
 
 /// The kernel's view of the sending side of a TCP connection.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct SocketState {
+pub struct SocketState {
     unsent_bytes: usize,
     /// Including the unsent bytes.
     unacknowledged_bytes: usize,
@@ -34,7 +34,7 @@ pub(crate) struct SocketState {
 
 impl SocketState {
     /// Fields that the kernel does not report are zero, which disables pacing and compression.
-    pub(crate) fn of(socket: BorrowedFd<'_>) -> io::Result<Self> {
+    pub fn of(socket: BorrowedFd<'_>) -> io::Result<Self> {
         // SAFETY: the structure consists of integers.
         let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
         let mut bytes = size_of_val(&info) as libc::socklen_t;
@@ -61,7 +61,7 @@ impl SocketState {
     }
 
     /// Whether compression saves time on this connection.
-    pub(crate) fn is_slow(&self) -> bool {
+    pub fn is_slow(&self) -> bool {
         (1..SLOW_BYTES_PER_SECOND).contains(&self.bytes_per_second)
     }
 }

@@ -17,21 +17,17 @@ use ringlite_log::{Claim, Identity};
 
 /// Which members of this node's cluster are recognised by another cluster.
 #[derive(Default)]
-pub(crate) struct Recognition {
+pub struct Recognition {
     /// The other cluster's claim to this node, if this node is recognised.
-    pub(crate) own: Option<Claim>,
-    pub(crate) others: BTreeSet<NodeId>,
+    pub own: Option<Claim>,
+    /// The other members that are recognised.
+    pub others: BTreeSet<NodeId>,
 }
 
 /// The claim of the cluster that sent `request`, if this node, whose own cluster has `members`
 /// members, must yield to it. The node rejoins as its former self automatically only if that
 /// cluster has known a node in the same directory of the same machine.
-pub(crate) fn claim(
-    identity: &Identity,
-    members: usize,
-    request: &Hello,
-    now: u64,
-) -> Option<Claim> {
+pub fn claim(identity: &Identity, members: usize, request: &Hello, now: u64) -> Option<Claim> {
     let own = OwnCluster {
         cluster: identity.cluster.unwrap_or(0),
         begun: identity.begun,
@@ -41,7 +37,7 @@ pub(crate) fn claim(
 }
 
 /// The caller's claim, if it recognises this node.
-pub(crate) fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Claim> {
+pub fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Claim> {
     let is_recognised = is_young(identity.created, now)
         && caller(request).claims_from(identity.cluster.unwrap_or(0))
         && request.home == identity.home;
@@ -66,7 +62,7 @@ fn claim_in(request: &Hello, identity: &Identity) -> Claim {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peers::hello;
+    use crate::hello;
 
     const BEGUN: u64 = 1_000_000;
 

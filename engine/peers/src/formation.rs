@@ -29,7 +29,8 @@ const LOG_EVERY_ROUNDS: u32 = 100;
 
 /// Why a node cannot take part in the bootstrap.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FormationError {
+#[allow(missing_docs, reason = "the messages describe the fields")]
+pub enum FormationError {
     /// The other members know this node with a different directory.
     #[error(
         "this data directory is empty, but {peer} reports that the cluster has started before with \
@@ -43,7 +44,7 @@ pub(crate) enum FormationError {
 }
 
 /// Queries all members until the cluster has formed, and returns the completed identity.
-pub(crate) async fn form(
+pub async fn form(
     identity: &RefCell<Identity>,
     tls: Option<&Arc<Tls>>,
 ) -> Result<Identity, FormationError> {
@@ -120,7 +121,7 @@ fn incarnation_from(
 }
 
 /// The response of a node whose shard has not started yet.
-pub(crate) fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
+pub fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
     let is_member = |member: &KnownMember| member.id == request.sender.0;
     let response = hello(identity, request.sender, request.purpose);
     let verdict = if !request.has_common_version(&response) {
@@ -151,7 +152,7 @@ pub(crate) fn respond_while_forming(identity: &Identity, request: &Hello) -> Hel
 }
 
 /// Derives the cluster's id from its members' incarnations. Every node computes the same id.
-pub(crate) fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
+pub fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
     let mut hash = Xxh3::new();
     for (node, incarnation) in incarnations {
         hash.update(&node.to_le_bytes());
@@ -162,4 +163,4 @@ pub(crate) fn cluster_id(incarnations: &BTreeMap<u64, u64>) -> u128 {
 }
 
 /// An identity that is used to respond to hellos while it may still change.
-pub(crate) type SharedIdentity = Rc<RefCell<Identity>>;
+pub type SharedIdentity = Rc<RefCell<Identity>>;

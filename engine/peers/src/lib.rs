@@ -4,22 +4,30 @@
 //! other node of this cluster while it is connected: a lagging node may be contacted by a leader
 //! that it does not know yet, and a removed node queries its status. Raft, not the handshake,
 //! decides who is a member.
+//!
+//! Start with [`Peers`] and [`link`]. A node without a cluster uses [`formation`], [`discovery`] or
+//! [`joining`]. Applications use the `ringlite` crate. This one has no stable API.
 
-pub(crate) mod compression;
-pub(crate) mod discovery;
-pub(crate) mod duplicate_cluster;
-pub(crate) mod formation;
+#[macro_use(mutation)]
+extern crate ringlite_raft;
+#[macro_use]
+extern crate ringlite_runtime;
+
+pub mod compression;
+pub mod discovery;
+pub mod duplicate_cluster;
+pub mod formation;
 mod fragment;
-pub(crate) mod frame;
-pub(crate) mod handshake;
-pub(crate) mod inbox;
-pub(crate) mod joining;
-pub(crate) mod link;
+pub mod frame;
+pub mod handshake;
+pub mod inbox;
+pub mod joining;
+pub mod link;
 mod outbox;
-pub(crate) mod pacer;
+pub mod pacer;
 mod priority;
-mod recovered;
-pub(crate) mod seeds;
+pub mod recovered;
+pub mod seeds;
 mod speed;
 mod srv;
 
@@ -71,7 +79,7 @@ impl Peer {
 }
 
 /// A connection that a peer has opened.
-pub(crate) struct Incoming {
+pub struct Incoming {
     /// The address that the peer advertises, if it is valid.
     address: Option<String>,
     /// Raised when the peer opens a newer connection, so that this one must end.
@@ -81,13 +89,13 @@ pub(crate) struct Incoming {
 
 impl Incoming {
     /// Waits until the peer has opened a newer connection.
-    pub(crate) async fn superseded(&self) {
+    pub async fn superseded(&self) {
         self.superseded.wait().await;
     }
 }
 
 /// The other nodes of a shard's cluster.
-pub(crate) struct Peers {
+pub struct Peers {
     identity: Identity,
     /// The shard's number, which is the same on all nodes.
     shard: u32,
@@ -111,12 +119,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// Starts with the members in `identity`. The caller must run their links.
-    pub(crate) fn new(
-        identity: Identity,
-        address: String,
-        shard: u32,
-        tls: Option<Arc<Tls>>,
-    ) -> Self {
+    pub fn new(identity: Identity, address: String, shard: u32, tls: Option<Arc<Tls>>) -> Self {
         let members = identity.members.clone();
         let peers = Self {
             peers: RefCell::default(),
@@ -138,7 +141,7 @@ impl Peers {
     }
 
     /// The shard to which the links belong.
-    pub(crate) fn place(&self) -> ShardPlace {
+    pub fn place(&self) -> ShardPlace {
         ShardPlace {
             number: self.shard,
             count: self.identity.shards,
@@ -146,24 +149,24 @@ impl Peers {
     }
 
     /// The TLS configuration for connections between nodes.
-    pub(crate) fn tls(&self) -> Option<&Arc<Tls>> {
+    pub fn tls(&self) -> Option<&Arc<Tls>> {
         self.tls.as_ref()
     }
 
     /// This node's identity.
-    pub(crate) fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
     /// All links. Each must be run once.
-    pub(crate) fn links(&self) -> Vec<Rc<PeerLink>> {
+    pub fn links(&self) -> Vec<Rc<PeerLink>> {
         let peers = self.peers.borrow();
         peers.values().map(|peer| Rc::clone(&peer.link)).collect()
     }
 
     /// Sets the members. Returns the new links, which the caller must run. The link to a former
     /// member ends when its incoming connection does.
-    pub(crate) fn set(&self, members: &[KnownMember]) -> Vec<Rc<PeerLink>> {
+    pub fn set(&self, members: &[KnownMember]) -> Vec<Rc<PeerLink>> {
         for peer in self.peers.borrow_mut().values_mut() {
             peer.is_member = false;
         }
@@ -186,14 +189,15 @@ impl Peers {
     }
 
     /// Loads the hints about the members that an earlier run has saved.
-    pub(crate) fn with_hints(self, directory: &DataDirectory) -> Self {
+    pub fn with_hints(self, directory: &DataDirectory) -> Self {
         self.homes.replace(directory.load_hint(Hint::PeerHomes));
         let recovered = directory.load_hint(Hint::RecoveredMembers);
         self.recovered.restore(recovered);
         self
     }
 
-    pub(crate) fn recovered(&self) -> &RecoveredMembers {
+    /// The members that have become clusters of their own.
+    pub fn recovered(&self) -> &RecoveredMembers {
         &self.recovered
     }
 
@@ -206,7 +210,8 @@ impl Peers {
         }
     }
 
-    pub(crate) fn take_capture_reports(&self) -> Vec<(NodeId, bool)> {
+    /// Takes the new reports of whether each peer has change capture.
+    pub fn take_capture_reports(&self) -> Vec<(NodeId, bool)> {
         self.capture_reports.take()
     }
 
@@ -222,20 +227,20 @@ impl Peers {
     }
 
     /// Waits for a change of the homes, and returns all of them.
-    pub(crate) async fn changed_homes(&self) -> BTreeMap<u64, u32> {
+    pub async fn changed_homes(&self) -> BTreeMap<u64, u32> {
         self.homes_changed.wait().await;
         self.homes.borrow().clone()
     }
 
     /// Which members another cluster has recognised.
-    pub(crate) fn recognition(&self) -> RefMut<'_, Recognition> {
+    pub fn recognition(&self) -> RefMut<'_, Recognition> {
         self.recognition.borrow_mut()
     }
 
     /// The claim to this node, while it counts as recognised. It no longer does once one of the
     /// members from this node's first start has left, since the cluster may then be older than its
     /// directories.
-    pub(crate) fn recognised_by(&self) -> Option<Claim> {
+    pub fn recognised_by(&self) -> Option<Claim> {
         let peers = self.peers.borrow();
         let stays = |first: &KnownMember| {
             let peer = peers.get(&NodeId(first.id));
@@ -246,7 +251,7 @@ impl Peers {
     }
 
     /// The other members that are not known to be recognised.
-    pub(crate) fn unrecognised(&self) -> Vec<NodeAddress> {
+    pub fn unrecognised(&self) -> Vec<NodeAddress> {
         let (peers, recognition) = (self.peers.borrow(), self.recognition.borrow());
         let members = peers
             .values()
@@ -258,7 +263,7 @@ impl Peers {
 
     /// From now on, rejects nodes that do not understand `level`. Such a node stays connected if it
     /// already is, but accepts no more entries. Returns whether the level has risen.
-    pub(crate) fn set_format_level(&self, level: FormatLevel) -> bool {
+    pub fn set_format_level(&self, level: FormatLevel) -> bool {
         self.format_level.replace(level) < level
     }
 
@@ -289,7 +294,7 @@ impl Peers {
 
     /// A node's address: for this node the one that it advertises, if any, and for another the one
     /// that its link uses.
-    pub(crate) fn address_of(&self, id: NodeId) -> Option<NodeAddress> {
+    pub fn address_of(&self, id: NodeId) -> Option<NodeAddress> {
         if id.0 == self.identity.node {
             let address = self.address.clone();
             return (!address.is_empty()).then_some(NodeAddress { id, address });
@@ -300,21 +305,21 @@ impl Peers {
 
     /// Queues a message for the next flush. A message for an unknown node is dropped, which Raft
     /// tolerates.
-    pub(crate) fn send(&self, to: NodeId, message: &Message) {
+    pub fn send(&self, to: NodeId, message: &Message) {
         if let Some(peer) = self.peers.borrow().get(&to) {
             peer.link.send(message);
         }
     }
 
     /// Sends the messages that are queued for a peer.
-    pub(crate) fn flush(&self, to: NodeId) {
+    pub fn flush(&self, to: NodeId) {
         if let Some(peer) = self.peers.borrow().get(&to) {
             peer.link.flush();
         }
     }
 
     /// Sends the messages that are queued for all peers.
-    pub(crate) fn flush_all(&self) {
+    pub fn flush_all(&self) {
         for peer in self.peers.borrow().values() {
             peer.link.flush();
         }
@@ -322,7 +327,7 @@ impl Peers {
 
     /// Inspects a message before Raft gets it. After a rejection, a leader resends the log, which
     /// the appends that are still queued would only delay.
-    pub(crate) fn received(&self, from: NodeId, message: &Message) {
+    pub fn received(&self, from: NodeId, message: &Message) {
         if let Message::AppendReply { result, .. } = message
             && !matches!(result, AppendResult::Accepted { .. })
         {
@@ -331,14 +336,14 @@ impl Peers {
     }
 
     /// Drops the appends that are queued for a peer.
-    pub(crate) fn discard_appends(&self, to: NodeId) {
+    pub fn discard_appends(&self, to: NodeId) {
         if let Some(peer) = self.peers.borrow().get(&to) {
             peer.link.discard_appends();
         }
     }
 
     /// Keeps the priorities of the links up to date.
-    pub(crate) fn rank(&self, replica: &Replica, now: Instant) {
+    pub fn rank(&self, replica: &Replica, now: Instant) {
         if let Some(priority) = self.ranking.borrow_mut().update(replica, now) {
             for (id, peer) in self.peers.borrow().iter() {
                 peer.link.set_priority(priority(*id));
@@ -354,13 +359,13 @@ impl Peers {
     }
 
     /// While a peer has a backlog of appends for this node: when it queued those that arrived last.
-    pub(crate) fn backlog_since(&self, from: NodeId) -> Option<Instant> {
+    pub fn backlog_since(&self, from: NodeId) -> Option<Instant> {
         let incoming = self.incoming.borrow();
         incoming.get(&from)?.measured.backlog_since.get()
     }
 
     /// Estimates how long `bytes` take on the incoming link from a peer; zero while unknown.
-    pub(crate) fn transfer_time(&self, from: NodeId, bytes: usize) -> Duration {
+    pub fn transfer_time(&self, from: NodeId, bytes: usize) -> Duration {
         let incoming = self.incoming.borrow();
         let link = incoming.get(&from);
         link.map_or(Duration::ZERO, |link| {
@@ -369,7 +374,7 @@ impl Peers {
     }
 
     /// This node's hello for `target`.
-    pub(crate) fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
+    pub fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
         let peers = self.peers.borrow();
         let target_incarnation = peers.get(&target).map_or(0, |peer| peer.incarnation);
         let home = self.homes.borrow().get(&target_incarnation).copied();
@@ -387,7 +392,7 @@ impl Peers {
     ///
     /// # Errors
     /// The node is unreachable, or rejects this node.
-    pub(crate) async fn dial(&self, to: &NodeAddress, purpose: Purpose) -> Result<Stream> {
+    pub async fn dial(&self, to: &NodeAddress, purpose: Purpose) -> Result<Stream> {
         let request = self.hello(to.id, purpose);
         let (stream, response) = link::dial(to, &request, self.tls.as_ref()).await?;
         match response.verdict {
@@ -401,7 +406,7 @@ impl Peers {
 
     /// Asks the node at an address to identify itself. If it is a member that was known at another
     /// address, returns the new link to it.
-    pub(crate) async fn probe(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
+    pub async fn probe(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
         // Any node rejects the target 0, but identifies itself in its response.
         let request = self.hello(NodeId(0), Purpose::Link);
         let (_, response) = link::dial_at(seed, &request, self.tls.as_ref())
@@ -416,7 +421,7 @@ impl Peers {
     }
 
     /// Responds to a hello.
-    pub(crate) fn respond(&self, request: &Hello) -> Hello {
+    pub fn respond(&self, request: &Hello) -> Hello {
         let response = self.hello(request.sender, request.purpose);
         let verdict = self.decide(request, &response);
         Hello {
@@ -463,7 +468,7 @@ impl Peers {
 
     /// Registers the newest connection of an accepted peer. Also returns the link to the peer, if
     /// that is new.
-    pub(crate) fn accept(&self, request: &Hello) -> (Rc<Incoming>, Option<Rc<PeerLink>>) {
+    pub fn accept(&self, request: &Hello) -> (Rc<Incoming>, Option<Rc<PeerLink>>) {
         // A misconfigured node may advertise an invalid address, which must not replace the
         // existing link.
         let address = check_address(&request.address).is_ok();
@@ -497,7 +502,7 @@ impl Peers {
     /// Records that a connection has ended. Returns whether it was the peer's newest one, in which
     /// case the peer is lost. The end of an older one may be detected late, and implies nothing
     /// about the peer.
-    pub(crate) fn ended(&self, from: NodeId, incoming: &Rc<Incoming>) -> bool {
+    pub fn ended(&self, from: NodeId, incoming: &Rc<Incoming>) -> bool {
         let mut all = self.incoming.borrow_mut();
         let newest = all.get(&from);
         let is_newest = newest.is_some_and(|newest| Rc::ptr_eq(newest, incoming));

@@ -27,16 +27,17 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// The address and the proposal that a node reports to others during discovery.
 #[derive(Default)]
-pub(crate) struct Seeking(RefCell<Option<(String, Option<Proposal>)>>);
+pub struct Seeking(RefCell<Option<(String, Option<Proposal>)>>);
 
 impl Seeking {
-    pub(crate) fn is_active(&self) -> bool {
+    /// Whether the node is discovering its cluster.
+    pub fn is_active(&self) -> bool {
         self.0.borrow().is_some()
     }
 
     /// Adds them to the response of a node that has no cluster. Such a node has no members to name
     /// as a target, so the target fields carry the proposal.
-    pub(crate) fn complete(&self, response: Hello) -> Hello {
+    pub fn complete(&self, response: Hello) -> Hello {
         match &*self.0.borrow() {
             Some((address, proposal)) if response.cluster == 0 => Hello {
                 address: address.clone(),
@@ -73,11 +74,15 @@ fn interpret(hello: &Hello) -> Answer {
 }
 
 /// The settings with which a node discovers its cluster.
-pub(crate) struct Discovery<'a> {
-    pub(crate) source: &'a Source,
-    pub(crate) expected: usize,
-    pub(crate) introduction: &'a Introduction,
-    pub(crate) tls: Option<&'a Arc<Tls>>,
+pub struct Discovery<'a> {
+    /// The name that lists all nodes.
+    pub source: &'a Source,
+    /// How many nodes bootstrap the cluster.
+    pub expected: usize,
+    /// This node's details.
+    pub introduction: &'a Introduction,
+    /// How to connect to other nodes.
+    pub tls: Option<&'a Arc<Tls>>,
 }
 
 /// The result of one lookup of the name, and of querying each address.
@@ -144,7 +149,7 @@ impl Discovery<'_> {
     ///
     /// # Errors
     /// A pledge cannot be saved.
-    pub(crate) async fn run(
+    pub async fn run(
         &self,
         directory: &mut DataDirectory,
         seeking: &Seeking,

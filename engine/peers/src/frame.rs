@@ -19,7 +19,7 @@
 //!                                  <-     Pages                     (or Refused)
 //! ```
 
-pub(crate) mod delta;
+pub mod delta;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use delta::{BlockHash, Delta};
@@ -39,7 +39,7 @@ const HEADER_BYTES: usize = 16;
 const BODY_BYTES_MAX: usize = 16 << 20;
 /// The largest chunk. Each is read, verified and written as a unit, and occupies the event loop for
 /// some tens of microseconds.
-pub(crate) const CHUNK_BYTES_MAX: usize = 128 << 10;
+pub const CHUNK_BYTES_MAX: usize = 128 << 10;
 /// The longest reason for a rejection.
 const REASON_BYTES_MAX: usize = 1 << 10;
 
@@ -429,7 +429,7 @@ fn take_delta(body: &mut Bytes) -> Option<Delta> {
 }
 
 /// Encodes a head. A member also stores these bytes with the staged files.
-pub(crate) fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
+pub fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
     let configuration = head.configuration.encode();
     out.put_u64_le(head.id.term.0);
     out.put_u64_le(head.id.serial);
@@ -452,7 +452,7 @@ pub(crate) fn put_head(out: &mut Vec<u8>, head: &SnapshotHead) {
 
 /// Decodes a head; `None` if it is invalid. A valid head can be installed: its names are valid and
 /// unique database names.
-pub(crate) fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
+pub fn take_head(body: &mut Bytes) -> Option<SnapshotHead> {
     let id = SnapshotId {
         term: Term(body.try_get_u64_le().ok()?),
         serial: body.try_get_u64_le().ok()?,

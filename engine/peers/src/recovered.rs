@@ -11,13 +11,14 @@ use ringlite_runtime::executor::Signal;
 
 /// The incarnations of recovered members. They are remembered while such a member is down.
 #[derive(Default)]
-pub(crate) struct RecoveredMembers {
+pub struct RecoveredMembers {
     incarnations: RefCell<BTreeSet<u64>>,
     changed: Signal,
 }
 
 impl RecoveredMembers {
-    pub(crate) fn incarnations(&self) -> BTreeSet<u64> {
+    /// The incarnations of the recovered members.
+    pub fn incarnations(&self) -> BTreeSet<u64> {
         self.incarnations.borrow().clone()
     }
 
@@ -51,7 +52,7 @@ impl RecoveredMembers {
     }
 
     /// Waits for a change. Only one task may wait.
-    pub(crate) async fn changed(&self) {
+    pub async fn changed(&self) {
         self.changed.wait().await;
     }
 }

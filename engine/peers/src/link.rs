@@ -64,7 +64,7 @@ impl Outage {
 }
 
 /// The sending end of the link to one peer.
-pub(crate) struct PeerLink {
+pub struct PeerLink {
     peer: NodeAddress,
     /// The shard whose messages the link carries.
     shard: u32,
@@ -94,32 +94,32 @@ impl PeerLink {
     }
 
     /// The node at the other end.
-    pub(crate) fn peer(&self) -> &NodeAddress {
+    pub fn peer(&self) -> &NodeAddress {
         &self.peer
     }
 
     /// Whether the first attempt to connect has ended.
-    pub(crate) fn has_dialled(&self) -> bool {
+    pub fn has_dialled(&self) -> bool {
         self.has_dialled.get()
     }
 
     /// Skips the delay before the next attempt to connect, because the peer has just connected to
     /// this node.
-    pub(crate) fn redial_now(&self) {
+    pub fn redial_now(&self) {
         if !self.connected.get() {
             self.peer_connected.raise();
         }
     }
 
     /// Closes the link permanently.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.connected.set(false);
         self.closed.raise();
     }
 
     /// Queues a message for the next flush. Without a connection it is dropped, which Raft
     /// tolerates.
-    pub(crate) fn send(&self, message: &Message) {
+    pub fn send(&self, message: &Message) {
         if self.connected.get() {
             self.outbox.borrow_mut().push(self.shard, message);
         }
@@ -141,14 +141,14 @@ impl PeerLink {
     }
 
     /// Wakes the task that writes the queued messages to the socket.
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         if !self.outbox.borrow().is_empty() {
             self.written.raise();
         }
     }
 
     /// Keeps the link up until it is closed.
-    pub(crate) async fn run(self: Rc<Self>, peers: Rc<Peers>) {
+    pub async fn run(self: Rc<Self>, peers: Rc<Peers>) {
         futures_lite::future::or(self.keep_connected(&peers), self.closed.wait()).await;
     }
 
@@ -296,7 +296,7 @@ impl PeerLink {
 }
 
 /// Connects to `peer`, sends a hello, and returns the response.
-pub(crate) async fn dial(
+pub async fn dial(
     peer: &NodeAddress,
     request: &Hello,
     tls: Option<&Arc<Tls>>,
@@ -327,7 +327,7 @@ pub(super) async fn dial_at(
 }
 
 /// Passes each message of `from` to `deliver`, until the connection ends or is superseded.
-pub(crate) async fn receive(
+pub async fn receive(
     mut stream: Stream,
     from: NodeId,
     incoming: &Incoming,
@@ -369,7 +369,7 @@ mod tests {
     use std::io::{Read as _, Write as _};
 
     use super::*;
-    use crate::peers::hello;
+    use crate::hello;
     use ringlite_log::Identity;
 
     /// Checks only the socket option: observing its effect needs a longer partition than a test

@@ -116,7 +116,7 @@ fn hex(bytes: &[u8]) -> String {
 /// If this fails, the format has changed and needs a new version.
 #[test]
 fn the_encoding_matches_the_golden_file() {
-    let golden = include_str!("../../../testdata/snapshot_frames.hex");
+    let golden = include_str!("../../testdata/snapshot_frames.hex");
     let golden: Vec<&str> = golden
         .lines()
         .filter(|line| !line.starts_with('#'))

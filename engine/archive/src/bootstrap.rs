@@ -91,6 +91,7 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
     let node = NodeSettings {
         data: directory.clone(),
         listen: None,
+        listener: None,
         http: None,
         members: Vec::new(),
         shards: settings.shards.or(Some(archive.manifests[0].shards)),

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::startup::{NodeError, NodeSettings};
 use ringlite_runtime::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
+use ringlite_runtime::transport::Transport;
 
 use super::options::Options;
 use super::secrets::{self, SecretError};
@@ -102,10 +103,18 @@ pub(super) fn own_name() -> Option<String> {
 
 /// Finds the leader through `addresses`.
 pub(super) fn connect(addresses: &[String], options: ClientOptions) -> Result<Client, ClientError> {
-    Client::dial(addresses, options, CLIENT_TLS.get().cloned())
+    Client::dial(
+        addresses,
+        options,
+        Transport::new(CLIENT_TLS.get().cloned(), None),
+    )
 }
 
 /// Connects to the node at `address`.
 pub(super) fn connect_to(address: &str, options: ClientOptions) -> Result<Client, ClientError> {
-    Client::dial_to(address, options, CLIENT_TLS.get().cloned())
+    Client::dial_to(
+        address,
+        options,
+        Transport::new(CLIENT_TLS.get().cloned(), None),
+    )
 }

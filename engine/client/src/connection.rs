@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Read, Write},
-    net::{SocketAddr, TcpStream, ToSocketAddrs},
     time::{Duration, Instant},
 };
 
@@ -13,8 +12,8 @@ use ringlite_protocol::{
     Dialect, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PROTOCOL_VERSION, Password,
     Principal, Request, Response, Trailer, WireError, is_text_with_nul, transaction_state_of,
 };
-use ringlite_runtime::deadline;
-use ringlite_runtime::tls::{BlockingStream, Tls, host_of};
+use ringlite_runtime::tls::{BlockingStream, Tls};
+use ringlite_runtime::transport::{Transport, set_timeout};
 
 /// The initial size of the receive buffer, which is enough for most responses.
 const RECEIVE_BYTES_MIN: usize = 16 << 10;
@@ -82,30 +81,15 @@ impl Connection {
     pub(super) fn dial(
         address: &str,
         timeout: Duration,
-        tls: Option<&Tls>,
+        transport: &Transport,
     ) -> Result<Self, ClientError> {
-        let error = |action, source| ClientError::Io {
-            address: address.to_owned(),
-            action,
-            source,
-        };
-        let resolved = address
-            .to_socket_addrs()
-            .map_err(|source| error("resolve", source))?;
-        let addresses: Vec<_> = resolved.collect();
-        let connect = |tls| {
-            let socket = connect_to_any(&addresses, timeout)?;
-            set_timeout(&socket, timeout)?;
-            socket.set_nodelay(true)?;
-            BlockingStream::new(socket, host_of(address), tls)
-        };
-        let stream = match connect(tls) {
-            // The node may run a version without TLS, or not be configured for it yet.
-            Err(_) if tls.is_some_and(Tls::allows_plain) => connect(None),
-            connected => connected,
-        };
+        let connected = transport.connect_blocking(address, timeout);
         let mut connection = Self {
-            stream: stream.map_err(|source| error("connect to", source))?,
+            stream: connected.map_err(|(action, source)| ClientError::Io {
+                address: address.to_owned(),
+                action,
+                source,
+            })?,
             address: address.to_owned(),
             is_new: true,
             outgoing: Vec::new(),
@@ -119,7 +103,7 @@ impl Connection {
             trailer: None,
             failure: None,
         };
-        if let Some(tls) = tls {
+        if let Some(tls) = transport.tls() {
             connection.authenticate(tls, timeout)?;
         }
         Ok(connection)
@@ -372,26 +356,6 @@ impl Connection {
 }
 
 /// Sets the timeout of reads and writes.
-fn set_timeout(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
-    // The system would take zero to mean no timeout.
-    let timeout = Some(timeout.max(Duration::from_millis(1)));
-    socket.set_read_timeout(timeout)?;
-    socket.set_write_timeout(timeout)
-}
-
-/// Tries the addresses of a name in order.
-fn connect_to_any(addresses: &[SocketAddr], time: Duration) -> io::Result<TcpStream> {
-    let mut rejected = io::Error::new(io::ErrorKind::NotFound, "the name resolves to no address");
-    for (address, time) in deadline::attempts(addresses, time) {
-        // A timeout of zero is invalid.
-        match TcpStream::connect_timeout(address, time.max(Duration::from_millis(1))) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => rejected = error,
-        }
-    }
-    Err(rejected)
-}
-
 /// Replaces the system's "resource temporarily unavailable" with a message about the timeout.
 fn name_timeout(error: io::Error) -> io::Error {
     match error.kind() {
@@ -399,36 +363,5 @@ fn name_timeout(error: io::Error) -> io::Error {
             io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a response")
         }
         _ => error,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rustix::net::{AddressFamily, SocketType};
-
-    use super::*;
-
-    /// The first address never responds, because its accept queue is full.
-    #[test]
-    fn a_silent_address_leaves_time_for_the_next_one() {
-        let silent = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
-        rustix::net::bind(&silent, &SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        rustix::net::listen(&silent, 0).unwrap();
-        let silent_address = rustix::net::getsockname(&silent).unwrap();
-        let silent_address = SocketAddr::try_from(silent_address).unwrap();
-        let mut queued = Vec::new();
-        let short = Duration::from_millis(200);
-        while let Ok(stream) = TcpStream::connect_timeout(&silent_address, short) {
-            queued.push(stream);
-        }
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let (begun, time) = (Instant::now(), 10 * short);
-        let reached = connect_to_any(&[silent_address, address], time).unwrap();
-        assert_eq!(reached.peer_addr().unwrap(), address);
-        assert!(
-            begun.elapsed() < time,
-            "the silent address used all the time"
-        );
     }
 }

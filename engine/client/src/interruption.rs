@@ -112,7 +112,7 @@ impl Client {
         slice: Duration,
         poll: impl Fn() + Send + 'static,
     ) -> Result<(), ClientError> {
-        let tls = self.tls.clone();
+        let transport = self.transport.clone();
         let Some(connection) = &mut self.connection else {
             return Ok(());
         };
@@ -124,7 +124,7 @@ impl Client {
                 return false;
             }
             silence = Duration::ZERO;
-            let probe = Client::dial_to(&address, probe_options.clone(), tls.clone());
+            let probe = Client::dial_to(&address, probe_options.clone(), transport.clone());
             probe.and_then(|mut client| client.leader()).is_err()
         };
         connection.start_watch(Duration::MAX, slice, Box::new(is_lost))
@@ -142,14 +142,14 @@ impl Client {
     /// Extends the timeout for as long as the server's status reports a long-running transaction in
     /// this database. The request is then either that transaction or blocked by it.
     pub(super) fn wait_for_long_work(&mut self, database: &str) {
-        let (options, tls) = (self.probe_options(), self.tls.clone());
+        let (options, transport) = (self.probe_options(), self.transport.clone());
         let is_extensible = self.options.request_timeout >= EXTENSIBLE_TIMEOUT_MIN;
         let Some(connection) = self.connection.as_mut().filter(|_| is_extensible) else {
             return;
         };
         let (address, database) = (connection.address().to_owned(), database.to_owned());
         connection.set_busy_check(Box::new(move || {
-            let probe = Client::dial_to(&address, options.clone(), tls.clone());
+            let probe = Client::dial_to(&address, options.clone(), transport.clone());
             probe
                 .and_then(|mut client| client.node_status())
                 .is_ok_and(|status| {

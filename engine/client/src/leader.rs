@@ -18,7 +18,7 @@ use super::{
     success,
 };
 use ringlite_protocol::{Request, Response};
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 /// The pause after the first round without a leader. It grows by only a quarter each round, so that
 /// a new leader is found soon, however long its election took.
@@ -29,7 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The settings for connecting to nodes.
-type DialSettings<'a> = (&'a ClientOptions, Option<&'a Tls>);
+type DialSettings<'a> = (&'a ClientOptions, &'a Transport);
 
 /// Tries `addresses` in order, repeatedly, until the deadline. `request` is LEADER or LEADER_OF.
 pub(super) fn find(
@@ -150,9 +150,9 @@ fn query_leader(
     deadline: Instant,
 ) -> Result<LeaderResponse, ClientError> {
     let left = deadline.saturating_duration_since(Instant::now());
-    let (options, tls) = settings;
+    let (options, transport) = settings;
     let timeout = options.connect_timeout.min(left);
-    let mut connection = Connection::dial(address, timeout, tls)?;
+    let mut connection = Connection::dial(address, timeout, transport)?;
     connection.send(|out| request.encode(out))?;
     let leader = match connection.receive_admitted()? {
         Response::Server { address, .. } => address,

@@ -22,7 +22,7 @@ mod reads;
 mod source_file;
 mod typed_error;
 
-use std::{ops::ControlFlow, sync::Arc, time::Instant};
+use std::{ops::ControlFlow, time::Instant};
 
 use connection::Connection;
 pub use error::{ClientError, TriedAddress};
@@ -42,6 +42,7 @@ use ringlite_protocol::{
 };
 use ringlite_runtime::deadline;
 use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_runtime::transport::Transport;
 
 /// The id of a connection's only database.
 const DATABASE_ID: u32 = 0;
@@ -111,7 +112,7 @@ pub struct Client {
     leader_only: bool,
     database: Option<String>,
     options: ClientOptions,
-    tls: Option<Arc<Tls>>,
+    transport: Transport,
     /// The transaction state in the last response, if the server reports it.
     transaction: Option<TransactionState>,
     last_failure: Option<TypedFailure>,
@@ -128,7 +129,7 @@ impl Client {
     /// [`ClientError::NoLeader`], with the outcome for each address, after
     /// [`ClientOptions::find_leader_timeout`].
     pub fn connect(addresses: &[String], options: ClientOptions) -> Result<Self, ClientError> {
-        Self::dial(addresses, options, None)
+        Self::dial(addresses, options, Transport::default())
     }
 
     /// Like [`Client::connect`], with TLS.
@@ -143,18 +144,18 @@ impl Client {
         Self::dial(
             addresses,
             options,
-            Some(Tls::read(files, TlsPolicy::default())?),
+            Transport::new(Some(Tls::read(files, TlsPolicy::default())?), None),
         )
     }
 
-    /// Like [`Client::connect`], with TLS settings that are already loaded.
+    /// Like [`Client::connect`], with any transport.
     #[doc(hidden)]
     pub fn dial(
         addresses: &[String],
         options: ClientOptions,
-        tls: Option<Arc<Tls>>,
+        transport: Transport,
     ) -> Result<Self, ClientError> {
-        Self::new(addresses.to_vec(), true, options, tls)
+        Self::new(addresses.to_vec(), true, options, transport)
     }
 
     /// Connects to the node at `address`, which need not be the leader.
@@ -162,16 +163,16 @@ impl Client {
     pub fn dial_to(
         address: &str,
         options: ClientOptions,
-        tls: Option<Arc<Tls>>,
+        transport: Transport,
     ) -> Result<Self, ClientError> {
-        Self::new(vec![address.to_owned()], false, options, tls)
+        Self::new(vec![address.to_owned()], false, options, transport)
     }
 
     fn new(
         addresses: Vec<String>,
         leader_only: bool,
         options: ClientOptions,
-        tls: Option<Arc<Tls>>,
+        transport: Transport,
     ) -> Result<Self, ClientError> {
         let mut client = Self {
             connection: None,
@@ -180,7 +181,7 @@ impl Client {
             leader_only,
             database: None,
             options,
-            tls,
+            transport,
             transaction: None,
             last_failure: None,
             pooled: None,
@@ -203,7 +204,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Io`] if the node is unreachable.
     pub fn connect_to_with(address: &str, options: ClientOptions) -> Result<Self, ClientError> {
-        Self::dial_to(address, options, None)
+        Self::dial_to(address, options, Transport::default())
     }
 
     /// Like [`Client::connect_to_with`], with TLS.
@@ -218,7 +219,7 @@ impl Client {
         Self::dial_to(
             address,
             options,
-            Some(Tls::read(files, TlsPolicy::default())?),
+            Transport::new(Some(Tls::read(files, TlsPolicy::default())?), None),
         )
     }
 
@@ -234,12 +235,12 @@ impl Client {
         self.connection = None;
         let connection = if self.leader_only {
             let deadline = deadline::after(self.options.find_leader_timeout);
-            let settings = (&self.options, self.tls.as_deref());
+            let settings = (&self.options, &self.transport);
             leader::find(&self.addresses, &Request::Leader, settings, deadline)?
         } else {
             let timeout = self.options.connect_timeout;
             let address = self.addresses.first().map_or("", String::as_str);
-            let connection = Connection::dial(address, timeout, self.tls.as_deref())?;
+            let connection = Connection::dial(address, timeout, &self.transport)?;
             connection.set_timeout(self.options.request_timeout)?;
             connection
         };
@@ -638,7 +639,7 @@ impl Client {
             Err(error) if error.ends_session() => {}
             _ => return false,
         }
-        let settings = (&self.options, self.tls.as_deref());
+        let settings = (&self.options, &self.transport);
         match leader::find(&self.addresses, &request, settings, deadline) {
             Ok(connection) => {
                 self.use_connection(connection);

@@ -38,7 +38,7 @@ struct NodeView {
 }
 
 fn node(http: &Http, member: &MemberStatus) -> NodeView {
-    let scheme = http.node.tls.as_ref().map_or("http", |_| "https");
+    let scheme = http.node.transport.tls().map_or("http", |_| "https");
     NodeView {
         id: member.id.to_string(),
         api_addr: format!("{scheme}://{}", member.address),
@@ -119,7 +119,7 @@ pub(super) async fn status(http: &Http, account: Account, parameters: &Parameter
         "backup": http.node.shards.backup(account),
         "build": {"version": env!("CARGO_PKG_VERSION")},
         "extensions": {"names": extensions},
-        "http": {"tls": http.node.tls.is_some()},
+        "http": {"tls": http.node.transport.tls().is_some()},
         "node": {"id": status.as_ref().map(|status| status.id.to_string())},
         "store": store(http, status.as_ref()),
         "warnings": http.node.shards.warnings(),

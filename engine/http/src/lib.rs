@@ -173,7 +173,7 @@ impl Http {
             address: HeaderValue::from_str(&node.address).ok(),
             router: Arc::clone(router),
             batches: BatchRunner::new(Arc::clone(router), admission, shard.cloned()),
-            pool: ConnectionPool::new(node.tls.clone()),
+            pool: ConnectionPool::new(node.transport.clone()),
             logins: Logins::sharing(Arc::clone(users), Arc::clone(&shared.passwords)),
             shutdown: Shutdown::default(),
             budget: TimeBudget::start(),

@@ -333,7 +333,7 @@ async fn put_security(metrics: &mut Metrics, http: &Http) {
     let help = "When the certificate of the node expires, in seconds since 1970.";
     let name = "ringlite_certificate_expiry_timestamp_seconds";
     let expires = metrics.begin(name, Kind::Gauge, help);
-    if let Some(tls) = http.node.tls.clone() {
+    if let Some(tls) = http.node.transport.tls().cloned() {
         let ends = executor::unblock(move || tls.ends()).await;
         let ends = ends.and_then(|ends| ends.duration_since(UNIX_EPOCH).ok());
         expires.put(&[], ends.unwrap_or_default().as_secs() as f64);

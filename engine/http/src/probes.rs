@@ -38,7 +38,7 @@ pub(super) async fn request_at<T: Send + 'static>(
         .take(timeout)
         .await
         .map_err(|error| error.to_string())?;
-    let (address, tls) = (address.to_owned(), http.node.tls.clone());
+    let (address, transport) = (address.to_owned(), http.node.transport.clone());
     let request = executor::unblock(move || {
         let _slot = slot;
         let options = ClientOptions {
@@ -46,7 +46,8 @@ pub(super) async fn request_at<T: Send + 'static>(
             request_timeout: PROBE_TIME_MAX,
             ..ClientOptions::default()
         };
-        match Client::dial_to(&address, options, tls).and_then(|mut node| request(&mut node)) {
+        match Client::dial_to(&address, options, transport).and_then(|mut node| request(&mut node))
+        {
             Err(ClientError::Failure { .. } | ClientError::Refused { .. }) => Ok(None),
             response => response.map(Some).map_err(|error| error.to_string()),
         }

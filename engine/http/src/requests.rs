@@ -162,7 +162,7 @@ pub(super) fn json_response(parameters: &Parameters, json: String) -> Response {
 
 /// Redirects a client that has set `redirect` to the leader.
 fn redirected(http: &Http, leader: &str, request: &Forwardable) -> Response {
-    let scheme = if http.node.tls.is_some() {
+    let scheme = if http.node.transport.tls().is_some() {
         "https"
     } else {
         "http"

@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::NodeId;
@@ -16,7 +15,7 @@ use super::{hello, link};
 use ringlite_client::ClientError;
 use ringlite_log::{DataDirectory, Identity, StorageError, StoredPledge};
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// While the name does not resolve, the pause doubles up to this.
@@ -82,7 +81,7 @@ pub struct Discovery<'a> {
     /// This node's details.
     pub introduction: &'a Introduction,
     /// How to connect to other nodes.
-    pub tls: Option<&'a Arc<Tls>>,
+    pub transport: &'a Transport,
 }
 
 /// The result of one lookup of the name, and of querying each address.
@@ -186,7 +185,8 @@ impl Discovery<'_> {
                 Decision::Wait(obstacle) => self.explain(&obstacle),
                 Decision::Join => {
                     let members = round.members();
-                    match joining::introduce(identity, self.introduction, &members, self.tls).await
+                    match joining::introduce(identity, self.introduction, &members, self.transport)
+                        .await
                     {
                         Err(error) if joining::is_retryable(&error) => {
                             format!("admission to the cluster: {error}")
@@ -221,9 +221,9 @@ impl Discovery<'_> {
             ..hello(identity, NodeId(0), Purpose::Formation)
         };
         let query = |seed: Seed| {
-            let (request, tls) = (request.clone(), self.tls.cloned());
+            let (request, transport) = (request.clone(), self.transport.clone());
             executor::spawn(async move {
-                let dialled = link::dial_at(&seed, &request, tls.as_ref()).await;
+                let dialled = link::dial_at(&seed, &request, &transport).await;
                 (seed, dialled.map(|(_, response)| response))
             })
         };

@@ -9,7 +9,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::NodeId;
@@ -21,7 +20,7 @@ use super::hello;
 use super::link::dial;
 use ringlite_log::{Identity, KnownMember};
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 const RETRY_AFTER: Duration = Duration::from_millis(30);
 /// How often the wait is logged, in rounds.
@@ -46,7 +45,7 @@ pub enum FormationError {
 /// Queries all members until the cluster has formed, and returns the completed identity.
 pub async fn form(
     identity: &RefCell<Identity>,
-    tls: Option<&Arc<Tls>>,
+    transport: &Transport,
 ) -> Result<Identity, FormationError> {
     let own = identity.borrow().clone();
     let members: Vec<NodeAddress> = own
@@ -70,7 +69,7 @@ pub async fn form(
                 address: own_address.clone(),
                 ..hello(&own, member.id, Purpose::Formation)
             };
-            let Ok((_, response)) = dial(member, &request, tls).await else {
+            let Ok((_, response)) = dial(member, &request, transport).await else {
                 continue;
             };
             if let Some(incarnation) = incarnation_from(&own, member, &response)? {

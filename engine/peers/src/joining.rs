@@ -4,7 +4,6 @@
 //! and chooses its role from then on. The request is idempotent: the leader identifies the node by
 //! the incarnation of its directory.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, NodeId};
@@ -14,7 +13,7 @@ use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_log::{Identity, KnownMember};
 use ringlite_protocol::{FailureCode, Request};
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// How long one search for the leader may take.
@@ -86,11 +85,11 @@ pub async fn join(
     identity: &Identity,
     introduction: &Introduction,
     seeds: &[String],
-    tls: Option<&Arc<Tls>>,
+    transport: &Transport,
 ) -> Result<Identity, ClientError> {
     let mut round = 0;
     loop {
-        match introduce(identity, introduction, seeds, tls).await {
+        match introduce(identity, introduction, seeds, transport).await {
             Ok(joined) => return Ok(joined),
             Err(error) if !is_retryable(&error) => return Err(error),
             Err(error) if round % LOG_EVERY_ROUNDS == 0 => {
@@ -108,18 +107,18 @@ pub async fn introduce(
     identity: &Identity,
     introduction: &Introduction,
     nodes: &[String],
-    tls: Option<&Arc<Tls>>,
+    transport: &Transport,
 ) -> Result<Identity, ClientError> {
     let request = introduction.request(identity);
     let is_read_replica = introduction.is_read_replica == Some(true);
-    let (nodes, tls) = (nodes.to_vec(), tls.cloned());
+    let (nodes, transport) = (nodes.to_vec(), transport.clone());
     let response = executor::unblock(move || {
         let options = ClientOptions {
             find_leader_timeout: FIND_LEADER_TIMEOUT,
             connect_timeout: FIND_LEADER_TIMEOUT,
             request_timeout: REQUEST_TIMEOUT,
         };
-        let mut leader = Client::dial(&nodes, options, tls)?;
+        let mut leader = Client::dial(&nodes, options, transport)?;
         if is_read_replica {
             check_read_replicas(&mut leader)?;
         }

@@ -35,7 +35,6 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Error, ErrorKind, Result};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use duplicate_cluster::Recognition;
@@ -45,12 +44,13 @@ use link::PeerLink;
 use priority::Ranking;
 use recovered::RecoveredMembers;
 use ringlite_raft::{AppendResult, FormatLevel, Message, NodeId};
-use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::check_address};
+use ringlite_replica::{NodeAddress, Replica, ShardPlace, member::AddressSyntax};
 use seeds::Seed;
 
 use ringlite_log::{Claim, DataDirectory, Hint, Identity, KnownMember};
 use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::{Stream, Tls};
+use ringlite_runtime::tls::Stream;
+use ringlite_runtime::transport::Transport;
 
 /// Another node.
 struct Peer {
@@ -101,7 +101,7 @@ pub struct Peers {
     shard: u32,
     /// This node's advertised address.
     address: String,
-    tls: Option<Arc<Tls>>,
+    transport: Transport,
     /// The format level that the shard's log has reached.
     format_level: Cell<FormatLevel>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
@@ -119,7 +119,7 @@ pub struct Peers {
 
 impl Peers {
     /// Starts with the members in `identity`. The caller must run their links.
-    pub fn new(identity: Identity, address: String, shard: u32, tls: Option<Arc<Tls>>) -> Self {
+    pub fn new(identity: Identity, address: String, shard: u32, transport: Transport) -> Self {
         let members = identity.members.clone();
         let peers = Self {
             peers: RefCell::default(),
@@ -133,7 +133,7 @@ impl Peers {
             identity,
             shard,
             address,
-            tls,
+            transport,
             format_level: Cell::default(),
         };
         peers.set(&members);
@@ -148,9 +148,9 @@ impl Peers {
         }
     }
 
-    /// The TLS configuration for connections between nodes.
-    pub fn tls(&self) -> Option<&Arc<Tls>> {
-        self.tls.as_ref()
+    /// How this node connects to others.
+    pub fn transport(&self) -> &Transport {
+        &self.transport
     }
 
     /// This node's identity.
@@ -394,7 +394,7 @@ impl Peers {
     /// The node is unreachable, or rejects this node.
     pub async fn dial(&self, to: &NodeAddress, purpose: Purpose) -> Result<Stream> {
         let request = self.hello(to.id, purpose);
-        let (stream, response) = link::dial(to, &request, self.tls.as_ref()).await?;
+        let (stream, response) = link::dial(to, &request, &self.transport).await?;
         match response.verdict {
             Verdict::Accepted => Ok(stream),
             _ => Err(Error::new(
@@ -409,9 +409,7 @@ impl Peers {
     pub async fn probe(&self, seed: &Seed) -> Option<Rc<PeerLink>> {
         // Any node rejects the target 0, but identifies itself in its response.
         let request = self.hello(NodeId(0), Purpose::Link);
-        let (_, response) = link::dial_at(seed, &request, self.tls.as_ref())
-            .await
-            .ok()?;
+        let (_, response) = link::dial_at(seed, &request, &self.transport).await.ok()?;
         let mut peers = self.peers.borrow_mut();
         let peer = peers.get_mut(&response.sender)?;
         let is_member = Some(response.cluster) == self.identity.cluster
@@ -471,7 +469,9 @@ impl Peers {
     pub fn accept(&self, request: &Hello) -> (Rc<Incoming>, Option<Rc<PeerLink>>) {
         // A misconfigured node may advertise an invalid address, which must not replace the
         // existing link.
-        let address = check_address(&request.address).is_ok();
+        let address = AddressSyntax::of(self.transport.has_dialer())
+            .check(&request.address)
+            .is_ok();
         let address = address.then(|| request.address.clone());
         executor::address::forget(&request.address);
         let incoming = Rc::new(Incoming {
@@ -565,12 +565,22 @@ mod tests {
     }
 
     fn peers() -> Peers {
-        Peers::new(identity(1, &three()), "host:1".into(), 0, None)
+        Peers::new(
+            identity(1, &three()),
+            "host:1".into(),
+            0,
+            Transport::default(),
+        )
     }
 
     fn request(id: u64) -> Hello {
-        Peers::new(identity(id, &three()), format!("host:{id}"), 0, None)
-            .hello(NodeId(1), Purpose::Link)
+        Peers::new(
+            identity(id, &three()),
+            format!("host:{id}"),
+            0,
+            Transport::default(),
+        )
+        .hello(NodeId(1), Purpose::Link)
     }
 
     fn verdict(peers: &Peers, request: &Hello) -> Verdict {
@@ -631,7 +641,7 @@ mod tests {
         let peers = peers();
         let mut older = identity(2, &three());
         older.format_level_max = FormatLevel(0);
-        let older = Peers::new(older, "host:2".into(), 0, None);
+        let older = Peers::new(older, "host:2".into(), 0, Transport::default());
         let request_of = |peers: &Peers, target| peers.hello(NodeId(target), Purpose::Link);
         assert_eq!(verdict(&peers, &request_of(&older, 1)), Verdict::Accepted);
         assert_eq!(verdict(&older, &request_of(&peers, 2)), Verdict::Accepted);

@@ -7,7 +7,6 @@
 use std::cell::{Cell, RefCell};
 use std::os::fd::AsFd as _;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::AsyncReadExt as _;
@@ -23,10 +22,14 @@ use super::priority::Priority;
 use super::seeds::Seed;
 use super::{Incoming, Peers};
 use ringlite_runtime::executor::{self, Signal};
-use ringlite_runtime::tls::{self, Stream, Tls};
+use ringlite_runtime::tls::Stream;
+use ringlite_runtime::transport::Transport;
 
 /// The delay between two attempts to connect to a peer.
 const REDIAL_AFTER: Duration = Duration::from_millis(50);
+/// The delay doubles up to this with an application's dialer, for which an attempt may cost a TLS
+/// handshake.
+const DIALER_REDIAL_AFTER_MAX: Duration = Duration::from_secs(1);
 /// The timeout for a peer to accept a connection, and then to respond to a hello.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// A link ends if sent data stays unacknowledged for this long. The kernel would otherwise
@@ -155,9 +158,18 @@ impl PeerLink {
     async fn keep_connected(&self, peers: &Peers) {
         let mut last_rejection = None;
         let mut outage = Outage::begin();
+        let mut delay = REDIAL_AFTER;
         loop {
             let request = peers.hello(self.peer.id, Purpose::Link);
-            let dialled = dial(&self.peer, &request, peers.tls()).await;
+            let started = Instant::now();
+            let dialled = dial(&self.peer, &request, peers.transport()).await;
+            if peers.transport().has_dialer() {
+                // A dialer may serve one call at a time, as go-dqlite's does. An unreachable peer
+                // must leave time for the others.
+                delay = DIALER_REDIAL_AFTER_MAX
+                    .min(delay * 2)
+                    .max(started.elapsed());
+            }
             if let Ok((_, response)) = &dialled {
                 peers.recovered.observe_response(&request, response);
             }
@@ -181,7 +193,7 @@ impl PeerLink {
                     let ended = futures_lite::future::or(written, watched).await;
                     self.connected.set(false);
                     self.outbox.take();
-                    outage = Outage::begin();
+                    (outage, delay) = (Outage::begin(), REDIAL_AFTER);
                     debug!("the link to {} ended: {ended:?}", self.peer);
                 }
                 Ok((_, response)) if response.verdict == Verdict::NotFormed => {
@@ -196,8 +208,7 @@ impl PeerLink {
                 }
                 Err(error) => self.log_outage(&mut outage, &error),
             }
-            futures_lite::future::or(executor::sleep(REDIAL_AFTER), self.peer_connected.wait())
-                .await;
+            futures_lite::future::or(executor::sleep(delay), self.peer_connected.wait()).await;
         }
     }
 
@@ -299,22 +310,24 @@ impl PeerLink {
 pub async fn dial(
     peer: &NodeAddress,
     request: &Hello,
-    tls: Option<&Arc<Tls>>,
+    transport: &Transport,
 ) -> std::io::Result<(Stream, Hello)> {
-    dial_at(&Seed::at(&peer.address), request, tls).await
+    dial_at(&Seed::at(&peer.address), request, transport).await
 }
 
 /// As [`dial`], for an address whose node may be unknown.
 pub(super) async fn dial_at(
     seed: &Seed,
     request: &Hello,
-    tls: Option<&Arc<Tls>>,
+    transport: &Transport,
 ) -> std::io::Result<(Stream, Hello)> {
-    let mut stream = tls::connect_as(&seed.address, &seed.host, HANDSHAKE_TIMEOUT, tls).await?;
+    let mut stream = transport
+        .connect_as(&seed.address, &seed.host, HANDSHAKE_TIMEOUT)
+        .await?;
     // A snapshot's receiver may need longer for a sync, and acknowledge nothing during it.
     if request.purpose == Purpose::Link {
         let time = UNACKNOWLEDGED_TIME_MAX.as_millis() as u32;
-        sockopt::set_tcp_user_timeout(&stream, time)?;
+        executor::ignore_unless_tcp(sockopt::set_tcp_user_timeout(&stream, time))?;
     }
     stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT));
     stream.write_all(&request.encode()).await?;
@@ -390,7 +403,7 @@ mod tests {
             stream.write_all(&hello).unwrap();
         });
         let time = executor::run_for_test(async move {
-            let (stream, _) = dial(&peer, &request, None).await.unwrap();
+            let (stream, _) = dial(&peer, &request, &Transport::default()).await.unwrap();
             sockopt::tcp_user_timeout(&stream).unwrap()
         });
         assert_eq!(u128::from(time), UNACKNOWLEDGED_TIME_MAX.as_millis());

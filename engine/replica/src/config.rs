@@ -1,6 +1,7 @@
 //! The configuration of a replica: members, timeouts and limits.
 
 use crate::cluster_settings::ClusterSettings;
+use crate::member::AddressSyntax;
 use crate::member::NodeAddress;
 use crate::payload;
 use crate::shard_place::ShardPlace;
@@ -32,6 +33,8 @@ pub struct Config {
     pub shard: ShardPlace,
     /// Addresses of nodes that the configuration in the log lacks, or does not have yet.
     pub members: Vec<NodeAddress>,
+    /// The form that the addresses of new members must have.
+    pub address_syntax: AddressSyntax,
     /// The cluster-wide settings that this node was started with.
     pub options: ClusterSettings,
     /// The timeout of a membership change, including the time for a member to catch up.
@@ -88,6 +91,7 @@ impl Config {
             raft,
             shard: ShardPlace::LONE,
             members,
+            address_syntax: AddressSyntax::HostPort,
             options: ClusterSettings::default(),
             member_wait_ticks: 3_000,
             write_wait_ticks: 500,

@@ -18,6 +18,40 @@ pub const ADDRESS_BYTES_MAX: usize = 262;
 /// The weight that marks a member with the assigned role standby as a read replica.
 const READ_REPLICA_WEIGHT: u64 = u64::MAX;
 
+/// The form of the members' addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressSyntax {
+    /// `HOST:PORT`.
+    HostPort,
+    /// Any text, which the application's dialer interprets.
+    Opaque,
+}
+
+impl AddressSyntax {
+    /// The syntax for a node with or without a dialer.
+    pub fn of(has_dialer: bool) -> Self {
+        match has_dialer {
+            true => Self::Opaque,
+            false => Self::HostPort,
+        }
+    }
+
+    /// Checks an address.
+    ///
+    /// # Errors
+    /// A message that names the address and its defect.
+    pub fn check(self, address: &str) -> Result<(), String> {
+        let fits = (1..=ADDRESS_BYTES_MAX).contains(&address.len()) && !address.contains('\0');
+        match self {
+            Self::HostPort => check_address(address),
+            Self::Opaque if fits => Ok(()),
+            Self::Opaque => Err(format!(
+                "{address:?} is no address: use 1 to {ADDRESS_BYTES_MAX} bytes without a NUL"
+            )),
+        }
+    }
+}
+
 /// Checks that an address has a form at which other nodes could reach this one.
 ///
 /// # Errors

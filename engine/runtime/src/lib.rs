@@ -20,5 +20,6 @@ pub mod slow_commits;
 pub mod stages;
 pub mod statements;
 pub mod tls;
+pub mod transport;
 pub mod typed_input;
 pub mod whole_file;

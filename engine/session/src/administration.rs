@@ -31,7 +31,11 @@ impl Router {
         }
         let shard = &self.wait_for_shards()?[0];
         let local = || {
-            let own = Client::dial_to(&node.address, ClientOptions::default(), node.tls.clone());
+            let own = Client::dial_to(
+                &node.address,
+                ClientOptions::default(),
+                node.transport.clone(),
+            );
             let mut own = own.map_err(|error| local_error(&error))?;
             request(&mut own).map_err(|error| own.typed_error(error))
         };

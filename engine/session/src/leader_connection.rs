@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ringlite_client::{Client, ClientError, ClientOptions};
 use ringlite_node::shard::readers::Readers;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 use crate::failure::{Attempted, Failure};
 
@@ -21,7 +21,7 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
 #[derive(Clone)]
 pub(crate) struct LeaderDialer {
     pub(crate) readers: Arc<Readers>,
-    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) transport: Transport,
 }
 
 impl LeaderDialer {
@@ -46,7 +46,7 @@ impl LeaderDialer {
             },
             ..ClientOptions::default()
         };
-        let connected = Client::dial_to(address, options, self.tls.clone());
+        let connected = Client::dial_to(address, options, self.transport.clone());
         let mut client = connected.map_err(unreachable_leader)?;
         let (readers, address) = (Arc::clone(&self.readers), address.to_owned());
         let mut deposed_at = None;

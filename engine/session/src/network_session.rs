@@ -16,6 +16,7 @@ use ringlite_protocol::position::Position;
 use ringlite_replica::request::{Reply, SessionOptions, Work};
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_runtime::transport::Transport;
 use ringlite_sql::is_cancelled;
 use ringlite_sql::settings::Settings;
 use ringlite_syntax::statement_text::is_single_select;
@@ -61,7 +62,11 @@ impl Target {
             }
             Tls::read(&files, TlsPolicy::default())
         });
-        Client::dial(&self.addresses, ClientOptions::default(), tls.transpose()?)
+        Client::dial(
+            &self.addresses,
+            ClientOptions::default(),
+            Transport::new(tls.transpose()?, None),
+        )
     }
 
     /// Writes a backup of the database to `path`.

@@ -49,7 +49,7 @@ impl Router {
         self.shards.get_or_init(|| {
             let clients = handles.iter().zip(0..).map(|(handle, number)| {
                 let node = &self.node;
-                let peer = (number, node.tls.clone());
+                let peer = (number, node.transport.clone());
                 let (cores, session_ids) = (node.cores.clone(), Arc::clone(&node.sessions));
                 Arc::new(ShardClient::new(handle.clone(), peer, cores, session_ids))
             });

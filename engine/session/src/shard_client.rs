@@ -16,7 +16,7 @@ use ringlite_raft::LogIndex;
 use ringlite_replica::request::SessionId;
 use ringlite_replica::{Error, Result, Status};
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 use crate::leader_connection::LeaderDialer;
 use crate::released::ConnectionPool;
@@ -42,12 +42,12 @@ pub struct ShardClient {
 impl ShardClient {
     pub(crate) fn new(
         handle: ShardHandle,
-        (number, tls): (u32, Option<Arc<Tls>>),
+        (number, transport): (u32, Transport),
         cores: WorkerCores,
         session_ids: Arc<AtomicU64>,
     ) -> Self {
         let readers = Arc::clone(&handle.readers);
-        let dialer = LeaderDialer { readers, tls };
+        let dialer = LeaderDialer { readers, transport };
         Self {
             readers: Arc::clone(&handle.readers),
             handle,

@@ -23,6 +23,7 @@ mod rusqlite_connection;
 mod service;
 mod snapshot;
 mod statements;
+mod transport;
 mod typed_errors;
 mod wire_client;
 mod wire_properties;

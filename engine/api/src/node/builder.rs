@@ -2,7 +2,10 @@
 
 mod aliases;
 
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_node::shard;
@@ -10,6 +13,7 @@ use ringlite_node::startup::{NodeError, NodeSettings, Timeouts};
 use ringlite_raft::{FormatLevel, NodeId};
 use ringlite_replica::NodeAddress;
 use ringlite_runtime::tls::TlsFiles;
+use ringlite_runtime::transport::Dialer;
 use ringlite_sql::functions::Function;
 use ringlite_vfs::Extension;
 
@@ -49,7 +53,7 @@ impl NodeBuilder {
     /// Whether the node will listen on any port.
     #[doc(hidden)]
     pub fn has_port(&self) -> bool {
-        self.0.listen_address().is_some() || self.0.http.is_some()
+        self.0.listen_address().is_some() || self.0.listener.is_some() || self.0.http.is_some()
     }
 
     /// Starts the node on its own threads. A single-node cluster is ready when this returns. A
@@ -116,6 +120,45 @@ impl NodeBuilder {
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.0.listen = Some(address.into());
+        self
+    }
+
+    /// Accepts clients and other nodes on a listening TCP or Unix socket, instead of on a
+    /// [`listen`](Self::listen) address. The node also needs an
+    /// [`advertise_address`](Self::advertise_address), or an entry in [`cluster`](Self::cluster).
+    ///
+    /// An abstract Unix socket has no permissions, so the node accepts only connections from its
+    /// own process there. When the node stops, it shuts the socket down.
+    #[must_use]
+    pub fn listener(mut self, socket: impl Into<OwnedFd>) -> Self {
+        self.0.listener = Some(Arc::new(socket.into()));
+        self
+    }
+
+    /// Opens all connections to other nodes with `dial`, instead of over TCP. It gets a member's
+    /// address and returns a connected TCP or Unix stream socket. Addresses are then opaque: any
+    /// text of 1 to 262 bytes, which the node never resolves.
+    ///
+    /// `dial` runs on background threads, possibly on several at once. It may block, but has to
+    /// give up after a few seconds: [`Node::stop`] waits for it. It is not called after that.
+    ///
+    /// ```no_run
+    /// use std::os::unix::net::{UnixListener, UnixStream};
+    ///
+    /// let node = ringlite::Node::builder("data")
+    ///     .listener(UnixListener::bind("/run/app/second")?)
+    ///     .dialer(|name| UnixStream::connect(format!("/run/app/{name}")))
+    ///     .advertise_address("second")
+    ///     .join(["first".to_owned()])
+    ///     .start()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn dialer<Socket: Into<OwnedFd>>(
+        mut self,
+        dial: impl Fn(&str) -> io::Result<Socket> + Send + Sync + 'static,
+    ) -> Self {
+        self.0.dialer = Some(Dialer::new(move |address| dial(address).map(Into::into)));
         self
     }
 

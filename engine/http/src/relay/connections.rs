@@ -18,7 +18,7 @@ use hyper::{Method, Request, header};
 use ringlite_protocol::Principal;
 use ringlite_replica::Error;
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::{self, Tls};
+use ringlite_runtime::transport::Transport;
 use ringlite_session::{Attempted, Failure};
 use ringlite_sql::memory::Reservation;
 use rustix::io::Errno;
@@ -91,7 +91,7 @@ impl Drop for Connection {
 
 /// The pool of connections to other nodes.
 pub(crate) struct ConnectionPool {
-    tls: Option<Arc<Tls>>,
+    transport: Transport,
     /// By address, each with the time of its last use.
     idle: RefCell<HashMap<String, Vec<(Connection, Instant)>>>,
     /// Whether [`close_unneeded`] is running.
@@ -114,9 +114,9 @@ impl Progress {
 }
 
 impl ConnectionPool {
-    pub(crate) fn new(tls: Option<Arc<Tls>>) -> Self {
+    pub(crate) fn new(transport: Transport) -> Self {
         Self {
-            tls,
+            transport,
             idle: RefCell::default(),
             is_watched: Cell::new(false),
         }
@@ -231,8 +231,11 @@ fn streamed(connection: Connection, body: Incoming) -> Body {
 }
 
 async fn connect(http: &Http, address: &str) -> Result<Connection, Box<dyn std::error::Error>> {
-    let tls = http.pool.tls.as_ref();
-    let stream = tls::connect(address, CONNECT_TIME_MAX, tls).await?;
+    let stream = http
+        .pool
+        .transport
+        .connect(address, CONNECT_TIME_MAX)
+        .await?;
     let socket = stream.as_fd().try_clone_to_owned()?;
     let io = Io::new(stream, Vec::new());
     let (requests, driver) = http1::Builder::new()

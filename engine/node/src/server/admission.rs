@@ -11,6 +11,7 @@ use std::time::Duration;
 use rustix::net::sockopt;
 use rustix::process::{Resource, getrlimit};
 
+use ringlite_runtime::executor::ignore_unless_tcp;
 use ringlite_runtime::machine::requirements;
 use ringlite_sql::memory::Reservation;
 
@@ -31,11 +32,13 @@ const PROBES_MAX: u32 = 3;
 /// Enables TCP keepalive, which detects that the other end's machine has failed.
 pub(super) fn enable_keepalive(stream: &impl AsFd) -> Result<()> {
     let socket = stream.as_fd();
-    sockopt::set_tcp_keepidle(socket, SILENCE_TIME_MAX)?;
-    sockopt::set_tcp_keepintvl(socket, PROBE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(socket, PROBES_MAX)?;
-    sockopt::set_socket_keepalive(socket, true)?;
-    Ok(())
+    let enable = || {
+        sockopt::set_tcp_keepidle(socket, SILENCE_TIME_MAX)?;
+        sockopt::set_tcp_keepintvl(socket, PROBE_INTERVAL)?;
+        sockopt::set_tcp_keepcnt(socket, PROBES_MAX)?;
+        sockopt::set_socket_keepalive(socket, true)
+    };
+    ignore_unless_tcp(enable())
 }
 
 fn descriptors_of_process() -> usize {

@@ -34,6 +34,7 @@ use ringlite_protocol::FailureCode;
 use ringlite_runtime::executor::{self, TcpListener, TcpStream, with_timeout};
 use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_runtime::tls::{NO_TLS_ALERT, Stream, Tls, is_tls_handshake};
+use ringlite_runtime::transport::Transport;
 use ringlite_sql::users::Users;
 
 /// The state that the connections of one executor share. At a node's first start, there is no shard
@@ -48,7 +49,7 @@ pub(crate) struct Gateway {
     pub(crate) shards: Shards,
     /// Moves connections to the executors of other shards.
     pub(crate) handoff: Handoff,
-    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) transport: Transport,
     cores: WorkerCores,
     logins: Logins,
     pools: dqlite::Pools,
@@ -62,7 +63,7 @@ impl Gateway {
         identity: SharedIdentity,
         shards: Shards,
         handoff: Handoff,
-        tls: Option<Arc<Tls>>,
+        transport: Transport,
         cores: WorkerCores,
     ) -> Rc<Self> {
         Rc::new(Self {
@@ -76,7 +77,7 @@ impl Gateway {
             shard: RefCell::default(),
             shards,
             handoff,
-            tls,
+            transport,
         })
     }
 
@@ -164,7 +165,7 @@ async fn greet(
     admission::enable_keepalive(&socket)?;
     let greeting = with_timeout(
         GREETING_TIME_MAX,
-        read_greeting(socket, gateway.tls.as_ref(), gateway.shards.users()),
+        read_greeting(socket, gateway.transport.tls(), gateway.shards.users()),
     );
     let (mut stream, greeting) = greeting.await?;
     match greeting {

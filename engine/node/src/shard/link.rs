@@ -15,7 +15,7 @@ use connection::Dialer;
 use futures_lite::FutureExt as _;
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, Receiver, Sender};
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 pub use session::{Forwarded, LinkFailure, LinkSession, RunOptions};
 
 use super::leadership::Leadership;
@@ -130,7 +130,7 @@ impl LeaderLink {
     }
 
     /// Spawns the task that connects links and runs timers, on the shard's event loop.
-    pub fn start(&self, node: NodeId, shard: u32, tls: Option<Arc<Tls>>) {
+    pub fn start(&self, node: NodeId, shard: u32, transport: Transport) {
         /// Wakes the waiting callers however the event loop ends.
         struct Stops(Arc<Leadership>);
         impl Drop for Stops {
@@ -143,7 +143,11 @@ impl LeaderLink {
         (state.node, state.running) = (Some(node), Some(running));
         let jobs = state.jobs.take().expect("a shard starts once");
         let stops = Stops(Arc::clone(&self.leadership));
-        let dialer = Dialer { node, shard, tls };
+        let dialer = Dialer {
+            node,
+            shard,
+            transport,
+        };
         let serve = async move {
             let _stops = stops;
             while let Some(job) = jobs.recv().await {

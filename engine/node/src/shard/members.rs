@@ -39,7 +39,7 @@ pub(super) async fn introduce_to_leader(
     introduction: &Introduction,
 ) -> Result<(), ClientError> {
     let leader = Vec::from_iter(replica.leader(peers).map(|leader| leader.address));
-    joining::introduce(peers.identity(), introduction, &leader, peers.tls()).await?;
+    joining::introduce(peers.identity(), introduction, &leader, peers.transport()).await?;
     Ok(())
 }
 

@@ -123,14 +123,14 @@ impl UsersDatabase {
 
     async fn committed_at_leader(&self) -> Option<u64> {
         let address = self.replica.leader(&self.peers)?.address;
-        let tls = self.peers.tls().cloned();
+        let transport = self.peers.transport().clone();
         let request = executor::unblock(move || {
             let options = ClientOptions {
                 connect_timeout: LEADER_TIMEOUT,
                 request_timeout: LEADER_TIMEOUT,
                 ..ClientOptions::default()
             };
-            Client::dial_to(&address, options, tls)?.node_status()
+            Client::dial_to(&address, options, transport)?.node_status()
         });
         let status = request.await.ok()?;
         let shard = status.shard(self.peers.place().number as usize)?;
@@ -144,7 +144,7 @@ impl UsersDatabase {
         }
         match self.read_users() {
             Ok(table) => {
-                if table.is_some() && self.peers.tls().is_none() {
+                if table.is_some() && self.peers.transport().tls().is_none() {
                     error!(
                         "the cluster has users, but this node has no TLS, so no client can \
                          connect: start it with --tls-ca, --tls-cert and --tls-key"

@@ -1,40 +1,39 @@
 //! Warns if other members lack functions or collations of this node's application.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::shard::handles::Shards;
 use ringlite_client::{Client, ClientOptions};
 use ringlite_protocol::status::NodeStatus;
 use ringlite_runtime::executor;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Compares the members' functions until the node stops. Each member reports the functions that the
 /// others lack, so a node without functions has nothing to do.
-pub(super) async fn watch(shards: Shards, own_address: String, tls: Option<Arc<Tls>>) {
+pub(super) async fn watch(shards: Shards, own_address: String, transport: Transport) {
     let own = shards.functions().signatures();
     while !own.is_empty() {
         executor::sleep(CHECK_INTERVAL).await;
         let mut warnings = Vec::new();
         for address in shards.members().iter().filter(|at| **at != own_address) {
-            let (address, tls) = (address.clone(), tls.clone());
-            let status = executor::unblock(move || probe(&address, tls)).await;
+            let (address, transport) = (address.clone(), transport.clone());
+            let status = executor::unblock(move || probe(&address, transport)).await;
             warnings.extend(status.and_then(|status| warning(&own, &status)));
         }
         shards.set_warnings("functions", warnings);
     }
 }
 
-fn probe(address: &str, tls: Option<Arc<Tls>>) -> Option<NodeStatus> {
+fn probe(address: &str, transport: Transport) -> Option<NodeStatus> {
     let options = ClientOptions {
         connect_timeout: PROBE_TIMEOUT,
         request_timeout: PROBE_TIMEOUT,
         ..ClientOptions::default()
     };
-    Client::dial_to(address, options, tls)
+    Client::dial_to(address, options, transport)
         .ok()?
         .node_status()
         .ok()

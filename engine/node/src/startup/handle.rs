@@ -15,7 +15,7 @@ use crate::shard::commands::{Commands, ShardCommand, query};
 use crate::shard::handles::Shards;
 use ringlite_runtime::deadline;
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 
 /// A handle by which other threads reach a node. It does not keep the node running.
 #[derive(Clone)]
@@ -33,8 +33,8 @@ pub struct NodeHandle {
     pub address: String,
     /// The data directory.
     pub data: PathBuf,
-    /// The TLS configuration, if TLS is enabled.
-    pub tls: Option<Arc<Tls>>,
+    /// How the node connects to others, and its TLS configuration.
+    pub transport: Transport,
     /// The cores for threads other than the shards'.
     pub cores: WorkerCores,
     /// The allowed HTTP hosts and origins.

@@ -11,7 +11,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ringlite_raft::{MemberRole, NodeId};
-use ringlite_replica::{Config, NodeAddress, Replica, ShardPlace, member::Member};
+use ringlite_replica::{
+    Config, NodeAddress, Replica, ShardPlace,
+    member::{AddressSyntax, Member},
+};
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
 use tracing::Span;
@@ -34,7 +37,7 @@ use ringlite_peers::seeds::Seeds;
 use ringlite_runtime::executor::{self, Receiver, Spin};
 use ringlite_runtime::machine::awake::{self, Awake};
 use ringlite_runtime::machine::cores::WorkerCores;
-use ringlite_runtime::tls::Tls;
+use ringlite_runtime::transport::Transport;
 use ringlite_sql::Sql;
 
 /// How long a stop may take to checkpoint the committed data into the database files.
@@ -67,7 +70,7 @@ pub(super) struct ShardSetup {
     pub(super) shards: Shards,
     /// The channels that pass connections to the other shards.
     pub(super) handoff: Handoff,
-    pub(super) tls: Option<Arc<Tls>>,
+    pub(super) transport: Transport,
 }
 
 impl ShardSetup {
@@ -98,7 +101,7 @@ pub(super) async fn run(
     let _stops_all = StopsAll(setup.shards.clone());
     let gateway = gateway_of(&directory, &setup);
     executor::spawn(server::serve(listeners, Rc::clone(&gateway))).detach();
-    if let Some(tls) = &setup.tls {
+    if let Some(tls) = setup.transport.tls() {
         let (shards, address) = (setup.shards.clone(), setup.introduction.address.clone());
         executor::spawn(certificate_checks::watch(Arc::clone(tls), shards, address)).detach();
     }
@@ -250,7 +253,7 @@ fn gateway_of(directory: &DataDirectory, setup: &ShardSetup) -> Rc<Gateway> {
         Rc::new(RefCell::new(directory.identity().clone())),
         setup.shards.clone(),
         setup.handoff.clone(),
-        setup.tls.clone(),
+        setup.transport.clone(),
         setup.worker_cores(),
     )
 }
@@ -264,15 +267,15 @@ async fn form(
     if directory.identity().cluster.is_some() {
         return Ok(());
     }
-    let (introduction, tls) = (&setup.introduction, setup.tls.as_ref());
+    let (introduction, transport) = (&setup.introduction, &setup.transport);
     let rejected = |error: ClientError| NodeError::Join {
         reason: error.to_string(),
     };
     let formed = match &setup.seeds {
-        _ if !directory.identity().joins => formation::form(&gateway.identity, tls)
+        _ if !directory.identity().joins => formation::form(&gateway.identity, transport)
             .await
             .map_err(|error| settings(error.to_string()))?,
-        Seeds::Named(seeds) => joining::join(directory.identity(), introduction, seeds, tls)
+        Seeds::Named(seeds) => joining::join(directory.identity(), introduction, seeds, transport)
             .await
             .map_err(rejected)?,
         Seeds::Discovered { source, expected } => {
@@ -280,7 +283,7 @@ async fn form(
                 source,
                 expected: *expected,
                 introduction,
-                tls,
+                transport,
             };
             let found = discovery.run(directory, &gateway.seeking).await?;
             found.map_err(rejected)?
@@ -312,7 +315,7 @@ async fn run_shard(
     let link = &setup.shards.at(place).link;
     let leadership = setup.shards.at(place).readers.leadership();
     leadership.set_election_timeout(setup.settings.timeouts.election);
-    link.start(node, place.number, setup.tls.clone());
+    link.start(node, place.number, setup.transport.clone());
     let starting = start_shard(&directory, setup, gateway);
     let shard = match futures_lite::future::or(starting, stopped_early(commands)).await {
         Ok(shard) => shard,
@@ -398,7 +401,7 @@ async fn start_shard(
     let sql = start_sql(directory, setup)?;
     let (writer, log) = ringlite_log::start(directory, &recovered).await?;
     let address = setup.introduction.address.clone();
-    let peers = Peers::new(identity, address, place.number, setup.tls.clone());
+    let peers = Peers::new(identity, address, place.number, setup.transport.clone());
     let peers = peers.with_hints(directory);
     let (manifest, _) = ManifestFile::open(directory)?;
     let cores = shard::Cores {
@@ -453,7 +456,7 @@ fn contact_members(shard: &Rc<Shard>, directory: &DataDirectory, setup: &ShardSe
         executor::spawn(super::function_checks::watch(
             shards,
             address,
-            setup.tls.clone(),
+            setup.transport.clone(),
         ))
         .detach();
         let introducing = introduce_changes(Rc::clone(shard), setup.introduction.clone());
@@ -502,6 +505,7 @@ fn replica_config(
     });
     let mut config = Config::new(raft, known.collect());
     config.shard = place;
+    config.address_syntax = AddressSyntax::of(setup.transport.has_dialer());
     config.options = setup.settings.cluster;
     config.databases_max = (server::databases_max() / place.count as usize).max(1);
     config.snapshot_ticks = shard::ticks(setup.settings.read_time);

@@ -3,11 +3,13 @@
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs as _};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
 use super::error::NodeError;
+use super::settings::NodeSettings;
 use crate::server::Listeners;
 
 /// How long to wait for a port that is in use.
@@ -57,21 +59,35 @@ pub(super) fn listen_at_any_port(
     }
 }
 
-/// Listens on all addresses of the node. `chosen` are the existing listeners on a port that the
-/// system has chosen.
-pub(super) fn listen_all(
-    chosen: Option<Vec<TcpListener>>,
-    address: Option<&str>,
-    http: Option<&str>,
-) -> std::result::Result<Listeners, NodeError> {
-    let if_told = |address: Option<&str>| address.map_or(Ok(Vec::new()), listen);
-    Ok(Listeners {
-        all: match chosen {
-            Some(listeners) => listeners,
-            None => if_told(address)?,
-        },
-        http: if_told(http)?,
-    })
+impl NodeSettings {
+    /// Listens on all addresses of the node. `chosen` are the existing listeners on a port that the
+    /// system has chosen.
+    pub(super) fn listeners(
+        &mut self,
+        chosen: Option<Vec<TcpListener>>,
+    ) -> std::result::Result<Listeners, NodeError> {
+        let listen_if_set = |address: Option<&str>| address.map_or(Ok(Vec::new()), listen);
+        let all = match (chosen, self.listener.take()) {
+            (Some(listeners), _) => listeners,
+            (None, Some(socket)) => {
+                vec![take_over(&socket).map_err(|source| NodeError::Listen {
+                    address: "the application's socket".to_owned(),
+                    source,
+                })?]
+            }
+            (None, None) => listen_if_set(self.listen.as_deref())?,
+        };
+        let http = listen_if_set(self.http.as_deref())?;
+        Ok(Listeners { all, http })
+    }
+}
+
+/// Duplicates the application's socket, which may also be a Unix socket.
+fn take_over(socket: &OwnedFd) -> Result<TcpListener> {
+    match rustix::net::sockopt::socket_acceptconn(socket)? {
+        true => Ok(socket.try_clone()?.into()),
+        false => Err(Error::new(ErrorKind::InvalidInput, "it does not listen")),
+    }
 }
 
 /// Without TLS, anyone who can reach the node has full access.

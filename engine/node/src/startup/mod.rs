@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
-use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, Status, member::check_address};
+use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, Status, member::AddressSyntax};
 use rustix::thread::CpuSet;
 
 use self::default_cores::default_cores;
@@ -29,7 +29,7 @@ use self::error::{settings, stopped};
 use self::extensions::Extensions;
 pub use self::handle::NodeHandle;
 use self::lifecycle::{OtherShards, ShardSetup};
-use self::listeners::{listen_all, listen_at_any_port, warn_if_unprotected};
+use self::listeners::{listen_at_any_port, warn_if_unprotected};
 pub use self::monitoring::Measurements;
 pub use self::running::RunningNode;
 pub use self::settings::{BackupSettings, NodeSettings, ShardSettings};
@@ -45,6 +45,7 @@ use ringlite_peers::seeds::{Seeds, Source};
 use ringlite_runtime::executor::{self, Spin};
 use ringlite_runtime::machine::{awake, requirements};
 use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_runtime::transport::Transport;
 use ringlite_sql::functions::Functions;
 
 /// Set in the ids of sessions in this process; those of connections count from 1.
@@ -73,7 +74,7 @@ impl NodeSettings {
         if let Some(tls) = &tls {
             certificate_checks::check_at_start(tls, &own_address, &self.data)?;
         }
-        let listeners = listen_all(at_any_port, self.listen.as_deref(), self.http.as_deref())?;
+        let listeners = self.listeners(at_any_port)?;
         if tls.is_none() {
             warn_if_unprotected(&listeners);
         }
@@ -111,7 +112,7 @@ impl NodeSettings {
             keep_awake,
             shards: shards_of_node,
             handoff: Handoff::default(),
-            tls,
+            transport: Transport::new(tls, self.dialer),
         };
         let access = self.http_access;
         let node = launch(&setup, directory, &self.data, listeners, access, started)?;
@@ -366,7 +367,9 @@ impl NodeSettings {
     /// Checks that all addresses are valid, and that no two members share an id or an address.
     fn check_members(&self) -> std::result::Result<(), NodeError> {
         for seed in &self.seeds {
-            check_address(seed).map_err(|reason| settings(format!("--join: {reason}")))?;
+            self.address_syntax()
+                .check(seed)
+                .map_err(|reason| settings(format!("--join: {reason}")))?;
         }
         for (position, member) in self.members.iter().enumerate() {
             let mut before = self.members[..position].iter();
@@ -375,7 +378,7 @@ impl NodeSettings {
                     what: format!("{member} is in the list of members twice"),
                 });
             }
-            check_address(&member.address).map_err(|reason| {
+            self.address_syntax().check(&member.address).map_err(|reason| {
                 settings(format!(
                     "node {} in the list of members: {reason} (use --listen to listen on another \
                      address)",
@@ -384,6 +387,10 @@ impl NodeSettings {
             })?;
         }
         Ok(())
+    }
+
+    fn address_syntax(&self) -> AddressSyntax {
+        AddressSyntax::of(self.dialer.is_some())
     }
 
     /// The configured id.
@@ -397,7 +404,10 @@ impl NodeSettings {
     /// address.
     fn own_address(&self) -> std::result::Result<String, NodeError> {
         let is_alone = self.members.is_empty() && !self.looks_for_cluster();
-        if self.listen.is_none() && !is_alone {
+        if self.listener.is_some() && self.listen.is_some() {
+            return Err(settings("a node has either a listen address or a listener"));
+        }
+        if self.listen.is_none() && self.listener.is_none() && !is_alone {
             return Err(settings(
                 "a member of a cluster needs an address to listen on",
             ));
@@ -420,9 +430,14 @@ impl NodeSettings {
             .or(listed)
             .or(self.listen.as_ref());
         let Some(address) = address else {
-            return Ok(String::new());
+            return match self.listener {
+                Some(_) => Err(settings(
+                    "a node with a listener needs an advertised address",
+                )),
+                None => Ok(String::new()),
+            };
         };
-        check_address(address).map_err(|reason| {
+        self.address_syntax().check(address).map_err(|reason| {
             settings(format!("{reason} (see --listen and --advertise-address)"))
         })?;
         Ok(address.clone())
@@ -470,7 +485,7 @@ fn launch(
             address: setup.introduction.address.clone(),
             data: data.to_owned(),
             sessions: Arc::new(AtomicU64::new(EMBEDDED_SESSION_BIT)),
-            tls: setup.tls.clone(),
+            transport: setup.transport.clone(),
             cores: setup.worker_cores(),
             http_access: Arc::new(http_access),
             extensions: setup.extensions.as_slice().into(),

@@ -51,7 +51,7 @@ impl NodeHandle {
             long_work: Some(self.shards.query(ShardCommand::LongWork).await.concat()),
             running_statements: self.shards.running_statements().await,
             slow_io: io_uring_problem().map(str::to_owned),
-            certificate_days_left: certificate_days_left(self.tls.clone()).await,
+            certificate_days_left: certificate_days_left(self.transport.tls().cloned()).await,
             backup: self.shards.backup(Account::NODE),
             webhook: self.shards.webhook(Account::NODE),
             warnings: self.shards.warnings(),

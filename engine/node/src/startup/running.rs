@@ -77,6 +77,7 @@ impl RunningNode {
         let first = lifecycle::join_shard(thread);
         let ended = self.others.wait().and(first);
         self.stopping.finish();
+        self.handle.transport.close();
         ended.and(self.stopping.run_epilogue())
     }
 }

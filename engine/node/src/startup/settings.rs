@@ -8,7 +8,9 @@ mod setting;
 mod sources;
 
 use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ringlite_raft::FormatLevel;
@@ -23,6 +25,7 @@ use super::timeouts::Timeouts;
 use crate::server::http::HttpAccess;
 use crate::shard;
 use ringlite_runtime::tls::TlsFiles;
+use ringlite_runtime::transport::Dialer;
 use ringlite_runtime::typed_input;
 use ringlite_sql::RunLimits;
 use ringlite_sql::functions::Function;
@@ -33,6 +36,10 @@ use ringlite_sql::functions::Function;
 pub struct NodeSettings {
     pub data: PathBuf,
     pub listen: Option<String>,
+    /// A listening socket of the application, instead of `listen`.
+    pub listener: Option<Arc<OwnedFd>>,
+    /// Opens all outgoing connections, instead of TCP.
+    pub dialer: Option<Dialer>,
     pub http: Option<String>,
     pub http_access: HttpAccess,
     pub advertise_address: Option<String>,
@@ -72,6 +79,8 @@ impl NodeSettings {
         Self {
             data: data.to_owned(),
             listen: None,
+            listener: None,
+            dialer: None,
             http: None,
             http_access: HttpAccess::default(),
             advertise_address: None,
@@ -128,6 +137,7 @@ impl NodeSettings {
     pub fn listen_address(&self) -> Option<String> {
         let id = self.id.unwrap_or(1);
         let listed = self.members.iter().find(|member| member.id.0 == id);
+        let listed = listed.filter(|_| self.listener.is_none());
         let listed = listed.map(|member| &member.address);
         self.listen.as_ref().or(listed).cloned()
     }

@@ -13,7 +13,7 @@ use super::secondary_shards::voter_lost_by;
 use crate::context::Context;
 use crate::databases::Catalogue;
 use crate::error::BusyReason;
-use crate::member::{Member, check_address};
+use crate::member::Member;
 use crate::request::{MemberRequest, Reply, RequestId};
 use crate::{ClusterSettings, Error};
 
@@ -190,7 +190,7 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
             {
                 return Ok(Step::Done(Reply::Done));
             }
-            check_address(address).map_err(rejected)?;
+            check_address(context, address)?;
             if let Some(other) = members
                 .iter()
                 .find(|member| Some(member.id) == *id || member.address == *address)
@@ -300,7 +300,7 @@ fn step_to_join(
     check_supports(context, *format_level_max)?;
     let with_details = |mut member: Member| {
         if !address.is_empty() {
-            check_address(address).map_err(rejected)?;
+            check_address(context, address)?;
             member.address.clone_from(address);
         }
         member.incarnation = *incarnation;
@@ -325,7 +325,7 @@ fn step_to_join(
     if let Some(member) = known.or(reserved) {
         return step_to_details(member, &with_details(member.clone())?);
     }
-    check_address(address).map_err(rejected)?;
+    check_address(context, address)?;
     if let Some(other) = id.and_then(|id| members.iter().find(|member| member.id == id)) {
         return Err(rejected(format!(
             "{} is a member with a different data directory; omit --id to replace it with a \
@@ -468,6 +468,11 @@ fn step_to_details(member: &Member, wanted: &Member) -> Result<Step, Error> {
     } else {
         Step::Done(Reply::Joined { id })
     })
+}
+
+fn check_address(context: &Context, address: &str) -> Result<(), Error> {
+    let checked = context.config.address_syntax.check(address);
+    checked.map_err(rejected)
 }
 
 fn weight_of_read_replica() -> Error {

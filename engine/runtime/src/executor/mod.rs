@@ -17,6 +17,7 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod timer;
+mod unix;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -46,6 +47,7 @@ pub use stalls::TaskStall;
 pub use tcp::{TcpListener, TcpStream};
 use timer::Timers;
 pub use timer::{Sleep, sleep, with_timeout};
+pub use unix::ignore_unless_tcp;
 
 use crate::machine::cores::WorkerCores;
 

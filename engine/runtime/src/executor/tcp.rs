@@ -1,4 +1,4 @@
-//! TCP on the executor's ring.
+//! TCP on the executor's ring. The same types also carry Unix stream sockets.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -17,6 +17,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use super::ring::{Transfer, Watched};
 use super::timer::{Sleep, sleep, with_timeout};
+use super::unix::{self, ignore_unless_tcp};
 use super::{consume_budget, current, current_if_any};
 
 /// The most bytes that one operation sends. If a send has to wait for buffer space more than a
@@ -150,7 +151,7 @@ impl TcpStream {
 
     /// Disables Nagle's algorithm, so that writes are sent immediately.
     pub fn set_nodelay(&self) -> io::Result<()> {
-        self.stream.set_nodelay(true)
+        ignore_unless_tcp(self.stream.set_nodelay(true))
     }
 
     /// Limits each wait for data. `None` means no limit.
@@ -321,6 +322,8 @@ pub struct TcpListener {
 struct ListeningSocket {
     listener: std::net::TcpListener,
     has_more: SocketWatch,
+    /// Any local user can connect to an abstract socket, so it accepts only this process.
+    is_abstract: bool,
 }
 
 impl Drop for ListeningSocket {
@@ -338,6 +341,7 @@ impl TcpListener {
             listener.set_nonblocking(true)?;
             Ok(ListeningSocket {
                 has_more: SocketWatch::always(listener.as_fd(), PollFlags::IN),
+                is_abstract: unix::is_abstract(listener.as_fd())?,
                 listener,
             })
         });
@@ -352,12 +356,13 @@ impl TcpListener {
         loop {
             let number = poll_fn(|context| self.poll_sockets(context)).await;
             let socket = &self.sockets[number];
-            match socket.listener.accept() {
-                Ok((stream, _)) => return Ok((TcpStream::new(stream.into())?, number)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    socket.has_more.forget_readiness();
+            match rustix::net::accept_with(&socket.listener, SocketFlags::CLOEXEC) {
+                Ok(stream) if socket.is_abstract && !unix::is_from_own_process(stream.as_fd()) => {
+                    debug!("closed a connection from another process to the abstract socket");
                 }
-                Err(error) => return Err(error),
+                Ok(stream) => return Ok((TcpStream::new(stream)?, number)),
+                Err(rustix::io::Errno::WOULDBLOCK) => socket.has_more.forget_readiness(),
+                Err(error) => return Err(error.into()),
             }
         }
     }

@@ -16,7 +16,7 @@ pub use blocking::BlockingStream;
 pub use error::{TlsError, date_error, utc};
 pub use files::{Login, Tls, TlsFiles, TlsPolicy, certificate_days_left};
 pub use pem::{normalise_pem, read_pem};
-pub use stream::{Detached, Stream, connect, connect_as};
+pub use stream::{Detached, Stream};
 pub use subject::Subject;
 
 /// Whether a connection's first bytes are the start of a TLS handshake record (major version 3).

@@ -19,39 +19,6 @@ use super::session::{ENCRYPT_CHUNK_BYTES, READ_BYTES, Session};
 use super::subject::Subject;
 use crate::executor::{self, TcpStream};
 
-/// Connects to another node. `time` limits the TCP connect and the TLS handshake separately.
-pub async fn connect(address: &str, time: Duration, tls: Option<&Arc<Tls>>) -> Result<Stream> {
-    connect_as(address, host_of(address), time, tls).await
-}
-
-/// Like [`connect`], but verifies the node's certificate against `host`.
-pub async fn connect_as(
-    address: &str,
-    host: &str,
-    time: Duration,
-    tls: Option<&Arc<Tls>>,
-) -> Result<Stream> {
-    let socket = connect_socket(address, time).await?;
-    let Some(tls) = tls else {
-        return Ok(Stream::plain(socket));
-    };
-    let secured = Stream::connect(socket, host, tls);
-    match executor::with_timeout(time, secured).await {
-        // The node may run a version without TLS, or not be configured for it yet.
-        Err(error) if tls.allows_plain() => {
-            debug!("connecting to {address} without TLS: {error}");
-            Ok(Stream::plain(connect_socket(address, time).await?))
-        }
-        secured => secured,
-    }
-}
-
-async fn connect_socket(address: &str, time: Duration) -> Result<TcpStream> {
-    let socket = executor::connect(address, time).await?;
-    socket.set_nodelay()?;
-    Ok(socket)
-}
-
 /// A connection on this thread's executor. One task can read while another writes.
 pub struct Stream {
     pub(super) socket: TcpStream,
@@ -108,7 +75,7 @@ impl Stream {
     }
 
     /// Performs the client's handshake, and verifies that the certificate is valid for `host`.
-    async fn connect(socket: TcpStream, host: &str, tls: &Arc<Tls>) -> Result<Self> {
+    pub(crate) async fn connect(socket: TcpStream, host: &str, tls: &Arc<Tls>) -> Result<Self> {
         let (tls, name) = (Arc::clone(tls), server_name(host)?);
         let begun = executor::unblock(move || {
             let client = Arc::clone(&tls.current().client);

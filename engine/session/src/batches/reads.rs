@@ -100,8 +100,9 @@ impl BatchRunner {
         let node = self.router.node();
         // Without TLS there are no users. A read after a position needs no newer ones.
         let users_shard = self.router.shard(USERS_DATABASE)?;
-        let has_users =
-            node.tls.is_some() && index.is_none() && !std::ptr::eq(shard, &**users_shard);
+        let has_users = node.transport.tls().is_some()
+            && index.is_none()
+            && !std::ptr::eq(shard, &**users_shard);
         let users = async { !has_users || users_shard.handle.catch_up(None).await.is_ok() };
         let (copy, has_current_users) =
             future::zip(shard.current_copy(database, index), users).await;

@@ -20,6 +20,7 @@ use ringlite_replica::request::{Reply, RowLimit, SessionOptions, Source, Transac
 use ringlite_replica::rows::Value;
 use ringlite_replica::{Error, NodeAddress, Result};
 use ringlite_runtime::machine::cores::WorkerCores;
+use ringlite_runtime::transport::Transport;
 
 use crate::route::{LEADER_TIMEOUT, Route, WriteId};
 use crate::scope::Scope;
@@ -126,10 +127,15 @@ impl ForwardedSession {
         }));
         let (commands, _) = ringlite_runtime::executor::channel();
         let handle = ShardHandle::new(commands, readers, 0, 0);
-        let shard = Arc::new(ShardClient::new(handle, (0, None), cores, Arc::default()));
+        let shard = Arc::new(ShardClient::new(
+            handle,
+            (0, Transport::default()),
+            cores,
+            Arc::default(),
+        ));
         let (link, (running, stopped)) = (Arc::clone(&shard.handle.link), flume::bounded(0));
         ringlite_runtime::executor::spawn_thread_for_test(move || async move {
-            link.start(NodeId(2), 0, None);
+            link.start(NodeId(2), 0, Transport::default());
             assert_eq!(stopped.recv_async().await, Ok(()));
             link.path();
             assert!(stopped.recv_async().await.is_err());

@@ -199,9 +199,9 @@ impl ClientConnection {
         let members = self.shard.with_replica(Replica::members).into_iter();
         let others = members.filter(|member| member.id != own);
         let others: Vec<_> = others.map(|member| member.address).collect();
-        let tls = self.gateway.tls.clone();
+        let transport = self.gateway.transport.clone();
         let removed = executor::unblock(move || {
-            Client::dial(&others, ClientOptions::default(), tls)?.remove_member(own.0)
+            Client::dial(&others, ClientOptions::default(), transport)?.remove_member(own.0)
         });
         removed.await.map_err(|error| match error {
             ClientError::Failure { code, message } => {
@@ -264,7 +264,8 @@ impl ClientConnection {
             users: Some(users.has_any()),
             refusals: Some(users.denials()),
             slow_io: requirements::io_uring_problem().map(str::to_owned),
-            certificate_days_left: certificate_days_left(self.gateway.tls.clone()).await,
+            certificate_days_left: certificate_days_left(self.gateway.transport.tls().cloned())
+                .await,
             losses_survived: None,
             functions: shards.functions().signatures(),
             backup: shards.backup(self.caller.account),

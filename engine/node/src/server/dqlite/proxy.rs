@@ -19,7 +19,7 @@ use ringlite_protocol::{
     Request, Response,
 };
 use ringlite_runtime::executor::with_timeout;
-use ringlite_runtime::tls::{self, Stream};
+use ringlite_runtime::tls::Stream;
 
 /// How long the other node may take to accept the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -152,8 +152,11 @@ impl ClientConnection {
         if self.incoming.has_typed_errors {
             FrameHeader::announce_typed_errors(&mut bytes[size_of_val(&version)..]);
         }
-        let tls = self.gateway.tls.as_ref();
-        let mut upstream = Box::pin(tls::connect(&leader.address, CONNECT_TIMEOUT, tls)).await?;
+        let connecting = self
+            .gateway
+            .transport
+            .connect(&leader.address, CONNECT_TIMEOUT);
+        let mut upstream = Box::pin(connecting).await?;
         admission::enable_keepalive(&upstream)?;
         if upstream.is_protected() {
             with_timeout(CONNECT_TIMEOUT, self.act_for_client(&mut upstream)).await?;

@@ -14,7 +14,8 @@ use ringlite_protocol::{
 use ringlite_raft::NodeId;
 use ringlite_replica::{Error, NodeAddress};
 use ringlite_runtime::executor::{self, with_timeout};
-use ringlite_runtime::tls::{self, Stream, Tls};
+use ringlite_runtime::tls::Stream;
+use ringlite_runtime::transport::Transport;
 
 use super::transport;
 use crate::shard::leadership::Leadership;
@@ -31,7 +32,7 @@ const FORMER_LEADER_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) struct Dialer {
     pub(super) node: NodeId,
     pub(super) shard: u32,
-    pub(super) tls: Option<Arc<Tls>>,
+    pub(super) transport: Transport,
 }
 
 /// The leader's response to the handshake.
@@ -89,7 +90,9 @@ impl Connection {
     /// Connects, and serves the link until it ends.
     pub(super) async fn run(&self, dialer: &Dialer) {
         let served = async {
-            let stream = tls::connect(&self.leader.address, CONNECT_TIME_MAX, dialer.tls.as_ref());
+            let stream = dialer
+                .transport
+                .connect(&self.leader.address, CONNECT_TIME_MAX);
             let stream = stream.await?;
             let verdict = with_timeout(CONNECT_TIME_MAX, handshake(&stream, dialer)).await?;
             match self.verdict.get_or_init(|| verdict) {

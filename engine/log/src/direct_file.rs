@@ -1,8 +1,8 @@
-//! Direct IO (O_DIRECT) in whole blocks, which bypasses the page cache.
+//! Direct IO (O_DIRECT) in whole blocks, which bypasses the page cache. On a file system without
+//! it, the same calls go through the page cache.
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -10,7 +10,7 @@ use glommio::io::DmaBuffer;
 use rustix::fs::OFlags;
 
 use super::StorageError;
-use ringlite_runtime::executor;
+use ringlite_runtime::{direct_io, executor};
 
 /// An open file.
 pub(super) struct DirectFile {
@@ -34,14 +34,8 @@ impl DirectFile {
         Self::open_as(path, OpenOptions::new().read(true), OFlags::empty())
     }
 
-    fn open_as(
-        path: &Path,
-        options: &mut OpenOptions,
-        flags: OFlags,
-    ) -> Result<Self, StorageError> {
-        let flags = flags | OFlags::DIRECT;
-        let options = options.custom_flags(flags.bits().cast_signed());
-        let file = options.open(path);
+    fn open_as(path: &Path, options: &OpenOptions, flags: OFlags) -> Result<Self, StorageError> {
+        let file = direct_io::open(path, options, flags);
         Ok(Self {
             file: file.map_err(|source| StorageError::io("open", path, source))?,
             path: path.to_owned(),

@@ -4,13 +4,13 @@ use std::fs::{DirBuilder, File};
 use std::io::{ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ringlite_raft::{FormatLevel, LogIndex, NodeId, RecordVersion, Term};
 use ringlite_replica::{NodeAddress, ShardPlace};
+use ringlite_runtime::direct_io;
 use rustix::fs::{FlockOperation, OFlags};
 
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
@@ -67,7 +67,7 @@ impl DataDirectory {
             let reserved = ReservedSpace::in_shard(&shard_directory::path_in(root, shard));
             reserved.release_ballast_if_full();
         }
-        probe_direct_io(root)?;
+        probe_writes(root)?;
         let mut identity = match Identity::load(root)? {
             Some(identity) if identity.is_half_forced => {
                 return Err(StorageError::HalfForced {
@@ -356,25 +356,20 @@ fn lock(root: &Path) -> Result<File, StorageError> {
     }
 }
 
-/// Checks for direct IO now. Otherwise the executor would fail or panic much later, with a less
-/// helpful message.
-fn probe_direct_io(root: &Path) -> Result<(), StorageError> {
+/// Checks that the directory is writable, and logs if it has no direct IO.
+fn probe_writes(root: &Path) -> Result<(), StorageError> {
     let path = root.join("probe");
-    let direct = i32::try_from(OFlags::DIRECT.bits()).unwrap_or(0);
-    let opened = File::options()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .custom_flags(direct)
-        .open(&path);
+    let mut options = File::options();
+    options.create(true).write(true).truncate(true);
+    let opened = direct_io::open(&path, &options, OFlags::empty());
     let removed = std::fs::remove_file(&path);
     match opened {
-        Ok(_) => removed.map_err(|source| StorageError::io("remove", &path, source)),
-        Err(source) if source.raw_os_error() == Some(rustix::io::Errno::INVAL.raw_os_error()) => {
-            Err(StorageError::NoDirectIo {
-                path: root.to_owned(),
-                source,
-            })
+        Ok(file) => {
+            if !direct_io::is_direct(&file) {
+                let root = root.display();
+                info!("{root} has no direct IO, so the log is written through the page cache");
+            }
+            removed.map_err(|source| StorageError::io("remove", &path, source))
         }
         // An earlier start has passed the probe.
         Err(source) if is_disk_full(&source) && count_shards(root) > 0 => Ok(()),

@@ -146,7 +146,7 @@ pub(super) fn copies(shard: &Path) -> [Option<HardStateRecord>; 2] {
 /// one.
 pub(super) fn load(shard: &Path) -> Result<Option<HardStateRecord>, StorageError> {
     let path = path_in(shard);
-    let file = match std::fs::read(&path) {
+    let file = match ringlite_runtime::direct_io::read_durable_contents(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(StorageError::io("read", &path, source)),

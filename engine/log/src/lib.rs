@@ -96,7 +96,7 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// The file system does not support direct IO.
+    /// No longer returned: a file system without direct IO is used through the page cache.
     #[error(
         "{} does not support direct IO (O_DIRECT): {source}; put the data on ext4 or XFS",
         path.display()

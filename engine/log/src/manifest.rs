@@ -255,7 +255,7 @@ pub(super) fn replace(
 pub(super) fn load(shard: &Path) -> Result<(Stamp, Manifest), StorageError> {
     let mut copies = [None, None];
     for (path, copy) in paths_in(shard).iter().zip(&mut copies) {
-        match std::fs::read(path) {
+        match ringlite_runtime::direct_io::read_durable_contents(path) {
             Ok(file) => *copy = decode(&file),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(source) => return Err(StorageError::io("read", path, source)),

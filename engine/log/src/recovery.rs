@@ -448,13 +448,10 @@ impl LevelTracker {
 fn map(directory: &Path, number: u64) -> Result<MappedSegment, StorageError> {
     let path = segment::path_in(directory, number);
     let open = || -> std::io::Result<Option<Mmap>> {
-        let file = File::open(&path)?;
+        let file = ringlite_runtime::direct_io::open_durable_contents(&path)?;
         if file.metadata()?.len() == 0 {
             return Ok(None);
         }
-        // The last write of a killed process may have reached only the drive's cache. Everything
-        // that recovery finds counts as durable from now on, so sync it.
-        file.sync_data()?;
         // SAFETY: the directory's lock keeps other nodes from changing the file. This node reuses
         // a segment only after a compaction, which follows the replay that reads it. The replay
         // reads only records, so it never touches what `trim_segments` has removed.

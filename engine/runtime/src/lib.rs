@@ -13,6 +13,7 @@ pub mod logging;
 pub mod boot_clock;
 pub mod database_mark;
 pub mod deadline;
+pub mod direct_io;
 pub mod executor;
 pub mod machine;
 pub mod printable;

@@ -7,8 +7,8 @@
 //! `POWER_WORKLOADS` sets how many workloads there are (1 unless told), `POWER_TRANSACTIONS` how
 //! long each of two clients goes on (60), `POWER_SUBSETS` how many random subsets there are of the
 //! writes between two flushes (2; the full size is 50), `POWER_IMAGES` how many images are looked
-//! at in all, spread evenly (50), `POWER_SEED` where the seeds begin. The disk of a failure is
-//! kept in the directory for temporary files of the tests.
+//! at in all, spread evenly (50, or 20 without direct IO), `POWER_SEED` where the seeds begin.
+//! The disk of a failure is kept in the directory for temporary files of the tests.
 //!
 //! The same for a member while it gets and installs a snapshot, with a leader that is not
 //! disturbed. Every flush between the snapshot's beginning and the end of its installation is
@@ -51,17 +51,46 @@ struct Recorded {
 
 #[test]
 fn keeps_what_was_acknowledged_and_nothing_in_part() {
+    check_workloads(&[PROGRAM, "serve"], 50);
+}
+
+/// A seccomp filter rejects `O_DIRECT` as such a file system does.
+#[test]
+fn keeps_the_same_without_direct_io() {
+    let direct = rustix::fs::OFlags::DIRECT.bits();
+    let profile = serde_json::json!({
+        "defaultAction": "SCMP_ACT_ALLOW",
+        "syscalls": [{
+            "names": ["openat"],
+            "args": [{"index": 2, "op": "SCMP_CMP_MASKED_EQ", "value": direct, "valueTwo": direct}],
+            "action": "SCMP_ACT_ERRNO",
+            "errnoRet": rustix::io::Errno::INVAL.raw_os_error(),
+        }],
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, profile.to_string()).unwrap();
+    let profile = file.path().to_str().unwrap();
+    let command = [env!("CARGO_BIN_EXE_confined"), profile, PROGRAM, "serve"];
+    let data = tempfile::tempdir().unwrap();
+    let mut node = LoneNode::spawn(&command, data.path(), 0);
+    node.wait_until_it_serves().unwrap();
+    assert!(node.words().contains("no direct IO"), "{}", node.words());
+    drop(node);
+    check_workloads(&command, 20);
+}
+
+fn check_workloads(command: &[&str], images: usize) {
     let seed = process::size("POWER_SEED", 1) as u64;
     let workloads = process::size("POWER_WORKLOADS", 1);
-    let images_max = process::size("POWER_IMAGES", 50).div_ceil(workloads);
+    let images_max = process::size("POWER_IMAGES", images).div_ceil(workloads);
     for seed in seed..seed + workloads as u64 {
-        let recorded = record(seed);
+        let recorded = record(command, seed);
         check_images(&recorded, seed, images_max);
     }
 }
 
 /// Runs a workload on a node.
-fn record(seed: u64) -> Recorded {
+fn record(command: &[&str], seed: u64) -> Recorded {
     let transactions = process::size("POWER_TRANSACTIONS", 60);
     let disk = Disk::new(DISK_BYTES);
     disk.format();
@@ -72,7 +101,7 @@ fn record(seed: u64) -> Recorded {
         .map(|author| Author::new(&format!("a{author}-"), seed.wrapping_mul(AUTHORS) + author))
         .collect();
     for phase in 0..PHASES {
-        let mut node = LoneNode::spawn(&[PROGRAM, "serve"], &data, phase);
+        let mut node = LoneNode::spawn(command, &data, phase);
         if let Err(finished) = node.wait_until_it_serves() {
             panic!("the node does not start: {finished:?}");
         }

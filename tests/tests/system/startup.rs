@@ -245,8 +245,6 @@ fn a_directory_that_cannot_be_written_is_named() {
     let full = "mount -t tmpfs -o size=4k full \"$data\"";
     let finished = serve_on(full, &data);
     assert_says(&finished, &[&path, " space"]);
-    let finished = serve_on("mount -t ramfs memory \"$data\"", &data);
-    assert_says(&finished, &[&path, "does not support direct IO", "ext4"]);
     let finished = serve_in(Path::new("/proc/nowhere"), &free_address());
     assert_says(&finished, &["cannot make /proc/nowhere"]);
     let file = parent.path().join("file");

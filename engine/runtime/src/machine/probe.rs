@@ -7,7 +7,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ pub fn keep_awake() -> Option<AwakeCores> {
 ///
 /// # Errors
 /// [`io::ErrorKind::InvalidInput`] unless `bytes` is a multiple of 4096 between 4096 and 16 MiB.
-/// Also file system errors, such as missing support for direct IO.
+/// Also file system errors.
 pub fn raw_write(directory: &Path, bytes: usize, duration: Duration) -> io::Result<Histogram<u64>> {
     let mut writer = RawWriter::new(directory, bytes)?;
     record(duration, || writer.write())
@@ -80,15 +80,12 @@ impl RawWriter {
                 ),
             ));
         }
-        let flags = OFlags::DIRECT | OFlags::DSYNC;
         let file = tempfile::Builder::new()
             .prefix("raw-write-")
             .make_in(directory, |path| {
-                OpenOptions::new()
-                    .write(true)
-                    .create_new(true)
-                    .custom_flags(flags.bits().cast_signed())
-                    .open(path)
+                // A rejected direct open would leave the new file behind.
+                File::create_new(path)?;
+                crate::direct_io::open(path, OpenOptions::new().write(true), OFlags::DSYNC)
             })?;
         fill(file.as_file())?;
         Ok(Self {

@@ -1,7 +1,7 @@
 //! The configuration of a Raft node: its id, timeouts and limits.
 
 use crate::entry::{Entry, PAYLOAD_BYTES_MAX, TermRun};
-use crate::membership::{Configuration, ConfigurationError, FormatLevel};
+use crate::membership::{Configuration, ConfigurationError, FormatLevel, MemberRole};
 use crate::types::{EntryId, LogIndex, NodeId, Term};
 
 /// The settings of one replica. They do not change while it runs.
@@ -15,6 +15,10 @@ pub struct Config {
     /// be the same on all nodes that bootstrap a cluster together, and empty on a node that waits
     /// to be added to one.
     pub bootstrap: Configuration,
+    /// Distinguishes this node from earlier ones that had its id. While it catches up, its log has
+    /// their configurations, on whose authority it must not campaign. `None` if ids are never
+    /// reused.
+    pub own_context: Option<ContextMark>,
     /// The highest format level that this node supports. It rejects a log that has reached a higher
     /// one.
     pub format_level_max: FormatLevel,
@@ -61,7 +65,26 @@ pub struct Config {
     pub seed: u64,
 }
 
+/// Bytes in the [context](crate::Member::context) of a member that identify one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ContextMark {
+    /// Where they are in the context.
+    pub offset: usize,
+    /// The bytes.
+    pub bytes: [u8; 8],
+}
+
 impl Config {
+    /// This node's role in a configuration; `None` if it is not a member.
+    pub(crate) fn own_role(&self, configuration: &Configuration) -> Option<MemberRole> {
+        let member = configuration.member(self.id)?;
+        let has_mark = |mark: ContextMark| {
+            let rest = member.context.get(mark.offset..);
+            rest.is_some_and(|rest| rest.starts_with(&mark.bytes))
+        };
+        self.own_context.is_none_or(has_mark).then_some(member.role)
+    }
+
     /// The default timeouts and limits, for a cluster that starts with these voters. Duplicate ids
     /// count once.
     ///
@@ -75,6 +98,7 @@ impl Config {
             bootstrap: Configuration::of_voters(voters).unwrap_or_else(|error| {
                 panic!("the voters are not a valid configuration: {error}")
             }),
+            own_context: None,
             format_level_max: FormatLevel::NEWEST,
             election_timeout_ticks_min: 25,
             election_timeout_ticks_max: 50,

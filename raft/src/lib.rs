@@ -77,7 +77,7 @@ mod recovery;
 mod status;
 mod types;
 
-pub use config::{Config, ConfigError, HardState, RestoredLog};
+pub use config::{Config, ConfigError, ContextMark, HardState, RestoredLog};
 pub use effect::{Effect, Input, SnapshotResult, TransferOutcome};
 pub use entry::{Entry, EntryKind, PAYLOAD_BYTES_MAX, TermRun};
 pub use error::{ChangeError, InstallError, NotLeader, ProposeError, TransferError, Unfit};

@@ -7,7 +7,7 @@ use crate::config::{ConfigError, RestoredLog};
 use crate::entry::{Entry, EntryKind};
 use crate::membership::Configuration;
 use crate::message::Conflict;
-use crate::types::{EntryId, LogIndex, NodeId, Term};
+use crate::types::{EntryId, LogIndex, Term};
 use configurations::Configurations;
 use runs::TermRuns;
 use std::collections::VecDeque;
@@ -173,9 +173,9 @@ impl Log {
         self.configurations.newest()
     }
 
-    /// Whether some configuration of this log had the node as a member.
-    pub(crate) fn had_member(&self, id: NodeId) -> bool {
-        self.configurations.had_member(id)
+    /// Whether some configuration of this log matches.
+    pub(crate) fn has_configuration(&self, matches: impl Fn(&Configuration) -> bool) -> bool {
+        self.configurations.any(matches)
     }
 
     /// Increases whenever the newest configuration changes.

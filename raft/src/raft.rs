@@ -141,7 +141,7 @@ impl Raft {
             follower_reads: FollowerReads::new(config.seed),
             round: 0,
             matched_by_all: LogIndex::ZERO,
-            was_member: log.had_member(config.id),
+            was_member: log.has_configuration(|known| config.own_role(known).is_some()),
             reported_removal: None,
             is_retiring: false,
             room_bytes: u64::MAX,

@@ -438,6 +438,18 @@ const MISTAKES: &[Mistake] = &[
                 "StrangerStays",
                 "a node leads an empty cluster at the address of a member, and is left there",
             ),
+            (
+                "LogsNotCompared",
+                "a recovered cluster continues from a log that lacks commits",
+            ),
+            (
+                "PledgeBroken",
+                "a node supports a second source while its first one may still win",
+            ),
+            (
+                "SourceWithoutPledges",
+                "a candidate becomes the source without a quorum's support",
+            ),
             // The adversary finds it, by `Scheme::Annexation`.
             (
                 "TwoChangesAtATime",

@@ -66,6 +66,9 @@ fn restore(settings: &NodeSettings, source: &str) -> Result<(), Failure> {
                 .into(),
         );
     }
+    if settings.management.waits_to_be_added() {
+        return Err("only the node that bootstraps the cluster can restore a backup".into());
+    }
     let backup = &settings.backup;
     let at = backup.restore_at.as_deref().map(At::parse).transpose()?;
     if let Some(warning) = backup.restore_at.as_deref().and_then(minutes_warning) {

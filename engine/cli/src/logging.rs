@@ -73,11 +73,12 @@ fn parse_filter(directives: &str, level: &str) -> Result<Targets, impl fmt::Disp
 }
 
 /// The modules of `ringlite_node` that have moved to other crates, with their targets there.
-const MOVED_MODULES: [(&str, &str); 9] = [
+const MOVED_MODULES: [(&str, &str); 10] = [
     ("changes", "ringlite_sql::changes"),
     ("client", "ringlite_client"),
     ("executor", "ringlite_runtime::executor"),
     ("machine", "ringlite_runtime::machine"),
+    ("peers", "ringlite_peers"),
     ("sql", "ringlite_sql"),
     ("storage", "ringlite_log"),
     ("tls", "ringlite_runtime::tls"),

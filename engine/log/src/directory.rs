@@ -16,6 +16,7 @@ use rustix::fs::{FlockOperation, OFlags};
 use super::hard_state::{self, COPY_BYTES, HardStateRecord};
 use super::identity::{self, Claim, Identity, KnownMember, StoredPledge};
 use super::manifest::{self, Stamp};
+use super::pending_recovery::impossible;
 use super::recovery::Recovered;
 use super::reserved_space::{ReservedSpace, is_disk_full};
 use super::shard_directory::{self, ShardDirectory, count_shards};
@@ -38,6 +39,8 @@ pub struct Owner<'a> {
     /// The number of shards. With `None` an existing directory keeps its number, a node that
     /// bootstraps has 1, and a node that joins adopts the cluster's.
     pub shards: Option<u32>,
+    /// Whether the application manages the members.
+    pub is_managed: bool,
 }
 
 /// A locked data directory with its identity, as seen by one of the node's shards.
@@ -78,6 +81,7 @@ impl DataDirectory {
                 if identity.is_unbound() {
                     identity.shards = 0;
                 }
+                adopt_recovered(root, &mut identity, owner)?;
                 if let Some(claim) = identity.pending_claim() {
                     identity = set_aside_and_rejoin(root, &identity, claim, owner)?;
                 } else {
@@ -94,7 +98,7 @@ impl DataDirectory {
                 identity
             }
         };
-        identity.home = identity::home(root);
+        (identity.home, identity.is_managed) = (identity::home(root), owner.is_managed);
         let directory = Self {
             root: root.to_owned(),
             identity,
@@ -143,6 +147,17 @@ impl DataDirectory {
     /// The identity of the directory.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Saves another identity.
+    pub(super) fn replace_identity(&mut self, identity: Identity) -> Result<(), StorageError> {
+        identity.save(&self.root)?;
+        self.identity = identity;
+        Ok(())
     }
 
     /// Sets the digest of the extensions that the running node loads.
@@ -377,6 +392,32 @@ fn probe_writes(root: &Path) -> Result<(), StorageError> {
     }
 }
 
+/// Gives a recovered directory the id of its owner, unless it has been started before. All other
+/// directories keep their id, so that a cloned disk is rejected.
+fn adopt_recovered(
+    root: &Path,
+    identity: &mut Identity,
+    owner: &Owner<'_>,
+) -> Result<(), StorageError> {
+    let Some(pending) = &mut identity.pending_recovery else {
+        return Ok(());
+    };
+    let Some(NodeId(node)) = owner.node.filter(|_| owner.is_managed) else {
+        return Err(impossible(
+            root,
+            "only the application that uses libdqlite can start it",
+        ));
+    };
+    if pending.incarnation != 0 {
+        return Ok(());
+    }
+    if pending.members.iter().all(|member| member.id != node) {
+        return Err(impossible(root, format!("node {node} is not in the list")));
+    }
+    (pending.incarnation, identity.node) = (new_incarnation(root)?, node);
+    identity.save(root)
+}
+
 fn check_identity(root: &Path, identity: &Identity, owner: &Owner<'_>) -> Result<(), StorageError> {
     let other = |found: String, wanted: String| StorageError::OtherNode {
         path: root.to_owned(),
@@ -432,6 +473,10 @@ pub(super) fn random<const N: usize>(root: &Path) -> Result<[u8; N], StorageErro
     Ok(bytes)
 }
 
+pub(super) fn new_incarnation(root: &Path) -> Result<u64, StorageError> {
+    Ok(u64::from_le_bytes(random(root)?).max(1))
+}
+
 /// Creates a new identity for a node that rejoins the cluster to which it has yielded its address.
 /// The data that it wrote meanwhile is moved to a separate data directory.
 fn set_aside_and_rejoin(
@@ -441,7 +486,7 @@ fn set_aside_and_rejoin(
     owner: &Owner<'_>,
 ) -> Result<Identity, StorageError> {
     let joins = owner.cluster.is_empty() && owner.bootstrap_address.is_none();
-    if !joins && !claim.is_of_this_directory {
+    if !joins && !owner.is_managed && !claim.is_of_this_directory {
         return Err(StorageError::GaveWay {
             path: root.to_owned(),
             member: claim.member.clone(),
@@ -465,10 +510,12 @@ fn set_aside_and_rejoin(
         aside.display()
     );
     let owner = Owner {
-        node: None,
+        // The application knows a managed node by its id.
+        node: owner.node.filter(|_| owner.is_managed),
         cluster: &[],
         bootstrap_address: None,
         shards: None,
+        is_managed: owner.is_managed,
     };
     let mut identity = new_identity(root, &owner)?;
     identity.gave_way = Some(claim.clone());
@@ -477,7 +524,7 @@ fn set_aside_and_rejoin(
 }
 
 fn new_identity(root: &Path, owner: &Owner<'_>) -> Result<Identity, StorageError> {
-    let incarnation = u64::from_le_bytes(random(root)?).max(1);
+    let incarnation = new_incarnation(root)?;
     let joins = owner.cluster.is_empty() && owner.bootstrap_address.is_none();
     let member = |id: NodeId, address: &str| KnownMember {
         id: id.0,

@@ -12,17 +12,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringlite_raft::{
-    Configuration, Entry, EntryId, EntryKind, Fault, LogIndex, Member, MemberRole, NodeId,
-    RecordPlace, Term, encode_record, record_bytes,
+    Configuration, Entry, EntryId, EntryKind, Fault, FormatLevel, LogIndex, Member, MemberRole,
+    NodeId, RecordPlace, Term, encode_record, record_bytes,
 };
 use ringlite_replica::{
-    DatabaseFile, DatabaseId, ShardPlace, member,
+    ClusterSettings, DatabaseFile, DatabaseId, ShardPlace, member,
     payload::{self, DatabaseAct, Section, encode_act},
 };
 
 use super::hard_state::{self, HardStateRecord};
 use super::identity::{self, Identity};
 use super::manifest;
+use super::pending_recovery::impossible;
 use super::recovery::Recovered;
 use super::shard_directory::{self, ShardDirectory};
 use super::{StorageError, directory, predecessors, segment};
@@ -105,7 +106,7 @@ impl ForcedRecovery {
         Ok(identity)
     }
 
-    fn plan_shard(
+    pub(super) fn plan_shard(
         root: &Path,
         identity: &Identity,
         number: u32,
@@ -173,6 +174,22 @@ impl ForcedRecovery {
         self.recovered.log().fault
     }
 
+    pub(super) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// The id of the last entry that is kept.
+    pub(super) fn end(&self) -> EntryId {
+        self.recovered.end()
+    }
+
+    /// Whether all files are readable, so that the recovery loses nothing that this node has.
+    pub(super) fn is_intact(&self) -> bool {
+        let is_lost = self.votes_lost || self.identity_lost() || self.identity.is_half_forced;
+        let has_whole_databases = self.missing.is_empty() && self.torn_databases().is_empty();
+        !is_lost && self.fault().is_none() && has_whole_databases
+    }
+
     /// The last entry that is kept.
     pub fn last(&self) -> LogIndex {
         self.recovered.log().last
@@ -215,10 +232,10 @@ impl ForcedRecovery {
     /// Whether the node would start and become leader without recovery.
     pub fn is_unnecessary(&self) -> bool {
         let (_, others) = self.members();
-        let is_lost = self.votes_lost || self.identity_lost();
-        let is_sound = !is_lost && self.recovered.reject_corruption().is_ok();
-        let may_start = !self.identity.is_half_forced && self.identity.gave_way.is_none();
-        others.is_empty() && is_sound && may_start && self.missing.is_empty()
+        let is_sound = self.is_intact() && self.recovered.reject_corruption().is_ok();
+        let identity = &self.identity;
+        let may_start = identity.gave_way.is_none() && identity.pending_recovery.is_none();
+        others.is_empty() && is_sound && may_start
     }
 
     /// Recovers all shards, and then records in the identity that the node is a new cluster. `done`
@@ -241,15 +258,40 @@ impl ForcedRecovery {
         identity.is_half_forced = true;
         identity.save(&root)?;
         for (shard, kept) in shards.into_iter().zip(kept) {
-            done(shard.place(), &shard.apply(kept)?);
+            let configuration = shard.sole_member();
+            done(shard.place(), &shard.apply(&configuration, kept)?);
         }
-        predecessors::add(&root, identity.cluster.unwrap_or(0) as u64)?;
-        identity.secede(u128::from_le_bytes(directory::random(&root)?).max(1));
-        identity.is_half_forced = false;
-        identity.save(&root)
+        seceded(&root, identity)?.save(&root)
     }
 
-    fn apply(mut self, kept: PathBuf) -> Result<Outcome, StorageError> {
+    /// Recovers a directory with one shard to a managed cluster of `members`, in a term later than
+    /// `after`. Returns the identity that completes the recovery once it is saved. Until then this
+    /// can be repeated.
+    pub(super) fn apply_with_members(
+        mut self,
+        members: Vec<Member>,
+        after: Term,
+    ) -> Result<Identity, StorageError> {
+        self.recovered.hard_state.term = self.recovered.hard_state.term.max(after);
+        let (root, identity) = (self.directory.data().to_owned(), self.identity.clone());
+        let mut settings =
+            ClusterSettings::decode(self.configuration.settings()).unwrap_or_default();
+        settings.managed = Some(true);
+        // A spare has no log, and so no format level.
+        let level = self
+            .configuration
+            .format_level()
+            .max(FormatLevel::UNATTENDED);
+        let configuration = Configuration::new(members)
+            .map_err(|error| impossible(&root, error.to_string()))?
+            .with_format_level(level)
+            .with_settings(settings.encode());
+        let kept = Self::keep_copies_of_all(std::slice::from_ref(&self))?.remove(0);
+        self.apply(&configuration, kept)?;
+        seceded(&root, identity)
+    }
+
+    fn apply(mut self, members: &Configuration, kept: PathBuf) -> Result<Outcome, StorageError> {
         let term = self.save_hard_state()?;
         // First, because the new segment reuses the indexes of lost entries.
         let writes = self.recovered.manifest.writes.truncated(self.last());
@@ -257,7 +299,7 @@ impl ForcedRecovery {
             self.recovered.manifest.writes = writes;
             self.save_manifest()?;
         }
-        let segment = self.write_segment(term)?;
+        let segment = self.write_segment(term, members)?;
         if self.recovered.lacks_base() {
             self.recovered.manifest.log.segment = segment;
             self.save_manifest()?;
@@ -299,7 +341,7 @@ impl ForcedRecovery {
     /// 5. Empty entries up to the highest index that a database file may hold or a record header
     ///    reports as committed. No later entry then gets an index that appears to be applied or
     ///    committed already.
-    fn write_segment(&self, term: Term) -> Result<u64, StorageError> {
+    fn write_segment(&self, term: Term, members: &Configuration) -> Result<u64, StorageError> {
         let log = self.directory.log();
         let base = self.recovered.log().base;
         let last = self.last();
@@ -346,7 +388,7 @@ impl ForcedRecovery {
             };
             if entry.index == last.next() {
                 entry.kind = EntryKind::Configuration;
-                entry.payload = self.sole_member().encode();
+                entry.payload = members.encode();
             } else if entry.index >= ends_from
                 && let Some(&database) = ended.next()
             {
@@ -448,6 +490,14 @@ impl ForcedRecovery {
         }
         Ok(())
     }
+}
+
+/// The identity of a recovered node, which is in a new cluster.
+fn seceded(root: &Path, mut identity: Identity) -> Result<Identity, StorageError> {
+    predecessors::add(root, identity.cluster.unwrap_or(0) as u64)?;
+    identity.secede(u128::from_le_bytes(directory::random(root)?).max(1));
+    identity.is_half_forced = false;
+    Ok(identity)
 }
 
 /// The databases of the manifest that a leader would stop for: their file is missing, or is that of

@@ -13,6 +13,7 @@ use ringlite_replica::discovery::{Newcomer, Pledge, Proposal};
 use serde::{Deserialize, Serialize};
 
 use super::age::{self, Uptime};
+use super::pending_recovery::PendingRecovery;
 use super::{StorageError, shard_directory};
 
 const FILE: &str = "identity";
@@ -163,6 +164,9 @@ pub struct Identity {
     /// The node's pledge during cluster discovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pledge: Option<StoredPledge>,
+    /// Set until the members have chosen the source of a recovery or an import.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_recovery: Option<PendingRecovery>,
     /// A forced recovery has started but not finished, so the node must not start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_half_forced: bool,
@@ -176,6 +180,9 @@ pub struct Identity {
     /// A hash of the running node's host name and directory path. It is not stored.
     #[serde(skip)]
     pub home: u32,
+    /// Whether the running node's application manages the members. It is not stored.
+    #[serde(skip)]
+    pub is_managed: bool,
     /// The digest of the extensions that the running node loads. It is not stored.
     #[serde(skip)]
     pub extensions: u64,
@@ -241,12 +248,27 @@ impl Identity {
             created_uptime: None,
             gave_way: None,
             pledge: None,
+            pending_recovery: None,
             is_half_forced: false,
             shards: 1,
             is_reconstructed: false,
             home: 0,
+            is_managed: false,
             extensions: 0,
             format_level_max: FormatLevel::NEWEST,
+        }
+    }
+
+    /// The identity of the same running node with an empty directory, which waits to join.
+    pub(super) fn emptied(&self, incarnation: u64) -> Self {
+        Self {
+            joins: true,
+            lease_promise_ms: self.lease_promise_ms,
+            home: self.home,
+            is_managed: self.is_managed,
+            extensions: self.extensions,
+            format_level_max: self.format_level_max,
+            ..Self::new(NodeId(self.node), incarnation, Vec::new())
         }
     }
 
@@ -276,7 +298,7 @@ impl Identity {
     pub(super) fn secede(&mut self, new_cluster: u128) {
         self.former_cluster = self.former_cluster.or(self.cluster);
         (self.begun, self.created) = (0, 0);
-        self.gave_way = None;
+        (self.gave_way, self.pending_recovery) = (None, None);
         self.cluster = Some(new_cluster);
         let node = self.node;
         self.members.retain(|member| member.id == node);

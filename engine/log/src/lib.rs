@@ -42,6 +42,8 @@ mod level_tracker;
 mod log;
 mod manifest;
 mod manifest_file;
+pub mod member_list;
+pub mod pending_recovery;
 pub mod predecessors;
 mod recovery;
 mod redundant_copies;
@@ -106,6 +108,14 @@ pub enum StorageError {
         path: PathBuf,
         /// The operating system's error.
         source: std::io::Error,
+    },
+    /// A recovery to a list of members cannot be requested or continued.
+    #[error("{} cannot be recovered to a list of members: {what}", path.display())]
+    PendingRecovery {
+        /// The directory.
+        path: PathBuf,
+        /// The problem.
+        what: String,
     },
     /// The identity file is corrupt or missing.
     #[error(

@@ -45,6 +45,7 @@ const ALONE: Owner<'static> = Owner {
     cluster: &[],
     bootstrap_address: Some(""),
     shards: None,
+    is_managed: false,
 };
 
 impl Run {

@@ -33,21 +33,26 @@ pub fn claim(identity: &Identity, members: usize, request: &Hello, now: u64) -> 
         begun: identity.begun,
         members,
     };
-    is_duplicate(&own, &caller(request), now).then(|| claim_in(request, identity))
+    is_duplicate(&own, &caller(identity, request), now).then(|| claim_in(request, identity))
 }
 
 /// The caller's claim, if it recognises this node.
 pub fn recognition(identity: &Identity, request: &Hello, now: u64) -> Option<Claim> {
     let is_recognised = is_young(identity.created, now)
-        && caller(request).claims_from(identity.cluster.unwrap_or(0))
+        && caller(identity, request).claims_from(identity.cluster.unwrap_or(0))
         && request.home == identity.home;
     is_recognised.then(|| claim_in(request, identity))
 }
 
-fn caller(request: &Hello) -> Caller {
+fn caller(identity: &Identity, request: &Hello) -> Caller {
+    // An application adds a member by id, and may give its address to a node with another id.
+    let is_meant = match identity.is_managed {
+        true => request.target.0 == identity.node,
+        false => request.target_incarnation != 0,
+    };
     Caller {
         cluster: request.cluster,
-        means_member: request.purpose == Purpose::Link && request.target_incarnation != 0,
+        means_member: request.purpose == Purpose::Link && is_meant,
     }
 }
 

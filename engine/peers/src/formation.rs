@@ -125,7 +125,7 @@ pub fn respond_while_forming(identity: &Identity, request: &Hello) -> Hello {
     let response = hello(identity, request.sender, request.purpose);
     let verdict = if !request.has_common_version(&response) {
         Verdict::NoCommonVersion
-    } else if identity.joins || request.purpose == Purpose::Link {
+    } else if identity.joins || [Purpose::Link, Purpose::Comparison].contains(&request.purpose) {
         // Membership is defined by the log, which has not been read yet.
         Verdict::NotFormed
     } else if request.target.0 != identity.node {

@@ -56,6 +56,8 @@ pub enum Purpose {
     /// To report that another cluster has recognised the sender. The report is accepted if the
     /// receiver is recognised too.
     Recognised = 5,
+    /// To compare logs after a recovery to a list of members, or an import.
+    Comparison = 6,
 }
 
 /// The responding node's decision on a connection.
@@ -147,7 +149,8 @@ pub struct Hello {
     /// The receiver's incarnation as the sender knows it; 0 if unknown.
     pub target_incarnation: u64,
     /// Identifies a node's machine and directory: the sender's in a response, and otherwise the
-    /// receiver's as the sender knows them; 0 if unknown.
+    /// receiver's as the sender knows them; 0 if unknown. A request in a managed cluster has the
+    /// term of the sender's last entry instead.
     pub home: u32,
     /// The number of the shard that the connection is for, on both nodes.
     pub shard: u16,
@@ -231,6 +234,7 @@ impl Hello {
             3 => Purpose::Snapshot,
             4 => Purpose::Pages,
             5 => Purpose::Recognised,
+            6 => Purpose::Comparison,
             _ => return Err(HelloError::Unknown("purpose")),
         };
         let verdict = match u16_at(AT_VERDICT) {

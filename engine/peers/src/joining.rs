@@ -42,6 +42,15 @@ pub struct Introduction {
 }
 
 impl Introduction {
+    /// The address to report. An empty one keeps the address that the application has given to the
+    /// cluster.
+    fn reported_address(&self, identity: &Identity) -> String {
+        match identity.is_managed {
+            true => String::new(),
+            false => self.address.clone(),
+        }
+    }
+
     fn request(&self, identity: &Identity) -> Request {
         let join = Request::Join {
             id: identity.node,
@@ -49,7 +58,7 @@ impl Introduction {
             failure_domain: self.failure_domain.unwrap_or(u64::MAX),
             weight: self.weight.unwrap_or(u64::MAX),
             shards: identity.shards.into(),
-            address: self.address.clone(),
+            address: self.reported_address(identity),
             was_member: identity.cluster.is_some(),
             databases_max: self.databases_max.unwrap_or(0).into(),
             format_level_max: identity.format_level_max.0.into(),
@@ -66,7 +75,7 @@ impl Introduction {
         MemberRequest::Join {
             id: Some(NodeId(identity.node)),
             incarnation: identity.incarnation,
-            address: self.address.clone(),
+            address: self.reported_address(identity),
             failure_domain: self.failure_domain,
             weight: self.weight,
             databases_max: self.databases_max,

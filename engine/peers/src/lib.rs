@@ -5,14 +5,17 @@
 //! that it does not know yet, and a removed node queries its status. Raft, not the handshake,
 //! decides who is a member.
 //!
-//! Start with [`Peers`] and [`link`]. A node without a cluster uses [`formation`], [`discovery`] or
-//! [`joining`]. Applications use the `ringlite` crate. This one has no stable API.
+//! Start with [`Peers`] and [`link`]. A node without a cluster uses [`formation`], [`discovery`],
+//! [`joining`] or [`invitation`], and a recovered one [`comparison`].
+//!
+//! Applications use the `ringlite` crate. This one has no stable API.
 
 #[macro_use(mutation)]
 extern crate ringlite_raft;
 #[macro_use]
 extern crate ringlite_runtime;
 
+pub mod comparison;
 pub mod compression;
 pub mod discovery;
 pub mod duplicate_cluster;
@@ -21,6 +24,7 @@ mod fragment;
 pub mod frame;
 pub mod handshake;
 pub mod inbox;
+pub mod invitation;
 pub mod joining;
 pub mod link;
 mod outbox;
@@ -64,17 +68,14 @@ struct Peer {
 impl Peer {
     /// Updates the peer's address. Returns the new link if the address has changed.
     fn relink(&mut self, address: &str, shard: u32) -> Option<Rc<PeerLink>> {
-        let known = self.link.peer();
-        if known.address == address {
-            return None;
-        }
-        let moved = NodeAddress {
-            id: known.id,
-            address: address.to_owned(),
-        };
+        (self.link.peer().address != address).then(|| self.replace_link(address, shard))
+    }
+
+    fn replace_link(&mut self, address: &str, shard: u32) -> Rc<PeerLink> {
+        let (id, address) = (self.link.peer().id, address.to_owned());
         self.link.close();
-        self.link = PeerLink::new(moved, shard);
-        Some(Rc::clone(&self.link))
+        self.link = PeerLink::new(NodeAddress { id, address }, shard);
+        Rc::clone(&self.link)
     }
 }
 
@@ -104,6 +105,8 @@ pub struct Peers {
     transport: Transport,
     /// The format level that the shard's log has reached.
     format_level: Cell<FormatLevel>,
+    /// The term of the last entry in the shard's log, once it is known.
+    last_term: Cell<Option<u32>>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     /// The newest connection that each peer has opened.
     incoming: RefCell<HashMap<NodeId, Rc<Incoming>>>,
@@ -135,6 +138,7 @@ impl Peers {
             address,
             transport,
             format_level: Cell::default(),
+            last_term: Cell::default(),
         };
         peers.set(&members);
         peers
@@ -267,19 +271,42 @@ impl Peers {
         self.format_level.replace(level) < level
     }
 
+    /// Whether a managed cluster may have given the sender's id to the sender's directory, in a
+    /// part of the log that this node lacks. A directory that was replaced gets no further entries.
+    fn has_newer_log(&self, request: &Hello) -> bool {
+        let is_newer = self.last_term.get().is_some_and(|own| request.home > own);
+        self.identity.is_managed && is_newer
+    }
+
+    /// Whether the application has added a member whose node has yet to join. That node is at the
+    /// listed address, even if a removed node with the same id still connects.
+    fn awaits_join(&self, is_member: bool, incarnation: u64) -> bool {
+        self.identity.is_managed && is_member && incarnation == 0
+    }
+
     /// Adds or updates a peer, and returns its link if that is new. The address that a connected
     /// peer advertises takes precedence: the log has a new address only after a commit, which may
     /// need this very link.
     fn upsert(&self, node: &KnownMember, is_member: bool) -> Option<Rc<PeerLink>> {
         let id = NodeId(node.id);
         let incoming = self.incoming.borrow();
-        let advertised = incoming.get(&id).and_then(|caller| caller.address.as_ref());
-        let address = advertised.unwrap_or(&node.address);
+        let caller = incoming.get(&id);
+        let advertised = caller.and_then(|caller| caller.address.as_ref());
+        let awaits_join = self.awaits_join(is_member, node.incarnation);
+        let address = advertised.filter(|_| !awaits_join).unwrap_or(&node.address);
+        if let Some(caller) = caller.filter(|_| advertised.is_some_and(|it| it != address)) {
+            caller.superseded.raise();
+        }
         let mut peers = self.peers.borrow_mut();
         if let Some(peer) = peers.get_mut(&id) {
+            // A removed node that is added again learns of that from the hello of a new link.
+            let is_added_again = peer.incarnation != 0 && awaits_join;
             peer.incarnation = node.incarnation;
             peer.is_member = is_member;
-            return peer.relink(address, self.shard);
+            return match is_added_again {
+                true => Some(peer.replace_link(address, self.shard)),
+                false => peer.relink(address, self.shard),
+            };
         }
         let address = address.clone();
         let link = PeerLink::new(NodeAddress { id, address }, self.shard);
@@ -342,8 +369,11 @@ impl Peers {
         }
     }
 
-    /// Keeps the priorities of the links up to date.
-    pub fn rank(&self, replica: &Replica, now: Instant) {
+    /// Keeps the hellos and the priorities of the links up to date.
+    pub fn update(&self, replica: &Replica, now: Instant) {
+        if self.identity.is_managed {
+            self.last_term.set(replica.last_term().0.try_into().ok());
+        }
         if let Some(priority) = self.ranking.borrow_mut().update(replica, now) {
             for (id, peer) in self.peers.borrow().iter() {
                 peer.link.set_priority(priority(*id));
@@ -377,7 +407,10 @@ impl Peers {
     pub fn hello(&self, target: NodeId, purpose: Purpose) -> Hello {
         let peers = self.peers.borrow();
         let target_incarnation = peers.get(&target).map_or(0, |peer| peer.incarnation);
-        let home = self.homes.borrow().get(&target_incarnation).copied();
+        let home = match self.identity.is_managed {
+            true => self.last_term.get(),
+            false => self.homes.borrow().get(&target_incarnation).copied(),
+        };
         Hello {
             version_min: version_at(self.format_level.get()),
             address: self.address.clone(),
@@ -436,16 +469,19 @@ impl Peers {
         let is_me = request.target.0 == identity.node
             && [0, identity.incarnation].contains(&request.target_incarnation);
         let peers = self.peers.borrow();
-        let known = peers
-            .get(&request.sender)
-            .map_or(0, |peer| peer.incarnation);
+        let peer = peers.get(&request.sender);
+        let known = peer.map_or(0, |peer| peer.incarnation);
+        let is_replaced = peer.is_some_and(|peer| match self.awaits_join(peer.is_member, known) {
+            true => peer.link.peer().address != request.address,
+            false => ![0, request.incarnation].contains(&known),
+        });
         if !request.has_common_version(response) {
             Verdict::NoCommonVersion
         } else if !is_me {
             Verdict::NotMe
         } else if request.cluster != 0 && Some(request.cluster) != identity.cluster {
             Verdict::OtherCluster
-        } else if ![0, request.incarnation].contains(&known) {
+        } else if is_replaced && !self.has_newer_log(request) {
             Verdict::OtherIncarnation
         } else if (u32::from(request.shard), u32::from(request.shards))
             != (self.shard, identity.shards)
@@ -487,6 +523,9 @@ impl Peers {
             before.superseded.raise();
         }
         if let Some(peer) = self.peers.borrow_mut().get_mut(&request.sender) {
+            if peer.incarnation != 0 {
+                peer.incarnation = request.incarnation;
+            }
             let new = address.and_then(|address| peer.relink(&address, self.shard));
             peer.link.redial_now();
             return (incoming, new);

@@ -166,9 +166,8 @@ impl PeerLink {
             if peers.transport().has_dialer() {
                 // A dialer may serve one call at a time, as go-dqlite's does. An unreachable peer
                 // must leave time for the others.
-                delay = DIALER_REDIAL_AFTER_MAX
-                    .min(delay * 2)
-                    .max(started.elapsed());
+                let doubled = (delay * 2).clamp(REDIAL_AFTER, DIALER_REDIAL_AFTER_MAX);
+                delay = doubled.max(started.elapsed());
             }
             if let Ok((_, response)) = &dialled {
                 peers.recovered.observe_response(&request, response);
@@ -193,11 +192,13 @@ impl PeerLink {
                     let ended = futures_lite::future::or(written, watched).await;
                     self.connected.set(false);
                     self.outbox.take();
-                    (outage, delay) = (Outage::begin(), REDIAL_AFTER);
                     debug!("the link to {} ended: {ended:?}", self.peer);
+                    (outage, delay) = (Outage::begin(), self.first_redial_delay(peers).await);
                 }
                 Ok((_, response)) if response.verdict == Verdict::NotFormed => {
                     self.log_outage(&mut outage, &response.verdict);
+                    // It is about to join, and may be waiting for the next hello.
+                    delay = REDIAL_AFTER;
                 }
                 Ok((_, response)) => {
                     if last_rejection != Some(response.verdict) {
@@ -209,6 +210,20 @@ impl PeerLink {
                 Err(error) => self.log_outage(&mut outage, &error),
             }
             futures_lite::future::or(executor::sleep(delay), self.peer_connected.wait()).await;
+        }
+    }
+
+    /// The delay after the link has ended. An application may fail if it gets a connection for a
+    /// node that it has just stopped, as go-dqlite does. A peer that restarts ends the delay.
+    async fn first_redial_delay(&self, peers: &Peers) -> Duration {
+        if !peers.transport().has_dialer() {
+            return REDIAL_AFTER;
+        }
+        // By then, the connection from a peer that has stopped has ended too.
+        executor::sleep(REDIAL_AFTER).await;
+        match peers.incoming.borrow().contains_key(&self.peer.id) {
+            true => Duration::ZERO,
+            false => DIALER_REDIAL_AFTER_MAX,
         }
     }
 

@@ -37,6 +37,8 @@ pub struct ClusterSettings {
     pub spread: Option<bool>,
     /// Whether sessions enforce foreign keys by default.
     pub foreign_keys: Option<bool>,
+    /// Whether the application adds the members and assigns their roles, as with dqlite.
+    pub managed: Option<bool>,
 }
 
 impl ClusterSettings {
@@ -64,6 +66,11 @@ impl ClusterSettings {
         self.foreign_keys.unwrap_or(true)
     }
 
+    /// Whether the application adds the members and assigns their roles.
+    pub fn is_managed(&self) -> bool {
+        self.managed.unwrap_or(false)
+    }
+
     /// Whether nothing is specified.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -77,6 +84,7 @@ impl ClusterSettings {
             voter_gone_ticks: self.voter_gone_ticks.or(base.voter_gone_ticks),
             spread: self.spread.or(base.spread),
             foreign_keys: self.foreign_keys.or(base.foreign_keys),
+            managed: self.managed.or(base.managed),
         }
     }
 
@@ -88,6 +96,7 @@ impl ClusterSettings {
             self.voter_gone_ticks,
             self.spread.map(u64::from),
             self.foreign_keys.map(u64::from),
+            self.managed.map(u64::from),
         ];
         let mut out = Vec::new();
         for (key, value) in (1..).zip(values) {
@@ -109,6 +118,7 @@ impl ClusterSettings {
                 (3, ticks) => settings.voter_gone_ticks = Some(ticks),
                 (4, spread) => settings.spread = Some(spread == 1),
                 (5, enforces) => settings.foreign_keys = Some(enforces == 1),
+                (6, managed) => settings.managed = Some(managed == 1),
                 _ => return None,
             }
         }
@@ -132,6 +142,7 @@ mod tests {
             voter_gone_ticks: Some(0x0102),
             spread: Some(true),
             foreign_keys: Some(false),
+            managed: Some(true),
         };
         let bytes = [
             [1, 0, 5, 0, 0, 0, 0, 0, 0, 0],
@@ -139,6 +150,7 @@ mod tests {
             [3, 0, 2, 1, 0, 0, 0, 0, 0, 0],
             [4, 0, 1, 0, 0, 0, 0, 0, 0, 0],
             [5, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+            [6, 0, 1, 0, 0, 0, 0, 0, 0, 0],
         ]
         .concat();
         assert_eq!(settings.encode(), bytes);
@@ -150,7 +162,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
         #[test]
         fn only_ascending_known_keys_with_valid_values_are_accepted(
-            pairs in prop::collection::vec((0..7_u16, 0..3_u64), 0..4),
+            pairs in prop::collection::vec((0..8_u16, 0..3_u64), 0..4),
             extra_bytes in 0..2_usize,
         ) {
             let mut bytes = Vec::new();
@@ -159,7 +171,7 @@ mod tests {
                 bytes.put_u64_le(*value);
             }
             bytes.put_bytes(0, extra_bytes);
-            let is_valid = |it: &(u16, u64)| matches!(it, (1, 1..) | (2 | 3, _) | (4 | 5, 0 | 1));
+            let is_valid = |it: &(u16, u64)| matches!(it, (1, 1..) | (2 | 3, _) | (4..=6, 0 | 1));
             let is_accepted = extra_bytes == 0
                 && pairs.iter().all(is_valid)
                 && pairs.is_sorted_by(|a, b| a.0 < b.0);

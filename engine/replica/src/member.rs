@@ -2,16 +2,19 @@
 //!
 //! Raft knows a member's id and role. Everything else is in the member's *context*, whose layout is
 //! `version u16, assigned role u16, address length u16, databases u16, incarnation u64, failure
-//! domain u64, weight u64, address`. All integers are little-endian.
+//! domain u64, weight u64, address`. All integers are little-endian. In a managed cluster,
+//! version 2 appends `position u64`: the place of the member in the order of addition.
 
 use core::fmt;
 use core::net::SocketAddr;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use ringlite_raft::{MemberRole, NodeId};
+use ringlite_raft::{ContextMark, MemberRole, NodeId};
 
 const VERSION: u16 = 1;
+const VERSION_WITH_POSITION: u16 = 2;
 const HEADER_BYTES: usize = 32;
+const AT_INCARNATION: usize = 8;
 /// The maximum length of an address: a DNS name with a port, plus a margin.
 pub const ADDRESS_BYTES_MAX: usize = 262;
 
@@ -142,12 +145,21 @@ impl Member {
 
     /// The encoded form that Raft stores without interpreting it.
     pub fn context(&self) -> Bytes {
+        self.context_at(0)
+    }
+
+    /// The same, for a member with a [position](position_of).
+    #[doc(hidden)]
+    pub fn context_at(&self, position: u64) -> Bytes {
         assert!(
             self.address.len() <= ADDRESS_BYTES_MAX,
             "addresses are validated on input"
         );
         let mut out = BytesMut::with_capacity(HEADER_BYTES + self.address.len());
-        out.put_u16_le(VERSION);
+        out.put_u16_le(match position {
+            0 => VERSION,
+            _ => VERSION_WITH_POSITION,
+        });
         out.put_u16_le(self.assigned.map_or(0, |role| role as u16));
         out.put_u16_le(self.address.len() as u16);
         out.put_u16_le(self.databases_max);
@@ -155,15 +167,23 @@ impl Member {
         out.put_u64_le(self.failure_domain);
         out.put_u64_le(self.weight);
         out.put_slice(self.address.as_bytes());
+        if position > 0 {
+            out.put_u64_le(position);
+        }
         out.freeze()
     }
 
     /// Decodes a member of a Raft configuration; `None` if its context is invalid.
     pub fn of(member: &ringlite_raft::Member) -> Option<Self> {
         let mut context = member.context.clone();
-        if context.len() < HEADER_BYTES || context.get_u16_le() != VERSION {
+        if context.len() < HEADER_BYTES {
             return None;
         }
+        let position_bytes = match context.get_u16_le() {
+            VERSION => 0,
+            VERSION_WITH_POSITION => size_of::<u64>(),
+            _ => return None,
+        };
         let assigned = match context.get_u16_le() {
             0 => None,
             1 => Some(MemberRole::Voter),
@@ -178,19 +198,34 @@ impl Member {
             context.get_u64_le(),
             context.get_u64_le(),
         );
-        if context.len() != address_bytes {
+        if context.len() != address_bytes + position_bytes {
             return None;
         }
         Some(Self {
             id: member.id,
             role: member.role,
             assigned,
-            address: String::from_utf8(context.to_vec()).ok()?,
+            address: String::from_utf8(context[..address_bytes].to_vec()).ok()?,
             incarnation,
             failure_domain,
             weight,
             databases_max,
         })
+    }
+}
+
+/// A member's place in the order of addition, from 0. It is always 0 unless the cluster is managed.
+pub fn position_of(member: &ringlite_raft::Member) -> u64 {
+    let has_position = (member.context).starts_with(&VERSION_WITH_POSITION.to_le_bytes());
+    let position = member.context.last_chunk().filter(|_| has_position);
+    position.map_or(0, |position| u64::from_le_bytes(*position))
+}
+
+/// The part of a context by which Raft recognises the data directory with this incarnation.
+pub fn mark_of(incarnation: u64) -> ContextMark {
+    ContextMark {
+        offset: AT_INCARNATION,
+        bytes: incarnation.to_le_bytes(),
     }
 }
 
@@ -224,11 +259,12 @@ mod tests {
     fn a_context_survives_the_codec_and_a_truncated_one_is_rejected() {
         use MemberRole::{Spare, Standby, Voter};
         for assigned in [None, Some(Voter), Some(Standby), Some(Spare)] {
-            check_round_trip(assigned);
+            check_round_trip(assigned, 0);
+            check_round_trip(assigned, 5);
         }
     }
 
-    fn check_round_trip(assigned: Option<MemberRole>) {
+    fn check_round_trip(assigned: Option<MemberRole>, position: u64) {
         let member = Member {
             id: NodeId(7),
             role: MemberRole::Standby,
@@ -239,14 +275,15 @@ mod tests {
             weight: 12,
             databases_max: 500,
         };
-        let of = |context: Bytes| {
-            Member::of(&ringlite_raft::Member {
-                id: member.id,
-                role: member.role,
-                context,
-            })
+        let stored = |context: Bytes| ringlite_raft::Member {
+            id: member.id,
+            role: member.role,
+            context,
         };
-        let context = member.context();
+        let of = |context| Member::of(&stored(context));
+        let (context, mark) = (member.context_at(position), mark_of(member.incarnation));
+        assert_eq!(position_of(&stored(context.clone())), position);
+        assert!(context[mark.offset..].starts_with(&mark.bytes));
         assert_eq!(of(context.clone()), Some(member.clone()));
         for bytes in 0..context.len() {
             assert_eq!(of(context.slice(..bytes)), None);

@@ -2,6 +2,8 @@
 
 mod memory_limit;
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rusqlite::limits::Limit;
 use rusqlite::{Connection, ffi};
 
@@ -44,6 +46,13 @@ const HEAP_SOFT_DIVISOR: i64 = 4;
 /// if the process has a memory limit.
 const HEAP_BYTES_MAX: i64 = 1 << 30;
 
+static HAS_DEFAULT_HEAP_LIMIT: AtomicBool = AtomicBool::new(true);
+
+/// Limits SQLite's memory only if the process has a memory limit. Call it before a node starts.
+pub fn remove_default_heap_limit() {
+    HAS_DEFAULT_HEAP_LIMIT.store(false, Ordering::Relaxed);
+}
+
 /// Sets the limits of a session's connection.
 pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
     for (limit, value) in LIMITS {
@@ -57,7 +66,10 @@ pub(super) fn bound_heap() {
     // The calls below initialise SQLite, after which its allocator cannot be changed.
     allocations::install();
     let share = memory_limit::for_sqlite().and_then(|bytes| i64::try_from(bytes).ok());
-    let heap_bytes = share.map_or(HEAP_BYTES_MAX, |share| share.min(HEAP_BYTES_MAX));
+    let default = HAS_DEFAULT_HEAP_LIMIT
+        .load(Ordering::Relaxed)
+        .then_some(HEAP_BYTES_MAX);
+    let heap_bytes = share.into_iter().chain(default).min().unwrap_or(i64::MAX);
     // SAFETY: both functions may be called at any time and from any thread. A negative argument
     // only reads the limit, and 0 means no limit.
     unsafe {
@@ -67,7 +79,7 @@ pub(super) fn bound_heap() {
         // Setting a hard limit also sets an equal soft one.
         let soft = ffi::sqlite3_soft_heap_limit64(-1);
         if soft == 0 || soft == heap_bytes {
-            ffi::sqlite3_soft_heap_limit64(heap_bytes / HEAP_SOFT_DIVISOR);
+            ffi::sqlite3_soft_heap_limit64(heap_bytes.min(HEAP_BYTES_MAX) / HEAP_SOFT_DIVISOR);
         }
     }
 }

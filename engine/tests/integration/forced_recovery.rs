@@ -23,6 +23,7 @@ fn open(root: &Path) -> Result<DataDirectory, StorageError> {
         cluster: &[],
         bootstrap_address: Some(""),
         shards: None,
+        is_managed: false,
     };
     DataDirectory::open(root, &owner, SEGMENT_BYTES)
 }

@@ -81,6 +81,7 @@ fn their_order_survives_leader_changes() {
             let transfer = scope.spawn(|| {
                 let mut leader = Client::connect(&addresses, Default::default()).unwrap();
                 leader.transfer_leadership(successor).unwrap();
+                assert_eq!(leader.leader().unwrap().unwrap().id, successor);
             });
             while !transfer.is_finished() {
                 let calls = start((next..next + 100).map(|x| insert(&database, x)));

@@ -1,7 +1,7 @@
 //! The configurations in a log: the one at its base, and those of later entries.
 
 use crate::membership::Configuration;
-use crate::types::{LogIndex, NodeId};
+use crate::types::LogIndex;
 
 /// Never empty: the configuration as of the base is always known, even if it has no members.
 #[derive(Clone, Debug)]
@@ -69,10 +69,10 @@ impl Configurations {
         self.version += 1;
     }
 
-    /// Whether some known configuration had the node as a member.
-    pub(crate) fn had_member(&self, id: NodeId) -> bool {
+    /// Whether some known configuration matches.
+    pub(crate) fn any(&self, matches: impl Fn(&Configuration) -> bool) -> bool {
         let mut known = self.known.iter();
-        known.any(|(_, configuration)| configuration.role(id).is_some())
+        known.any(|(_, configuration)| matches(configuration))
     }
 
     pub(crate) fn version(&self) -> u64 {

@@ -135,7 +135,11 @@ impl Raft {
     }
 
     pub(super) fn is_voter(&self) -> bool {
-        self.configuration().is_voter(self.config.id)
+        self.votes_in(self.configuration())
+    }
+
+    fn votes_in(&self, configuration: &Configuration) -> bool {
+        self.config.own_role(configuration) == Some(MemberRole::Voter)
     }
 
     /// Whether this node's role allows it to lead: it is a voter, or was one before a change that
@@ -144,7 +148,7 @@ impl Raft {
     /// configuration.
     pub(super) fn is_electable(&self) -> bool {
         let committed = self.log.configuration_at(self.log.commit());
-        self.is_voter() || committed.is_some_and(|known| known.is_voter(self.config.id))
+        self.is_voter() || committed.is_some_and(|known| self.votes_in(known))
     }
 
     pub(super) fn is_sole_voter(&self) -> bool {
@@ -161,7 +165,7 @@ impl Raft {
         if self.is_removed() {
             return Membership::Removed;
         }
-        match self.configuration().role(self.config.id) {
+        match self.config.own_role(self.configuration()) {
             Some(role) => Membership::Member(role),
             None => Membership::Outside,
         }
@@ -170,7 +174,7 @@ impl Raft {
     /// Whether this node was a member, and its removal is known to be committed.
     pub(super) fn is_removed(&self) -> bool {
         let (index, configuration) = self.log.configuration();
-        let left = index <= self.log.commit() && configuration.role(self.config.id).is_none();
+        let left = index <= self.log.commit() && self.config.own_role(configuration).is_none();
         // Of two committed entries, the later one has the greater id. If this node's configuration
         // has a lower id than the reported removal, it is either superseded, or uncommitted and of
         // an older term, so that it can never be committed.
@@ -184,7 +188,7 @@ impl Raft {
     /// member, and a leader's progress for each member.
     pub(super) fn configuration_may_have_changed(&mut self) {
         let (_, configuration) = self.log.configuration();
-        self.was_member |= configuration.role(self.config.id).is_some();
+        self.was_member |= self.config.own_role(configuration).is_some();
         if self.role != Role::Leader {
             return;
         }

@@ -561,3 +561,31 @@ fn a_leader_whose_own_demotion_is_not_committed_can_be_elected_again() {
     );
     assert!(messages(&effects, B).contains(&Message::TimeoutNow { term }));
 }
+
+/// A node with an empty log replays the configurations of an earlier node with its id.
+#[test]
+fn a_node_does_not_campaign_as_its_predecessor() {
+    let role_as = |context: &'static [u8; 8]| {
+        let mut config = Config::new(A, Vec::new(), 1);
+        config.own_context = Some(ringlite_raft::ContextMark {
+            offset: 0,
+            bytes: *b"new node",
+        });
+        let sole_voter = Member {
+            id: A,
+            role: MemberRole::Voter,
+            context: Bytes::from_static(context),
+        };
+        config.bootstrap = Configuration::new(vec![sole_voter]).unwrap();
+        let hard_state = ringlite_raft::HardState::default();
+        let mut raft = Raft::new(config, hard_state, RestoredLog::default()).unwrap();
+        for _ in 0..200 {
+            raft.step(Input::Tick);
+            iterate(&mut raft);
+        }
+        (raft.role(), raft.status().membership)
+    };
+    assert_eq!(role_as(b"old node"), (Role::Follower, Membership::Outside));
+    let voter = Membership::Member(MemberRole::Voter);
+    assert_eq!(role_as(b"new node"), (Role::Leader, voter));
+}

@@ -16,6 +16,7 @@ mod bases;
 mod client;
 mod clock;
 mod cluster;
+mod comparison;
 mod counters;
 mod databases;
 mod discovery;
@@ -79,6 +80,7 @@ pub fn run(seed: u64) -> Outcome {
     }
     let mut tally = cluster.harvest();
     discovery::run(seed, &mut tally);
+    comparison::run(seed, &mut tally);
     tally.add(Kind::BeyondAtlas, u64::from(mode != Mode::Recoverable));
     Outcome {
         trace: cluster.trace,

@@ -94,6 +94,7 @@ kinds! {
     FollowerReadForwarded "reads that it forwarded instead",
     Discovered "clusters that three nodes have discovered",
     DiscoveredAmongMore "clusters that more nodes than expected have discovered",
+    LogsCompared "recoveries and imports that have chosen their source",
     Backfill "backfills",
     WalRestart "restarts of a WAL",
     WalCarriedOver "restarts of a WAL that carried frames over",

@@ -9,12 +9,13 @@ mod members;
 mod pools;
 mod proxy;
 mod shard_routing;
+mod waiting;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use authentication::Caller;
-use compatibility::{code_after_rows, is_commit, plain_name};
+use compatibility::{code_after_rows, is_commit, plain_name, with_busy_text};
 use forwarding::Forwarding;
 use futures_lite::{AsyncReadExt as _, future};
 use inbox::Inbox;
@@ -101,6 +102,17 @@ pub(super) async fn serve(
             format!("this port supports version 1 of the dqlite protocol, not {version:#x}");
         return reject(&mut stream, FailureCode::Protocol, refusal).await;
     }
+    let (legacy, mut incoming) = (version == PROTOCOL_LEGACY, Inbox::new(Vec::new()));
+    let mut first = None;
+    if let Some(node) = &gateway.managed
+        && gateway.shard.borrow().is_none()
+    {
+        let connection = (&stream, &mut incoming, &place);
+        first = Box::pin(waiting::serve(connection, legacy, &gateway, node)).await?;
+        if first.is_none() {
+            return Ok(());
+        }
+    }
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
         let why = gateway.not_started();
@@ -111,9 +123,9 @@ pub(super) async fn serve(
     let connection = ClientConnection {
         caller,
         stream,
-        incoming: Inbox::new(Vec::new()),
+        incoming,
         outgoing: Vec::new(),
-        legacy: version == PROTOCOL_LEGACY,
+        legacy,
         shard,
         session,
         is_open: false,
@@ -133,7 +145,7 @@ pub(super) async fn serve(
         forwarding: None,
         place,
     };
-    connection.serve_here(None).await
+    connection.serve_here(first).await
 }
 
 /// Sends a rejection and closes the connection.
@@ -249,6 +261,7 @@ impl ClientConnection {
         }
         let response = match self.incoming.has_typed_errors {
             true => response,
+            false if self.gateway.managed.is_some() => with_busy_text(response.untyped()),
             false => response.untyped(),
         };
         let buffer = std::mem::take(&mut self.outgoing);

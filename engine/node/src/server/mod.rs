@@ -11,6 +11,7 @@ pub mod http;
 mod large_messages;
 mod link;
 pub mod logins;
+mod managed;
 
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
@@ -24,6 +25,7 @@ use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _};
 use handoff::MovedConnection;
 pub(crate) use handoff::{Handoff, HandoffReceiver};
 use logins::Logins;
+pub(crate) use managed::ManagedNode;
 
 use crate::shard::Shard;
 use crate::shard::handles::Shards;
@@ -43,6 +45,8 @@ pub(crate) struct Gateway {
     pub(crate) identity: SharedIdentity,
     /// The node's discovery of its cluster, while that is in progress.
     pub(crate) seeking: Seeking,
+    /// Set if the application manages the members.
+    pub(crate) managed: Option<ManagedNode>,
     /// The shard of this executor.
     pub(crate) shard: RefCell<Option<Rc<Shard>>>,
     /// All shards of the node.
@@ -61,6 +65,7 @@ impl Gateway {
     /// Passwords are checked on `cores`.
     pub(crate) fn new(
         identity: SharedIdentity,
+        managed: Option<ManagedNode>,
         shards: Shards,
         handoff: Handoff,
         transport: Transport,
@@ -73,6 +78,7 @@ impl Gateway {
             links: link::Links::default(),
             http: OnceCell::new(),
             identity,
+            managed,
             seeking: Seeking::default(),
             shard: RefCell::default(),
             shards,
@@ -262,6 +268,13 @@ async fn greet_peer(
     hello: Box<Hello>,
     place: Place,
 ) -> std::io::Result<()> {
+    if let Some(node) = &gateway.managed {
+        node.invitations.observe(&gateway.identity.borrow(), &hello);
+        let report = node.comparison.respond(&gateway.identity.borrow(), &hello);
+        if let Some(report) = report {
+            return stream.write_all(&report.encode()).await;
+        }
+    }
     let shard = gateway.shard.borrow().clone();
     let Some(shard) = shard else {
         let response = formation::respond_while_forming(&gateway.identity.borrow(), &hello);

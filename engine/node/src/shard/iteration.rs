@@ -54,7 +54,7 @@ impl Shard {
                     executor::note("submitting writes and messages");
                     // This must precede any message that could let another node become leader.
                     self.publisher.publish_lease(&self.clock);
-                    self.with_replica(|replica| self.peers.rank(replica, begun));
+                    self.with_replica(|replica| self.peers.update(replica, begun));
                     self.peers.flush_all();
                     self.writer.flush();
                     if let Some(commit) = leader_commit {

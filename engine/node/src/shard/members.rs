@@ -12,7 +12,8 @@ use std::time::Duration;
 pub(super) use capture::CaptureSupport;
 pub(super) use duplicate_cluster::DuplicateDetector;
 pub(super) use recovered::RecoveredMembers;
-use ringlite_raft::NodeId;
+use ringlite_log::KnownMember;
+use ringlite_raft::{MemberRole, Membership, NodeId};
 use ringlite_replica::{Input, Replica, member::Member};
 
 use super::TICK;
@@ -95,11 +96,26 @@ impl Members {
                 self.peers.place().prefix()
             );
         }
-        let members: Vec<_> = members
+        if let Some(members) = self.members_to_link(members) {
+            self.run_links(self.peers.set(&members));
+        }
+    }
+
+    /// The members to keep links to; `None` to keep the present links.
+    ///
+    /// In a managed cluster, a configuration without this node may be an old one in which the ids
+    /// meant other nodes. And since each link passes through the application, only voters connect
+    /// to all members.
+    fn members_to_link(&self, members: &[Member]) -> Option<Vec<KnownMember>> {
+        let needs_all = match self.replica.with(Replica::consensus).membership {
+            _ if !self.peers.identity().is_managed => true,
+            Membership::Member(role) => role == MemberRole::Voter,
+            Membership::Outside | Membership::Removed => return None,
+        };
+        let linked = members
             .iter()
-            .map(ringlite_log::KnownMember::from)
-            .collect();
-        self.run_links(self.peers.set(&members));
+            .filter(|it| needs_all || it.role == MemberRole::Voter);
+        Some(linked.map(KnownMember::from).collect())
     }
 
     /// Publishes the voters that this shard needs, until its configuration is committed.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use ringlite_raft::{MemberRole, NodeId};
 use ringlite_replica::{
     Config, NodeAddress, Replica, ShardPlace,
-    member::{AddressSyntax, Member},
+    member::{self, AddressSyntax, Member},
 };
 use ringlite_vfs::{Extension, VfsOptions};
 use rustix::thread::CpuSet;
@@ -21,8 +21,9 @@ use tracing::Span;
 
 use super::certificate_checks;
 use super::error::{NodeError, settings, stopped};
+use super::forming::form;
 use super::settings::ShardSettings;
-use crate::server::{self, Gateway, Handoff, HandoffReceiver, Listeners};
+use crate::server::{self, Gateway, Handoff, HandoffReceiver, Listeners, ManagedNode};
 use crate::shard::commands::{Commands, ShardCommand, reject_until_stopped};
 use crate::shard::handles::{ShardHandle, Shards};
 use crate::shard::readers::Readers;
@@ -30,8 +31,6 @@ use crate::shard::{self, Shard};
 use ringlite_client::ClientError;
 use ringlite_log::{DataDirectory, Hint, Identity, ManifestFile};
 use ringlite_peers::Peers;
-use ringlite_peers::discovery::Discovery;
-use ringlite_peers::formation;
 use ringlite_peers::joining::{self, Introduction};
 use ringlite_peers::seeds::Seeds;
 use ringlite_runtime::executor::{self, Receiver, Spin};
@@ -58,7 +57,9 @@ pub(super) struct ShardSetup {
     /// Where `VACUUM INTO` may write.
     pub(super) vacuum_directory: Option<PathBuf>,
     pub(super) extensions: Vec<Extension>,
-    /// The cores of the executors, assigned round-robin.
+    /// The failure domain and weight of a node whose application manages the members.
+    pub(super) managed: Option<(u64, u64)>,
+    /// The cores of the executors, assigned round-robin. If it is empty, they are not pinned.
     pub(super) cores: Vec<usize>,
     /// The process's allowed cores, read on the thread that starts the node, because a pinned
     /// executor thread sees only its own core.
@@ -124,7 +125,7 @@ async fn form_and_run(
     others: OtherShards,
     started: flume::Sender<()>,
 ) -> std::result::Result<(), NodeError> {
-    let forming = form(&mut directory, &setup, gateway);
+    let forming = form(&mut directory, &setup.introduction, &setup.seeds, gateway);
     match futures_lite::future::or(forming, stopped_early(commands)).await {
         Err(NodeError::Halted { .. }) => return Ok(()),
         formed => formed?,
@@ -223,8 +224,11 @@ where
     Task: Future<Output = std::result::Result<(), NodeError>> + 'static,
 {
     let name = format!("ringlite-s{shard}");
-    let core = setup.cores[shard as usize % setup.cores.len()];
-    let fails = move |reason: String| NodeError::Executor { core, reason };
+    let core = setup.cores.iter().copied().cycle().nth(shard as usize);
+    let fails = move |reason: String| NodeError::Executor {
+        core: core.unwrap_or(0),
+        reason,
+    };
     let (other_cores, spin) = (setup.worker_cores(), setup.spin);
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let held = Arc::clone(&lock);
@@ -232,7 +236,7 @@ where
             executor::hold(held.as_fd()).map_err(|error| fails(error.to_string()))?;
             task().await
         };
-        let ended = executor::run_pinned(Some(core), other_cores, spin, locked_task);
+        let ended = executor::run_pinned(core, other_cores, spin, locked_task);
         ended.map_err(|error| fails(error.to_string()))?
     });
     thread.map_err(|error| fails(error.to_string()))
@@ -251,50 +255,12 @@ pub(super) fn span_of(identity: &Identity, data: &Path) -> Span {
 fn gateway_of(directory: &DataDirectory, setup: &ShardSetup) -> Rc<Gateway> {
     Gateway::new(
         Rc::new(RefCell::new(directory.identity().clone())),
+        (setup.managed).map(|(domain, weight)| ManagedNode::new(domain, weight)),
         setup.shards.clone(),
         setup.handoff.clone(),
         setup.transport.clone(),
         setup.worker_cores(),
     )
-}
-
-/// Makes the node a member of a cluster, unless it already is one.
-async fn form(
-    directory: &mut DataDirectory,
-    setup: &ShardSetup,
-    gateway: &Gateway,
-) -> std::result::Result<(), NodeError> {
-    if directory.identity().cluster.is_some() {
-        return Ok(());
-    }
-    let (introduction, transport) = (&setup.introduction, &setup.transport);
-    let rejected = |error: ClientError| NodeError::Join {
-        reason: error.to_string(),
-    };
-    let formed = match &setup.seeds {
-        _ if !directory.identity().joins => formation::form(&gateway.identity, transport)
-            .await
-            .map_err(|error| settings(error.to_string()))?,
-        Seeds::Named(seeds) => joining::join(directory.identity(), introduction, seeds, transport)
-            .await
-            .map_err(rejected)?,
-        Seeds::Discovered { source, expected } => {
-            let discovery = Discovery {
-                source,
-                expected: *expected,
-                introduction,
-                transport,
-            };
-            let found = discovery.run(directory, &gateway.seeking).await?;
-            found.map_err(rejected)?
-        }
-    };
-    if formed.joins {
-        info!("joined the cluster as node {}", formed.node);
-    }
-    directory.form(formed.clone())?;
-    gateway.identity.replace(formed);
-    Ok(())
 }
 
 /// Rejects commands until the shard has started. Returns if a stop is requested before that.
@@ -329,7 +295,10 @@ async fn run_shard(
         shard.serve(commands).await;
         // The first shard transfers leadership before the others. They follow it, so their
         // leadership would otherwise return to this node.
-        shard.transfer_leadership().await;
+        // An application transfers it itself, and has closed its proxies by now.
+        if setup.managed.is_none() {
+            shard.transfer_leadership().await;
+        }
         setup.shards.stop();
         shard.flush(FLUSH_TIMEOUT).await;
         futures_lite::future::zip(gateway.links.drain(), link.drain()).await;
@@ -380,7 +349,7 @@ fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Resu
 async fn start_shard(
     directory: &DataDirectory,
     setup: &ShardSetup,
-    gateway: &Gateway,
+    gateway: &Rc<Gateway>,
 ) -> std::result::Result<Rc<Shard>, NodeError> {
     let place = directory.place();
     let identity = directory.identity().clone();
@@ -440,12 +409,17 @@ async fn start_shard(
     shard.follow_other_shards();
     shard.start();
     gateway.shard.replace(Some(Rc::clone(&shard)));
-    contact_members(&shard, directory, setup);
+    contact_members(&shard, directory, setup, gateway);
     Ok(shard)
 }
 
 /// Starts the tasks that search for the other members, and report this node's details to them.
-fn contact_members(shard: &Rc<Shard>, directory: &DataDirectory, setup: &ShardSetup) {
+fn contact_members(
+    shard: &Rc<Shard>,
+    directory: &DataDirectory,
+    setup: &ShardSetup,
+    gateway: &Rc<Gateway>,
+) {
     if !setup.seeds.is_empty() {
         let seeds = setup.seeds.clone();
         executor::spawn(Rc::clone(shard).look_for_members(seeds)).detach();
@@ -459,7 +433,8 @@ fn contact_members(shard: &Rc<Shard>, directory: &DataDirectory, setup: &ShardSe
             setup.transport.clone(),
         ))
         .detach();
-        let introducing = introduce_changes(Rc::clone(shard), setup.introduction.clone());
+        let introduction = setup.introduction.clone();
+        let introducing = keep_introduced(Rc::clone(shard), introduction, Rc::clone(gateway));
         executor::spawn(introducing).detach();
         let with_options = Introduction {
             options: setup.settings.cluster,
@@ -490,6 +465,10 @@ fn replica_config(
         let initial_members = identity.members.iter().map(initial_member).collect();
         raft.bootstrap = ringlite_raft::Configuration::new(initial_members)
             .map_err(|error| settings(format!("invalid list of members: {error}")))?;
+    }
+    // Only a managed cluster reuses ids. It has one shard, and any node may join it.
+    if identity.is_managed || (identity.joins && place.count == 1) {
+        raft.own_context = Some(member::mark_of(identity.incarnation));
     }
     raft.format_level_max = identity.format_level_max;
     setup
@@ -535,12 +514,23 @@ fn initial_member(member: &ringlite_log::KnownMember) -> ringlite_raft::Member {
     }
 }
 
+/// Introduces this node once. A managed node repeats that whenever it is added again.
+async fn keep_introduced(shard: Rc<Shard>, introduction: Introduction, gateway: Rc<Gateway>) {
+    loop {
+        introduce_changes(&shard, &introduction).await;
+        match &gateway.managed {
+            Some(node) => drop(node.invitations.next().await),
+            None => return,
+        }
+    }
+}
+
 /// Reports this node's address, failure domain and weight to the leader. The values in the local
 /// log may be stale, since a spare receives no entries.
-async fn introduce_changes(shard: Rc<Shard>, introduction: Introduction) {
+async fn introduce_changes(shard: &Shard, introduction: &Introduction) {
     let mut has_warned = false;
     loop {
-        match shard.introduce(&introduction).await {
+        match shard.introduce(introduction).await {
             Ok(()) => return,
             Err(error) if joining::is_retryable(&error) => {
                 let is_rejected = matches!(error, ClientError::Failure { code: 5, .. });

@@ -4,11 +4,13 @@ mod certificate_checks;
 mod default_cores;
 mod error;
 mod extensions;
+mod forming;
 mod function_checks;
 mod handle;
 mod lifecycle;
 mod listeners;
 mod monitoring;
+mod readiness;
 mod running;
 pub mod settings;
 mod shutdown;
@@ -16,23 +18,24 @@ mod timeouts;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use ringlite_raft::{FormatLevel, MEMBERS_MAX, NodeId};
-use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, Status, member::AddressSyntax};
+use ringlite_replica::{ClusterSettings, RoleTargets, SHARDS_MAX, member::AddressSyntax};
 use rustix::thread::CpuSet;
 
 use self::default_cores::default_cores;
 pub use self::error::NodeError;
-use self::error::{settings, stopped};
+use self::error::settings;
 use self::extensions::Extensions;
 pub use self::handle::NodeHandle;
 use self::lifecycle::{OtherShards, ShardSetup};
 use self::listeners::{listen_at_any_port, warn_if_unprotected};
 pub use self::monitoring::Measurements;
+use self::readiness::Readiness;
 pub use self::running::RunningNode;
-pub use self::settings::{BackupSettings, NodeSettings, ShardSettings};
+pub use self::settings::{BackupSettings, Management, NodeSettings, ShardSettings};
 use self::shutdown::Stopping;
 pub use self::shutdown::{StopShards, StopStep};
 pub use self::timeouts::Timeouts;
@@ -52,9 +55,6 @@ use ringlite_sql::functions::Functions;
 const EMBEDDED_SESSION_BIT: u64 = 1 << 63;
 /// How long a shard's thread polls before it sleeps, if waking a core takes about as long.
 const SPIN_ASLEEP: Duration = Duration::from_micros(50);
-/// How long a single node waits for a leader, unless it is certain to become the leader itself.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const LEADER_POLL: Duration = Duration::from_millis(100);
 
 impl NodeSettings {
     /// Starts the node on its own threads. A single-node cluster is ready when this returns.
@@ -82,7 +82,6 @@ impl NodeSettings {
         let identity = directory.identity();
         let _logs = lifecycle::span_of(identity, &self.data).entered();
         let seeds = discovered.unwrap_or_else(|| self.named_seeds(identity));
-        // A single-node cluster serves immediately, unless others have joined since its bootstrap.
         let is_alone = !identity.joins && identity.members.len() == 1;
         if is_port_chosen && !is_alone {
             return Err(settings(
@@ -91,8 +90,8 @@ impl NodeSettings {
             ));
         }
         let cores = self.shard_cores(identity);
-        // Each shard reports its start.
-        let shards = identity.shards as usize;
+        let readiness = Readiness::of(identity);
+        let managed = self.take_managed_properties(identity);
         let keep_awake = !self.save_power && awake::device().is_some();
         let allowed_cores = rustix::thread::sched_getaffinity(None).ok();
         let spin = self.spin_or_default(keep_awake, allowed_cores);
@@ -103,6 +102,7 @@ impl NodeSettings {
         let setup = ShardSetup {
             introduction: self.introduction(own_address),
             seeds,
+            managed,
             settings: self.shard,
             vacuum_directory,
             extensions: extensions.list,
@@ -116,20 +116,27 @@ impl NodeSettings {
         };
         let access = self.http_access;
         let node = launch(&setup, directory, &self.data, listeners, access, started)?;
-        if !is_alone {
-            return Ok(node);
+        readiness.wait(node, &has_started, self.data)
+    }
+
+    /// The failure domain and the weight of a managed node, which its cluster does not store.
+    fn take_managed_properties(&mut self, identity: &Identity) -> Option<(u64, u64)> {
+        if !self.management.is_managed() {
+            return None;
         }
-        // A shard that fails to start drops its sender, and its thread returns the reason.
-        if (0..shards).any(|_| has_started.recv().is_err()) {
-            return Err(node.wait().err().unwrap_or_else(stopped));
+        // A node that joins must not change the rules of its cluster.
+        if !identity.joins {
+            self.shard.cluster.managed = Some(true);
         }
-        wait_until_serving(node, self.data)
+        let [domain, weight] = [&mut self.failure_domain, &mut self.weight].map(Option::take);
+        Some((domain.unwrap_or(0), weight.unwrap_or(0)))
     }
 
     /// The cores that the shards are pinned to, assigned round-robin.
     fn shard_cores(&self, identity: &Identity) -> Vec<usize> {
         let mut cores = match self.cores.is_empty() {
             false => self.cores.clone(),
+            true if self.management.is_managed() => Vec::new(),
             true => default_cores(&self.data, identity),
         };
         if !identity.joins {
@@ -174,7 +181,9 @@ impl NodeSettings {
     /// yielded.
     fn named_seeds(&self, identity: &Identity) -> Seeds {
         Seeds::Named(match &identity.gave_way {
-            Some(claim) if self.seeds.is_empty() => vec![claim.member.clone()],
+            Some(claim) if self.seeds.is_empty() && !identity.is_managed => {
+                vec![claim.member.clone()]
+            }
             _ => self.seeds.clone(),
         })
     }
@@ -263,12 +272,14 @@ impl NodeSettings {
         own_address: &str,
         extensions: u64,
     ) -> std::result::Result<DataDirectory, NodeError> {
-        let joins = self.looks_for_cluster();
+        let is_managed = self.management.is_managed();
+        let joins = self.looks_for_cluster() || self.management.waits_to_be_added();
         let owner = Owner {
             node: self.node_id(),
             cluster: &self.members,
             bootstrap_address: (!joins).then_some(own_address),
             shards: self.shards,
+            is_managed,
         };
         let mut directory = DataDirectory::open(&self.data, &owner, SEGMENT_BYTES)?;
         directory.set_extensions(extensions);
@@ -286,7 +297,7 @@ impl NodeSettings {
             );
         }
         let identity = directory.identity();
-        if joins && identity.cluster.is_some() {
+        if joins && identity.cluster.is_some() && !is_managed {
             info!(
                 "{} already belongs to a cluster, so {} is only used to find its members (to join \
                  another cluster, start with an empty directory)",
@@ -295,7 +306,7 @@ impl NodeSettings {
             );
         }
         let rejoins = identity.gave_way.is_some();
-        if identity.joins && identity.cluster.is_none() && !joins && !rejoins {
+        if identity.joins && identity.cluster.is_none() && !joins && !rejoins && !is_managed {
             return Err(settings(
                 "the node in this data directory has not joined its cluster yet: set --join \
                  HOST:PORT or --discover",
@@ -490,53 +501,5 @@ fn launch(
             http_access: Arc::new(http_access),
             extensions: setup.extensions.as_slice().into(),
         },
-    })
-}
-
-/// Whether a shard has a leader, or needs nothing but its own disk and CPU time to become one.
-fn will_have_leader(status: &Status) -> bool {
-    let is_sole_member = matches!(&status.members[..], [only] if only.member.id == status.id);
-    status.leader.is_some() || (is_sole_member && status.debt.is_none())
-}
-
-/// Waits until a node that started as a single-node cluster is serving, or returns the reason why
-/// not.
-fn wait_until_serving(
-    node: RunningNode,
-    data: PathBuf,
-) -> std::result::Result<RunningNode, NodeError> {
-    let is_alone = |status: &Status| status.members.len() == 1;
-    if !node.handle.status().as_ref().is_some_and(is_alone) {
-        return Ok(node);
-    }
-    let mut waiting_since = Instant::now();
-    let waited = loop {
-        if node.handle.wait_for_all_leaders(LEADER_POLL).is_ok() {
-            return Ok(node);
-        }
-        // Such a node cannot become the leader yet, but can serve local reads.
-        let mut shards = node.handle.shards.all().unwrap_or_default().iter();
-        if shards.any(|shard| shard.is_log_exhausted.load(Ordering::Relaxed)) {
-            return Ok(node);
-        }
-        if waiting_since.elapsed() < LEADER_TIMEOUT && !node.handle.has_stopped() {
-            continue;
-        }
-        let waited = std::mem::replace(&mut waiting_since, Instant::now()).elapsed();
-        // A slow machine is no reason to fail: the next start would be as slow.
-        let statuses = node.handle.shard_statuses();
-        if !statuses.is_ok_and(|statuses| statuses.iter().all(will_have_leader)) {
-            break waited;
-        }
-        warn!("still starting: the disk is slow or the machine is overloaded");
-    };
-    // The node has stopped, so return its error.
-    if node.handle.has_stopped() {
-        return Err(node.wait().err().unwrap_or_else(stopped));
-    }
-    let statuses = node.handle.shard_statuses().unwrap_or_default();
-    Err(match statuses.iter().any(|status| status.debt.is_some()) {
-        true => NodeError::NotRepaired { data },
-        false => NodeError::NoLeader { waited },
     })
 }

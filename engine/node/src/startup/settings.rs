@@ -44,6 +44,7 @@ pub struct NodeSettings {
     pub http_access: HttpAccess,
     pub advertise_address: Option<String>,
     pub id: Option<u64>,
+    pub management: Management,
     pub members: Vec<NodeAddress>,
     pub seeds: Vec<String>,
     pub discover: Option<String>,
@@ -85,6 +86,7 @@ impl NodeSettings {
             http_access: HttpAccess::default(),
             advertise_address: None,
             id: None,
+            management: Management::Automatic,
             members: Vec::new(),
             seeds: Vec::new(),
             discover: None,
@@ -140,6 +142,30 @@ impl NodeSettings {
         let listed = listed.filter(|_| self.listener.is_none());
         let listed = listed.map(|member| &member.address);
         self.listen.as_ref().or(listed).cloned()
+    }
+}
+
+/// Who adds the members of a cluster and assigns their roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Management {
+    /// Nodes join through a member, and the leader chooses their roles.
+    Automatic,
+    /// The application does, as with dqlite. The node is a guest in its process, so it pins no core
+    /// unless `cores` is set.
+    Application {
+        /// Whether an empty directory starts a cluster, instead of waiting to be added to one.
+        bootstraps: bool,
+    },
+}
+
+impl Management {
+    pub(super) fn is_managed(self) -> bool {
+        self != Self::Automatic
+    }
+
+    /// Whether a node with an empty directory waits until a cluster connects to it.
+    pub fn waits_to_be_added(self) -> bool {
+        self == Self::Application { bootstraps: false }
     }
 }
 

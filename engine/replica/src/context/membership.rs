@@ -138,6 +138,17 @@ impl Context {
         ClusterSettings::decode(self.raft.configuration().settings()).unwrap_or_default()
     }
 
+    /// Whether the application adds the members and assigns their roles.
+    pub(crate) fn is_managed(&self) -> bool {
+        self.config.options.or(self.stored_settings()).is_managed()
+    }
+
+    /// A member's place in the order of addition; 0 unless the cluster is managed.
+    pub(crate) fn position_of(&self, id: NodeId) -> u64 {
+        let member = self.raft.configuration().member(id);
+        member.map_or(0, crate::member::position_of)
+    }
+
     /// The settings to store so that `options` take effect; `None` if they are stored already.
     pub(crate) fn settings_with(&self, options: ClusterSettings) -> Option<Bytes> {
         let stored = self.stored_settings();

@@ -7,9 +7,9 @@
 use bytes::Bytes;
 use ringlite_raft::{ChangeError, FormatLevel, MemberRole, MembershipChange, NodeId};
 
-use super::Members;
 use super::roles::{Candidate, Presence, next_change};
 use super::secondary_shards::voter_lost_by;
+use super::{Members, managed};
 use crate::context::Context;
 use crate::databases::Catalogue;
 use crate::error::BusyReason;
@@ -35,7 +35,7 @@ pub(crate) struct Goal {
 }
 
 /// The next step towards a goal.
-enum Step {
+pub(super) enum Step {
     Done(Reply),
     Change(MembershipChange),
     /// The configuration has to store these settings.
@@ -136,7 +136,7 @@ impl Members {
             && !self.transfer.is_transferring_leadership()
             && self.goals.is_empty();
         // No change of roles is possible with fewer than two members.
-        if !can_change || context.raft.configuration().members().len() < 2 {
+        if !can_change || context.raft.configuration().members().len() < 2 || context.is_managed() {
             return;
         }
         let settings = self.settings.settings(context);
@@ -206,7 +206,7 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
             }
             let member = spare(id.unwrap_or_else(|| choose_id(context, &members)), address);
             goal.member = Some(member.id);
-            Ok(Step::Change(addition(&member)))
+            Ok(Step::Change(addition(context, &member)))
         }
         MemberRequest::Assign { id, role } => {
             let member = find(*id).ok_or_else(|| no_member(*id))?;
@@ -217,7 +217,7 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
                     member.node_address()
                 )));
             }
-            if member.assigned != *role {
+            if member.assigned != *role && !context.is_managed() {
                 // The assignment is recorded first, so that a new leader does not undo the role.
                 let mut assigned = member.clone();
                 assigned.assigned = *role;
@@ -247,7 +247,11 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
 }
 
 fn step_to_settings(context: &Context, options: ClusterSettings) -> Result<Step, Error> {
-    if context.format_level() < FormatLevel::SETTINGS {
+    let needed = match options.managed {
+        Some(_) => FormatLevel::UNATTENDED,
+        None => FormatLevel::SETTINGS,
+    };
+    if context.format_level() < needed {
         // Not a wait: the level may stay for days, and a waiting goal blocks changes of roles.
         return Err(Error::busy(BusyReason::FormatLevel));
     }
@@ -313,9 +317,14 @@ fn step_to_join(
         };
         Ok(member)
     };
-    let known = members
-        .iter()
-        .find(|member| member.incarnation == *incarnation);
+    if context.is_managed() {
+        let member = managed::added_member(members, *id)?;
+        return match managed::step_to_vacate(context, member, *incarnation, *was_member)? {
+            Some(step) => Ok(step),
+            None => step_to_details(context, member, &with_details(member.clone())?),
+        };
+    }
+    let known = members.iter().find(|it| it.incarnation == *incarnation);
     if known.is_none() {
         check_newcomer(context, catalogue, *was_member, *databases_max)?;
     }
@@ -323,21 +332,20 @@ fn step_to_join(
         member.incarnation == 0 && id.map_or(member.address == *address, |id| id == member.id)
     });
     if let Some(member) = known.or(reserved) {
-        return step_to_details(member, &with_details(member.clone())?);
+        return step_to_details(context, member, &with_details(member.clone())?);
     }
     check_address(context, address)?;
     if let Some(other) = id.and_then(|id| members.iter().find(|member| member.id == id)) {
-        return Err(rejected(format!(
-            "{} is a member with a different data directory; omit --id to replace it with a \
-                 new member",
-            other.node_address()
-        )));
+        return Err(other_directory(other));
     }
     if let Some(before) = members.iter().find(|member| member.address == *address) {
         return step_to_replace(context, before, goal.requested_at);
     }
     let id = id.unwrap_or_else(|| choose_id(context, members));
-    Ok(Step::Change(addition(&with_details(spare(id, address))?)))
+    Ok(Step::Change(addition(
+        context,
+        &with_details(spare(id, address))?,
+    )))
 }
 
 /// Checks that a node which is not a member may join.
@@ -451,7 +459,7 @@ fn spare(id: NodeId, address: &str) -> Member {
 }
 
 /// The next step to update a member to `wanted`, which has the details that it has reported.
-fn step_to_details(member: &Member, wanted: &Member) -> Result<Step, Error> {
+fn step_to_details(context: &Context, member: &Member, wanted: &Member) -> Result<Step, Error> {
     let id = member.id;
     if wanted.is_read_replica() && member.role == MemberRole::Voter {
         return Err(rejected(format!(
@@ -460,7 +468,7 @@ fn step_to_details(member: &Member, wanted: &Member) -> Result<Step, Error> {
         )));
     }
     Ok(if wanted != member {
-        let context = wanted.context();
+        let context = wanted.context_at(context.position_of(id));
         Step::Change(MembershipChange::SetContext { id, context })
     } else if member.is_read_replica() && member.role == MemberRole::Spare {
         let role = MemberRole::Standby;
@@ -475,15 +483,22 @@ fn check_address(context: &Context, address: &str) -> Result<(), Error> {
     checked.map_err(rejected)
 }
 
+fn other_directory(member: &Member) -> Error {
+    rejected(format!(
+        "{} is a member with a different data directory; omit --id to replace it with a new member",
+        member.node_address()
+    ))
+}
+
 fn weight_of_read_replica() -> Error {
     rejected("a read replica never votes, so it has no weight".to_owned())
 }
 
-fn addition(member: &Member) -> MembershipChange {
+fn addition(context: &Context, member: &Member) -> MembershipChange {
     MembershipChange::Add {
         id: member.id,
         role: member.role,
-        context: member.context(),
+        context: member.context_at(managed::next_position(context)),
     }
 }
 
@@ -502,6 +517,6 @@ fn no_member(id: NodeId) -> Error {
     rejected(format!("there is no member with the id {}", id.0))
 }
 
-fn rejected(what: String) -> Error {
+pub(super) fn rejected(what: String) -> Error {
     Error::misuse(rusqlite::ffi::SQLITE_ERROR, what)
 }

@@ -32,7 +32,8 @@ enum Stage {
     Draining,
     /// The successor is taking over.
     Transferring,
-    /// This node has stepped down. The held requests wait until the new leader is known.
+    /// This node has stepped down. The held requests, and the one for the transfer, wait until the
+    /// new leader is known.
     Over,
 }
 
@@ -131,12 +132,12 @@ impl LeadershipTransfer {
         }
     }
 
-    /// This node is no longer the leader. Returns the request that waited for that.
-    pub(crate) fn stepped_down(&mut self, context: &Context) -> Option<RequestId> {
-        let current = self.current.as_mut()?;
-        current.stage = Stage::Over;
-        current.deadline = context.now + u64::from(context.config.raft.election_timeout_ticks_max);
-        current.request.take()
+    /// This node is no longer the leader.
+    pub(crate) fn stepped_down(&mut self, context: &Context) {
+        if let Some(current) = &mut self.current {
+            let timeout = u64::from(context.config.raft.election_timeout_ticks_max);
+            (current.stage, current.deadline) = (Stage::Over, context.now + timeout);
+        }
     }
 
     /// Takes the next step. `is_drained` says that no request or entry is in flight. Returns the

@@ -2,11 +2,13 @@
 
 mod capture;
 mod changes;
+pub mod comparison;
 pub mod discovery;
 mod duplicate_cluster;
 mod full_disks;
 mod leadership_transfer;
 mod level;
+mod managed;
 mod roles;
 mod secondary_shards;
 mod settings;

@@ -14,8 +14,7 @@ impl Replica {
         let leads = role == Role::Leader;
         if self.leading && !leads {
             self.step_down();
-            let request = self.members.transfer.stepped_down(&self.context);
-            self.respond_to_transfer(request, Ok(Reply::Done));
+            self.members.transfer.stepped_down(&self.context);
         }
         if leads && !self.leading {
             self.members.settle_as_leader(&self.context);

@@ -369,6 +369,19 @@ impl Replica {
         self.context.members()
     }
 
+    /// The same in order of addition if the cluster is managed, and otherwise by id.
+    pub fn ordered_members(&self) -> Vec<Member> {
+        let mut members = self.context.members();
+        members.sort_by_key(|member| self.context.position_of(member.id));
+        members
+    }
+
+    /// The term of the last entry in the log.
+    pub fn last_term(&self) -> ringlite_raft::Term {
+        let raft = &self.context.raft;
+        raft.entry_id(raft.last()).unwrap_or_default().term
+    }
+
     /// Whether this node was removed from the cluster.
     pub fn is_removed(&self) -> bool {
         self.context.is_removed()

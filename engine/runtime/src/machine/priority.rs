@@ -5,6 +5,8 @@
 //! it may. The kernel derives their IO priority from that too. An embedded node's threads have the
 //! priority of the thread that starts it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use rustix::process::{getpriority_process, setpriority_process};
 
 /// The nice value of a raised process. Its threads get nine times the share of a normal one.
@@ -36,12 +38,23 @@ fn own_nice() -> i32 {
     getpriority_process(None).unwrap_or(0)
 }
 
+static LOWERS_BACKGROUND: AtomicBool = AtomicBool::new(true);
+
+/// Makes [`lower_for_background`] do nothing. On a host whose cores are busy with other work, a
+/// nicer thread could starve while it holds a lock.
+pub fn keep_for_background() {
+    LOWERS_BACKGROUND.store(false, Ordering::Relaxed);
+}
+
 /// Lowers this thread's priority below that of the thread which has started it.
 ///
 /// # Errors
 /// The kernel denies it, as under a seccomp filter.
 pub fn lower_for_background() -> std::io::Result<()> {
-    Ok(setpriority_process(None, own_nice() + BACKGROUND_NICENESS)?)
+    if LOWERS_BACKGROUND.load(Ordering::Relaxed) {
+        setpriority_process(None, own_nice() + BACKGROUND_NICENESS)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

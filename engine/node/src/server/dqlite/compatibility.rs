@@ -30,6 +30,18 @@ pub(super) fn plain_name(name: String) -> String {
     }
 }
 
+/// Puts SQLite's own text into a busy error. Applications such as LXD retry if they find it.
+pub(super) fn with_busy_text(mut response: Response) -> Response {
+    const BUSY_TEXT: &str = "database is locked";
+    if let Response::Failure { code, message } = &mut response
+        && *code == FailureCode::Busy as u64
+        && !message.contains(BUSY_TEXT)
+    {
+        *message = format!("{BUSY_TEXT}: {message}");
+    }
+    response
+}
+
 /// The session settings among the parameters of a name: `_foreign_keys=on` as in go-sqlite3,
 /// `_pragma=foreign_keys(1)` as in modernc.org/sqlite, and `mode=ro`. Other parameters are hints.
 ///

@@ -21,6 +21,12 @@ use ringlite_runtime::tls::certificate_days_left;
 /// How long a newly elected node delays its response to LEADER. It serves after one commit.
 const ELECTED_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// A change that may cost this node its vote.
+enum OwnChange {
+    Remove,
+    Assign(Option<Role>),
+}
+
 impl ClientConnection {
     /// Serves a request about the cluster. Returns any other request.
     pub(super) async fn handle_members(
@@ -131,11 +137,15 @@ impl ClientConnection {
 
     /// The response to a query about the cluster or about this member. `None` for other requests.
     async fn about_members(&self, request: &Request) -> Option<Response> {
+        let managed = self.gateway.managed.as_ref();
+        if let Some(response) = managed.and_then(|node| node.respond(request)) {
+            return Some(response);
+        }
         Some(match request {
             // For LEADER_OF, the connection has already moved to the database's shard.
             Request::Leader | Request::LeaderOf { .. } => self.leader().await,
             Request::Cluster { format } => {
-                let members = self.shard.with_replica(Replica::members);
+                let members = self.shard.with_replica(Replica::ordered_members);
                 let servers = members.into_iter().map(|member| ServerEntry {
                     id: member.id.0,
                     address: member.address,
@@ -174,10 +184,17 @@ impl ClientConnection {
             MemberRequest::Assign { .. } | MemberRequest::Remove { .. }
         );
         let own = NodeId(self.shard.peers().identity().node);
-        let is_own_removal = wanted == MemberRequest::Remove { id: own };
+        let for_successor = match wanted {
+            MemberRequest::Remove { id } if id == own => Some(OwnChange::Remove),
+            MemberRequest::Assign { id, role } if id == own && self.gateway.managed.is_some() => {
+                Some(OwnChange::Assign(role.map(Role::from)))
+            }
+            _ => None,
+        };
         let mut outcome = self.submit_and_wait(ShardRequest::Members(wanted)).await?;
-        if is_own_removal && matches!(outcome.reply, Err(Error::NotLeader { .. })) {
-            outcome.reply = self.removed_by_successor(own).await.map(|()| Reply::Done);
+        if let (Some(change), Err(Error::NotLeader { .. })) = (for_successor, &outcome.reply) {
+            let changed = self.changed_by_successor(own, change).await;
+            outcome.reply = changed.map(|()| Reply::Done);
             // The successor has waited for the other shards, which no longer send anything to this
             // node.
             has_to_follow = false;
@@ -193,17 +210,21 @@ impl ClientConnection {
         Ok(())
     }
 
-    /// Asks the new leader to remove this node, which has transferred leadership for that purpose.
-    /// The client then needs only one request.
-    async fn removed_by_successor(&self, own: NodeId) -> Result<(), Error> {
+    /// Asks the new leader to remove or demote this node, which has transferred leadership for that
+    /// purpose. The client then needs only one request.
+    async fn changed_by_successor(&self, own: NodeId, change: OwnChange) -> Result<(), Error> {
         let members = self.shard.with_replica(Replica::members).into_iter();
         let others = members.filter(|member| member.id != own);
         let others: Vec<_> = others.map(|member| member.address).collect();
         let transport = self.gateway.transport.clone();
-        let removed = executor::unblock(move || {
-            Client::dial(&others, ClientOptions::default(), transport)?.remove_member(own.0)
+        let changed = executor::unblock(move || {
+            let mut leader = Client::dial(&others, ClientOptions::default(), transport)?;
+            match change {
+                OwnChange::Remove => leader.remove_member(own.0),
+                OwnChange::Assign(role) => leader.assign_role(own.0, role),
+            }
         });
-        removed.await.map_err(|error| match error {
+        changed.await.map_err(|error| match error {
             ClientError::Failure { code, message } => {
                 Error::misuse(i32::try_from(code).unwrap_or(1), message)
             }

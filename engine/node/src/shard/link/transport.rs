@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_lite::{AsyncReadExt as _, FutureExt as _};
 use ringlite_protocol::link::{Call, Link};
+use ringlite_runtime::executor::ignore_unless_tcp;
 use ringlite_runtime::tls::Stream;
 use socket2::{SockRef, TcpKeepalive};
 
@@ -27,10 +28,13 @@ pub(crate) async fn exchange(
 ) -> Result<()> {
     let socket = stream.as_fd();
     let socket = SockRef::from(&socket);
-    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-    socket.set_tcp_user_timeout(Some(SILENCE_TIME_MAX))?;
-    let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL);
-    socket.set_tcp_keepalive(&probes.with_interval(PROBE_INTERVAL))?;
+    let configure = || {
+        socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+        socket.set_tcp_user_timeout(Some(SILENCE_TIME_MAX))?;
+        let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL);
+        socket.set_tcp_keepalive(&probes.with_interval(PROBE_INTERVAL))
+    };
+    ignore_unless_tcp(configure())?;
     stream.set_write_timeout(None);
     let send = async {
         let mut buffer = Vec::new();

@@ -1,0 +1,151 @@
+//! Recovery to a list of members, for a cluster that its application manages.
+//!
+//! A request only records the list in the identity. The directory may then be copied, and each copy
+//! adopts one of the listed ids at its first start. The members compare their logs
+//! (`ringlite_replica::comparison`). The source applies a [forced recovery](crate::forced_recovery)
+//! to the list, and the others set their data aside.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use ringlite_raft::{Configuration, EntryId, LogIndex, MemberRole, NodeId, Term};
+use ringlite_replica::member::{AddressSyntax, Member};
+use serde::{Deserialize, Serialize};
+
+use super::StorageError;
+
+/// A member in the list of a recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedMember {
+    /// Its node id.
+    pub id: u64,
+    /// Its address, which only the application interprets.
+    pub address: String,
+    /// Its role.
+    #[serde(with = "RoleName")]
+    pub role: MemberRole,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "MemberRole", rename_all = "snake_case")]
+enum RoleName {
+    Voter,
+    Standby,
+    Spare,
+}
+
+/// A recovery that was requested, and whose source has not been chosen yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRecovery {
+    /// The low 64 bits of the id of the cluster that wrote the log; 0 for dqlite. Only logs of the
+    /// same origin can be compared.
+    pub origin: u64,
+    last_term: u64,
+    last_index: u64,
+    /// The members, in order of addition. Empty for a spare of dqlite that has no log.
+    pub members: Vec<ListedMember>,
+    /// The incarnation of this copy, if it joins. It is 0 until the copy has adopted an id.
+    pub incarnation: u64,
+    /// The candidate that this node supports.
+    pub pledge: Option<u64>,
+}
+
+impl PendingRecovery {
+    /// # Errors
+    /// The members cannot form a cluster.
+    pub(super) fn new(
+        root: &Path,
+        (origin, last): (u64, EntryId),
+        members: Vec<ListedMember>,
+    ) -> Result<Self, StorageError> {
+        check_members(&members).map_err(|reason| {
+            impossible(root, format!("the list of members is invalid: {reason}"))
+        })?;
+        Ok(Self {
+            origin,
+            last_term: last.term.0,
+            last_index: last.index.0,
+            members,
+            incarnation: 0,
+            pledge: None,
+        })
+    }
+
+    /// The last entry of the log that is compared.
+    pub fn last(&self) -> EntryId {
+        EntryId {
+            term: Term(self.last_term),
+            index: LogIndex(self.last_index),
+        }
+    }
+
+    /// The listed voters.
+    pub fn voters(&self) -> Vec<NodeId> {
+        let voters = self
+            .members
+            .iter()
+            .filter(|it| it.role == MemberRole::Voter);
+        voters.map(|member| NodeId(member.id)).collect()
+    }
+
+    /// The members of the new cluster. The source is always a voter, since only it has the data.
+    /// Members without an entry in `incarnations` bind their directories when they join.
+    pub(super) fn members_with_source(
+        &self,
+        source: &ListedMember,
+        incarnations: &BTreeMap<NodeId, u64>,
+    ) -> Vec<ringlite_raft::Member> {
+        let mut members = self.members.clone();
+        match members.iter_mut().find(|member| member.id == source.id) {
+            Some(listed) => listed.role = source.role,
+            None => members.push(source.clone()),
+        }
+        raft_members(&members, incarnations)
+    }
+}
+
+fn raft_members(
+    members: &[ListedMember],
+    incarnations: &BTreeMap<NodeId, u64>,
+) -> Vec<ringlite_raft::Member> {
+    let convert = |(position, listed): (u64, &ListedMember)| {
+        let (id, role) = (NodeId(listed.id), listed.role);
+        let member = Member {
+            id,
+            role,
+            assigned: None,
+            address: listed.address.clone(),
+            incarnation: incarnations.get(&id).copied().unwrap_or(0),
+            failure_domain: 0,
+            weight: 0,
+            databases_max: 0,
+        };
+        let context = member.context_at(position);
+        ringlite_raft::Member { id, role, context }
+    };
+    (0..).zip(members).map(convert).collect()
+}
+
+fn check_members(members: &[ListedMember]) -> Result<(), String> {
+    for (position, member) in members.iter().enumerate() {
+        AddressSyntax::Opaque.check(&member.address)?;
+        if member.id == 0 {
+            return Err("a node's id is a number from 1".to_owned());
+        }
+        if members[..position]
+            .iter()
+            .any(|it| it.address == member.address)
+        {
+            return Err(format!("two members have the address {}", member.address));
+        }
+    }
+    let configuration = Configuration::new(raft_members(members, &BTreeMap::new()));
+    configuration.map(drop).map_err(|error| error.to_string())
+}
+
+pub(super) fn impossible(root: &Path, what: impl Into<String>) -> StorageError {
+    StorageError::PendingRecovery {
+        path: root.to_owned(),
+        what: what.into(),
+    }
+}

@@ -1,0 +1,58 @@
+//! Makes a node a member of a cluster, by the method that its settings and its directory select.
+
+use ringlite_client::ClientError;
+use ringlite_log::DataDirectory;
+use ringlite_peers::discovery::Discovery;
+use ringlite_peers::formation;
+use ringlite_peers::joining::{self, Introduction};
+use ringlite_peers::seeds::Seeds;
+
+use super::error::{NodeError, settings};
+use crate::server::Gateway;
+
+/// Returns immediately if the node is a member already.
+pub(super) async fn form(
+    directory: &mut DataDirectory,
+    introduction: &Introduction,
+    seeds: &Seeds,
+    gateway: &Gateway,
+) -> Result<(), NodeError> {
+    let transport = &gateway.transport;
+    if let Some(node) = &gateway.managed {
+        let own = (&*introduction.address, transport);
+        let stored = (&mut *directory, &gateway.identity);
+        node.comparison.run(stored, own, &node.invitations).await?;
+    }
+    if directory.identity().cluster.is_some() {
+        return Ok(());
+    }
+    let rejected = |error: ClientError| NodeError::Join {
+        reason: error.to_string(),
+    };
+    let formed = match (seeds, &gateway.managed) {
+        _ if !directory.identity().joins => formation::form(&gateway.identity, transport)
+            .await
+            .map_err(|error| settings(error.to_string()))?,
+        (_, Some(node)) => (node.invitations.join(directory, introduction, transport)).await,
+        (Seeds::Named(seeds), None) => {
+            let joined = joining::join(directory.identity(), introduction, seeds, transport);
+            joined.await.map_err(rejected)?
+        }
+        (Seeds::Discovered { source, expected }, None) => {
+            let discovery = Discovery {
+                source,
+                expected: *expected,
+                introduction,
+                transport,
+            };
+            let found = discovery.run(directory, &gateway.seeking).await?;
+            found.map_err(rejected)?
+        }
+    };
+    if formed.joins {
+        info!("joined the cluster as node {}", formed.node);
+    }
+    directory.form(formed.clone())?;
+    gateway.identity.replace(formed);
+    Ok(())
+}

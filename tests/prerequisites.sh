@@ -7,7 +7,7 @@ PREREQUISITES=(
   age:age ip:iproute2 strace:strace sqlite3:sqlite3 curl:curl openssl:openssl dnsmasq:dnsmasq-base
   mkfs.ext4:e2fsprogs losetup:mount shellcheck:shellcheck go:golang-go npm:npm
   /usr/share/zoneinfo/Europe/Berlin:tzdata chromium:chromium ps:procps faketime:faketime
-  setpriv:util-linux
+  setpriv:util-linux /usr/include/raft.h:libraft-dev /usr/share/doc/libdqlite0/copyright:libdqlite0
 )
 
 # Installs the missing packages. It does nothing without root or apt, and a failure is no error:

@@ -22,24 +22,11 @@ case $(readelf --file-header "$program") in
   *) architecture=$(dpkg --print-architecture) target= ;;
 esac
 ./notices.sh ringlite "$target" >"$root/usr/share/doc/ringlite/THIRD-PARTY-NOTICES"
-# The newest symbol of the C library that the program wants.
-glibc=$(readelf --version-info "$program" |
-  grep --only-matching 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort --version-sort | tail -1)
-cat >"$root/DEBIAN/control" <<CONTROL
-Package: ringlite
-Version: $version
-Architecture: $architecture
-Maintainer: ${DEBFULLNAME:-$(id -un)} <${DEBEMAIL:-$(id -un)@$(uname -n)}>
-Installed-Size: $(du --summarize --apparent-size "$root" | cut -f1)
-Depends: libc6 (>= $glibc), libgcc-s1, ca-certificates
+# shellcheck source=engine/packages/build-deb.sh
+source ./build-deb.sh
+build_deb "$root" "$out" ringlite "$version" "$architecture" "$program" <<CONTROL
 Recommends: tzdata
-Section: database
-Priority: optional
 Description: replicated SQLite
  Several nodes keep SQLite databases alike. A commit that is acknowledged is on the
  disks of a majority of them. Clients of dqlite and rqlite connect unchanged.
 CONTROL
-
-package=$out/ringlite_${version}_$architecture.deb
-dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
-echo "$package"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Prints the licence notices of the crates linked into a package: notices.sh PACKAGE [TARGET]
-# PACKAGE is ringlite, ringlite-c or ringlite-python. TARGET is a Rust target triple, by default
+# PACKAGE is a crate such as ringlite or ringlite-c. TARGET is a Rust target triple, by default
 # this machine's. Build dependencies and procedural macros are not linked, and are left out.
 set -euo pipefail
 export LC_ALL=C

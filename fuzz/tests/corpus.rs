@@ -26,6 +26,7 @@ targets! {
     changes,
     client_request,
     discovery_source,
+    dqlite_files,
     functions,
     http_request,
     import,

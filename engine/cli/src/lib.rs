@@ -10,6 +10,7 @@ mod check;
 mod cluster;
 mod demo;
 mod dump_file;
+mod extract_dqlite;
 mod generated;
 mod http_client;
 pub(crate) mod import;
@@ -74,6 +75,7 @@ enum Command {
     Archive(archive::ArchiveArgs),
     Inspect(inspect::InspectArgs),
     Recover(recover::RecoverArgs),
+    ExtractDqlite(extract_dqlite::ExtractArgs),
     User(user::UserArgs),
     Certificates(certificates::CertificatesArgs),
     Check(check::CheckArgs),
@@ -141,6 +143,7 @@ fn run(arguments: Arguments) -> Result<(), Box<dyn std::error::Error>> {
         Command::Archive(args) => archive::run(args),
         Command::Inspect(args) => inspect::run(&args).map_err(Into::into),
         Command::Recover(args) => recover::run(&args).map_err(Into::into),
+        Command::ExtractDqlite(args) => extract_dqlite::run(&args),
         Command::User(args) => user::run(args).map_err(Into::into),
         Command::Serve(_) | Command::Certificates(_) => Ok(()),
         Command::Check(args) => check::run(&args).map_err(Into::into),

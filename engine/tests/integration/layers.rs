@@ -11,6 +11,7 @@ use serde_json::Value;
 const CRATES: &[&str] = &[
     "ringlite-raft",
     "ringlite-vfs",
+    "ringlite-dqlite-files",
     "ringlite-syntax",
     "ringlite-functions",
     "ringlite-replica",
@@ -30,6 +31,7 @@ const CRATES: &[&str] = &[
     "ringlite",
     "ringlite-bindings",
     "ringlite-c",
+    "ringlite-libdqlite",
     "ringlite-python",
     "ringlite-tests",
     "ringlite-bench",

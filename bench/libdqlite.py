@@ -23,8 +23,8 @@ STARTUP_SECONDS = 60
 
 def free_addresses(count: int) -> list[str]:
     with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{bound.getsockname()[1]}" for bound in sockets]
+        sockets = (socket.create_server(("127.0.0.1", 0)) for _ in range(count))
+        return [f"127.0.0.1:{stack.enter_context(bound).getsockname()[1]}" for bound in sockets]
 
 
 @contextmanager

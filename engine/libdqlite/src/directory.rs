@@ -15,7 +15,6 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use ringlite_dqlite_files::is_dqlite_file;
-use ringlite_log::member_list::REPLACED_PREFIX;
 use ringlite_runtime::whole_file::WholeFile;
 
 use crate::{Error, Result};
@@ -84,18 +83,20 @@ impl Directory {
         ))
     }
 
-    /// Fails if a node without a log has earlier data, which may be the last copy.
+    /// Fails if a node without a log has earlier data, which may be the last copy. Such data is in
+    /// a nested data directory.
     pub(crate) fn check_nothing_set_aside(&self) -> Result<()> {
         let data = self.data();
-        let names = names_in(&data).map_err(Error::io("read", &data))?;
-        let Some(name) = names.iter().find(|name| name.starts_with(REPLACED_PREFIX)) else {
-            return Ok(());
-        };
-        Err(Error::new(format!(
-            "this member has set its data aside in favour of another's: recover that member, or \
-             first replace {0} by {0}/{name}",
-            data.display()
-        )))
+        for name in names_in(&data).map_err(Error::io("read", &data))? {
+            if data.join(&name).join("identity").exists() {
+                return Err(Error::new(format!(
+                    "this member has no log, and has set earlier data aside in {0}/{name}: recover \
+                     another member, or first replace {0} by that directory, or remove it",
+                    data.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Examines the directory without changing it.

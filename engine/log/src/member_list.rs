@@ -13,8 +13,6 @@ use super::identity::{Identity, KnownMember};
 use super::pending_recovery::{ListedMember, PendingRecovery, impossible};
 use super::{StorageError, predecessors, shard_directory};
 
-/// The start of the name of a directory with the data of a node that has yielded to the source.
-pub const REPLACED_PREFIX: &str = "replaced-";
 /// An imported cluster starts this many terms after dqlite's. Operators recover from the member
 /// with the highest last entry, which must never be one that has missed the import.
 const TERMS_AFTER_IMPORT: u64 = 1_000_000;
@@ -153,7 +151,7 @@ impl DataDirectory {
         self.pledge_to(member)?;
         let root = self.root().to_owned();
         let shard = shard_directory::path_in(&root, 0);
-        let aside = root.join(format!("{REPLACED_PREFIX}{:016x}", pending.incarnation));
+        let aside = root.join(format!("replaced-{:016x}", pending.incarnation));
         let set_aside = || {
             let moved = shard_directory::path_in(&aside, 0);
             match moved.exists() {

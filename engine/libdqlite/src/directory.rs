@@ -175,6 +175,10 @@ impl Directory {
     /// Links all files before any is removed: dqlite deletes a snapshot that lacks one of its two
     /// files, even if it then rejects the marker.
     fn save_dqlite_files(&self, saved: &Path) -> io::Result<()> {
+        // A copy onto an earlier link would truncate the original.
+        if saved.exists() {
+            fs::remove_dir_all(saved)?;
+        }
         for name in self.dqlite_files()? {
             fs::DirBuilder::new()
                 .recursive(true)
@@ -272,6 +276,17 @@ mod tests {
                 let original = root.path().join(ORIGINAL).join(name);
                 assert_eq!(fs::read_to_string(original).unwrap(), name);
             }
+        }
+    }
+
+    #[test]
+    fn saving_the_files_twice_keeps_their_contents() {
+        let (root, directory) = directory_with(&["open-1"]);
+        let saved = directory.staging().join(ORIGINAL);
+        directory.save_dqlite_files(&saved).unwrap();
+        directory.save_dqlite_files(&saved).unwrap();
+        for place in [root.path(), &saved] {
+            assert_eq!(fs::read_to_string(place.join("open-1")).unwrap(), "open-1");
         }
     }
 

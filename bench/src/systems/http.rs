@@ -1,6 +1,7 @@
 //! A connection over HTTP/1.1 of the load generator: JSON there and JSON back, one
 //! request at a time.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -116,6 +117,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http<S> {
         }
     }
 
+    /// Posts a file to `path`, and parses the response as JSON.
+    pub(super) async fn upload<T: DeserializeOwned>(
+        mut self,
+        path: &str,
+        file: File,
+    ) -> Result<T, LoadError> {
+        self.start_request("POST", path, "octet-stream", file.metadata()?.len())?;
+        self.stream.write_all(&self.outgoing).await?;
+        futures_lite::io::copy(AssertAsync::new(file), &mut self.stream).await?;
+        let head = self.receive_head().await?;
+        self.json(&head).await
+    }
+
     async fn exchange<T: DeserializeOwned>(
         &mut self,
         method: &str,
@@ -123,22 +137,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Http<S> {
         json: &str,
     ) -> Result<T, LoadError> {
         let head = self.request(method, path, json).await?;
-        let body = self.body(&head).await?;
+        self.json(&head).await
+    }
+
+    async fn json<T: DeserializeOwned>(&mut self, head: &Head) -> Result<T, LoadError> {
+        let body = self.body(head).await?;
         serde_json::from_slice(&body).map_err(|error| LoadError::Answer(error.to_string()))
     }
 
     /// Sends a request, and receives the head of the response.
     async fn request(&mut self, method: &str, path: &str, json: &str) -> Result<Head, LoadError> {
+        self.start_request(method, path, "json", json.len() as u64)?;
+        self.outgoing.extend_from_slice(json.as_bytes());
+        self.stream.write_all(&self.outgoing).await?;
+        self.receive_head().await
+    }
+
+    /// Puts the head of a request into `outgoing`.
+    fn start_request(
+        &mut self,
+        method: &str,
+        path: &str,
+        subtype: &str,
+        body_bytes: u64,
+    ) -> std::io::Result<()> {
         use std::io::Write as _;
         self.outgoing.clear();
         write!(
             self.outgoing,
-            "{method} {path} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\n\
-             Content-Length: {}\r\n\r\n{json}",
+            "{method} {path} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/{subtype}\r\n\
+             Content-Length: {body_bytes}\r\n\r\n",
             self.host,
-            json.len()
-        )?;
-        self.stream.write_all(&self.outgoing).await?;
+        )
+    }
+
+    async fn receive_head(&mut self) -> Result<Head, LoadError> {
         self.received.clear();
         loop {
             self.receive().await?;

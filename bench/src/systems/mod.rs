@@ -35,6 +35,7 @@ pub(crate) use rqlite::{BlockingClient, MARKER_TABLE, Rqlite};
 pub(crate) use secured::CERTIFICATES;
 pub(crate) use served::SERVE;
 pub(crate) use server::Server;
+pub(crate) use sqlite::build_file;
 
 /// A system that runs.
 pub(crate) trait System {

@@ -185,6 +185,12 @@ impl BlockingClient {
         block_on(Http::dial_blocking(self.0)?.download("/db/backup"))
     }
 
+    /// Replaces the database by a SQLite file.
+    pub(crate) fn load(&self, path: &Path) -> Result<(), LoadError> {
+        let file = std::fs::File::open(path)?;
+        block_on(Http::dial_blocking(self.0)?.upload::<Answer>("/db/load", file))?.check()
+    }
+
     fn post(&self, path: &str, sql: &'static str) -> Result<(), LoadError> {
         let parameters = Vec::new();
         let body = as_json(&[Statement { sql, parameters }]);

@@ -112,6 +112,17 @@ impl Session {
     }
 }
 
+/// Creates a database file by running `operations`, without durability.
+pub(crate) fn build_file(path: &Path, operations: Vec<Operation>) -> rusqlite::Result<()> {
+    let connection = Connection::open(path)?;
+    connection.execute_batch(
+        "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -2000000; BEGIN",
+    )?;
+    let mut statements = operations.into_iter().flat_map(Operation::into_statements);
+    statements.try_for_each(|statement| run(&connection, statement))?;
+    connection.execute_batch("COMMIT")
+}
+
 /// Reads the value of a key.
 fn read(connection: &Connection, key: impl ToSql) -> rusqlite::Result<()> {
     let mut statement = connection.prepare_cached(operation::READ)?;

@@ -20,7 +20,7 @@ use crate::operation::Operation;
 use crate::pace::Pace;
 use crate::systems::{
     BlockingClient, Etcd, MARKER_TABLE, Remote, Replicated, Rqlite, Server, System as _,
-    free_addresses, start_node,
+    build_file, free_addresses, start_node,
 };
 use crate::usage::Usage;
 use crate::workload::{BULK_ROWS, Operations, Workload};
@@ -51,11 +51,13 @@ pub(super) trait Cluster {
     ) -> Result<(Samples, f64), MeasureError>;
 }
 
-/// Starts a cluster, and inserts `rows` rows.
+/// Starts a cluster, and inserts `rows` rows. Ringlite loads them from `database_file`, which is
+/// created if it does not exist: ten million rows would take half an hour to insert.
 pub(super) fn start(
     server: &Server,
     directory: TempDir,
     rows: i64,
+    database_file: &Path,
 ) -> Result<Box<dyn Cluster>, MeasureError> {
     if let Server::Etcd(_) = server {
         let mut nodes = Nodes::<Etcd>::start(server, directory, Workload::Insert)?;
@@ -74,7 +76,15 @@ pub(super) fn start(
     let mut nodes = Nodes::<Rqlite>::start(server, directory, Workload::Indexed)?;
     let mut fill = Operation::application_preparation(&[Workload::Indexed], rows);
     fill.push(Operation::Define(MARKER_TABLE));
-    nodes.remote.execute(fill)?;
+    if nodes.is_ringlite {
+        if !database_file.exists() {
+            build_file(database_file, fill)?;
+        }
+        let leader = nodes.remote.leader_index()?;
+        BlockingClient(nodes.address(leader)).load(database_file)?;
+    } else {
+        nodes.remote.execute(fill)?;
+    }
     nodes.into_suspended()
 }
 

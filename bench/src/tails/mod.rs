@@ -63,11 +63,12 @@ pub(crate) fn run(options: &TailOptions) -> Result<bool, MeasureError> {
         eprintln!("this is a debug build: its load generator takes CPU time from the nodes");
     }
     let mut run = Run::new(options, &about).map_err(MeasureError::Report)?;
+    let database_file = directory.path().join("filled.db");
     let mut clusters = Vec::new();
     for (system, server) in servers {
         eprintln!("filling {system} with {} rows", options.rows);
         let part = directory.new_part().map_err(MeasureError::Directory)?;
-        match cluster::start(&server, part, options.rows) {
+        match cluster::start(&server, part, options.rows, &database_file) {
             Ok(cluster) => clusters.push((system, cluster)),
             Err(error) if system == RINGLITE => return Err(error),
             Err(error) => run.fail(system.to_owned(), &error)?,

@@ -1,7 +1,12 @@
 //! Deserializing rows into structs, tuples and single values with serde.
 //!
-//! Types that SQLite lacks are converted: a bool from 0 or 1, a unit variant from its name, and a
-//! list of bytes from a BLOB.
+//! Types that SQLite lacks are converted as [`Row::get`] converts them: a bool from an integer, a
+//! list of bytes from a BLOB, and times and JSON from text. A unit variant is read from its name.
+
+mod conversions;
+mod retries;
+
+use std::any::type_name;
 
 use ringlite_replica::{Error, rows::Value};
 use rusqlite::types::FromSql;
@@ -35,18 +40,21 @@ impl<'a> Row<'a> {
     /// # Errors
     /// Fails if the row does not match the type. The message names the column.
     pub fn to<T: Deserialize<'a>>(&self) -> Result<T, Error> {
-        T::deserialize(Columns::of(self)).map_err(|mismatch| {
-            let mismatch = match self.columns() {
-                [only] => mismatch.within(format_args!("column {:?}", only.name)),
-                all => mismatch.within(format_args!("a row of {} columns", all.len())),
-            };
-            Error::misuse(rusqlite::ffi::SQLITE_MISMATCH, mismatch.what)
-        })
+        let plain = T::deserialize(Columns::new(self, &[], &[]));
+        plain
+            .or_else(|error| retries::deserialize(self, error))
+            .map_err(|mismatch| {
+                let mismatch = match self.columns() {
+                    [only] => mismatch.within(format_args!("column {:?}", only.name)),
+                    all => mismatch.within(format_args!("a row of {} columns", all.len())),
+                };
+                Error::misuse(rusqlite::ffi::SQLITE_MISMATCH, mismatch.what)
+            })
     }
 }
 
-/// Deserializes a field with [`FromSql`], as [`Row::get`] does. Use it for types whose serde format
-/// differs from rusqlite's, such as `chrono::NaiveDateTime` and `serde_json::Value`.
+/// Deserializes a field with [`FromSql`], as [`Row::get`] does. Use it for a type that has no
+/// `Deserialize`, or whose serde format differs from its SQL format.
 ///
 /// ```
 /// use ringlite::Value;
@@ -98,12 +106,17 @@ impl Visitor<'_> for ValueVisitor {
 }
 
 /// The reason why a row does not match a type.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, Default, thiserror::Error)]
 #[error("{what}")]
 struct Mismatch {
     what: String,
     /// Whether the message already names the column.
     has_location: bool,
+    /// The column whose value was rejected, if that is known.
+    column: Option<usize>,
+    /// The column whose probe was rejected.
+    probe: Option<usize>,
+    missing_field: Option<&'static str>,
 }
 
 impl Mismatch {
@@ -113,8 +126,14 @@ impl Mismatch {
             false => Self {
                 what: format!("{place}: {}", self.what),
                 has_location: true,
+                ..self
             },
         }
+    }
+
+    fn in_column(mut self, row: &Row<'_>, column: usize) -> Self {
+        self.column = Some(column);
+        self.within(format_args!("column {:?}", row.columns()[column].name))
     }
 }
 
@@ -122,7 +141,17 @@ impl serde::de::Error for Mismatch {
     fn custom<T: std::fmt::Display>(what: T) -> Self {
         Self {
             what: what.to_string(),
-            has_location: false,
+            ..Self::default()
+        }
+    }
+
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn serde::de::Expected) -> Self {
+        Self {
+            probe: match found {
+                Unexpected::Float(value) => retries::column_of_probe(value),
+                _ => None,
+            },
+            ..Self::custom(format_args!("invalid type: {found}, expected {expected}"))
         }
     }
 
@@ -130,6 +159,8 @@ impl serde::de::Error for Mismatch {
         Self {
             what: format!("there is no column {field:?} in the result"),
             has_location: true,
+            missing_field: Some(field),
+            ..Self::default()
         }
     }
 
@@ -137,24 +168,39 @@ impl serde::de::Error for Mismatch {
         Self {
             what: format!("two columns of the result are named {field:?}: rename one with AS"),
             has_location: true,
+            ..Self::default()
         }
     }
 }
 
-/// The columns of a row that were not read yet.
-struct Columns<'de> {
-    row: Row<'de>,
-    next: usize,
-    /// The field names of the target struct.
-    fields: &'static [&'static str],
+/// How a column's value is offered to its type.
+#[derive(Clone)]
+enum Form {
+    Plain,
+    Probe,
+    Converted(serde_json::Value),
 }
 
-impl<'de> Columns<'de> {
-    fn of(row: &Row<'de>) -> Self {
+/// The columns of a row that were not read yet.
+struct Columns<'de, 'a> {
+    row: Row<'de>,
+    next: usize,
+    /// Empty if all are plain.
+    forms: &'a [Form],
+    /// The field names of the target struct.
+    fields: &'a [&'static str],
+    /// Whether the current column has a type of its own. In a map, all have the same.
+    is_typed: bool,
+}
+
+impl<'de, 'a> Columns<'de, 'a> {
+    fn new(row: &Row<'de>, forms: &'a [Form], fields: &'a [&'static str]) -> Self {
         Self {
             row: *row,
             next: 0,
-            fields: &[],
+            forms,
+            fields,
+            is_typed: true,
         }
     }
 
@@ -162,11 +208,23 @@ impl<'de> Columns<'de> {
         self.next == self.row.values().len()
     }
 
-    fn only(&self) -> Option<Cell<'de>> {
-        match self.row.values() {
-            [only] => Some(Cell(only)),
-            _ => None,
-        }
+    /// Reads a column, and names it in an error.
+    fn read<T>(
+        &self,
+        column: usize,
+        read: impl FnOnce(Cell<'de, 'a>) -> Result<T, Mismatch>,
+    ) -> Result<T, Mismatch> {
+        let cell = Cell {
+            value: &self.row.values()[column],
+            form: self.forms.get(column).unwrap_or(&Form::Plain),
+            column,
+            is_typed: self.is_typed,
+        };
+        read(cell).map_err(|mismatch| mismatch.in_column(&self.row, column))
+    }
+
+    fn has_one(&self) -> bool {
+        self.row.values().len() == 1
     }
 
     /// The next column's name, as the struct spells it: SQL names are case-insensitive.
@@ -180,17 +238,12 @@ impl<'de> Columns<'de> {
     }
 
     fn take<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Mismatch> {
-        let place = self.next;
         self.next += 1;
-        let value = seed.deserialize(Cell(&self.row.values()[place]));
-        value.map_err(|mismatch| {
-            let name = &self.row.columns()[place].name;
-            mismatch.within(format_args!("column {name:?}"))
-        })
+        self.read(self.next - 1, |cell| seed.deserialize(cell))
     }
 }
 
-impl<'de> MapAccess<'de> for Columns<'de> {
+impl<'de> MapAccess<'de> for Columns<'de, '_> {
     type Error = Mismatch;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(
@@ -199,7 +252,10 @@ impl<'de> MapAccess<'de> for Columns<'de> {
     ) -> Result<Option<S::Value>, Mismatch> {
         match self.is_empty() {
             true => Ok(None),
-            false => seed.deserialize(self.name().into_deserializer()).map(Some),
+            false => {
+                let (name, is_field) = (self.name(), &mut self.is_typed);
+                seed.deserialize(Name { name, is_field }).map(Some)
+            }
         }
     }
 
@@ -208,7 +264,7 @@ impl<'de> MapAccess<'de> for Columns<'de> {
     }
 }
 
-impl<'de> SeqAccess<'de> for Columns<'de> {
+impl<'de> SeqAccess<'de> for Columns<'de, '_> {
     type Error = Mismatch;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
@@ -226,22 +282,22 @@ impl<'de> SeqAccess<'de> for Columns<'de> {
 macro_rules! as_value {
     ($($method:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-            match self.only() {
-                Some(value) => value.$method(visitor),
-                None => visitor.visit_map(self),
+            match self.has_one() {
+                true => self.read(0, |cell| cell.$method(visitor)),
+                false => visitor.visit_map(self),
             }
         }
     )*};
 }
 
-impl<'de> Deserializer<'de> for Columns<'de> {
+impl<'de> Deserializer<'de> for Columns<'de, '_> {
     type Error = Mismatch;
 
     as_value!(deserialize_any deserialize_bool deserialize_string deserialize_seq);
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        match self.only() {
-            Some(Cell(Value::Null)) => visitor.visit_none(),
+        match self.row.values() {
+            [Value::Null] => visitor.visit_none(),
             _ => visitor.visit_some(self),
         }
     }
@@ -260,9 +316,9 @@ impl<'de> Deserializer<'de> for Columns<'de> {
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
         let columns = self.row.values().len();
-        match self.only() {
+        match columns {
             // A list of bytes, for instance.
-            Some(value) if length != 1 => value.deserialize_tuple(length, visitor),
+            1 if length != 1 => self.read(0, |cell| cell.deserialize_tuple(length, visitor)),
             _ if length != columns => Err(Mismatch::invalid_length(columns, &visitor)),
             _ => visitor.visit_seq(self),
         }
@@ -297,9 +353,9 @@ impl<'de> Deserializer<'de> for Columns<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        match self.only() {
-            Some(value) => value.deserialize_enum(name, variants, visitor),
-            None => visitor.visit_map(self),
+        match self.has_one() {
+            true => self.read(0, |cell| cell.deserialize_enum(name, variants, visitor)),
+            false => visitor.visit_map(self),
         }
     }
 
@@ -309,40 +365,103 @@ impl<'de> Deserializer<'de> for Columns<'de> {
     }
 }
 
-/// One value of a row.
-struct Cell<'de>(&'de Value);
+/// The name of a column. It records whether it is read as the field of a struct.
+struct Name<'de, 'a> {
+    name: &'de str,
+    is_field: &'a mut bool,
+}
 
-impl<'de> Deserializer<'de> for Cell<'de> {
+impl<'de> Deserializer<'de> for Name<'de, '_> {
     type Error = Mismatch;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        match self.0 {
-            Value::Null => visitor.visit_unit(),
-            Value::Integer(value) => visitor.visit_i64(*value),
-            Value::Real(value) => visitor.visit_f64(*value),
-            Value::Text(text) => visitor.visit_borrowed_str(text),
-            Value::Blob(blob) => visitor.visit_borrowed_bytes(blob),
+        *self.is_field = false;
+        visitor.visit_str(self.name)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        *self.is_field = true;
+        visitor.visit_str(self.name)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Mismatch> {
+        *self.is_field = false;
+        visitor.visit_enum(self.name.into_deserializer())
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
+        unit unit_struct newtype_struct seq tuple tuple_struct map struct ignored_any
+    }
+}
+
+/// One value of a row.
+struct Cell<'de, 'a> {
+    value: &'de Value,
+    form: &'a Form,
+    column: usize,
+    is_typed: bool,
+}
+
+impl<'de> Cell<'de, '_> {
+    /// The value, unless it is offered in another form.
+    fn plain(&self) -> Option<&'de Value> {
+        matches!(self.form, Form::Plain).then_some(self.value)
+    }
+
+    /// The document in a text that is read as `serde_json::Value`, which would accept any text as a
+    /// string. Only its name identifies that type here.
+    fn document<T>(&self, text: &str) -> Option<serde_json::Value> {
+        let is_wanted = self.is_typed && type_name::<T>() == type_name::<serde_json::Value>();
+        is_wanted.then(|| serde_json::from_str(text).ok()).flatten()
+    }
+}
+
+impl<'de> Deserializer<'de> for Cell<'de, '_> {
+    type Error = Mismatch;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
+        match (self.form, self.value) {
+            (Form::Probe, _) => visitor.visit_f64(retries::PROBE_BASE + self.column as f64),
+            (Form::Converted(form), _) => {
+                (form.clone().deserialize_any(visitor)).map_err(Mismatch::custom)
+            }
+            (_, Value::Null) => visitor.visit_unit(),
+            (_, Value::Integer(value)) => visitor.visit_i64(*value),
+            (_, Value::Real(value)) => visitor.visit_f64(*value),
+            (_, Value::Text(text)) => match self.document::<V::Value>(text) {
+                Some(document) => document.deserialize_any(visitor).map_err(Mismatch::custom),
+                None => visitor.visit_borrowed_str(text),
+            },
+            (_, Value::Blob(blob)) => visitor.visit_borrowed_bytes(blob),
         }
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        match self.0 {
-            Value::Integer(value @ 0..=1) => visitor.visit_bool(*value == 1),
+        match self.plain() {
+            Some(Value::Integer(value)) => visitor.visit_bool(*value != 0),
             _ => self.deserialize_any(visitor),
         }
     }
 
     /// Rejects BLOBs, which serde would accept as strings if they happen to be valid UTF-8.
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        match self.0 {
-            Value::Blob(blob) => Err(Mismatch::invalid_type(Unexpected::Bytes(blob), &visitor)),
+        match self.plain() {
+            Some(Value::Blob(blob)) => {
+                Err(Mismatch::invalid_type(Unexpected::Bytes(blob), &visitor))
+            }
             _ => self.deserialize_any(visitor),
         }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        match self.0 {
-            Value::Null => visitor.visit_none(),
+        match self.plain() {
+            Some(Value::Null) => visitor.visit_none(),
             _ => visitor.visit_some(self),
         }
     }
@@ -356,7 +475,7 @@ impl<'de> Deserializer<'de> for Cell<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Mismatch> {
-        let Value::Blob(blob) = self.0 else {
+        let Some(Value::Blob(blob)) = self.plain() else {
             return self.deserialize_any(visitor);
         };
         let mut bytes = SeqDeserializer::new(blob.iter().copied());
@@ -379,8 +498,8 @@ impl<'de> Deserializer<'de> for Cell<'de> {
         _: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Mismatch> {
-        match self.0 {
-            Value::Text(text) => visitor.visit_enum(text.as_str().into_deserializer()),
+        match self.plain() {
+            Some(Value::Text(text)) => visitor.visit_enum(text.as_str().into_deserializer()),
             _ => self.deserialize_any(visitor),
         }
     }

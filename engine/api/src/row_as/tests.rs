@@ -129,8 +129,8 @@ fn what_does_not_fit_is_said_of_its_column() {
         ),
         (
             "is_gift",
-            Value::Integer(2),
-            "column \"is_gift\": invalid type: integer `2`, expected a boolean",
+            text("yes"),
+            "column \"is_gift\": invalid type: string \"yes\", expected a boolean",
         ),
         (
             "key",
@@ -284,4 +284,66 @@ fn a_field_may_be_read_as_rusqlite_reads_it() {
     }
     let refused = read::<Read>(&[("flag", text("yes"))]).unwrap_err();
     assert!(refused.starts_with("column \"flag\": "), "{refused}");
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+struct Flags {
+    is_new: bool,
+    count: i64,
+    is_paid: Option<bool>,
+    ratio: f64,
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+struct Content {
+    bytes: Vec<u8>,
+    state: State,
+}
+
+#[derive(Debug, PartialEq, Deserialize)]
+struct Flattened {
+    id: i64,
+    #[serde(flatten)]
+    flags: Flags,
+    #[serde(flatten)]
+    content: Content,
+    #[serde(flatten)]
+    rest: BTreeMap<String, serde_json::Value>,
+}
+
+#[test]
+fn flattened_structs_get_the_same_conversions() {
+    let mut columns = [
+        ("bytes", Value::Blob(vec![1, 2])),
+        ("IS_NEW", Value::Integer(1)),
+        ("id", Value::Integer(1)),
+        ("count", Value::Integer(1)),
+        ("other", text("[1]")),
+        ("state", text("paid")),
+        ("is_paid", Value::Integer(0)),
+        ("ratio", Value::Integer(2)),
+    ];
+    let expected = Flattened {
+        id: 1,
+        flags: Flags {
+            is_new: true,
+            count: 1,
+            is_paid: Some(false),
+            ratio: 2.0,
+        },
+        content: Content {
+            bytes: vec![1, 2],
+            state: State::Paid,
+        },
+        rest: [("other".to_owned(), "[1]".into())].into(),
+    };
+    assert_eq!(read(&columns), Ok(expected));
+    columns[3].1 = text("many");
+    let error = read::<Flattened>(&columns).unwrap_err();
+    assert!(
+        error.contains("column \"count\": invalid type: string \"many\""),
+        "{error}"
+    );
+    let error = read::<Flattened>(&columns[..3]).unwrap_err();
+    assert!(error.contains("there is no column \"count\""), "{error}");
 }

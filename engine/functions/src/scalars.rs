@@ -44,7 +44,7 @@ pub static SCALARS: &[Scalar] = &[
     scalar("repeat", 2, strings::repeat, strings::is_long_repetition),
     fast("reverse", 1, strings::reverse),
     fast("md5", 1, strings::hash::<md5::Md5>),
-    fast("sha1", 1, strings::hash::<sha1::Sha1>),
+    fast("sha1", 1, strings::sha1),
     fast("sha224", 1, strings::hash::<sha2::Sha224>),
     fast("sha256", 1, strings::hash::<sha2::Sha256>),
     fast("sha384", 1, strings::hash::<sha2::Sha384>),

@@ -102,10 +102,22 @@ pub(crate) fn reverse(arguments: &[Argument<'_>], limits: &Limits) -> Result<Out
 }
 
 pub(crate) fn hash<D: Digest>(arguments: &[Argument<'_>], _: &Limits) -> Result<Output> {
+    hash_with(arguments, |bytes| D::digest(bytes))
+}
+
+pub(crate) fn sha1(arguments: &[Argument<'_>], _: &Limits) -> Result<Output> {
+    let algorithm = &ring::digest::SHA1_FOR_LEGACY_USE_ONLY;
+    hash_with(arguments, |bytes| ring::digest::digest(algorithm, bytes))
+}
+
+fn hash_with<T: AsRef<[u8]>>(
+    arguments: &[Argument<'_>],
+    hash: impl Fn(&[u8]) -> T,
+) -> Result<Output> {
     let digest = match exactly(arguments)? {
         [Argument::Null] => return Ok(Output::Null),
-        [Argument::Text(bytes) | Argument::Blob(bytes)] => D::digest(bytes),
-        [number] => D::digest(number.to_text()?.as_bytes()),
+        [Argument::Text(bytes) | Argument::Blob(bytes)] => hash(bytes),
+        [number] => hash(number.to_text()?.as_bytes()),
     };
-    Ok(Output::Text(HEXLOWER.encode(&digest)))
+    Ok(Output::Text(HEXLOWER.encode(digest.as_ref())))
 }

@@ -11,8 +11,6 @@ use ringlite_replica::{
     request::{BatchUse, Executed, Nanoseconds, StatementResult},
     rows::{PackedRows, ValueRef},
 };
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 pub(super) use writer::{JsonWriter, LargeResult, pretty, respond};
 
 use super::parameters::Parameters;
@@ -279,8 +277,9 @@ fn time_of(value: i64) -> Option<String> {
         true => i128::from(value) * 1_000_000,
         false => i128::from(value) * 1_000_000_000,
     };
-    let time = OffsetDateTime::from_unix_timestamp_nanos(nanoseconds).ok()?;
-    time.format(&Rfc3339).ok()
+    let time = jiff::Timestamp::from_nanosecond(nanoseconds).ok()?;
+    // RFC 3339 has no years before 0.
+    Some(time.to_string()).filter(|text| !text.starts_with('-'))
 }
 
 /// Converts a TEXT value to RFC 3339, if it is a valid timestamp.

@@ -57,6 +57,28 @@ pub fn lower_for_background() -> std::io::Result<()> {
     Ok(())
 }
 
+/// Lets this thread run only while its core is otherwise idle. Without privileges that is final.
+///
+/// # Errors
+/// The kernel denies it.
+pub fn make_idle() -> std::io::Result<()> {
+    // SAFETY: the struct has only integers, and this policy requires a priority of 0. The kernel
+    // reads it only during the call, and the id 0 means this thread.
+    let result = unsafe {
+        let parameters: libc::sched_param = std::mem::zeroed();
+        libc::syscall(
+            libc::SYS_sched_setscheduler,
+            0,
+            libc::SCHED_IDLE,
+            &raw const parameters,
+        )
+    };
+    match result {
+        0 => Ok(()),
+        _ => Err(std::io::Error::last_os_error()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,7 +6,6 @@
 //! handshake proves that the peer has the CA's key, with which it could issue any certificate.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,7 +17,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use x509_parser::prelude::{ASN1Time, ExtendedKeyUsage, FromDer as _, X509Certificate};
+use x509_cert::der::oid::ObjectIdentifier;
+
+use super::subject::{CLIENT_PURPOSE, Certificate, SERVER_PURPOSE};
 
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
@@ -63,26 +64,21 @@ impl Verifier {
         &self,
         presented: &CertificateDer<'_>,
         now: UnixTime,
-        has_purpose: fn(&ExtendedKeyUsage<'_>) -> bool,
+        purpose: ObjectIdentifier,
     ) -> Option<Result<(), CertificateError>> {
         let trusted = self.trusted.iter().find(|trusted| *trusted == presented)?;
-        let (_, certificate) = X509Certificate::from_der(trusted).ok()?;
+        let certificate = Certificate::parse(trusted)?;
         // A CA with name constraints cannot issue certificates for every address.
-        if !certificate.is_ca() || certificate.name_constraints().ok()?.is_some() {
+        if !certificate.is_ca() || certificate.may_have_name_constraints() {
             return None;
         }
-        let time = |at: ASN1Time| {
-            let seconds = u64::try_from(at.timestamp()).unwrap_or(0);
-            UnixTime::since_unix_epoch(Duration::from_secs(seconds))
-        };
-        let validity = certificate.validity();
-        let (not_before, not_after) = (time(validity.not_before), time(validity.not_after));
-        let (time, purposes) = (now, certificate.extended_key_usage().ok()?);
+        let [not_before, not_after] = certificate.validity().map(UnixTime::since_unix_epoch);
+        let (time, has_purpose) = (now, certificate.has_purpose(purpose)?);
         Some(if time < not_before {
             Err(CertificateError::NotValidYetContext { time, not_before })
         } else if time > not_after {
             Err(CertificateError::ExpiredContext { time, not_after })
-        } else if purposes.is_some_and(|purposes| !has_purpose(purposes.value)) {
+        } else if !has_purpose {
             Err(CertificateError::InvalidPurpose)
         } else {
             Ok(())
@@ -128,7 +124,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(verdict) = self.verify_shared(presented, now, |usage| usage.server_auth) else {
+        let Some(verdict) = self.verify_shared(presented, now, SERVER_PURPOSE) else {
             let servers = &self.servers;
             return servers.verify_server_cert(presented, intermediates, name, ocsp_response, now);
         };
@@ -154,7 +150,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(verdict) = self.verify_shared(presented, now, |usage| usage.client_auth) else {
+        let Some(verdict) = self.verify_shared(presented, now, CLIENT_PURPOSE) else {
             let clients = &self.clients;
             return clients.verify_client_cert(presented, intermediates, now);
         };

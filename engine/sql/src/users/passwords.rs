@@ -11,10 +11,6 @@ use std::time::{Duration, Instant};
 use argon2::password_hash::{PasswordVerifier as _, phc::PasswordHash};
 use argon2::{Argon2, Params};
 use ring::hmac;
-use thread_priority::{
-    NormalThreadSchedulePolicy, ThreadPriority, ThreadSchedulePolicy,
-    set_thread_priority_and_policy, thread_native_id,
-};
 
 use ringlite_runtime::machine::cores::WorkerCores;
 
@@ -185,10 +181,8 @@ fn start(cores: WorkerCores) -> flume::Sender<Check> {
     spawn("ringlite-argon2", cores.clone(), move || {
         // Any other thread on its core takes priority. With only a nice value, this thread would
         // still get time slices of milliseconds. Without privileges it cannot undo this.
-        let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
-        let own = thread_native_id();
-        if let Err(error) = set_thread_priority_and_policy(own, ThreadPriority::Min, policy) {
-            debug!("cannot lower the priority of password checks: {error:?}");
+        if let Err(error) = ringlite_runtime::machine::priority::make_idle() {
+            debug!("cannot lower the priority of password checks: {error}");
         }
         delegated.iter().for_each(Check::run);
     });

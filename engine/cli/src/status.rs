@@ -216,7 +216,7 @@ const SETTING_COLUMNS: [Column<StoredSettings>; 5] = [
     ("foreign keys", |settings| text(settings.foreign_keys)),
 ];
 
-const MEMBER_COLUMNS: [Column<MemberStatus>; 10] = [
+const MEMBER_COLUMNS: [Column<MemberStatus>; 11] = [
     ("id", |member| text(member.id)),
     ("address", |member| text(&member.address)),
     ("role", |member| text(member.role)),
@@ -229,6 +229,7 @@ const MEMBER_COLUMNS: [Column<MemberStatus>; 10] = [
     ("applied", |member| text(member.probe?.applied_index)),
     ("domain", |member| unless_zero(member.failure_domain)),
     ("weight", |member| unless_zero(member.weight)),
+    ("priority", |member| text(member.leader_priority?)),
     ("format max", |member| text(member.format_level_max)),
 ];
 

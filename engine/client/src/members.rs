@@ -114,6 +114,15 @@ impl Client {
         self.request_empty(&Request::Weight { weight })
     }
 
+    /// Stores a member's leader priority.
+    ///
+    /// # Errors
+    /// The node is not the leader, or the format level is too low.
+    #[doc(hidden)]
+    pub fn set_leader_priority(&mut self, id: u64, priority: u64) -> Result<(), ClientError> {
+        self.request_empty(&Request::Prioritize { id, priority })
+    }
+
     /// Sends a JOIN, which makes the caller's node a member or updates its details.
     #[doc(hidden)]
     pub fn join(&mut self, request: &Request) -> Result<Joined, ClientError> {

@@ -35,6 +35,7 @@ const NOT_CONFIGURABLE: &[&str] = &[
     "http-",
     "id",
     "join",
+    "leader-priority",
     "listen",
     "log-format",
     "read-replica",

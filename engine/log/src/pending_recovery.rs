@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use ringlite_raft::{Configuration, EntryId, LogIndex, MemberRole, NodeId, Term};
+use ringlite_replica::member::Extension;
 use ringlite_replica::member::{AddressSyntax, Member};
 use serde::{Deserialize, Serialize};
 
@@ -120,7 +121,10 @@ fn raft_members(
             weight: 0,
             databases_max: 0,
         };
-        let context = member.context_at(position);
+        let context = member.context_with(Extension {
+            position,
+            ..Extension::default()
+        });
         ringlite_raft::Member { id, role, context }
     };
     (0..).zip(members).map(convert).collect()

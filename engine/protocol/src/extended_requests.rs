@@ -78,13 +78,17 @@ pub(super) fn put_body(request: &Request, out: &mut Vec<u8>) {
                 put_u64(out, *level & !CODE_MASK);
             }
         }
-        _ => put_database_body(request, out),
+        _ => put_other_body(request, out),
     }
 }
 
-/// Writes the body of a request that copies or creates a database.
-fn put_database_body(request: &Request, out: &mut Vec<u8>) {
+/// Writes the body of a request that copies or creates a database, or sets a priority.
+fn put_other_body(request: &Request, out: &mut Vec<u8>) {
     match request {
+        Request::Prioritize { id, priority } => {
+            put_u64(out, *id);
+            put_u64(out, *priority);
+        }
         Request::Backup { database, local } => {
             put_u64(out, u64::from(*local));
             put_text(out, database);
@@ -117,6 +121,10 @@ pub(super) fn decode(kind: u8, body: &mut BodyReader<'_>) -> Result<Request, Wir
         kind::STATUS => match body.u64("whether to include the statement totals")? {
             WITH_TOTALS => Request::StatusWithTotals,
             _ => Request::Status,
+        },
+        kind::PRIORITIZE => Request::Prioritize {
+            id: body.u64("the id of the node")?,
+            priority: body.u64("the leader priority")?,
         },
         kind::STOP_STATEMENT => Request::StopStatement {
             id: body.u64("the id of the statement")?,

@@ -58,6 +58,7 @@ pub(super) mod kind {
     pub(crate) const STOP_WRITER: u8 = 0x9b;
     pub(crate) const POOL: u8 = 0x9c;
     pub(crate) const STOP_STATEMENT: u8 = 0x9d;
+    pub(crate) const PRIORITIZE: u8 = 0x9e;
     pub(crate) const READ: u8 = 0x82;
 }
 
@@ -261,6 +262,14 @@ pub enum Request {
     },
     /// 0x81, Ringlite: the node's status with its statement totals, which older nodes omit.
     StatusWithTotals,
+    /// 0x9e, Ringlite: store a member's leader priority.
+    #[doc(hidden)]
+    Prioritize {
+        /// The member.
+        id: u64,
+        /// Its priority.
+        priority: u64,
+    },
     /// 0x96, Ringlite: the databases of this node.
     Databases,
     /// 0x97, Ringlite: join the cluster, or update a member's details.
@@ -426,6 +435,7 @@ impl Request {
             Self::DropDatabase { .. } => kind::DROP_DATABASE,
             Self::StopWriter { .. } => kind::STOP_WRITER,
             Self::StopStatement { .. } => kind::STOP_STATEMENT,
+            Self::Prioritize { .. } => kind::PRIORITIZE,
             Self::Databases => kind::DATABASES,
             Self::Join { .. } | Self::JoinWith { .. } => kind::JOIN,
             Self::LeaderOf { .. } => kind::LEADER_OF,
@@ -525,7 +535,7 @@ fn check_schema(kind: u8, schema: u8) -> Result<(), WireError> {
         | kind::DIGEST
         | kind::STATUS
         | kind::READ
-        | kind::BACKUP..=kind::STOP_STATEMENT => (0, false),
+        | kind::BACKUP..=kind::PRIORITIZE => (0, false),
         _ => return Err(WireError::UnknownRequest { kind }),
     };
     if schema > schema_max {

@@ -138,6 +138,9 @@ pub struct MemberStatus {
     pub failure_domain: u64,
     /// Its weight. Nodes with a lower weight are preferred as voters.
     pub weight: u64,
+    /// Its leader priority, unless that is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_priority: Option<u64>,
     /// Whether its node has joined, as opposed to only having been added.
     pub joined: bool,
     /// The last index that its log is known to share. Only the leader knows this and the next two

@@ -70,8 +70,8 @@ pub use interface::{
 };
 pub use member::NodeAddress;
 pub use members::{
-    Caller, FormatLevels, GuidanceStamp, OwnCluster, comparison, discovery, follows, is_duplicate,
-    is_young,
+    Caller, FormatLevels, GuidanceStamp, Hold, OwnCluster, comparison, discovery, follows,
+    is_duplicate, is_young,
 };
 pub use positions::Positions;
 pub use replica::Replica;

@@ -2,8 +2,8 @@
 //!
 //! Raft knows a member's id and role. Everything else is in the member's *context*, whose layout is
 //! `version u16, assigned role u16, address length u16, databases u16, incarnation u64, failure
-//! domain u64, weight u64, address`. All integers are little-endian. In a managed cluster,
-//! version 2 appends `position u64`: the place of the member in the order of addition.
+//! domain u64, weight u64, address`. All integers are little-endian. Later versions append
+//! the fields of an [`Extension`].
 
 use core::fmt;
 use core::net::SocketAddr;
@@ -13,6 +13,7 @@ use ringlite_raft::{ContextMark, MemberRole, NodeId};
 
 const VERSION: u16 = 1;
 const VERSION_WITH_POSITION: u16 = 2;
+const VERSION_WITH_PRIORITY: u16 = 3;
 const HEADER_BYTES: usize = 32;
 const AT_INCARNATION: usize = 8;
 /// The maximum length of an address: a DNS name with a port, plus a margin.
@@ -119,6 +120,52 @@ pub struct Member {
     pub databases_max: u16,
 }
 
+/// The fields of a context that [`Member`] lacks, because that struct is a released API. Version 2
+/// has the first, and version 3 has both.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extension {
+    /// The member's place in the order of addition. It is always 0 unless the cluster is managed.
+    pub position: u64,
+    /// Leadership moves to the voter with the highest one.
+    pub leader_priority: u64,
+}
+
+impl Extension {
+    /// That of a member of a Raft configuration.
+    pub fn of(member: &ringlite_raft::Member) -> Self {
+        let version = member
+            .context
+            .first_chunk()
+            .copied()
+            .map(u16::from_le_bytes);
+        let bytes = version.and_then(Self::bytes_in).unwrap_or(0);
+        let mut fields = &member.context[member.context.len().saturating_sub(bytes)..];
+        Self {
+            position: fields.try_get_u64_le().unwrap_or(0),
+            leader_priority: fields.try_get_u64_le().unwrap_or(0),
+        }
+    }
+
+    /// Its length in a context of this version; `None` if the version is unknown.
+    fn bytes_in(version: u16) -> Option<usize> {
+        match version {
+            VERSION => Some(0),
+            VERSION_WITH_POSITION => Some(size_of::<u64>()),
+            VERSION_WITH_PRIORITY => Some(2 * size_of::<u64>()),
+            _ => None,
+        }
+    }
+
+    /// The lowest version that holds it.
+    fn version(self) -> u16 {
+        match (self.position, self.leader_priority) {
+            (0, 0) => VERSION,
+            (_, 0) => VERSION_WITH_POSITION,
+            _ => VERSION_WITH_PRIORITY,
+        }
+    }
+}
+
 impl Member {
     /// Its id and address.
     pub fn node_address(&self) -> NodeAddress {
@@ -145,21 +192,18 @@ impl Member {
 
     /// The encoded form that Raft stores without interpreting it.
     pub fn context(&self) -> Bytes {
-        self.context_at(0)
+        self.context_with(Extension::default())
     }
 
-    /// The same, for a member with a [position](position_of).
+    /// The same, for a member with an extension.
     #[doc(hidden)]
-    pub fn context_at(&self, position: u64) -> Bytes {
+    pub fn context_with(&self, extension: Extension) -> Bytes {
         assert!(
             self.address.len() <= ADDRESS_BYTES_MAX,
             "addresses are validated on input"
         );
         let mut out = BytesMut::with_capacity(HEADER_BYTES + self.address.len());
-        out.put_u16_le(match position {
-            0 => VERSION,
-            _ => VERSION_WITH_POSITION,
-        });
+        out.put_u16_le(extension.version());
         out.put_u16_le(self.assigned.map_or(0, |role| role as u16));
         out.put_u16_le(self.address.len() as u16);
         out.put_u16_le(self.databases_max);
@@ -167,8 +211,11 @@ impl Member {
         out.put_u64_le(self.failure_domain);
         out.put_u64_le(self.weight);
         out.put_slice(self.address.as_bytes());
-        if position > 0 {
-            out.put_u64_le(position);
+        if extension.version() >= VERSION_WITH_POSITION {
+            out.put_u64_le(extension.position);
+        }
+        if extension.version() >= VERSION_WITH_PRIORITY {
+            out.put_u64_le(extension.leader_priority);
         }
         out.freeze()
     }
@@ -179,11 +226,7 @@ impl Member {
         if context.len() < HEADER_BYTES {
             return None;
         }
-        let position_bytes = match context.get_u16_le() {
-            VERSION => 0,
-            VERSION_WITH_POSITION => size_of::<u64>(),
-            _ => return None,
-        };
+        let extension_bytes = Extension::bytes_in(context.get_u16_le())?;
         let assigned = match context.get_u16_le() {
             0 => None,
             1 => Some(MemberRole::Voter),
@@ -198,7 +241,7 @@ impl Member {
             context.get_u64_le(),
             context.get_u64_le(),
         );
-        if context.len() != address_bytes + position_bytes {
+        if context.len() != address_bytes + extension_bytes {
             return None;
         }
         Some(Self {
@@ -212,13 +255,6 @@ impl Member {
             databases_max,
         })
     }
-}
-
-/// A member's place in the order of addition, from 0. It is always 0 unless the cluster is managed.
-pub fn position_of(member: &ringlite_raft::Member) -> u64 {
-    let has_position = (member.context).starts_with(&VERSION_WITH_POSITION.to_le_bytes());
-    let position = member.context.last_chunk().filter(|_| has_position);
-    position.map_or(0, |position| u64::from_le_bytes(*position))
 }
 
 /// The part of a context by which Raft recognises the data directory with this incarnation.
@@ -259,12 +295,17 @@ mod tests {
     fn a_context_survives_the_codec_and_a_truncated_one_is_rejected() {
         use MemberRole::{Spare, Standby, Voter};
         for assigned in [None, Some(Voter), Some(Standby), Some(Spare)] {
-            check_round_trip(assigned, 0);
-            check_round_trip(assigned, 5);
+            for (position, leader_priority) in [(0, 0), (5, 0), (0, 9), (5, 9)] {
+                let extension = Extension {
+                    position,
+                    leader_priority,
+                };
+                check_round_trip(assigned, extension);
+            }
         }
     }
 
-    fn check_round_trip(assigned: Option<MemberRole>, position: u64) {
+    fn check_round_trip(assigned: Option<MemberRole>, extension: Extension) {
         let member = Member {
             id: NodeId(7),
             role: MemberRole::Standby,
@@ -281,8 +322,8 @@ mod tests {
             context,
         };
         let of = |context| Member::of(&stored(context));
-        let (context, mark) = (member.context_at(position), mark_of(member.incarnation));
-        assert_eq!(position_of(&stored(context.clone())), position);
+        let (context, mark) = (member.context_with(extension), mark_of(member.incarnation));
+        assert_eq!(Extension::of(&stored(context.clone())), extension);
         assert!(context[mark.offset..].starts_with(&mark.bytes));
         assert_eq!(of(context.clone()), Some(member.clone()));
         for bytes in 0..context.len() {

@@ -186,6 +186,13 @@ pub enum MemberRequest {
         /// The member.
         id: NodeId,
     },
+    /// Record the leader priority that a node was started with.
+    Prioritize {
+        /// The member.
+        id: NodeId,
+        /// Its priority.
+        priority: u64,
+    },
     /// Record the cluster-wide settings that a node was started with.
     Configure {
         /// Those that it does not specify stay as they are.

@@ -203,6 +203,7 @@ fn request() -> impl Strategy<Value = Request> {
         Just(Request::Status),
         Just(Request::StatusWithTotals),
         any::<u64>().prop_map(|id| Request::StopStatement { id }),
+        any::<(u64, u64)>().prop_map(|(id, priority)| Request::Prioritize { id, priority }),
     ];
     prop_oneof![sql_request(), admin, database_request()]
 }

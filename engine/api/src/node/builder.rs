@@ -264,6 +264,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Leadership moves to the healthy voter with the highest priority. The cluster stores it, and
+    /// the default is 0.
+    #[must_use]
+    pub fn leader_priority(mut self, priority: u16) -> Self {
+        self.0.leader_priority = Some(priority.into());
+        self
+    }
+
     /// Sets the highest format level to use. The default is the newest supported level.
     ///
     /// The cluster does not rise above the lowest limit of its members, so a downgrade remains

@@ -2,6 +2,7 @@
 
 mod capture;
 mod duplicate_cluster;
+mod leader_priority;
 mod recovered;
 pub(super) mod settings;
 

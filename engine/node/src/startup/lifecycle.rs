@@ -51,6 +51,7 @@ const FIRST_TIMEOUT_TICKS: u32 = 5;
 #[derive(Clone)]
 pub(super) struct ShardSetup {
     pub(super) introduction: Introduction,
+    pub(super) leader_priority: Option<u64>,
     /// Where to look for the other members.
     pub(super) seeds: Seeds,
     pub(super) settings: ShardSettings,
@@ -436,6 +437,9 @@ fn contact_members(
         let introduction = setup.introduction.clone();
         let introducing = keep_introduced(Rc::clone(shard), introduction, Rc::clone(gateway));
         executor::spawn(introducing).detach();
+        if let Some(priority) = setup.leader_priority {
+            executor::spawn(Rc::clone(shard).record_leader_priority(priority)).detach();
+        }
         let with_options = Introduction {
             options: setup.settings.cluster,
             ..setup.introduction.clone()

@@ -101,6 +101,7 @@ impl NodeSettings {
         }
         let setup = ShardSetup {
             introduction: self.introduction(own_address),
+            leader_priority: self.leader_priority,
             seeds,
             managed,
             settings: self.shard,
@@ -245,6 +246,13 @@ impl NodeSettings {
         {
             return Err(settings(format!("a node has 1 to {SHARDS_MAX} shards")));
         }
+        memory::ShardMemory::new(&self.shard, self.shards.unwrap_or(1)).map_err(settings)?;
+        if self.leader_priority > Some(0) && self.format_level_max < FormatLevel::UNATTENDED {
+            return Err(settings(format!(
+                "--leader-priority needs format level {}: omit --format-level-max",
+                FormatLevel::UNATTENDED
+            )));
+        }
         self.check_read_replica()?;
         self.check_members()
     }
@@ -257,6 +265,8 @@ impl NodeSettings {
             "needs --join: a read replica cannot bootstrap a cluster"
         } else if self.weight.is_some() {
             "cannot be combined with --weight: a read replica never votes"
+        } else if self.leader_priority > Some(0) {
+            "cannot be combined with --leader-priority: a read replica never leads"
         } else if self.format_level_max < FormatLevel::FOLLOWER_READS {
             "needs a newer format level: omit --format-level-max"
         } else {

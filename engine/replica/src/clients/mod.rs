@@ -8,6 +8,7 @@ mod deferred_begin;
 mod follower_reads;
 mod gate;
 mod long_runs;
+mod open_transactions;
 mod resume;
 mod retries;
 mod select_text;

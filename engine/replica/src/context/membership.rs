@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringlite_raft::{LogIndex, Membership, NodeId};
 
 use super::Context;
-use crate::member::Member;
+use crate::member::{Extension, Member};
 use crate::{ClusterSettings, Error, MemberStatus, NodeAddress};
 
 impl Context {
@@ -143,10 +143,14 @@ impl Context {
         self.config.options.or(self.stored_settings()).is_managed()
     }
 
-    /// A member's place in the order of addition; 0 unless the cluster is managed.
-    pub(crate) fn position_of(&self, id: NodeId) -> u64 {
+    pub(crate) fn extension_of(&self, id: NodeId) -> Extension {
         let member = self.raft.configuration().member(id);
-        member.map_or(0, crate::member::position_of)
+        member.map(Extension::of).unwrap_or_default()
+    }
+
+    /// It is 0 in all shards but the first.
+    pub(crate) fn leader_priority_of(&self, id: NodeId) -> u64 {
+        self.extension_of(id).leader_priority
     }
 
     /// The settings to store so that `options` take effect; `None` if they are stored already.

@@ -47,9 +47,8 @@ impl Members {
         {
             return None;
         }
-        let mut voters = context.raft.configuration().voters();
-        let to =
-            voters.find(|id| self.capture.has_capture(*id) && self.can_take_over(context, *id));
+        let voters = context.raft.configuration().voters();
+        let to = self.best_of(context, voters.filter(|id| self.capture.has_capture(*id)));
         to.filter(|_| !context.is_flushing)
     }
 }

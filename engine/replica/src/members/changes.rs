@@ -13,7 +13,7 @@ use super::{Members, managed};
 use crate::context::Context;
 use crate::databases::Catalogue;
 use crate::error::BusyReason;
-use crate::member::Member;
+use crate::member::{Extension, Member};
 use crate::request::{MemberRequest, Reply, RequestId};
 use crate::{ClusterSettings, Error};
 
@@ -209,26 +209,7 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
             Ok(Step::Change(addition(context, &member)))
         }
         MemberRequest::Assign { id, role } => {
-            let member = find(*id).ok_or_else(|| no_member(*id))?;
-            if member.is_read_replica() && member.assigned != *role {
-                return Err(rejected(format!(
-                    "{} is a read replica: restart it with --read-replica=false before you \
-                         assign it a role",
-                    member.node_address()
-                )));
-            }
-            if member.assigned != *role && !context.is_managed() {
-                // The assignment is recorded first, so that a new leader does not undo the role.
-                let mut assigned = member.clone();
-                assigned.assigned = *role;
-                return Ok(Step::Change(MembershipChange::SetContext {
-                    id: *id,
-                    context: assigned.context(),
-                }));
-            }
-            Ok(role.map_or(Step::Done(Reply::Done), |role| {
-                step_to_role(context, member, role)
-            }))
+            step_to_assignment(context, find(*id).ok_or_else(|| no_member(*id))?, *role)
         }
         MemberRequest::Remove { id } => match find(*id) {
             Some(_) if members.len() == 1 => Err(rejected(
@@ -241,6 +222,9 @@ fn next_step(context: &Context, catalogue: &Catalogue, goal: &mut Goal) -> Resul
             None if goal.member.is_some() => Ok(Step::Done(Reply::Done)),
             None => Err(no_member(*id)),
         },
+        MemberRequest::Prioritize { id, priority } => {
+            step_to_priority(context, find(*id).ok_or_else(|| no_member(*id))?, *priority)
+        }
         MemberRequest::Configure { options } => step_to_settings(context, *options),
         MemberRequest::Transfer { .. } => unreachable!("a transfer is not a goal"),
     }
@@ -257,6 +241,44 @@ fn step_to_settings(context: &Context, options: ClusterSettings) -> Result<Step,
     }
     let settings = context.settings_with(options);
     Ok(settings.map_or(Step::Done(Reply::Done), Step::Store))
+}
+
+fn step_to_priority(context: &Context, member: &Member, priority: u64) -> Result<Step, Error> {
+    let (id, mut extension) = (member.id, context.extension_of(member.id));
+    if std::mem::replace(&mut extension.leader_priority, priority) == priority {
+        return Ok(Step::Done(Reply::Done));
+    }
+    if context.format_level() < FormatLevel::UNATTENDED {
+        return Err(Error::busy(BusyReason::FormatLevel));
+    }
+    let context = member.context_with(extension);
+    Ok(Step::Change(MembershipChange::SetContext { id, context }))
+}
+
+fn step_to_assignment(
+    context: &Context,
+    member: &Member,
+    role: Option<MemberRole>,
+) -> Result<Step, Error> {
+    if member.is_read_replica() && member.assigned != role {
+        return Err(rejected(format!(
+            "{} is a read replica: restart it with --read-replica=false before you assign it a \
+             role",
+            member.node_address()
+        )));
+    }
+    if member.assigned != role && !context.is_managed() {
+        // The assignment is recorded first, so that a new leader does not undo the role.
+        let mut assigned = member.clone();
+        assigned.assigned = role;
+        return Ok(Step::Change(MembershipChange::SetContext {
+            id: member.id,
+            context: assigned.context_with(context.extension_of(member.id)),
+        }));
+    }
+    Ok(role.map_or(Step::Done(Reply::Done), |role| {
+        step_to_role(context, member, role)
+    }))
 }
 
 fn step_to_role(context: &Context, member: &Member, role: MemberRole) -> Step {
@@ -468,7 +490,7 @@ fn step_to_details(context: &Context, member: &Member, wanted: &Member) -> Resul
         )));
     }
     Ok(if wanted != member {
-        let context = wanted.context_at(context.position_of(id));
+        let context = wanted.context_with(context.extension_of(id));
         Step::Change(MembershipChange::SetContext { id, context })
     } else if member.is_read_replica() && member.role == MemberRole::Spare {
         let role = MemberRole::Standby;
@@ -498,7 +520,10 @@ fn addition(context: &Context, member: &Member) -> MembershipChange {
     MembershipChange::Add {
         id: member.id,
         role: member.role,
-        context: member.context_at(managed::next_position(context)),
+        context: member.context_with(Extension {
+            position: managed::next_position(context),
+            ..Extension::default()
+        }),
     }
 }
 

@@ -134,10 +134,7 @@ impl Members {
         {
             return None;
         }
-        let can_lead = others
-            .into_iter()
-            .find(|id| self.can_take_over(context, *id));
-        self.successor(context).or(can_lead)
+        (self.successor(context)).or(self.best_of(context, others.into_iter()))
     }
 }
 

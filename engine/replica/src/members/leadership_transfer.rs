@@ -19,8 +19,28 @@ struct Transfer {
     /// The request that waits for it.
     request: Option<RequestId>,
     to: Option<NodeId>,
+    purpose: Purpose,
     stage: Stage,
     deadline: u64,
+}
+
+/// Why leadership is transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// An operator has requested it.
+    Manual,
+    /// The successor has a higher priority. This is not urgent, so open transactions finish first.
+    Preference,
+    /// This node is stopping, or is not fit to lead.
+    Other,
+}
+
+/// What a step of a transfer has achieved.
+pub(crate) enum Progress {
+    /// Raft is about to make this voter campaign.
+    HandingOver(NodeId, Purpose),
+    /// The transfer is ready to [end](LeadershipTransfer::end).
+    Over(Result<(), Error>),
 }
 
 /// A request that waits for the end of a transfer.
@@ -67,12 +87,19 @@ impl LeadershipTransfer {
             .is_some_and(|current| current.stage == Stage::Draining)
     }
 
+    /// Whether the transfer also waits for open transactions, whose requests are not held back.
+    pub(crate) fn awaits_transactions(&self) -> bool {
+        let is_preference = |current: &Transfer| current.purpose == Purpose::Preference;
+        self.is_draining() && self.current.as_ref().is_some_and(is_preference)
+    }
+
     /// Records the start of a transfer to a voter, or to the best one.
     pub(crate) fn begin(
         &mut self,
         context: &Context,
         request: Option<RequestId>,
         to: Option<NodeId>,
+        purpose: Purpose,
     ) -> Result<(), Error> {
         if self.current.is_some() {
             return Err(Error::busy(BusyReason::LeadershipTransfer));
@@ -89,6 +116,7 @@ impl LeadershipTransfer {
         self.current = Some(Transfer {
             request,
             to,
+            purpose,
             stage: Stage::Draining,
             deadline: context.now + u64::from(context.config.raft.election_timeout_ticks_max),
         });
@@ -140,31 +168,27 @@ impl LeadershipTransfer {
         }
     }
 
-    /// Takes the next step. `is_drained` says that no request or entry is in flight. Returns the
-    /// result once the transfer is ready to [end](Self::end).
-    pub(crate) fn advance(
-        &mut self,
-        context: &mut Context,
-        is_drained: bool,
-    ) -> Option<Result<(), Error>> {
+    /// Takes the next step. `is_drained` says that no request or entry is in flight.
+    pub(crate) fn advance(&mut self, context: &mut Context, is_drained: bool) -> Option<Progress> {
         let current = self.current.as_mut()?;
         let raft = context.raft.status();
         let is_late = context.now >= current.deadline;
         match current.stage {
             Stage::Draining if raft.role == Role::Leader && is_drained => {
                 match context.raft.transfer(current.to) {
-                    Ok(_) => current.stage = Stage::Transferring,
-                    Err(error) if awaits_first_response(&error) && !is_late => {}
-                    Err(error) => return Some(Err(cannot(&error.to_string()))),
+                    Ok(to) => {
+                        current.stage = Stage::Transferring;
+                        Some(Progress::HandingOver(to, current.purpose))
+                    }
+                    Err(error) if awaits_first_response(&error) && !is_late => None,
+                    Err(error) => Some(Progress::Over(Err(cannot(&error.to_string())))),
                 }
-                None
             }
-            Stage::Draining => {
-                is_late.then(|| Err(cannot("timed out waiting for in-flight requests")))
-            }
+            Stage::Draining => is_late
+                .then(|| Progress::Over(Err(cannot("timed out waiting for in-flight requests")))),
             // Raft reports the outcome.
             Stage::Transferring => None,
-            Stage::Over => (raft.leader.is_some() || is_late).then_some(Ok(())),
+            Stage::Over => (raft.leader.is_some() || is_late).then_some(Progress::Over(Ok(()))),
         }
     }
 

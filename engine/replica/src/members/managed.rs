@@ -10,13 +10,19 @@ use super::changes::{Step, rejected};
 use crate::Error;
 use crate::context::Context;
 use crate::error::BusyReason;
-use crate::member::{self, Member};
+use crate::member::{Extension, Member};
 
 /// The position in the order of addition for a new member; 0 unless the cluster is managed.
 pub(super) fn next_position(context: &Context) -> u64 {
     let members = context.raft.configuration().members().iter();
     match context.is_managed() {
-        true => members.map(member::position_of).max().unwrap_or(0) + 1,
+        true => {
+            members
+                .map(|it| Extension::of(it).position)
+                .max()
+                .unwrap_or(0)
+                + 1
+        }
         false => 0,
     }
 }

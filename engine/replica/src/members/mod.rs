@@ -9,6 +9,7 @@ mod full_disks;
 mod leadership_transfer;
 mod level;
 mod managed;
+mod preferred_leader;
 mod roles;
 mod secondary_shards;
 mod settings;
@@ -25,9 +26,11 @@ pub(crate) use changes::{Progress, check_newcomer};
 pub use duplicate_cluster::{Caller, OwnCluster, is_duplicate, is_young};
 use full_disks::Disks;
 use leadership_transfer::LeadershipTransfer;
-pub(crate) use leadership_transfer::successor_timed_out;
+pub(crate) use leadership_transfer::{Progress as TransferProgress, Purpose, successor_timed_out};
 pub use level::FormatLevels;
 pub(crate) use level::PeerLevels;
+pub use preferred_leader::Hold;
+use preferred_leader::Preference;
 use secondary_shards::Following;
 pub use secondary_shards::{GuidanceStamp, follows};
 use settings::Settings;
@@ -45,6 +48,7 @@ pub(crate) struct Members {
     voters_of_other_shards: BTreeSet<NodeId>,
     pub(crate) settings: Settings,
     pub(crate) transfer: LeadershipTransfer,
+    pub(crate) preference: Preference,
     pub(crate) disks: Disks,
     pub(crate) disk_lag: DiskLag,
     pub(crate) recovered: Recovered,

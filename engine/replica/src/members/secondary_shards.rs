@@ -119,6 +119,7 @@ impl Members {
         let timeout = u64::from(context.config.raft.election_timeout_ticks_max);
         self.following.settled_at = context.now + SETTLE_TIMEOUTS * timeout;
         self.following.attempt = None;
+        self.preference.elected(context);
         self.settings.count_roles(context);
     }
 

@@ -59,8 +59,8 @@ impl Members {
             return None;
         }
         let holders = context.reachable_holders();
-        let mut voters = holders.filter(|member| member.role == MemberRole::Voter);
-        let can_lead = voters.find(|voter| self.can_take_over(context, voter.id));
-        self.successor(context).or(can_lead.map(|voter| voter.id))
+        let voters = holders.filter(|member| member.role == MemberRole::Voter);
+        let best = self.best_of(context, voters.map(|voter| voter.id));
+        self.successor(context).or(best)
     }
 }

@@ -4,7 +4,7 @@
 use ringlite_raft::{NodeId, Role, TransferOutcome};
 
 use super::Replica;
-use crate::members::{Progress, successor_timed_out};
+use crate::members::{Progress, Purpose, TransferProgress, successor_timed_out};
 use crate::request::{MemberRequest, Reply, RequestId, Until};
 use crate::{ClusterEvent, DatabaseEffect, Effect, Error};
 
@@ -55,6 +55,7 @@ impl Replica {
     /// Handles a broken connection from a peer.
     pub(super) fn peer_lost(&mut self, peer: NodeId) {
         self.members.levels.disconnected(peer);
+        self.members.preference.disconnected(peer);
         self.deltas.drop_appends_from(peer);
         self.context
             .raft
@@ -154,6 +155,20 @@ impl Replica {
         }
     }
 
+    /// On each tick: transfers leadership to a voter with a higher priority. Clients would wait in
+    /// vain for a transaction that has already lasted a while.
+    pub(super) fn yield_to_preferred_voter(&mut self) {
+        if let Some(to) = self.members.preferred_successor(&self.context)
+            && !self.members.transfer.is_transferring_leadership()
+            && !self.context.is_change_in_flight()
+            && self.databases.no_uploads()
+            && !self.clients.has_lasting_transaction(&self.context)
+            && self.members.begin_attempt(&self.context, Some(to))
+        {
+            self.begin_transfer(None, Some(to), Purpose::Preference);
+        }
+    }
+
     /// Starts an automatic leadership transfer, unless one was attempted recently.
     pub(super) fn move_leadership(&mut self, to: Option<NodeId>) {
         if self.members.begin_attempt(&self.context, to) {
@@ -163,7 +178,16 @@ impl Replica {
 
     /// Starts a leadership transfer to a voter, or to the best one.
     pub(super) fn transfer_leadership(&mut self, request: Option<RequestId>, to: Option<NodeId>) {
-        match self.members.transfer.begin(&self.context, request, to) {
+        let to = to.or_else(|| self.members.default_successor(&self.context));
+        self.begin_transfer(
+            request,
+            to,
+            request.map_or(Purpose::Other, |_| Purpose::Manual),
+        );
+    }
+
+    fn begin_transfer(&mut self, request: Option<RequestId>, to: Option<NodeId>, purpose: Purpose) {
+        match (self.members.transfer).begin(&self.context, request, to, purpose) {
             Ok(()) => self.drive_transfer(),
             Err(error) => self.respond_to_transfer(request, Err(error)),
         }
@@ -171,9 +195,16 @@ impl Replica {
 
     /// Advances a leadership transfer. Runs at the end of each iteration, and on each tick.
     pub(super) fn drive_transfer(&mut self) {
-        let is_drained = self.members.transfer.is_draining() && self.is_quiescent();
-        if let Some(result) = self.members.transfer.advance(&mut self.context, is_drained) {
-            self.end_transfer(result);
+        let transfer = &self.members.transfer;
+        let is_drained = transfer.is_draining()
+            && self.is_quiescent()
+            && !(transfer.awaits_transactions() && self.clients.has_open_transaction());
+        match self.members.transfer.advance(&mut self.context, is_drained) {
+            Some(TransferProgress::HandingOver(to, purpose)) => {
+                self.members.send_hold(&mut self.context, to, purpose);
+            }
+            Some(TransferProgress::Over(result)) => self.end_transfer(result),
+            None => {}
         }
     }
 

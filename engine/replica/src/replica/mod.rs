@@ -20,7 +20,7 @@ use crate::clients::{Clients, INTERNAL_SERIAL};
 use crate::context::Context;
 use crate::databases::Databases;
 use crate::deltas::Deltas;
-use crate::members::Members;
+use crate::members::{Hold, Members};
 use crate::request::{MayWrite, Reply, RequestId, SessionId, Until};
 use crate::speculation::Speculation;
 use crate::writes::{SavedWrites, WriteTable};
@@ -332,6 +332,7 @@ impl Replica {
         self.react_to_full_disks();
         self.react_to_slow_disk();
         self.yield_without_capture();
+        self.yield_to_preferred_voter();
         self.expire_clients();
         self.abort_expired_uploads();
         self.clients
@@ -417,8 +418,18 @@ impl Replica {
     }
 
     fn receive_message(&mut self, from: NodeId, message: Message) {
-        if let Message::Heartbeat { matched_by_all, .. } = &message {
-            self.reported_commit = self.reported_commit.max(*matched_by_all);
+        match &message {
+            Message::Heartbeat { matched_by_all, .. } => {
+                self.reported_commit = self.reported_commit.max(*matched_by_all);
+            }
+            Message::Application { term, body } => {
+                if let Some(hold) = Hold::decode(body) {
+                    return (self.members.preference).receive(&self.context, from, *term, hold);
+                }
+            }
+            // This node is stopping. The leader gives the transfer up, and keeps its role.
+            Message::TimeoutNow { .. } if self.context.is_flushing => return,
+            _ => {}
         }
         self.deltas
             .receive(&mut self.context, &self.databases, from, message);

@@ -41,7 +41,14 @@ impl Replica {
             self.reject(id, error);
             return;
         }
-        let Some(request) = self.members.transfer.hold_back(id, options, request) else {
+        let transfer = &mut self.members.transfer;
+        let continues_transaction = transfer.awaits_transactions()
+            && self.clients.is_in_transaction(id.session)
+            && !transfer.holds_back(id.session);
+        let Some(request) = (match continues_transaction {
+            true => Some(request),
+            false => transfer.hold_back(id, options, request),
+        }) else {
             return;
         };
         if !self.context.serving {

@@ -42,6 +42,11 @@ impl Replica {
         }
     }
 
+    /// The leader priority of a member.
+    pub fn leader_priority_of(&self, id: ringlite_raft::NodeId) -> u64 {
+        self.context.leader_priority_of(id)
+    }
+
     /// Raft's status. It is cheaper than [`Replica::status`], which also describes the members.
     pub fn consensus(&self) -> ringlite_raft::Status {
         self.context.raft.status()
@@ -372,7 +377,7 @@ impl Replica {
     /// The same in order of addition if the cluster is managed, and otherwise by id.
     pub fn ordered_members(&self) -> Vec<Member> {
         let mut members = self.context.members();
-        members.sort_by_key(|member| self.context.position_of(member.id));
+        members.sort_by_key(|member| self.context.extension_of(member.id).position);
         members
     }
 

@@ -52,6 +52,10 @@ impl ClientConnection {
                 role: role.map(MemberRole::from),
             },
             Request::Remove { id } => MemberRequest::Remove { id: NodeId(id) },
+            Request::Prioritize { id, priority } => MemberRequest::Prioritize {
+                id: NodeId(id),
+                priority,
+            },
             Request::Transfer { id } => MemberRequest::Transfer { to: node(id) },
             other => return Ok(Some(other)),
         };
@@ -257,7 +261,11 @@ impl ClientConnection {
     pub(super) async fn status_json(&self, with_totals: bool) -> String {
         let (shards, users) = (&self.gateway.shards, self.gateway.shards.users());
         let levels = self.shard.with_replica(Replica::format_levels);
-        let first = ShardStatus::from(&self.shard.status());
+        let mut first = ShardStatus::from(&self.shard.status());
+        for member in &mut first.members {
+            let priority = (self.shard).with_replica(|it| it.leader_priority_of(NodeId(member.id)));
+            member.leader_priority = (priority > 0).then_some(priority);
+        }
         let (stages, slow_commits) = (self.shard.stages(), self.shard.slow_commits());
         let first = first.with_details(&levels, stages, slow_commits, executor::longest_stall());
         let (all, long_work, running_statements) = match self.shard.place().count {

@@ -103,6 +103,11 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Tie-breaker for choosing voters: nodes with a lower weight are preferred
     "weight": "N" = Integer(0, u64::MAX, |it, weight| it.weight = Some(weight)),
         default "the stored value, or 0";
+    /// Leadership moves to the healthy voter with the highest priority
+    ///
+    /// A manual transfer holds until its target loses the leadership.
+    "leader-priority": "N" = Integer(0, U16, |it, priority| it.leader_priority = Some(priority)),
+        default "the stored value, or 0";
     /// Join as a read replica, which stores all data, never votes and may be far away
     ///
     /// It does not count towards --standbys. The cluster stores this; undo it with

@@ -1,0 +1,183 @@
+//! Moves the first shard's leadership to the fit voter with the highest leader priority.
+//!
+//! Elections ignore priorities, so a failover never waits for a preferred node. Leadership then
+//! only moves to a strictly higher priority, which rules out cycles. A leader that transfers for
+//! another reason sends its successor a [`Hold`], so that the transfer is not undone.
+
+use ringlite_raft::{FormatLevel, Message, NodeId, Term};
+
+use super::Members;
+use super::leadership_transfer::Purpose;
+use crate::Effect;
+use crate::context::Context;
+
+/// A voter must have been fit to lead for this many election timeouts.
+const FIT_TIMEOUTS: u64 = 2;
+/// A hold belongs to an election that ends within this many election timeouts of its arrival.
+const HOLD_ELECTION_TIMEOUTS: u64 = 2;
+/// How long a leader that has stepped aside is passed over, unless it restarts. It doubles each
+/// time that its disk has been slow.
+const HOLD_TICKS: u64 = 3_000;
+const HOLD_DOUBLINGS_MAX: u64 = 7;
+/// The first byte of the message. Those of deltas are lower.
+const HOLD_KIND: u8 = 3;
+
+/// A leader's request that its successor keeps the leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// An operator has chosen the successor. It stays until it loses the leadership.
+    Manual,
+    /// The sender is not fit to lead, for this many ticks or until it restarts.
+    NotBack(u64),
+}
+
+impl Hold {
+    fn encode(self, term: Term) -> Message {
+        let ticks = match self {
+            Self::Manual => u64::MAX,
+            Self::NotBack(ticks) => ticks,
+        };
+        let body = [&[HOLD_KIND][..], &ticks.to_le_bytes()].concat().into();
+        Message::Application { term, body }
+    }
+
+    /// Parses the body of a [`Message::Application`]. Returns `None` for any other message.
+    pub fn decode(body: &[u8]) -> Option<Self> {
+        let ticks = body.strip_prefix(&[HOLD_KIND])?.try_into().ok()?;
+        Some(match u64::from_le_bytes(ticks) {
+            u64::MAX => Self::Manual,
+            ticks => Self::NotBack(ticks),
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReceivedHold {
+    hold: Hold,
+    from: NodeId,
+    at_tick: u64,
+}
+
+/// The state of this node's preference for another leader.
+#[derive(Debug, Default)]
+pub(crate) struct Preference {
+    /// The voter that should lead, and the tick since which it has been that voter.
+    candidate: Option<(NodeId, u64)>,
+    hold: Option<ReceivedHold>,
+}
+
+impl Preference {
+    /// The message may arrive just after the election that it belongs to.
+    pub(crate) fn receive(&mut self, context: &Context, from: NodeId, term: Term, hold: Hold) {
+        if term.0.saturating_add(1) >= context.raft.status().term.0 {
+            let at_tick = context.now;
+            self.hold = Some(ReceivedHold {
+                hold,
+                from,
+                at_tick,
+            });
+        }
+    }
+
+    pub(super) fn elected(&mut self, context: &Context) {
+        let ticks = HOLD_ELECTION_TIMEOUTS * election_ticks(context);
+        self.hold.take_if(|it| it.at_tick + ticks < context.now);
+        self.candidate = None;
+    }
+
+    pub(crate) fn disconnected(&mut self, peer: NodeId) {
+        (self.hold).take_if(|it| it.from == peer && it.hold != Hold::Manual);
+    }
+
+    fn holds_against(&self, context: &Context, voter: NodeId) -> bool {
+        self.hold.is_some_and(|it| match it.hold {
+            Hold::Manual => true,
+            Hold::NotBack(ticks) => it.from == voter && context.now - it.at_tick < ticks,
+        })
+    }
+}
+
+impl Members {
+    /// On each tick: the voter to which this leader should transfer leadership for its priority.
+    pub(crate) fn preferred_successor(&mut self, context: &Context) -> Option<NodeId> {
+        let own = context.leader_priority_of(context.raft.id());
+        let outranks = |id: &NodeId| {
+            context.leader_priority_of(*id) > own && !self.preference.holds_against(context, *id)
+        };
+        let voters = context.raft.configuration().voters().filter(outranks);
+        let may_transfer = context.serving && !context.is_flushing;
+        let best = self.best_of(context, voters).filter(|_| may_transfer);
+        let candidate = &mut self.preference.candidate;
+        candidate.take_if(|(id, _)| Some(*id) != best);
+        let (id, since) = *candidate.get_or_insert((best?, context.now));
+        (context.now - since >= FIT_TIMEOUTS * election_ticks(context)).then_some(id)
+    }
+
+    /// The target of a transfer that names none. Without priorities, Raft chooses.
+    pub(crate) fn default_successor(&self, context: &Context) -> Option<NodeId> {
+        let best = self.best_of(context, context.raft.configuration().voters())?;
+        (context.leader_priority_of(best) > 0).then_some(best)
+    }
+
+    /// Of the voters that can take over, the one with the highest priority and then the lowest id.
+    pub(super) fn best_of(
+        &self,
+        context: &Context,
+        voters: impl Iterator<Item = NodeId>,
+    ) -> Option<NodeId> {
+        let fit = voters.filter(|id| self.can_take_over(context, *id));
+        fit.min_by_key(|id| (std::cmp::Reverse(context.leader_priority_of(*id)), *id))
+    }
+
+    /// Asks the target of a transfer not to give the leadership away for a priority.
+    pub(crate) fn send_hold(&self, context: &mut Context, to: NodeId, purpose: Purpose) {
+        let hold = match purpose {
+            Purpose::Preference => return,
+            Purpose::Manual => Hold::Manual,
+            Purpose::Other => {
+                Hold::NotBack(HOLD_TICKS << self.disk_lag.episodes().min(HOLD_DOUBLINGS_MAX))
+            }
+        };
+        if context.config.shard.is_first() && context.format_level() >= FormatLevel::UNATTENDED {
+            let message = hold.encode(context.raft.status().term);
+            let after = None;
+            (context.effects).push_back(Effect::Send { to, message, after });
+        }
+    }
+}
+
+fn election_ticks(context: &Context) -> u64 {
+    u64::from(context.config.raft.election_timeout_ticks_max)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn body_of(hold: Hold) -> Vec<u8> {
+        match hold.encode(Term(1)) {
+            Message::Application { body, .. } => body.to_vec(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_hold_has_its_documented_bytes() {
+        assert_eq!(body_of(Hold::NotBack(258)), [3, 2, 1, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(body_of(Hold::Manual)[1..], [0xff; 8]);
+    }
+
+    proptest! {
+        #[test]
+        fn only_the_encoding_of_a_hold_is_decoded(
+            kind in 2..5_u8,
+            rest in prop::collection::vec(any::<u8>(), 7..10),
+        ) {
+            let body = [&[kind][..], &rest].concat();
+            let is_hold = kind == HOLD_KIND && rest.len() == 8;
+            prop_assert_eq!(Hold::decode(&body).map(body_of), is_hold.then_some(body));
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::error::VfsError;
@@ -74,7 +75,7 @@ impl fmt::Display for PageNumber {
 
 /// How many bytes of dropped images are kept for reuse, per page size. Memory that was returned to
 /// the system is slow to get back, because each of its pages causes a page fault.
-const RECYCLED_BYTES_MAX: usize = 32 << 20;
+static RECYCLED_BYTES_MAX: AtomicUsize = AtomicUsize::new(32 << 20);
 /// The memory of dropped images, by page size.
 static RECYCLED: [Mutex<Vec<Arc<[u8]>>>; PAGE_SIZES] =
     [const { Mutex::new(Vec::new()) }; PAGE_SIZES];
@@ -82,6 +83,11 @@ static RECYCLED: [Mutex<Vec<Arc<[u8]>>>; PAGE_SIZES] =
 const PAGE_SIZES: usize = 8;
 
 const _: () = assert!(PageSize::MIN.0 << (PAGE_SIZES - 1) == PageSize::MAX.0);
+
+/// Lowers the memory that this process keeps for the reuse of page images.
+pub fn limit_recycled_pages(bytes: usize) {
+    RECYCLED_BYTES_MAX.fetch_min(bytes, Ordering::Relaxed);
+}
 
 /// An immutable image of one page. A clone shares the bytes; they never change. When the last one
 /// is dropped, the memory is kept for a new image.
@@ -96,7 +102,7 @@ impl Drop for Page {
         }
         let bytes = self.0.len();
         if let Some(mut recycled) = recycled(bytes)
-            && recycled.len() < RECYCLED_BYTES_MAX / bytes
+            && recycled.len() < RECYCLED_BYTES_MAX.load(Ordering::Relaxed) / bytes
         {
             recycled.push(std::mem::take(&mut self.0));
         }
@@ -188,7 +194,7 @@ mod tests {
     #[test]
     fn the_memory_of_dropped_images_is_used_again_and_bounded() {
         let size = PageSize::MAX;
-        let count = RECYCLED_BYTES_MAX / size.as_usize();
+        let count = RECYCLED_BYTES_MAX.load(Ordering::Relaxed) / size.as_usize();
         let pages: Vec<_> = (0..count + 9)
             .map(|_| Page::build(size, |bytes| bytes.fill(7)))
             .collect();

@@ -58,6 +58,12 @@ pub struct Config {
     /// Writes wait while this many bytes of pages are committed locally but not by Raft. One
     /// database may use a quarter of it.
     pub uncommitted_bytes_max: usize,
+    /// A follower with this many bytes of unapplied entries, which stay in memory, blocks the event
+    /// loop on its background writers. That also throttles what it receives.
+    pub unapplied_bytes_max: usize,
+    /// The memory for the deltas of entries that some member lacks. The default is enough for the
+    /// default log window if deltas are a sixteenth of their entries.
+    pub delta_bytes_max: usize,
     /// The size at which an entry is closed, and its run continues in another one.
     pub part_bytes: usize,
     /// A checkpoint starts when this many bytes of frames are pending, unless pruning makes it
@@ -102,6 +108,8 @@ impl Config {
             databases_max: usize::MAX,
             batches_in_flight_max: 1,
             uncommitted_bytes_max: 64 << 20,
+            unapplied_bytes_max: 64 << 20,
+            delta_bytes_max: 16 << 20,
             part_bytes: payload::PART_BYTES,
             checkpoint_bytes: WAL_BYTES_DEFAULT / 4,
             checkpoint_ticks_max: 500,

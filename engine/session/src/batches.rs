@@ -25,7 +25,7 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
+use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
 use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 pub use streams::StreamSession;
@@ -83,7 +83,7 @@ impl BatchMemory {
 impl MemoryMeter for BatchMemory {
     fn set(&self, bytes: usize) -> Result<()> {
         let bytes = self.statement_bytes + bytes;
-        if self.request_bytes + bytes > LARGE_BUDGET_BYTES {
+        if self.request_bytes + bytes > large_budget_bytes() {
             return Err(Exhausted::Always.into());
         }
         Ok(lock(&self.reservation).resize(bytes)?)

@@ -58,7 +58,7 @@ pub use access::Access;
 pub use databases::{Hashing, PinnedPages};
 use direct::Direct;
 use large::Large;
-pub use limits::remove_default_heap_limit;
+pub use limits::{limit_heap, remove_default_heap_limit};
 pub use long_work::{Cancelled, LongWrite};
 use restore::RestoreFile;
 use ringlite_raft::FormatLevel;

@@ -53,6 +53,18 @@ pub fn remove_default_heap_limit() {
     HAS_DEFAULT_HEAP_LIMIT.store(false, Ordering::Relaxed);
 }
 
+/// Lowers the limit of SQLite's memory for the rest of the process.
+pub fn limit_heap(bytes: usize) {
+    bound_heap();
+    let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+    // SAFETY: as in `bound_heap`, after which neither limit is 0.
+    unsafe {
+        ffi::sqlite3_hard_heap_limit64(bytes.min(ffi::sqlite3_hard_heap_limit64(-1)));
+        let soft = bytes / HEAP_SOFT_DIVISOR;
+        ffi::sqlite3_soft_heap_limit64(soft.min(ffi::sqlite3_soft_heap_limit64(-1)));
+    }
+}
+
 /// Sets the limits of a session's connection.
 pub(super) fn set(connection: &Connection) -> rusqlite::Result<()> {
     for (limit, value) in LIMITS {

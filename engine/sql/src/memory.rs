@@ -8,9 +8,7 @@ use bytes::Bytes;
 use ringlite_replica::{BusyReason, Error};
 
 /// The size of the budget.
-const BUDGET_BYTES: usize = 384 << 20;
-/// The part of the budget that large reservations may fill. The rest keeps small requests working.
-pub const LARGE_BUDGET_BYTES: usize = 320 << 20;
+static BUDGET_BYTES: AtomicUsize = AtomicUsize::new(384 << 20);
 /// A reservation above this size is large.
 const SMALL_BYTES_MAX: usize = 1 << 20;
 /// A reservation up to this size is not counted and never fails. It is less than a connection's
@@ -18,6 +16,26 @@ const SMALL_BYTES_MAX: usize = 1 << 20;
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 
 static USED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Lowers the budget for the rest of the process.
+pub fn limit_budget(bytes: usize) {
+    BUDGET_BYTES.fetch_min(bytes, Ordering::Relaxed);
+}
+
+fn budget_bytes() -> usize {
+    BUDGET_BYTES.load(Ordering::Relaxed)
+}
+
+/// The part of the budget that large reservations may fill. The rest keeps small requests working.
+pub fn large_budget_bytes() -> usize {
+    budget_bytes() / 6 * 5
+}
+
+/// The limit for a result that is gathered before it is encoded. The budget does not count it until
+/// then, so the limit is a fraction of the budget: 64 MiB by default.
+pub fn gathered_bytes_max() -> usize {
+    budget_bytes() / 6
+}
 
 /// The budget has too little free memory for a reservation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +55,7 @@ impl From<Exhausted> for Error {
                 message: format!(
                     "the request needs more than the {} MiB of memory that a node allows: split \
                      it into smaller requests",
-                    LARGE_BUDGET_BYTES >> 20
+                    large_budget_bytes() >> 20
                 ),
             },
         }
@@ -81,13 +99,13 @@ impl Reservation {
     /// Changes the size. Shrinking never fails, and a failure leaves the size unchanged.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
         let (before, after) = (counted(self.bytes), counted(bytes));
-        if after > LARGE_BUDGET_BYTES {
+        if after > large_budget_bytes() {
             return Err(Exhausted::Always);
         }
         if after > before {
             let limit = match bytes > SMALL_BYTES_MAX {
-                true => LARGE_BUDGET_BYTES,
-                false => BUDGET_BYTES,
+                true => large_budget_bytes(),
+                false => budget_bytes(),
             };
             let add = |used: usize| Some(used + after - before).filter(|used| *used <= limit);
             self.used
@@ -161,11 +179,11 @@ mod tests {
             reservation.resize(bytes).map(|()| reservation)
         };
         let error_for = |bytes| reserve(bytes).unwrap_err();
-        assert_eq!(error_for(LARGE_BUDGET_BYTES + 1), Exhausted::Always);
-        let mut large = reserve(LARGE_BUDGET_BYTES).unwrap();
+        assert_eq!(error_for(large_budget_bytes() + 1), Exhausted::Always);
+        let mut large = reserve(large_budget_bytes()).unwrap();
         assert_eq!(error_for(SMALL_BYTES_MAX + 1), Exhausted::ForNow);
         let small: Vec<_> = std::iter::from_fn(|| reserve(SMALL_BYTES_MAX).ok()).collect();
-        assert_eq!(USED.load(Ordering::Relaxed), BUDGET_BYTES);
+        assert_eq!(USED.load(Ordering::Relaxed), budget_bytes());
         assert_eq!(error_for(UNCOUNTED_BYTES_MAX + 1), Exhausted::ForNow);
         let mut tiny = reserve(UNCOUNTED_BYTES_MAX).unwrap();
         assert_eq!(tiny.grow(1), Err(Exhausted::ForNow));

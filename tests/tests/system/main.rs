@@ -41,6 +41,7 @@ mod log_compression;
 mod logins;
 mod long_statements;
 mod members;
+mod memory_setting;
 mod packages;
 mod peers;
 mod permissions;

@@ -430,7 +430,7 @@ impl NodeBuilder {
     /// that block a checkpoint are aborted when the WAL takes four times this much memory.
     #[must_use]
     pub fn wal_bytes(mut self, bytes: u64) -> Self {
-        self.0.shard.wal_bytes = bytes;
+        self.0.shard.wal_bytes = Some(bytes);
         self
     }
 
@@ -438,7 +438,16 @@ impl NodeBuilder {
     /// MiB; 0 disables it.
     #[must_use]
     pub fn page_cache_bytes(mut self, bytes: u64) -> Self {
-        self.0.shard.page_cache_bytes = bytes;
+        self.0.shard.page_cache_bytes = Some(bytes);
+        self
+    }
+
+    /// Sizes the WAL, the caches, the request budget and SQLite's heap to fit into this much
+    /// memory, of at least 48 MiB for each shard. The last two limits apply to the whole process,
+    /// including its other uses of SQLite.
+    #[must_use]
+    pub fn memory_bytes(mut self, bytes: u64) -> Self {
+        self.0.shard.memory_bytes = Some(bytes);
         self
     }
 

@@ -8,7 +8,7 @@ use ringlite_api::{StatementKind, StatementText};
 use ringlite_replica::request::{BatchUse, Executed, Nanoseconds, StatementResult};
 use ringlite_replica::{Error, ErrorKind};
 use ringlite_session::{Attempted, BatchMemory, BatchResults, Failure, StreamSession};
-use ringlite_sql::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
+use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
 use ringlite_syntax::statement_text::first_keyword;
 use ringlite_syntax::tokens::is_one_of;
 
@@ -290,7 +290,7 @@ impl<'a> Execution<'a> {
     /// steps up to the first failure.
     async fn run(&mut self, chain: Chain) -> Attempted<Vec<Outcome>> {
         let reserved = match self.request_bytes + self.result_bytes {
-            ..=LARGE_BUDGET_BYTES => self.results.shared.resize(self.result_bytes),
+            bytes if bytes <= large_budget_bytes() => self.results.shared.resize(self.result_bytes),
             _ => Err(Exhausted::Always),
         };
         // A rollback releases the write lock, and has no result.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use data_encoding::BASE64_NOPAD;
 use ringlite_replica::rows::Value;
-use ringlite_sql::memory::{Exhausted, LARGE_BUDGET_BYTES, Reservation};
+use ringlite_sql::memory::{Exhausted, Reservation, large_budget_bytes};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -259,7 +259,7 @@ pub(super) fn parse(body: &[u8], is_cursor: bool) -> Result<Parsed, Problem> {
     // A text is unescaped, and copied once more for its statement.
     let parsed_bytes = objects * OBJECT_BYTES + 2 * body.len();
     let bytes = parsed_bytes + body.len();
-    if bytes > LARGE_BUDGET_BYTES {
+    if bytes > large_budget_bytes() {
         return Err(Exhausted::Always.into());
     }
     let memory = Reservation::new(parsed_bytes)?;

@@ -12,9 +12,8 @@ use super::Shard;
 use super::readers::ReadDatabase;
 use ringlite_protocol::read_level::ReadLevel;
 use ringlite_sql::Access;
+use ringlite_sql::memory::gathered_bytes_max;
 
-/// The largest result of a read at a level below `linearizable`, which is sent as one message.
-const READ_BYTES_MAX: usize = 64 << 20;
 /// How often a follower requests the commit index for one append. The next tick brings it anyway.
 const COMMIT_REQUESTS_MAX: usize = 4;
 
@@ -71,7 +70,7 @@ impl Shard {
         let database = self.read_database(database)?;
         let access = Access::of(self.shards.users(), account);
         let readers = &self.readers;
-        let read = readers.query_counted(access, level, database, sql, READ_BYTES_MAX);
+        let read = readers.query_counted(access, level, database, sql, gathered_bytes_max());
         read.await.map(|(rows, _memory)| Reply::Rows(rows))
     }
 

@@ -22,6 +22,7 @@ use tracing::Span;
 use super::certificate_checks;
 use super::error::{NodeError, settings, stopped};
 use super::forming::form;
+use super::memory::ShardMemory;
 use super::settings::ShardSettings;
 use crate::server::{self, Gateway, Handoff, HandoffReceiver, Listeners, ManagedNode};
 use crate::shard::commands::{Commands, ShardCommand, reject_until_stopped};
@@ -320,6 +321,13 @@ async fn run_shard(
     ended
 }
 
+fn shard_memory(
+    setup: &ShardSetup,
+    place: ShardPlace,
+) -> std::result::Result<ShardMemory<'_>, NodeError> {
+    ShardMemory::new(&setup.settings, place.count).map_err(settings)
+}
+
 fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
     let mut options = VfsOptions::new(directory.shard().databases(), directory.temporary());
     options.transaction_bytes_max = setup.settings.transaction_bytes;
@@ -328,13 +336,14 @@ fn vfs_options(directory: &DataDirectory, setup: &ShardSetup) -> VfsOptions {
         // to the size that a node can hold in memory.
         options.whole_bytes_max = options.transaction_bytes_max.min(1 << 30);
     }
-    options.page_pool_bytes = setup.settings.page_cache_bytes as usize;
     options.extensions.clone_from(&setup.extensions);
     options
 }
 
 fn start_sql(directory: &DataDirectory, setup: &ShardSetup) -> std::result::Result<Sql, NodeError> {
-    let mut sql = Sql::with_options(vfs_options(directory, setup))
+    let mut options = vfs_options(directory, setup);
+    shard_memory(setup, directory.place())?.size_vfs(&mut options);
+    let mut sql = Sql::with_options(options)
         .map_err(|error| settings(format!("cannot initialise SQLite: {error}")))?;
     if let Some(directory) = &setup.vacuum_directory {
         sql.allow_vacuum_into(directory.clone());
@@ -494,7 +503,7 @@ fn replica_config(
     config.snapshot_ticks = shard::ticks(setup.settings.read_time);
     config.write_wait_ticks = shard::ticks(setup.settings.write_wait);
     config.write_idle_ticks = shard::ticks(setup.settings.idle_time);
-    config.set_wal_bytes(setup.settings.wal_bytes);
+    shard_memory(setup, place)?.size_replica(&mut config);
     config.log_window_bytes = setup.settings.log_window_bytes;
     Ok(config)
 }

@@ -9,6 +9,7 @@ mod function_checks;
 mod handle;
 mod lifecycle;
 mod listeners;
+mod memory;
 mod monitoring;
 mod readiness;
 mod running;
@@ -61,6 +62,10 @@ impl NodeSettings {
     pub fn start(mut self) -> std::result::Result<RunningNode, NodeError> {
         self.report_warnings().map_err(settings)?;
         self.check()?;
+        self.shard
+            .memory_bytes
+            .into_iter()
+            .for_each(memory::limit_process);
         self.listen = self.listen_address();
         let discovered = self.discovered()?;
         let vacuum_directory = self.vacuum_directory()?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use ringlite_raft::FormatLevel;
 use ringlite_replica::{ClusterSettings, NodeAddress};
-use ringlite_vfs::{Extension, VfsOptions};
+use ringlite_vfs::Extension;
 
 pub use self::definitions::{DATA_DEFAULT, SETTINGS};
 pub use self::secrets::reject_key;
@@ -179,8 +179,10 @@ pub struct ShardSettings {
     pub timeouts: Timeouts,
     pub lease: bool,
     pub transaction_bytes: u64,
-    pub wal_bytes: u64,
-    pub page_cache_bytes: u64,
+    /// For all shards together.
+    pub memory_bytes: Option<u64>,
+    pub wal_bytes: Option<u64>,
+    pub page_cache_bytes: Option<u64>,
     pub log_window_bytes: u64,
     pub snapshot_bytes_per_second: u64,
     pub limits: RunLimits,
@@ -196,8 +198,9 @@ impl Default for ShardSettings {
             timeouts: Timeouts::default(),
             lease: false,
             transaction_bytes: ringlite_sql::TRANSACTION_BYTES_DEFAULT,
-            wal_bytes: ringlite_replica::WAL_BYTES_DEFAULT,
-            page_cache_bytes: VfsOptions::PAGE_POOL_BYTES_DEFAULT as u64,
+            memory_bytes: None,
+            wal_bytes: None,
+            page_cache_bytes: None,
             log_window_bytes: ringlite_replica::LOG_WINDOW_BYTES_DEFAULT,
             snapshot_bytes_per_second: shard::SNAPSHOT_RATE_DEFAULT,
             limits: RunLimits::default(),

@@ -205,7 +205,8 @@ impl Deltas {
         self.counts.expanded += 1;
         // A copy, so that the store does not keep the link's receive buffers alive.
         let kept = Bytes::copy_from_slice(delta);
-        self.store.push(bases.entry, kept);
+        self.store
+            .push(bases.entry, kept, context.config.delta_bytes_max);
         let receiving = &mut self.receiving;
         receiving.unapplied.add(bases.entry, sections);
         if let Some((_, append)) = receiving.waiting.front_mut()

@@ -129,7 +129,8 @@ impl Deltas {
         if let Some(delta) = entry::encode(&entry.payload, &sections, image)
             && delta.len() < entry.payload.len()
         {
-            self.store.push(bases.entry, delta);
+            self.store
+                .push(bases.entry, delta, context.config.delta_bytes_max);
         }
     }
 

@@ -6,8 +6,6 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use ringlite_raft::{EntryId, LogIndex};
 
-/// Enough for the default log window if deltas are a sixteenth of their entries.
-const BYTES_MAX: usize = 16 << 20;
 /// The memory that a delta takes besides its bytes.
 const OVERHEAD_BYTES: usize = 96;
 
@@ -23,15 +21,15 @@ impl Store {
         self.deltas.is_empty()
     }
 
-    /// Adds the delta of the log's last entry, and evicts the oldest ones beyond the limit.
-    pub(super) fn push(&mut self, entry: EntryId, delta: Bytes) {
+    /// Adds the delta of the log's last entry, and evicts the oldest ones beyond `bytes_max`.
+    pub(super) fn push(&mut self, entry: EntryId, delta: Bytes, bytes_max: usize) {
         let kept = self
             .deltas
             .partition_point(|(id, _)| id.index < entry.index);
         self.remove(kept..self.deltas.len());
         self.bytes += delta.len() + OVERHEAD_BYTES;
         self.deltas.push_back((entry, delta));
-        while self.bytes > BYTES_MAX {
+        while self.bytes > bytes_max {
             self.remove(0..1);
         }
     }

@@ -9,11 +9,7 @@ use crate::payload::{self, DatabaseAct, RestoreId, Section};
 use crate::speculation::LargeStep;
 use crate::{DatabaseEffect, DatabaseId, Effect, Replica};
 
-/// A follower with this many bytes of unapplied entries, which stay in memory, blocks the event
-/// loop on its background writers instead. That also throttles what it receives.
-const BACKLOG_BYTES_MAX: u64 = 64 << 20;
-
-/// With such a backlog a slice is this many times larger, to outpace the log.
+/// With too large a backlog a slice is this many times larger, to outpace the log.
 const BACKLOG_SLICE_FACTOR: usize = 4;
 
 impl Replica {
@@ -63,8 +59,8 @@ impl Replica {
     /// Applies entries up to `up_to`, and defers those beyond one slice to the next iteration. A
     /// backlog may have built up, and must not delay the acknowledgements to the leader.
     fn apply_slice(&mut self, up_to: LogIndex) {
-        let has_backlog =
-            self.context.log_window.bytes_after(self.context.applied) > BACKLOG_BYTES_MAX;
+        let backlog_bytes = self.context.log_window.bytes_after(self.context.applied);
+        let has_backlog = backlog_bytes > self.context.config.unapplied_bytes_max as u64;
         let mut bytes_left = match (has_backlog, self.databases.are_writers_busy()) {
             (true, _) => BACKLOG_SLICE_FACTOR * self.context.config.part_bytes,
             (false, true) => return,

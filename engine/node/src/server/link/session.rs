@@ -17,7 +17,7 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::{Error, Input, Result};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::Exhausted;
+use ringlite_sql::memory::{Exhausted, gathered_bytes_max};
 use ringlite_sql::users::Permissions;
 use ringlite_syntax::statement_text::is_single_read;
 use rusqlite::ffi;
@@ -27,9 +27,7 @@ use crate::server::admission::Place;
 use crate::server::large_messages::{self, convert};
 use crate::shard::pending_requests::Pending;
 
-/// The most rows that are collected before they are sent, outside a transaction's own session.
-const RESULT_BYTES_MAX: usize = 64 << 20;
-/// The size of the batches in which such a session streams a larger result.
+/// The size of the batches in which the session of a transaction streams a result.
 const BATCH_BYTES: usize = 256 << 10;
 /// Marks the serials that a follower has chosen. The shard's own stay below it.
 const FORWARDED: u64 = 1 << 62;
@@ -277,7 +275,7 @@ impl Session {
                     bytes: bytes.min(BATCH_BYTES),
                 },
                 RowLimit::Whole { bytes_max } => RowLimit::Whole {
-                    bytes_max: bytes_max.min(RESULT_BYTES_MAX),
+                    bytes_max: bytes_max.min(gathered_bytes_max()),
                 },
             };
         }

@@ -10,6 +10,7 @@ use ringlite_replica::SHARDS_MAX;
 
 use super::setting::{Field::*, Setting};
 use crate::shard::ticks;
+use crate::startup::memory::SHARD_BYTES_MIN;
 
 /// The data directory of `ringlite serve`, unless another one is set.
 pub const DATA_DEFAULT: &str = "ringlite-data";
@@ -172,7 +173,8 @@ pub static SETTINGS: &[Setting] = settings! {
     /// Size of each shard's page cache, which its connections share; 0 disables it
     ///
     /// Each connection also has a private cache of up to 2 MiB.
-    "page-cache": "SIZE" = Size(0, u64::MAX, |it| &mut it.shard.page_cache_bytes);
+    "page-cache": "SIZE" = OptionalSize(0, u64::MAX, |it| &mut it.shard.page_cache_bytes),
+        default "16MiB, or less with --memory";
     /// Maximum run time of a statement; 0 for no limit
     ///
     /// A write may run longer while it makes progress.
@@ -191,11 +193,18 @@ pub static SETTINGS: &[Setting] = settings! {
     "read-timeout" | "read-time": "TIME" = Time(|it| &mut it.shard.read_time);
 
     ["Memory, log and snapshots"]
+    /// Size the WAL, the caches, the request budget and SQLite's heap to fit into this much memory
+    ///
+    /// Large work becomes slower, and a request that cannot fit gets an error. Give all nodes the
+    /// same value. Each shard needs at least 48MiB.
+    "memory": "SIZE" = OptionalSize(SHARD_BYTES_MIN, u64::MAX, |it| &mut it.shard.memory_bytes),
+        default "no limit";
     /// Memory for each database's write-ahead log (WAL)
     ///
     /// The WAL is checkpointed when its pages take about this much memory. A larger value
     /// means fewer checkpoints and disk writes, but a longer crash recovery.
-    "wal-size": "SIZE" = Size(16 * KIB, 64 * GIB, |it| &mut it.shard.wal_bytes);
+    "wal-size": "SIZE" = OptionalSize(16 * KIB, 64 * GIB, |it| &mut it.shard.wal_bytes),
+        default "32MiB, or less with --memory";
     /// Amount of the Raft log that compaction retains for lagging members
     ///
     /// A member that is further behind receives a snapshot of the shard's databases.

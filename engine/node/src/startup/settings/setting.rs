@@ -24,6 +24,7 @@ pub(super) enum Field {
     Boolean(Setter<bool>),
     Integer(u64, u64, Setter<u64>),
     Size(u64, u64, Accessor<u64>),
+    OptionalSize(u64, u64, Accessor<Option<u64>>),
     Time(Accessor<Duration>),
     OptionalTime(Duration, Setter<Duration>),
     Choice(&'static [&'static str], Accessor<&'static str>),
@@ -151,6 +152,9 @@ impl Setting {
             Field::Switch(set) | Field::Boolean(set) => set(settings, parse::boolean(text()?)?),
             Field::Integer(min, max, set) => set(settings, parse::integer(text()?, min, max)?),
             Field::Size(min, max, field) => *field(settings) = parse::size(text()?, min, max)?,
+            Field::OptionalSize(min, max, field) => {
+                *field(settings) = Some(parse::size(text()?, min, max)?);
+            }
             Field::Time(field) => *field(settings) = parse::time(text()?, Duration::MAX)?,
             Field::OptionalTime(max, set) => set(settings, parse::time(text()?, max)?),
             Field::Choice(choices, field) => *field(settings) = parse::choice(text()?, choices)?,

@@ -1,0 +1,172 @@
+//! `--memory` on real nodes.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use ringlite::{Client, ClientOptions, Value};
+use ringlite_tests::nodes::Nodes;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+const ROW_BYTES: u64 = 1_000;
+const CLIENTS: usize = 64;
+
+/// Samples the anonymous memory of processes.
+#[derive(Default)]
+struct Peaks {
+    processes: Mutex<Vec<u32>>,
+    bytes: [AtomicU64; 3],
+    is_over: AtomicBool,
+}
+
+impl Peaks {
+    fn sample(&self) {
+        while !self.is_over.load(Relaxed) {
+            for (process, peak) in self.processes.lock().unwrap().iter().zip(&self.bytes) {
+                let status = std::fs::read_to_string(format!("/proc/{process}/status"));
+                let status = status.unwrap_or_default();
+                let line = status
+                    .lines()
+                    .find_map(|line| line.strip_prefix("RssAnon:"));
+                let kibibytes = line.and_then(|it| it.trim_end_matches("kB").trim().parse().ok());
+                peak.fetch_max(kibibytes.unwrap_or(0_u64) << 10, Relaxed);
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn watch(&self, nodes: &Nodes) {
+        *self.processes.lock().unwrap() = (0..3).map(|node| nodes.process_of(node)).collect();
+    }
+
+    /// The highest peak since the last call, in MiB.
+    fn take(&self, phase: &str) -> u64 {
+        let peaks = self
+            .bytes
+            .each_ref()
+            .map(|peak| peak.swap(0, Relaxed) >> 20);
+        println!("{phase}: {peaks:?} MiB");
+        peaks.into_iter().max().unwrap()
+    }
+}
+
+/// Ends the sampling also if the test fails.
+struct Stops<'a>(&'a Peaks);
+
+impl Drop for Stops<'_> {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Relaxed);
+    }
+}
+
+fn connect(nodes: &[String]) -> Client {
+    let options = ClientOptions {
+        request_timeout: Duration::from_secs(900),
+        ..ClientOptions::default()
+    };
+    let mut client = Client::connect(nodes, options).unwrap();
+    client.open("app").unwrap();
+    client
+}
+
+fn serve_clients(nodes: &[String], rows: u64, requests: usize) {
+    let serve = || {
+        let mut client = connect(nodes);
+        for _ in 0..requests {
+            let id = [Value::Integer(fastrand::i64(1..rows as i64))];
+            let read = "SELECT count(*), max(key) FROM t WHERE id BETWEEN ?1 AND ?1 + 200";
+            client.query(read, &id).unwrap();
+            client
+                .execute("UPDATE t SET key = hex(randomblob(16)) WHERE id = ?", &id)
+                .unwrap();
+        }
+    };
+    std::thread::scope(|scope| (0..CLIENTS).for_each(|_| drop(scope.spawn(serve))));
+}
+
+/// Loads this many bytes in one transaction, and does all kinds of large work on them. Returns the
+/// highest peak of any node, in MiB.
+fn peak_of_large_work(memory: &str, bytes: u64, requests: usize) -> u64 {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let arguments = [
+        "--memory",
+        memory,
+        "--log-window",
+        "4MiB",
+        "--election-timeout",
+        "2s",
+    ];
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &arguments);
+    nodes.join();
+    nodes.join();
+    nodes.wait_for_roles([3, 0, 0]);
+    let (peaks, rows, mut client) = (
+        Peaks::default(),
+        bytes / ROW_BYTES,
+        connect(&nodes.addresses()),
+    );
+    peaks.watch(&nodes);
+    std::thread::scope(|scope| {
+        let _stops = Stops(&peaks);
+        scope.spawn(|| peaks.sample());
+        let load = format!(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, key TEXT, data BLOB); \
+             WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {rows}) \
+             INSERT INTO t SELECT i, hex(randomblob(16)), randomblob({ROW_BYTES} - 40) FROM n"
+        );
+        let mut highest = 0;
+        for sql in [&load, "CREATE INDEX by_key ON t (key)", "VACUUM"] {
+            client.execute(sql, &[]).unwrap();
+            nodes.assert_identical("app");
+            highest = highest.max(peaks.take(&sql[..sql.len().min(12)]));
+        }
+        let backup = directory.path().join("backup.db");
+        client.backup("app", false, &backup, |_, _| {}).unwrap();
+        std::fs::remove_file(backup).unwrap();
+        highest = highest.max(peaks.take("backup"));
+
+        let follower = (nodes.at(client.address()) + 1) % 3;
+        nodes.stop(follower);
+        std::fs::remove_dir_all(&nodes.nodes[follower].data).unwrap();
+        nodes.join_as(follower);
+        peaks.watch(&nodes);
+        nodes.wait_for_roles([3, 0, 0]);
+        nodes.assert_identical("app");
+        assert!(nodes.words(follower).contains("snapshot"));
+        highest = highest.max(peaks.take("snapshot"));
+        serve_clients(&nodes.addresses(), rows, requests);
+        highest.max(peaks.take("clients"))
+    })
+}
+
+/// Without the setting, the leader takes about twice as much.
+#[test]
+fn large_work_stays_within_the_setting() {
+    assert!(peak_of_large_work("64MiB", 60_000_000, 10) < 64);
+}
+
+#[test]
+#[ignore = "it takes minutes, and 20 GB of disk space"]
+fn two_gigabytes_stay_within_the_setting() {
+    assert!(peak_of_large_work("96MiB", 2_000_000_000, 500) < 96);
+}
+
+#[test]
+fn a_request_that_cannot_fit_fails_alone() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &["--memory", "48MiB"]);
+    for _ in 0..3 {
+        let mut client = connect(&nodes.addresses());
+        let error = client
+            .query("SELECT length(randomblob(30000000))", &[])
+            .unwrap_err();
+        assert!(error.to_string().contains("memory limit"), "{error}");
+        client
+            .query("SELECT length(randomblob(3000000))", &[])
+            .unwrap();
+        let error = client
+            .query("SELECT ?", &[Value::Blob(vec![0; 10 << 20])])
+            .unwrap_err();
+        assert!(error.to_string().contains("split it"), "{error}");
+    }
+}

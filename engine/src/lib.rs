@@ -32,7 +32,7 @@
 //! | run a job on one node | [`Node::wait_for_leadership`] |
 //! | choose the consistency of a read | [`ReadLevel`], [`Position`] |
 //! | handle errors and retries | [`Error`] |
-//! | connect to a cluster over the network | [`Client`] |
+//! | connect to a cluster over the network | [`AsyncClient`], or the blocking [`Client`] |
 //! | enable TLS and authentication | [`TlsFiles`] |
 //! | serve the HTTP API | [`http::serve`] |
 //!
@@ -45,9 +45,9 @@
 pub mod internals;
 
 pub use ringlite_api::{
-    ChangeStream, Changes, ColumnIndex, Database, Given, Node, NodeBuilder, OpenTransaction,
-    Params, Prepared, Row, Rows, StatementKind, StatementText, Statements, ToValue, Tx, from_sql,
-    params,
+    AsyncClient, ChangeStream, Changes, ColumnIndex, Database, Given, Node, NodeBuilder,
+    OpenTransaction, Params, Prepared, Row, RowStream, Rows, StatementKind, StatementText,
+    Statements, ToValue, Tx, from_sql, params,
 };
 #[doc(hidden)]
 pub use ringlite_api::{Parameters, Transaction};

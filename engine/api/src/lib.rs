@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod async_client;
 mod autocommit;
 mod changes;
 mod closures;
@@ -19,6 +20,7 @@ mod statement_text;
 mod statements;
 mod tx;
 
+pub use async_client::{AsyncClient, RowStream};
 pub use changes::{ChangeStream, Changes};
 pub use database::Database;
 pub use legacy::Transaction;

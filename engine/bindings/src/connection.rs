@@ -18,7 +18,6 @@ use ringlite_session::NetworkSession;
 
 use self::streaming::Stream;
 use crate::backend::{Backend, Interrupt};
-use crate::target::target;
 use crate::{Error, ErrorKind, Node, Result, Waiting};
 
 /// Borrowing the connection costs as much as two statements on the shard.
@@ -92,7 +91,9 @@ impl Connection {
         name: String,
         options: Vec<(String, String)>,
     ) -> Result<Self> {
-        let session = NetworkSession::connect(target(addresses, name, options)?)?;
+        let target =
+            ringlite_session::Target::new(addresses, name, options).map_err(Error::misuse)?;
+        let session = NetworkSession::connect(target)?;
         Ok(Self::new(Backend::Network(session.into())))
     }
 

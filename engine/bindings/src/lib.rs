@@ -11,7 +11,6 @@ pub mod log;
 mod node;
 mod process;
 mod settings;
-mod target;
 mod waiting;
 
 pub use connection::{Connection, Interrupter};

@@ -228,6 +228,11 @@ impl Connection {
         }
     }
 
+    /// The stream, and the bytes that have arrived but are not decoded.
+    pub(super) fn into_stream(self) -> (BlockingStream, Vec<u8>) {
+        (self.stream, self.received[self.start..self.end].to_vec())
+    }
+
     pub(super) fn address(&self) -> &str {
         &self.address
     }

@@ -171,7 +171,7 @@ fn query_leader(
     }
 }
 
-fn unexpected(address: &str, expected: &'static str, found: &Response) -> ClientError {
+pub(super) fn unexpected(address: &str, expected: &'static str, found: &Response) -> ClientError {
     ClientError::UnexpectedResponse {
         address: address.to_owned(),
         expected,

@@ -15,6 +15,7 @@ mod error;
 pub mod interrupter;
 mod interruption;
 mod leader;
+pub mod link;
 mod members;
 mod options;
 mod pooled;

@@ -164,6 +164,11 @@ impl Link {
         self.lock().is_open()
     }
 
+    /// Whether any call is in flight.
+    pub fn has_calls(&self) -> bool {
+        self.lock().has_calls()
+    }
+
     /// Has the follower start no more calls, and close the link when the others have ended.
     pub fn drain(&self) {
         self.lock().drain();

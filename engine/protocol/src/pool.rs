@@ -19,6 +19,7 @@ const OPEN: u64 = 1;
 const USE_SESSION: u64 = 2;
 const CLOSE_SESSION: u64 = 3;
 const OPEN_LINK: u64 = 4;
+const OPEN_CLIENT_LINK: u64 = 5;
 
 /// Identifies a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -54,6 +55,12 @@ pub enum PoolRequest {
         shard: u32,
         /// The follower's id.
         node: u64,
+    },
+    /// Makes a client's connection a link to the leader of this database. The response is RESULT,
+    /// with the leader's term and commit index.
+    OpenClientLink {
+        /// It selects the shard.
+        database: String,
     },
 }
 
@@ -102,6 +109,10 @@ impl PoolRequest {
                     put_u64(out, word);
                 }
             }
+            Self::OpenClientLink { database } => {
+                put_u64(out, OPEN_CLIENT_LINK);
+                put_blob(out, database.as_bytes());
+            }
         }
     }
 
@@ -123,6 +134,9 @@ impl PoolRequest {
                 shard: u32::try_from(body.u64("the shard")?).unwrap_or(u32::MAX),
                 node: body.u64("the node")?,
             },
+            OPEN_CLIENT_LINK => Self::OpenClientLink {
+                database: body.counted_text("the database")?.to_owned(),
+            },
             _ => return Err(unknown()),
         })
     }
@@ -143,6 +157,7 @@ mod tests {
                 PoolRequest::UseSession { pool, session, flags, tag },
                 PoolRequest::CloseSession(session),
                 PoolRequest::OpenLink { shard, node: session },
+                PoolRequest::OpenClientLink { database: session.to_string() },
             ] {
                 let mut body = Vec::new();
                 request.put(&mut body);

@@ -12,7 +12,8 @@
 //! | [`ChangeReader`] | a consumer of a database's change stream |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
 //! | [`ClientSession`] | a session over a connection, for the shell and leaders without links |
-//! | [`NetworkSession`] | a session for a process without a node |
+//! | [`LinkedClient`] | an asynchronous session for a process without a node |
+//! | [`NetworkSession`] | a blocking one without threads, which survives a fork |
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 
@@ -30,6 +31,7 @@ mod client_session;
 mod closures;
 mod failure;
 mod leader_connection;
+mod linked_client;
 mod local_session;
 mod network_session;
 mod order;
@@ -61,6 +63,7 @@ pub use changes::{
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
 pub use failure::{Attempted, Failure};
+pub use linked_client::LinkedClient;
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;

@@ -15,7 +15,7 @@ use ringlite_protocol::Trailer;
 use ringlite_protocol::position::Position;
 use ringlite_replica::request::{Reply, SessionOptions, Work};
 use ringlite_replica::{Error, Result};
-use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
+use ringlite_runtime::tls::{Tls, TlsError, TlsFiles, TlsPolicy};
 use ringlite_runtime::transport::Transport;
 use ringlite_sql::is_cancelled;
 use ringlite_sql::settings::Settings;
@@ -51,7 +51,51 @@ pub struct Target {
 }
 
 impl Target {
-    fn dial(&self) -> std::result::Result<Client, ClientError> {
+    /// Validates the options `user`, `password`, `tls-ca`, `tls-cert` and `tls-key`.
+    ///
+    /// # Errors
+    /// A message with the cause and the remedy.
+    pub fn new(
+        addresses: Vec<String>,
+        database: String,
+        options: Vec<(String, String)>,
+    ) -> std::result::Result<Self, String> {
+        const NAMES: [&str; 5] = ["user", "password", "tls-ca", "tls-cert", "tls-key"];
+        let mut values = [const { None }; NAMES.len()];
+        for (name, value) in options {
+            let Some(place) = NAMES.iter().position(|known| *known == name) else {
+                let known = NAMES.join(", ");
+                return Err(format!("{name:.80?} is not an option: use {known}"));
+            };
+            values[place] = Some(value);
+        }
+        let [user, password, authority, certificate, key] = values;
+        if user.is_some() != password.is_some() {
+            return Err("a login needs both a user and a password".to_owned());
+        }
+        if certificate.is_some() != key.is_some() {
+            return Err("a client certificate needs both tls_cert and tls_key".to_owned());
+        }
+        if authority.is_none() && (user.is_some() || key.is_some()) {
+            return Err("a login needs TLS: set tls_ca to the cluster's CA certificate".to_owned());
+        }
+        // They are read again after a failover, when the working directory may have changed.
+        let absolute =
+            |path: String| std::path::absolute(&path).unwrap_or_else(|_| PathBuf::from(path));
+        Ok(Self {
+            addresses,
+            database,
+            authority: authority.map(absolute),
+            certificate: certificate.map(absolute).zip(key.map(absolute)),
+            login: user.zip(password),
+        })
+    }
+
+    /// Reads the TLS files.
+    ///
+    /// # Errors
+    /// One is unreadable or invalid.
+    pub fn transport(&self) -> std::result::Result<Transport, TlsError> {
         let tls = self.authority.as_ref().map(|authority| {
             let mut files = TlsFiles::trusting(authority);
             if let Some((certificate, key)) = &self.certificate {
@@ -62,11 +106,16 @@ impl Target {
             }
             Tls::read(&files, TlsPolicy::default())
         });
-        Client::dial(
-            &self.addresses,
-            ClientOptions::default(),
-            Transport::new(tls.transpose()?, None),
-        )
+        Ok(Transport::new(tls.transpose()?, None))
+    }
+
+    /// Connects to the leader of the first shard.
+    ///
+    /// # Errors
+    /// The login is rejected, or no leader is found in time.
+    pub fn connect(&self) -> Result<Client> {
+        let dial = || Client::dial(&self.addresses, ClientOptions::default(), self.transport()?);
+        dial().map_err(connect_error)
     }
 
     /// Writes a backup of the database to `path`.
@@ -74,7 +123,7 @@ impl Target {
     /// # Errors
     /// The file cannot be written, or no leader is found in time.
     pub fn backup(&self, path: &Path) -> Result<()> {
-        let mut client = self.dial().map_err(connect_error)?;
+        let mut client = self.connect()?;
         let backup = client.backup(&self.database, false, path, |_, _| {});
         backup.map(drop).map_err(|error| client.typed_error(error))
     }
@@ -277,7 +326,7 @@ impl NetworkSession {
     fn dial(&self) -> Result<Open> {
         let started = Instant::now();
         let mut client = loop {
-            let mut client = self.target.dial().map_err(connect_error)?;
+            let mut client = self.target.connect()?;
             match client.open_for(self.scope.options, &self.target.database, self.is_new) {
                 Ok(()) => break client,
                 Err(error) if !error.ends_session() => return Err(client.typed_error(error)),
@@ -327,7 +376,7 @@ impl Drop for NetworkSession {
 
 /// Keeps the cause, which names each address that was tried.
 #[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
-fn connect_error(error: ClientError) -> Error {
+pub(crate) fn connect_error(error: ClientError) -> Error {
     let code = match &error {
         ClientError::NoLeader { .. } => ffi::SQLITE_BUSY,
         _ => ffi::SQLITE_CANTOPEN,

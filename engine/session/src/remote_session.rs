@@ -3,15 +3,17 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use ringlite_node::shard::link::{Forwarded, LinkFailure, LinkSession, Path, RunOptions};
+use ringlite_node::shard::link::{Forwarded, LinkEnd, LinkFailure, LinkSession, Path, RunOptions};
 use ringlite_protocol::link::Patience;
 use ringlite_protocol::link::messages::Open;
 use ringlite_protocol::{OPEN_EXISTING, Principal, flags_of};
 use ringlite_replica::Error;
 use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
+use ringlite_runtime::machine::cores::WorkerCores;
 use ringlite_syntax::statement_text::may_commit;
 
 use crate::failure::{Attempted, Failure};
+use crate::linked_client::LeaderFinder;
 use crate::lock;
 use crate::released::PooledSession;
 use crate::remote_call::RemoteCall;
@@ -19,9 +21,38 @@ use crate::scope::{Scope, is_read, sql_of};
 use crate::shard_client::ShardClient;
 use crate::workers::Mode;
 
+/// The source of the links to the leader.
+pub(crate) enum Upstream {
+    Shard(Arc<ShardClient>),
+    /// The process has no node.
+    Network(Arc<LeaderFinder>),
+}
+
+impl Upstream {
+    fn shard(&self) -> Option<&Arc<ShardClient>> {
+        match self {
+            Self::Shard(shard) => Some(shard),
+            Self::Network(_) => None,
+        }
+    }
+
+    fn not_leader(&self) -> Error {
+        let of_node = self.shard().map(|shard| shard.leadership().not_leader());
+        of_node.unwrap_or(Error::NotLeader { leader: None })
+    }
+
+    /// The cores on which large responses are decoded.
+    fn cores(&self) -> &WorkerCores {
+        match self {
+            Self::Shard(shard) => &shard.cores,
+            Self::Network(finder) => &finder.cores,
+        }
+    }
+}
+
 /// Requests run in the order of their submission. They do not wait for each other's responses.
 pub(crate) struct RemoteSession {
-    shard: Arc<ShardClient>,
+    upstream: Upstream,
     scope: Arc<Scope>,
     linked: Mutex<Option<Arc<LinkSession>>>,
     /// Counts the changes of `linked`.
@@ -37,9 +68,9 @@ enum Target<'a> {
 }
 
 impl RemoteSession {
-    pub(crate) fn new(shard: &Arc<ShardClient>, scope: &Arc<Scope>) -> Arc<Self> {
+    pub(crate) fn new(upstream: Upstream, scope: &Arc<Scope>) -> Arc<Self> {
         Arc::new(Self {
-            shard: Arc::clone(shard),
+            upstream,
             scope: Arc::clone(scope),
             linked: Mutex::default(),
             generation: AtomicU64::new(0),
@@ -74,7 +105,7 @@ impl RemoteSession {
 
     /// The session of the open transaction, or else one on the current leader.
     fn target(&self, create: bool) -> Attempted<Target<'_>> {
-        if self.shard.leadership().is_stopped() {
+        if (self.upstream.shard()).is_some_and(|shard| shard.leadership().is_stopped()) {
             return Err(Failure::Final(Error::Stopped));
         }
         let mut linked = lock(&self.linked);
@@ -84,16 +115,19 @@ impl RemoteSession {
         if let Some(pooled) = self.pooled.get().filter(|at| at.in_transaction()) {
             return Ok(Target::Pooled(pooled));
         }
-        let connection = match self.shard.handle.link.path() {
-            Path::Link(connection) => connection,
-            Path::None => return Err(Failure::NotExecuted),
-            Path::Released => {
-                if linked.take().is_some() {
-                    self.generation.fetch_add(1, Ordering::Relaxed);
+        let connection: Arc<dyn LinkEnd> = match &self.upstream {
+            Upstream::Network(finder) => finder.current().ok_or(Failure::NotExecuted)?,
+            Upstream::Shard(shard) => match shard.handle.link.path() {
+                Path::Link(connection) => connection,
+                Path::None => return Err(Failure::NotExecuted),
+                Path::Released => {
+                    if linked.take().is_some() {
+                        self.generation.fetch_add(1, Ordering::Relaxed);
+                    }
+                    let new = || PooledSession::new(shard, &self.scope);
+                    return Ok(Target::Pooled(self.pooled.get_or_init(new)));
                 }
-                let new = || PooledSession::new(&self.shard, &self.scope);
-                return Ok(Target::Pooled(self.pooled.get_or_init(new)));
-            }
+            },
         };
         linked.take_if(|session| !session.is_open_on(&connection));
         let session = linked.get_or_insert_with(|| {
@@ -104,8 +138,7 @@ impl RemoteSession {
                 flags: flags_of(self.scope.options) | if create { 0 } else { OPEN_EXISTING },
                 setup: self.scope.setup(),
             };
-            let positions = Arc::clone(&self.shard.handle.positions);
-            Arc::new(LinkSession::new(connection, positions, open))
+            Arc::new(LinkSession::new(connection, open))
         });
         Ok(Target::Linked(Arc::clone(session)))
     }
@@ -113,13 +146,20 @@ impl RemoteSession {
     /// Opens the database on the leader. Unless that may create it, a link's session opens with its
     /// first request, which saves a round trip.
     pub(crate) async fn open(&self, create: bool, mode: Mode) -> Attempted<()> {
-        let session = match self.target(create)? {
-            Target::Pooled(pooled) => return pooled.open(create, mode).await,
-            Target::Linked(_) if !create => return Ok(()),
-            Target::Linked(session) => session,
+        match self.target(create)? {
+            Target::Pooled(pooled) => pooled.open(create, mode).await,
+            Target::Linked(_) if !create => Ok(()),
+            Target::Linked(_) => self.open_now().await,
+        }
+    }
+
+    /// Opens or creates the database in a link's session, and waits for the response.
+    pub(crate) async fn open_now(&self) -> Attempted<()> {
+        let Target::Linked(session) = self.target(true)? else {
+            return Err(Failure::NotExecuted);
         };
         let sent = session.send(None, RunOptions::default());
-        let error = match async { sent?.reply(&self.shard.cores).await }.await {
+        let error = match async { sent?.reply(self.upstream.cores()).await }.await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) | Err(LinkFailure::OpenFailed(error) | LinkFailure::Invalid(error)) => {
                 Some(error).filter(|error| !error.ends_session())
@@ -133,7 +173,7 @@ impl RemoteSession {
     /// Sends the request when it is first polled. `None`: it has reached no session.
     pub(crate) async fn run(&self, call: RemoteCall<'_>, mode: Mode) -> Attempted<Option<Reply>> {
         if self.scope.options.is_transaction && !self.in_transaction() {
-            return Err(Failure::Final(self.shard.leadership().not_leader()));
+            return Err(Failure::Final(self.upstream.not_leader()));
         }
         let session = match self.target(false) {
             Ok(Target::Linked(session)) => session,
@@ -141,8 +181,26 @@ impl RemoteSession {
             Err(Failure::NotExecuted) => return Ok(None),
             Err(failure) => return Err(failure),
         };
-        let result = self.exchange(&session, call.work, call.tag).await;
-        let (sql, settings) = (sql_of(call.work), &self.scope.settings);
+        self.run_in(session, call.work, call.tag).await
+    }
+
+    /// The same for a process without a node, whose leaders all have links.
+    pub(crate) async fn run_linked(&self, work: &Work, tag: Option<WriteTag>) -> Attempted<Reply> {
+        let Target::Linked(session) = self.target(false)? else {
+            return Err(Failure::NotExecuted);
+        };
+        let reply = self.run_in(session, work, tag).await?;
+        reply.ok_or(Failure::NotExecuted)
+    }
+
+    async fn run_in(
+        &self,
+        session: Arc<LinkSession>,
+        work: &Work,
+        tag: Option<WriteTag>,
+    ) -> Attempted<Option<Reply>> {
+        let result = self.exchange(&session, work, tag).await;
+        let (sql, settings) = (sql_of(work), &self.scope.settings);
         match &result {
             Ok(None | Some(Reply::NotCommitted | Reply::Expired)) => {}
             Ok(_) => settings.note_success(sql),
@@ -171,7 +229,12 @@ impl RemoteSession {
         let options = RunOptions {
             tag,
             is_read: is_read(work),
-            patience: match tag.is_some() && !self.shard.records_write_ids() {
+            patience: match tag.is_some()
+                && self
+                    .upstream
+                    .shard()
+                    .is_some_and(|at| !at.records_write_ids())
+            {
                 true => Patience::Unrepeatable,
                 false => Patience::Retryable,
             },
@@ -183,7 +246,7 @@ impl RemoteSession {
             let forwarded = session.send(Some(work), options)?;
             is_alone &= forwarded.is_alone;
             let may_begin = !options.is_read && !self.scope.options.is_transaction;
-            Awaited::reply(session, forwarded, may_begin, &self.shard).await
+            Awaited::reply(session, forwarded, may_begin, self.upstream.cores()).await
         };
         let may_have_run = match reply.await {
             Ok(Ok(reply)) => return Ok(Some(reply)),
@@ -209,7 +272,7 @@ impl RemoteSession {
             Failure::Unknown { in_transaction }
         } else if in_transaction {
             // Elsewhere, the rest of the transaction would autocommit.
-            Failure::Final(self.shard.leadership().not_leader())
+            Failure::Final(self.upstream.not_leader())
         } else {
             Failure::NotExecuted
         })
@@ -248,18 +311,14 @@ impl<'a> Awaited<'a> {
         session: &'a LinkSession,
         forwarded: Forwarded,
         may_begin: bool,
-        shard: &ShardClient,
+        cores: &WorkerCores,
     ) -> Result<Result<Reply, Error>, LinkFailure> {
         let mut awaited = Self {
             session,
             forwarded: None,
             may_begin,
         };
-        let reply = awaited
-            .forwarded
-            .insert(forwarded)
-            .reply(&shard.cores)
-            .await;
+        let reply = awaited.forwarded.insert(forwarded).reply(cores).await;
         awaited.forwarded = None;
         reply
     }

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use ringlite_replica::request::{Attempt, WriteTag};
-use ringlite_replica::writes::PendingWrite;
+use ringlite_replica::writes::{PendingWrite, WriteIds};
 use ringlite_replica::{Error, Result};
 
 use crate::failure::{Attempted, Failure};
@@ -137,13 +137,20 @@ impl Route {
 
     /// The tag to send with the next attempt, if the request has a write id.
     pub fn tag(&mut self, shard: &ShardClient) -> Option<WriteTag> {
+        // A sole voter has no successor that could be asked.
+        if self.write.is_none() && self.id == WriteId::Automatic && shard.readers.is_sole_voter() {
+            return None;
+        }
+        self.tag_from(shard.readers.write_ids())
+    }
+
+    /// The same, with an id from `ids`.
+    pub(crate) fn tag_from(&mut self, ids: &WriteIds) -> Option<WriteTag> {
         if self.write.is_none() {
-            let ids = shard.readers.write_ids();
             self.write = match self.id {
                 WriteId::Key(key) => Some(ids.begin_with_key(key)),
-                // A sole voter has no successor that could be asked.
-                WriteId::Automatic if !shard.readers.is_sole_voter() => Some(ids.begin()),
-                WriteId::Automatic | WriteId::None => None,
+                WriteId::Automatic => Some(ids.begin()),
+                WriteId::None => None,
             };
         }
         Some(self.write.as_mut()?.tag(self.attempt))

@@ -19,11 +19,11 @@ use ringlite_syntax::statement_text::{
 use rusqlite::ffi;
 
 use crate::changes::WatchedDatabase;
-use crate::failure::{Attempted, Failure};
+use crate::failure::{Attempted, Failure, explain_lost_query};
 use crate::local_session::{LocalSession, PendingReply, sql_request};
 use crate::order::{CallOrder, Destination, Place};
 use crate::remote_call::RemoteCall;
-use crate::remote_session::RemoteSession;
+use crate::remote_session::{RemoteSession, Upstream};
 use crate::route::{LEADER_TIMEOUT, PAUSE_MAX, Route, Step, WriteId};
 use crate::scope::{Scope, is_read, sql_of};
 use crate::shard_client::{READ_CLOSURES_MAX, ShardClient};
@@ -101,7 +101,7 @@ impl Session {
         let scope = Arc::new(scope);
         Self {
             local: Arc::new(LocalSession::new(shard, scope.options)),
-            remote: RemoteSession::new(shard, &scope),
+            remote: RemoteSession::new(Upstream::Shard(Arc::clone(shard)), &scope),
             writers: WriteQueue::new(shard, &scope),
             opening: RwLock::default(),
             opens: AtomicU64::new(0),
@@ -229,7 +229,7 @@ impl Session {
                 drop(self.follow(&pragma, &mut route, mode).await);
             }
         }
-        reply
+        reply.map_err(|error| explain_lost_query(&work, error))
     }
 
     /// Makes attempts along `route` until the request has a result.

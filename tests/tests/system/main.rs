@@ -4,6 +4,7 @@
 
 mod any_size;
 mod archive;
+mod async_client;
 mod attach;
 mod bit_flips;
 mod certificates;
@@ -47,6 +48,7 @@ mod peers;
 mod permissions;
 mod power_loss;
 mod pragmas;
+mod preferred_leader;
 mod proxies;
 mod read_levels;
 mod rebuilds;

@@ -8,7 +8,7 @@ use hyper::body::{Bytes, Frame};
 use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
-use ringlite_node::shard::link::Connection;
+use ringlite_node::shard::link::{Connection, LinkEnd as _};
 use ringlite_protocol::link::messages::{HttpRequest, HttpResponse};
 use ringlite_protocol::link::{Broken, Call, CallOptions, Patience};
 use ringlite_runtime::executor;

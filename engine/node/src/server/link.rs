@@ -1,4 +1,4 @@
-//! The leader's end of a follower's link; see [`ringlite_protocol::link`].
+//! The leader's end of a follower's or a client's link; see [`ringlite_protocol::link`].
 
 mod session;
 
@@ -38,8 +38,9 @@ pub(super) struct Follower {
     pub(super) gateway: Rc<Gateway>,
     pub(super) shard: Rc<Shard>,
     pub(super) address: IpAddr,
-    /// The id that it claims. A false one could make only its own reads stale.
-    pub(super) id: NodeId,
+    /// The id that it claims, or `None` for a client. A false one could make only its own reads
+    /// stale.
+    pub(super) id: Option<NodeId>,
     /// Its own account, unless it has a member's certificate.
     pub(super) account: Option<Account>,
 }
@@ -66,10 +67,15 @@ impl Links {
 }
 
 impl Follower {
-    /// Whether it may still use the link. Write ids reveal the results of other users' writes, so
-    /// only members may once there are users.
+    /// Whether it may act as a follower: relay HTTP, and send the write ids of idempotency keys.
+    /// Those reveal the results of other users' writes, so only members may once there are users.
+    /// Other write ids are random, and never disclosed.
     fn is_trusted(&self) -> bool {
         self.account.is_none() || !self.gateway.shards.users().has_any()
+    }
+
+    fn may_send(&self, kind: Kind) -> bool {
+        self.is_trusted() || self.id.is_none() && kind != Kind::Http
     }
 
     /// The account of a request that names `principal`.
@@ -98,7 +104,7 @@ pub(super) async fn serve(
         Some(_) if sessions.len() > follower.gateway.handoff.admission.clients() + CALLS_MAX => {
             link.close();
         }
-        Some(header) if follower.is_trusted() => {
+        Some(header) if follower.may_send(header.kind) => {
             dispatch((&follower, stream), &mut sessions, header, call);
         }
         _ => link.close(),

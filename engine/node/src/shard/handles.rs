@@ -53,11 +53,13 @@ pub struct FollowerReadCounts {
 impl ShardHandle {
     /// The handle of the shard with this number, in the cluster with this id.
     pub fn new(commands: Commands, readers: Arc<Readers>, cluster: u128, shard: u32) -> Self {
+        let positions = Arc::new(Positions::new(cluster, shard));
+        let link = LeaderLink::new(Arc::clone(readers.leadership()), Arc::clone(&positions));
         Self {
             commands,
-            link: Arc::new(LeaderLink::new(Arc::clone(readers.leadership()))),
+            link: Arc::new(link),
             readers,
-            positions: Arc::new(Positions::new(cluster, shard)),
+            positions,
             follower_reads: Arc::default(),
             is_log_exhausted: Arc::default(),
             watchers: Arc::default(),

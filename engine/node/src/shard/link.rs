@@ -4,6 +4,7 @@
 //! ends it when the leader changes.
 
 mod connection;
+mod end;
 mod session;
 pub(crate) mod transport;
 
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 pub use connection::Connection;
 use connection::Dialer;
+pub use end::LinkEnd;
 use futures_lite::FutureExt as _;
 use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, Receiver, Sender};
@@ -19,6 +21,7 @@ use ringlite_runtime::transport::Transport;
 pub use session::{Forwarded, LinkFailure, LinkSession, RunOptions};
 
 use super::leadership::Leadership;
+use super::positions::Positions;
 
 /// How a request gets to the leader.
 pub enum Path {
@@ -40,6 +43,7 @@ enum Job {
 /// The link of one shard to its current leader.
 pub struct LeaderLink {
     leadership: Arc<Leadership>,
+    positions: Arc<Positions>,
     state: Mutex<State>,
     jobs: Sender<Job>,
 }
@@ -56,7 +60,7 @@ struct State {
 }
 
 impl LeaderLink {
-    pub(super) fn new(leadership: Arc<Leadership>) -> Self {
+    pub(super) fn new(leadership: Arc<Leadership>, positions: Arc<Positions>) -> Self {
         let (jobs, receiver) = executor::channel();
         let state = State {
             jobs: Some(receiver),
@@ -64,6 +68,7 @@ impl LeaderLink {
         };
         Self {
             leadership,
+            positions,
             state: Mutex::new(state),
             jobs,
         }
@@ -91,7 +96,7 @@ impl LeaderLink {
         let Some(leader) = self.leadership.leader() else {
             return Path::None;
         };
-        let connection = Arc::new(Connection::new(leader, Arc::clone(&self.leadership)));
+        let connection = Arc::new(Connection::new(leader, &self.leadership, &self.positions));
         if self
             .jobs
             .send(Job::Connect(Arc::clone(&connection)))

@@ -139,6 +139,10 @@ impl State {
         self.phase == Phase::Open
     }
 
+    pub(super) fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
     pub(super) fn begin_call(
         &mut self,
         parts: impl IntoIterator<Item = Bytes>,

@@ -60,6 +60,11 @@ impl WriteIds {
         (shared.is_recorded).store(position.is_recorded, Ordering::Release);
     }
 
+    /// Records that an index is committed.
+    pub fn raise_committed(&self, index: LogIndex) {
+        self.0.committed.fetch_max(index.0, Ordering::Release);
+    }
+
     /// Whether this node knows that the cluster records write ids. A spare may not know.
     pub fn is_recorded(&self) -> bool {
         self.0.is_recorded.load(Ordering::Acquire)

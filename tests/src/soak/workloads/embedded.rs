@@ -38,18 +38,20 @@ impl FrontEnd for Embedded {
             2 => execute_behind_other_calls(database, statement.sql),
             _ => Err(drop_before_commit(database, statement.sql)),
         };
-        let executed = executed.map_err(|error| match error.kind() {
-            ErrorKind::OutcomeUnknown | ErrorKind::ResultLost => {
-                Failure::Unknown(error.to_string())
-            }
-            _ => Failure::Rejected(error.to_string()),
-        });
+        let executed = executed.map_err(|error| failure_of(&error));
         Ok(executed?.last_insert_rowid.cast_unsigned())
     }
 
     fn query(&mut self, statement: &mut Statement<'_>) -> Option<(u64, u64)> {
         let rows = self.database(statement).ok()?.query(statement.sql, ());
         Some(two_integers(&rows.ok()?.into_values()[0]))
+    }
+}
+
+pub(super) fn failure_of(error: &Error) -> Failure {
+    match error.kind() {
+        ErrorKind::OutcomeUnknown | ErrorKind::ResultLost => Failure::Unknown(error.to_string()),
+        _ => Failure::Rejected(error.to_string()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The clients that use the cluster during a run.
 
+mod async_client;
 mod dqlite;
 mod embedded;
 mod hrana;
@@ -47,6 +48,7 @@ fn front_ends(world: &World<'_>) -> Vec<(&'static str, Box<dyn FrontEnd>)> {
         ("dqlite", Box::new(dqlite::Dqlite::default())),
         ("rqlite", Box::new(rqlite::Rqlite { user: "app" })),
         ("hrana", Box::new(hrana::Hrana)),
+        ("async", Box::new(async_client::Async::default())),
     ];
     if world.setup.embedded {
         all.push(("embedded", Box::new(embedded::Embedded::default())));

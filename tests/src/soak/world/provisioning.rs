@@ -31,6 +31,8 @@ impl World<'_> {
             format!("backup-retention={}s", setup.retention.as_secs()),
             format!("backup-fine-retention={}s", setup.fine_retention.as_secs()),
         ]);
+        options.extend((setup.seed % 2 == 1).then(|| format!("leader-priority={node}")));
+        options.extend(setup.small_wal.then(|| "memory=128MiB".into()));
         let key = self.store.key.iter();
         options.extend(key.map(|file| format!("backup-key={}", file.display())));
         let options = options.iter().map(|setting| format!("--{setting}"));

@@ -74,8 +74,7 @@ impl ClientConnection {
             flags: flags_of(self.options) | if create { 0 } else { OPEN_EXISTING },
             setup: Vec::new(),
         };
-        let positions = Arc::clone(&self.shard.handle().positions);
-        Arc::new(LinkSession::new(Arc::clone(connection), positions, open))
+        Arc::new(LinkSession::new(Arc::<Connection>::clone(connection), open))
     }
 
     /// Prepares what the response reports about the session.

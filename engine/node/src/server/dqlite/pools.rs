@@ -1,4 +1,4 @@
-//! Serves followers: starts their links, and runs the pooled sessions of releases without links.
+//! Starts the links of followers and clients, and runs the pooled sessions of older followers.
 //! See [`PoolRequest`].
 
 use std::cell::RefCell;
@@ -7,8 +7,8 @@ use std::collections::hash_map::Entry;
 use std::rc::Rc;
 
 use ringlite_raft::{FormatLevel, NodeId};
-use ringlite_replica::Input;
 use ringlite_replica::request::{SessionId, TransactionState, WriteTag};
+use ringlite_replica::{Input, Replica};
 
 use super::{ClientConnection, Ended, reject};
 use crate::server::admission::Place;
@@ -59,14 +59,19 @@ impl ClientConnection {
             _ if self.is_open || self.home.is_some() || self.restores.is_some() => {
                 Err(protocol_error("the connection already has a session"))
             }
+            PoolRequest::OpenLink { .. } | PoolRequest::OpenClientLink { .. }
+                if self.gateway.links.is_draining() =>
+            {
+                let why = "not leader: this node is stopping";
+                Err((FailureCode::NotLeader, why.to_owned()))
+            }
+            PoolRequest::OpenClientLink { .. } => return self.serve_client_link().await,
             _ if !self.caller.may_pool(self.gateway.shards.users()) => {
                 Err(protocol_error("only cluster members may pool sessions"))
             }
-            PoolRequest::OpenLink { .. } if self.gateway.links.is_draining() => Err((
-                FailureCode::NotLeader,
-                "not leader: this node is stopping".to_owned(),
-            )),
-            PoolRequest::OpenLink { node, .. } => return self.serve_link(NodeId(node)).await,
+            PoolRequest::OpenLink { node, .. } => {
+                return self.serve_link(Some(NodeId(node)), Response::Empty).await;
+            }
             PoolRequest::Open(pool) => self.open_pool(pool),
             PoolRequest::UseSession {
                 pool,
@@ -100,14 +105,32 @@ impl ClientConnection {
         }
     }
 
+    /// A client has no log, so the response gives it what its write ids need.
+    async fn serve_client_link(&mut self) -> std::io::Result<Option<Ended>> {
+        let raft = self.shard.with_replica(Replica::consensus);
+        if !raft.serving {
+            let response = Response::failure(FailureCode::NotLeader, "not leader");
+            return self.write(response).await.map(|()| None);
+        }
+        let position = Response::Result {
+            last_insert_rowid: raft.term.0.cast_signed(),
+            changes: raft.commit.0,
+        };
+        self.serve_link(None, position).await
+    }
+
     /// Turns the connection into a link. A node that is held below the level of links behaves like
     /// the releases of its level.
-    async fn serve_link(&mut self, id: NodeId) -> std::io::Result<Option<Ended>> {
+    async fn serve_link(
+        &mut self,
+        id: Option<NodeId>,
+        response: Response,
+    ) -> std::io::Result<Option<Ended>> {
         if self.shard.peers().identity().format_level_max < FormatLevel::UNATTENDED {
             let unknown = Response::failure(FailureCode::Parse, "this format level has no links");
             return self.write(unknown).await.map(|()| None);
         }
-        self.write(Response::Empty).await?;
+        self.write(response).await?;
         let follower = Follower {
             gateway: Rc::clone(&self.gateway),
             shard: Rc::clone(&self.shard),

@@ -223,6 +223,7 @@ impl ClientConnection {
             Request::Backup { database, .. }
             | Request::Digest { database, .. }
             | Request::Read { database, .. }
+            | Request::Pool(PoolRequest::OpenClientLink { database })
             | Request::LeaderOf { database } => shard_of(database, place.count),
             Request::Prepare { .. }
             | Request::Execute { .. }

@@ -11,7 +11,7 @@ use futures_lite::FutureExt as _;
 use ringlite_protocol::link::Call;
 use ringlite_protocol::link::messages::{Header, Open, Run, RunStatus};
 use ringlite_protocol::{Dialect, OPEN_EXISTING, Response, options_of};
-use ringlite_raft::Term;
+use ringlite_raft::{NodeId, Term};
 use ringlite_replica::request::{
     Reply, Request, RequestId, RowLimit, SessionId, SessionOptions, Source, TransactionState, Work,
 };
@@ -252,7 +252,10 @@ impl Session {
     }
 
     fn send_to_shard(&self, id: RequestId, request: Request, term: Term) -> Pending {
-        let (shard, sender) = (&self.follower.shard, (self.follower.id, term));
+        let (shard, sender) = (
+            &self.follower.shard,
+            (self.follower.id.unwrap_or(NodeId(0)), term),
+        );
         shard.submit_forwarded(id, self.options.get(), request, sender)
     }
 
@@ -265,6 +268,10 @@ impl Session {
         let Some(mut work) = run.work else {
             return Ok(None);
         };
+        if run.tag.is_some_and(|tag| tag.id().is_key()) && !self.follower.is_trusted() {
+            let what = "only cluster members may send idempotency keys on a link";
+            return Err(Error::misuse(ffi::SQLITE_AUTH, what));
+        }
         let (mut is_read, mut is_streamed) = (false, false);
         if let Work::Query { source, limit } = &mut work {
             is_read = matches!(source, Source::Text { sql, .. } if is_single_read(sql));

@@ -17,8 +17,9 @@ use ringlite_runtime::executor::{self, with_timeout};
 use ringlite_runtime::tls::Stream;
 use ringlite_runtime::transport::Transport;
 
-use super::transport;
+use super::{LinkEnd, transport};
 use crate::shard::leadership::Leadership;
+use crate::shard::positions::Positions;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 const HANDSHAKE_BYTES_MAX: u64 = 64 << 10;
@@ -49,21 +50,52 @@ pub struct Connection {
     /// It queues calls until the handshake has succeeded.
     pub link: Link,
     pub(super) leader: NodeAddress,
-    pub(super) leadership: Arc<Leadership>,
+    leadership: Arc<Leadership>,
+    positions: Arc<Positions>,
     first_term: u64,
     verdict: OnceLock<Verdict>,
     sessions: AtomicU64,
 }
 
+impl LinkEnd for Connection {
+    fn link(&self) -> &Link {
+        &self.link
+    }
+
+    fn new_session_number(&self) -> u64 {
+        self.sessions.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn term(&self) -> u64 {
+        self.leadership.term()
+    }
+
+    fn rejection(&self) -> Option<&Error> {
+        match self.verdict.get()? {
+            Verdict::Rejected(error) => Some(error),
+            _ => None,
+        }
+    }
+
+    fn acknowledge(&self, index: u64) {
+        self.positions.acknowledge(Some(index));
+    }
+}
+
 impl Connection {
-    pub(super) fn new(leader: NodeAddress, leadership: Arc<Leadership>) -> Self {
+    pub(super) fn new(
+        leader: NodeAddress,
+        leadership: &Arc<Leadership>,
+        positions: &Arc<Positions>,
+    ) -> Self {
         Self {
             link: Link::new(Side::Follower),
             first_term: leadership.term(),
             verdict: OnceLock::new(),
             sessions: AtomicU64::new(1),
             leader,
-            leadership,
+            leadership: Arc::clone(leadership),
+            positions: Arc::clone(positions),
         }
     }
 
@@ -73,18 +105,6 @@ impl Connection {
 
     pub(super) fn is_released_in(&self, term: u64) -> bool {
         term == self.first_term && matches!(self.verdict.get(), Some(Verdict::Released))
-    }
-
-    /// Why the leader has rejected the link, if another attempt would not help.
-    pub fn rejection(&self) -> Option<&Error> {
-        match self.verdict.get()? {
-            Verdict::Rejected(error) => Some(error),
-            _ => None,
-        }
-    }
-
-    pub(super) fn new_session_number(&self) -> u64 {
-        self.sessions.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Connects, and serves the link until it ends.

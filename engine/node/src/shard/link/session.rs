@@ -11,8 +11,7 @@ use ringlite_replica::request::{Reply, TransactionState, Work, WriteTag};
 use ringlite_runtime::machine::cores::WorkerCores;
 use rusqlite::ffi;
 
-use super::{Connection, lock};
-use crate::shard::positions::Positions;
+use super::{LinkEnd, lock};
 
 /// A larger response is decoded on the blocking pool.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -20,7 +19,7 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 /// Any thread may use it. Requests run in the order of their submission, without waiting for each
 /// other's responses. Dropping it closes the session.
 pub struct LinkSession {
-    connection: Arc<Connection>,
+    connection: Arc<dyn LinkEnd>,
     number: u64,
     /// Locked while a request is queued, so that requests leave in the order of their serials.
     sending: Mutex<Sending>,
@@ -36,7 +35,7 @@ struct Sending {
 
 /// What the responses have reported so far. The link updates it in their order.
 struct Reported {
-    positions: Arc<Positions>,
+    connection: Arc<dyn LinkEnd>,
     state: Mutex<SessionState>,
 }
 
@@ -76,7 +75,7 @@ pub enum LinkFailure {
 /// A request in flight.
 pub struct Forwarded {
     call: Call,
-    connection: Arc<Connection>,
+    connection: Arc<dyn LinkEnd>,
     /// Its number in the session.
     pub serial: u64,
     /// Whether all earlier requests had their responses when it was sent.
@@ -85,18 +84,18 @@ pub struct Forwarded {
 
 impl LinkSession {
     /// A session that opens with its first request.
-    pub fn new(connection: Arc<Connection>, positions: Arc<Positions>, open: Open) -> Self {
+    pub fn new(connection: Arc<dyn LinkEnd>, open: Open) -> Self {
         let (open, serial, state) = (Some(open), 0, Mutex::default());
         Self {
             number: connection.new_session_number(),
-            connection,
+            connection: Arc::clone(&connection),
             sending: Mutex::new(Sending { open, serial }),
-            reported: Arc::new(Reported { positions, state }),
+            reported: Arc::new(Reported { connection, state }),
         }
     }
 
     /// Whether it belongs to this link, and no response has reported its end.
-    pub fn is_open_on(&self, connection: &Arc<Connection>) -> bool {
+    pub fn is_open_on(&self, connection: &Arc<dyn LinkEnd>) -> bool {
         Arc::ptr_eq(&self.connection, connection) && !self.state().has_ended
     }
 
@@ -128,7 +127,7 @@ impl LinkSession {
         sending.serial += 1;
         let serial = sending.serial;
         let mut request = self.header(Kind::Run, serial);
-        let term = self.connection.leadership.term();
+        let term = self.connection.term();
         Run::encode(
             (term, sending.open.as_ref(), options.tag, work),
             &mut request,
@@ -149,8 +148,8 @@ impl LinkSession {
             outlives_caller: !options.is_read,
             buffers_response: true,
         };
-        let call = self.connection.link.call([request.into()], options);
-        let call = call.map_err(|broken| failure_of(&self.connection, broken))?;
+        let call = self.connection.link().call([request.into()], options);
+        let call = call.map_err(|broken| failure_of(&*self.connection, broken))?;
         sending.open = None;
         Ok(Forwarded {
             call,
@@ -178,7 +177,7 @@ impl LinkSession {
                 state.has_ended = true;
                 return;
             };
-            reported.positions.acknowledge(Some(status.index));
+            reported.connection.acknowledge(status.index);
             state.has_state = status.has_state;
             (state.transaction, state.begun_by) = match status.transaction {
                 None => return,
@@ -211,7 +210,7 @@ impl LinkSession {
 
     fn notify(&self, kind: Kind, serial: u64) {
         let request = self.header(kind, serial).into();
-        self.connection.link.notify(request, Some(self.number));
+        self.connection.link().notify(request, Some(self.number));
     }
 }
 
@@ -228,7 +227,7 @@ impl Forwarded {
     /// There is none.
     pub async fn reply(&self, cores: &WorkerCores) -> Result<Result<Reply, Error>, LinkFailure> {
         let (mut chunks, mut bytes) = (Vec::<Bytes>::with_capacity(2), 0);
-        let broken = |broken| failure_of(&self.connection, broken);
+        let broken = |broken| failure_of(&*self.connection, broken);
         while let Some(chunk) = self.call.next_chunk().await.map_err(broken)? {
             bytes += chunk.len();
             chunks.push(chunk);
@@ -242,14 +241,22 @@ impl Forwarded {
             true => decode(),
             false => cores.unblock(decode).await,
         };
-        match decoded.ok_or(LinkFailure::Lost)? {
+        let decoded = decoded.ok_or(LinkFailure::Lost)?;
+        if let (
+            _,
+            Err(Error::NotLeader { .. } | Error::OutcomeUnknown | Error::Stopped | Error::Removed),
+        ) = &decoded
+        {
+            self.connection.note_not_leader();
+        }
+        match decoded {
             (status, Err(error)) if status.has_open_failed => Err(LinkFailure::OpenFailed(error)),
             (_, reply) => Ok(reply),
         }
     }
 }
 
-fn failure_of(connection: &Connection, broken: Broken) -> LinkFailure {
+fn failure_of(connection: &dyn LinkEnd, broken: Broken) -> LinkFailure {
     match (broken, connection.rejection()) {
         (_, Some(error)) => LinkFailure::OpenFailed(error.clone()),
         (Broken::Unsent, None) => LinkFailure::Unsent,

@@ -39,6 +39,7 @@ targets! {
     record_scan,
     script,
     snapshot_frame,
+    sqlx_url,
 }
 
 // Defined after the targets, so that they reach it only as `libfuzzer_sys::fuzz_target`.

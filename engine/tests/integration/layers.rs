@@ -29,6 +29,7 @@ const CRATES: &[&str] = &[
     "ringlite-http",
     "ringlite-cli",
     "ringlite",
+    "ringlite-sqlx",
     "ringlite-bindings",
     "ringlite-c",
     "ringlite-libdqlite",

@@ -68,6 +68,7 @@ mod snapshot;
 mod snapshot_deltas;
 mod soak;
 mod sql;
+mod sqlx_driver;
 mod startup;
 mod statement_statistics;
 mod superseded;

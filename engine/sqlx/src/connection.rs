@@ -1,0 +1,231 @@
+//! A connection, which stays usable whenever a future is dropped.
+//!
+//! An operation that may change anything belongs to the connection, not to its caller's future. If
+//! the caller leaves, the next operation first completes it. A pool does that on release.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Waker};
+
+use futures_core::future::BoxFuture;
+use ringlite_replica::request::{Reply, Work};
+use sqlx_core::Error;
+use sqlx_core::connection::{Connection, LogSettings};
+use sqlx_core::sql_str::SqlStr;
+use sqlx_core::transaction::{Transaction, TransactionManager};
+
+use crate::backend::Backend;
+use crate::plan::{Plan, plan};
+use crate::session::Session;
+use crate::{Ringlite, RingliteConnectOptions};
+
+const PLANS_MAX: usize = 100;
+const PLAN_SQL_BYTES_MAX: usize = 64 << 10;
+
+type Pending = BoxFuture<'static, Result<Reply, Error>>;
+
+/// The numbers are levels of transactions.
+enum Operation {
+    Run(Work),
+    Begin(usize, Option<SqlStr>),
+    Commit(usize),
+    Rollback(usize),
+}
+
+impl Operation {
+    async fn run(self, session: &Session) -> Result<Reply, Error> {
+        match self {
+            Self::Run(work) => return session.run(work).await,
+            Self::Begin(level, statement) => session.begin(level, statement).await?,
+            Self::Commit(level) => session.commit(level).await?,
+            Self::Rollback(level) => session.roll_back(level).await?,
+        }
+        Ok(Reply::Done)
+    }
+}
+
+/// A session on a database. It follows the leader, and so survives a leader change.
+pub struct RingliteConnection {
+    pub(crate) session: Arc<Session>,
+    /// The mutex only makes the connection `Sync`.
+    pending: Mutex<Option<Pending>>,
+    /// The number of sqlx's `Transaction` values that are open.
+    depth: usize,
+    plans: HashMap<SqlStr, Plan>,
+    pub(crate) last_insert_rowid: i64,
+    pub(crate) log_settings: LogSettings,
+}
+
+impl RingliteConnection {
+    pub(crate) fn new(backend: Backend, log_settings: LogSettings) -> Self {
+        Self {
+            session: Arc::new(Session::new(backend)),
+            pending: Mutex::default(),
+            depth: 0,
+            plans: HashMap::new(),
+            last_insert_rowid: 0,
+            log_settings,
+        }
+    }
+
+    pub(crate) fn plan(&mut self, sql: &SqlStr, is_persistent: bool) -> Result<Plan, Error> {
+        if let Some(known) = self.plans.get(sql.as_str()) {
+            return Ok(Arc::clone(known));
+        }
+        let new = plan(sql.as_str())?;
+        if is_persistent && sql.as_str().len() <= PLAN_SQL_BYTES_MAX {
+            if self.plans.len() == PLANS_MAX {
+                self.plans.clear();
+            }
+            self.plans.insert(sql.clone(), Arc::clone(&new));
+        }
+        Ok(new)
+    }
+
+    fn pending(&mut self) -> &mut Option<Pending> {
+        self.pending
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues an operation after the pending one.
+    fn queue(&mut self, operation: Operation) {
+        let (earlier, session) = (self.pending().take(), Arc::clone(&self.session));
+        *self.pending() = Some(Box::pin(async move {
+            if let Some(earlier) = earlier {
+                // Its caller has left.
+                drop(earlier.await);
+            }
+            operation.run(&session).await
+        }));
+    }
+
+    /// Completes the pending operations, and returns the result of the last one.
+    async fn settle(&mut self) -> Result<Reply, Error> {
+        let Some(pending) = self.pending() else {
+            return Ok(Reply::Done);
+        };
+        let result = pending.await;
+        *self.pending() = None;
+        result
+    }
+
+    /// Runs work that continues if this future is dropped.
+    pub(crate) async fn write(&mut self, work: Work) -> Result<Reply, Error> {
+        self.queue(Operation::Run(work));
+        self.settle().await
+    }
+
+    /// Runs work that is cancelled if this future is dropped.
+    pub(crate) async fn read(&mut self, work: Work) -> Result<Reply, Error> {
+        drop(self.settle().await);
+        self.session.run(work).await
+    }
+}
+
+/// Begins and ends the transactions of a [`RingliteConnection`], for sqlx.
+///
+/// sqlx calls `start_rollback` whenever one of the other methods fails or is dropped.
+#[derive(Debug)]
+pub struct RingliteTransactionManager;
+
+impl RingliteTransactionManager {
+    async fn end(
+        connection: &mut RingliteConnection,
+        operation: fn(usize) -> Operation,
+    ) -> Result<(), Error> {
+        if connection.depth > 0 {
+            connection.queue(operation(connection.depth));
+            connection.settle().await?;
+            connection.depth -= 1;
+        }
+        Ok(())
+    }
+}
+
+impl TransactionManager for RingliteTransactionManager {
+    type Database = Ringlite;
+
+    async fn begin(connection: &mut RingliteConnection, sql: Option<SqlStr>) -> Result<(), Error> {
+        connection.depth += 1;
+        connection.queue(Operation::Begin(connection.depth, sql));
+        connection.settle().await.map(drop)
+    }
+
+    async fn commit(connection: &mut RingliteConnection) -> Result<(), Error> {
+        Self::end(connection, Operation::Commit).await
+    }
+
+    async fn rollback(connection: &mut RingliteConnection) -> Result<(), Error> {
+        Self::end(connection, Operation::Rollback).await
+    }
+
+    fn start_rollback(connection: &mut RingliteConnection) {
+        if connection.depth == 0 {
+            return;
+        }
+        connection.queue(Operation::Rollback(connection.depth));
+        connection.depth -= 1;
+        // Sending it now releases the write lock even if the connection stays idle.
+        let context = &mut Context::from_waker(Waker::noop());
+        (connection.pending()).take_if(|pending| pending.as_mut().poll(context).is_ready());
+    }
+
+    fn get_transaction_depth(connection: &RingliteConnection) -> usize {
+        connection.depth
+    }
+}
+
+impl Connection for RingliteConnection {
+    type Database = Ringlite;
+    type Options = RingliteConnectOptions;
+
+    async fn close(mut self) -> Result<(), Error> {
+        drop(self.settle().await);
+        Ok(())
+    }
+
+    async fn close_hard(self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// It sends nothing, because a statement finds the leader by itself.
+    async fn ping(&mut self) -> Result<(), Error> {
+        drop(self.settle().await);
+        self.session.check()
+    }
+
+    async fn begin(&mut self) -> Result<Transaction<'_, Ringlite>, Error> {
+        Transaction::begin(self, None).await
+    }
+
+    fn cached_statements_size(&self) -> usize {
+        self.plans.len()
+    }
+
+    async fn clear_cached_statements(&mut self) -> Result<(), Error> {
+        self.plans.clear();
+        Ok(())
+    }
+
+    fn shrink_buffers(&mut self) {}
+
+    async fn flush(&mut self) -> Result<(), Error> {
+        self.ping().await
+    }
+
+    fn should_flush(&self) -> bool {
+        self.pending.lock().is_ok_and(|pending| pending.is_some())
+    }
+}
+
+sqlx_core::impl_acquire!(Ringlite, RingliteConnection);
+
+impl fmt::Debug for RingliteConnection {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("RingliteConnection")
+            .field("transaction_depth", &self.depth)
+            .finish_non_exhaustive()
+    }
+}

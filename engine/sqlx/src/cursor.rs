@@ -1,0 +1,181 @@
+//! Runs the statements of a query, and yields their rows and results in order.
+
+use std::sync::Arc;
+
+use ringlite_replica::request::{Reply, RowLimit, Source, Work};
+use ringlite_replica::rows::{RowBatch, Value};
+use sqlx_core::connection::Connection as _;
+use sqlx_core::executor::Execute;
+use sqlx_core::logger::QueryLogger;
+use sqlx_core::{Either, Error};
+
+use crate::error::is_not_leader;
+use crate::plan::{Plan, StepKind};
+use crate::{Ringlite, RingliteColumn, RingliteConnection, RingliteQueryResult, RingliteRow};
+
+const BATCH_BYTES: usize = 256 << 10;
+/// Enough for most single rows, so that their query ends within one request.
+const FIRST_ROW_BATCH_BYTES: usize = 1 << 10;
+
+/// This many batches are read before the first row is yielded. Until then, a query outside a
+/// transaction can start over on a new leader.
+const RESTARTABLE_BATCHES: usize = 8;
+
+/// What the caller uses of a query.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    FirstRow,
+    Everything,
+}
+
+/// Dropping it ends the running query, and skips the remaining statements.
+pub(crate) struct Cursor<'c> {
+    connection: &'c mut RingliteConnection,
+    wanted: Wanted,
+    plan: Plan,
+    arguments: Vec<Value>,
+    next_step: usize,
+    columns: Arc<[RingliteColumn]>,
+    rows: std::vec::IntoIter<Vec<Value>>,
+    /// Whether the leader may have more rows of the current statement.
+    is_query_open: bool,
+    /// The changes of the current statement, until its result is yielded.
+    changes: Option<u64>,
+    logger: QueryLogger,
+}
+
+impl<'c> Cursor<'c> {
+    pub(crate) fn new<'q>(
+        connection: &'c mut RingliteConnection,
+        mut query: impl Execute<'q, Ringlite>,
+        wanted: Wanted,
+    ) -> Result<Self, Error> {
+        let arguments = query.take_arguments().map_err(Error::Encode)?;
+        let is_persistent = query.persistent() && arguments.is_some();
+        let sql = query.sql();
+        Ok(Self {
+            plan: connection.plan(&sql, is_persistent)?,
+            logger: QueryLogger::new(sql, connection.log_settings.clone()),
+            connection,
+            wanted,
+            arguments: arguments.unwrap_or_default().0,
+            next_step: 0,
+            columns: Arc::default(),
+            rows: Vec::new().into_iter(),
+            is_query_open: false,
+            changes: None,
+        })
+    }
+
+    pub(crate) async fn next(
+        &mut self,
+    ) -> Result<Option<Either<RingliteQueryResult, RingliteRow>>, Error> {
+        loop {
+            if let Some(values) = self.rows.next() {
+                self.logger.increment_rows_returned();
+                let columns = Arc::clone(&self.columns);
+                return Ok(Some(Either::Right(RingliteRow { columns, values })));
+            }
+            if self.is_query_open {
+                let batch = self.read(Work::Continue).await?;
+                self.rows = batch.rows.into_iter();
+            } else if let Some(changes) = self.changes.take() {
+                self.logger.increase_rows_affected(changes);
+                return Ok(Some(Either::Left(RingliteQueryResult {
+                    changes,
+                    last_insert_rowid: self.connection.last_insert_rowid,
+                })));
+            } else if self.next_step < self.plan.len() {
+                self.run_step().await?;
+            } else {
+                return Ok(None);
+            }
+        }
+    }
+
+    async fn run_step(&mut self) -> Result<(), Error> {
+        let step = &self.plan[self.next_step];
+        self.next_step += 1;
+        let values = step.bind(&mut self.arguments, self.next_step == self.plan.len())?;
+        let (source, kind) = (Source::text(Arc::clone(&step.sql), values), step.kind);
+        let batch = match (kind, self.wanted) {
+            (StepKind::Write, _) => {
+                let executed = self.connection.write(Work::Execute(source)).await?;
+                let executed = executed.into_executed();
+                self.connection.last_insert_rowid = executed.last_insert_rowid;
+                self.changes = Some(executed.changes);
+                return Ok(());
+            }
+            (StepKind::Select, Wanted::Everything) => self.read_start(source).await?,
+            (StepKind::Select, Wanted::FirstRow) => {
+                self.read(in_batches(source, FIRST_ROW_BATCH_BYTES)).await?
+            }
+            // It commits before any row is returned, so reading only some loses nothing.
+            (StepKind::WriteReturning | StepKind::Other, _) => {
+                let bytes_max = ringlite_session::RESULT_BYTES_MAX;
+                let limit = RowLimit::Whole { bytes_max };
+                let work = Work::Query { source, limit };
+                self.connection.write(work).await?.into_rows()
+            }
+        };
+        let has_written = kind == StepKind::WriteReturning;
+        if has_written && self.wanted == Wanted::Everything {
+            self.read_last_insert_rowid().await;
+        }
+        self.changes = Some(u64::from(has_written) * batch.rows.len() as u64);
+        self.columns = RingliteColumn::all_of(&batch);
+        self.rows = batch.rows.into_iter();
+        Ok(())
+    }
+
+    async fn read(&mut self, work: Work) -> Result<RowBatch, Error> {
+        // If this future is dropped, the reply may already be on its way.
+        self.is_query_open = true;
+        let batch = self.connection.read(work).await.map(Reply::into_rows);
+        self.is_query_open = batch.as_ref().is_ok_and(|batch| !batch.complete);
+        batch
+    }
+
+    async fn read_start(&mut self, source: Source) -> Result<RowBatch, Error> {
+        'query: loop {
+            let mut all = self.read(in_batches(source.clone(), BATCH_BYTES)).await?;
+            let may_restart = !self.connection.session.in_transaction();
+            for _ in 1..RESTARTABLE_BATCHES {
+                if !self.is_query_open {
+                    break;
+                }
+                match self.read(Work::Continue).await {
+                    Err(error) if may_restart && is_not_leader(&error) => {
+                        continue 'query;
+                    }
+                    batch => all.rows.append(&mut batch?.rows),
+                }
+            }
+            return Ok(all);
+        }
+    }
+
+    /// A reply with rows lacks it. A failure is ignored, because the write may have committed.
+    async fn read_last_insert_rowid(&mut self) {
+        let work = Work::query("SELECT last_insert_rowid()", Vec::new());
+        if let Ok(Reply::Rows(batch)) = self.connection.read(work).await
+            && let Some(Value::Integer(rowid)) = batch.rows.first().and_then(|row| row.first())
+        {
+            self.connection.last_insert_rowid = *rowid;
+        }
+    }
+}
+
+impl Drop for Cursor<'_> {
+    fn drop(&mut self) {
+        // With an operation pending, the query was never sent.
+        if self.is_query_open && !self.connection.should_flush() {
+            self.connection.session.end_query();
+        }
+    }
+}
+
+fn in_batches(source: Source, bytes: usize) -> Work {
+    let limit = RowLimit::Batches { bytes };
+    Work::Query { source, limit }
+}

@@ -1,0 +1,97 @@
+//! Rows and columns of results.
+
+use std::fmt;
+use std::sync::Arc;
+
+use ringlite_replica::rows::{ColumnKind, RowBatch, Value};
+use sqlx_core::Error;
+use sqlx_core::column::{Column, ColumnIndex};
+use sqlx_core::row::Row;
+
+use crate::{Ringlite, RingliteTypeInfo, RingliteValueRef};
+
+/// A column of a result.
+#[derive(Clone, Debug)]
+pub struct RingliteColumn {
+    ordinal: usize,
+    name: String,
+    type_info: RingliteTypeInfo,
+}
+
+impl RingliteColumn {
+    /// Results report only boolean and date columns. The others get the type of their first value.
+    pub(crate) fn all_of(batch: &RowBatch) -> Arc<[Self]> {
+        let columns = batch.columns.iter().enumerate().map(|(ordinal, column)| {
+            let mut values = batch.rows.iter().map(|row| &row[ordinal]);
+            let type_info = match column.kind {
+                ColumnKind::Boolean => RingliteTypeInfo::Boolean,
+                ColumnKind::DateTime => RingliteTypeInfo::DateTime,
+                ColumnKind::Plain => RingliteTypeInfo::of(
+                    (values.find(|value| **value != Value::Null)).unwrap_or(&Value::Null),
+                ),
+            };
+            let name = column.name.clone();
+            Self {
+                ordinal,
+                name,
+                type_info,
+            }
+        });
+        columns.collect()
+    }
+
+    /// Of several columns with this name, the last one counts, as in the SQLite driver.
+    pub(crate) fn position(columns: &[Self], name: &str) -> Result<usize, Error> {
+        let position = columns.iter().rposition(|column| column.name == name);
+        position.ok_or_else(|| Error::ColumnNotFound(name.to_owned()))
+    }
+}
+
+impl Column for RingliteColumn {
+    type Database = Ringlite;
+
+    fn ordinal(&self) -> usize {
+        self.ordinal
+    }
+
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn type_info(&self) -> &RingliteTypeInfo {
+        &self.type_info
+    }
+}
+
+/// A row of a result.
+pub struct RingliteRow {
+    pub(crate) columns: Arc<[RingliteColumn]>,
+    pub(crate) values: Vec<Value>,
+}
+
+impl Row for RingliteRow {
+    type Database = Ringlite;
+
+    fn columns(&self) -> &[RingliteColumn] {
+        &self.columns
+    }
+
+    fn try_get_raw<I: ColumnIndex<Self>>(&self, index: I) -> Result<RingliteValueRef<'_>, Error> {
+        Ok(RingliteValueRef(&self.values[index.index(self)?]))
+    }
+}
+
+impl ColumnIndex<RingliteRow> for str {
+    fn index(&self, row: &RingliteRow) -> Result<usize, Error> {
+        RingliteColumn::position(&row.columns, self)
+    }
+}
+
+sqlx_core::impl_column_index_for_row!(RingliteRow);
+
+impl fmt::Debug for RingliteRow {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.columns.iter().map(|column| &column.name);
+        out.debug_map().entries(names.zip(&self.values)).finish()
+    }
+}

@@ -1,0 +1,135 @@
+//! A session with sqlx's nested transactions. Level 1 is the transaction, and the others are
+//! savepoints.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Waker};
+
+use ringlite_replica::request::{Reply, Work};
+use rusqlite::ffi;
+use sqlx_core::Error;
+use sqlx_core::sql_str::SqlStr;
+
+use crate::backend::Backend;
+use crate::error::database_error;
+
+/// Its connection runs one operation at a time. The fields are atomic only to be shared with the
+/// future of an operation that outlives its caller.
+pub(crate) struct Session {
+    backend: Backend,
+    /// The levels that have begun on the leader, and have not been ended.
+    levels: AtomicUsize,
+    /// Whether the last successful request left a transaction open.
+    expects_transaction: AtomicBool,
+    /// Whether a rollback has failed, so that the pool must not reuse the connection.
+    is_broken: AtomicBool,
+}
+
+impl Session {
+    pub(crate) fn new(backend: Backend) -> Self {
+        Self {
+            backend,
+            levels: AtomicUsize::new(0),
+            expects_transaction: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn in_transaction(&self) -> bool {
+        self.backend.in_transaction()
+    }
+
+    /// Whether an error or a leader change has rolled back the transaction that is still in use.
+    fn has_lost_transaction(&self) -> bool {
+        self.levels.load(Relaxed) > 0
+            && self.expects_transaction.load(Relaxed)
+            && !self.in_transaction()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let message = if self.is_broken.load(Relaxed) {
+            "a rollback has failed on this connection: use another one"
+        } else if self.has_lost_transaction() {
+            "an earlier error has rolled this transaction back: drop it, and run it again"
+        } else {
+            return Ok(());
+        };
+        let (code, message) = (ffi::SQLITE_ABORT_ROLLBACK, message.to_owned());
+        Err(database_error(ringlite_replica::Error::Sqlite {
+            code,
+            message,
+        }))
+    }
+
+    /// Runs work, unless it would commit by itself although the caller expects a transaction.
+    pub(crate) async fn run(&self, work: Work) -> Result<Reply, Error> {
+        self.check()?;
+        let reply = self.backend.run(work).await.map_err(database_error)?;
+        self.expects_transaction
+            .store(self.in_transaction(), Relaxed);
+        Ok(reply)
+    }
+
+    async fn execute(&self, sql: &str) -> Result<(), Error> {
+        self.run(Work::execute(sql, Vec::new())).await.map(drop)
+    }
+
+    /// Ends a query with unread rows, so that it releases its snapshot. It needs no reply.
+    pub(crate) fn end_query(&self) {
+        let end = pin!(self.backend.run(Work::Interrupt));
+        drop(end.poll(&mut Context::from_waker(Waker::noop())));
+    }
+
+    pub(crate) async fn begin(&self, level: usize, statement: Option<SqlStr>) -> Result<(), Error> {
+        match (level, statement) {
+            (1, statement) => {
+                let sql = statement.as_ref().map_or("BEGIN", SqlStr::as_str);
+                self.execute(sql).await?;
+            }
+            (_, None) => {
+                self.execute(&format!("SAVEPOINT {}", savepoint(level)))
+                    .await?;
+            }
+            (_, Some(_)) => return Err(Error::InvalidSavePointStatement),
+        }
+        if !self.in_transaction() {
+            return Err(Error::BeginFailed);
+        }
+        self.levels.store(level, Relaxed);
+        Ok(())
+    }
+
+    pub(crate) async fn commit(&self, level: usize) -> Result<(), Error> {
+        match level {
+            1 => self.execute("COMMIT").await?,
+            _ => {
+                self.execute(&format!("RELEASE {}", savepoint(level)))
+                    .await?;
+            }
+        }
+        self.levels.store(level - 1, Relaxed);
+        Ok(())
+    }
+
+    /// It succeeds if the level has never begun, or has already ended in any way.
+    pub(crate) async fn roll_back(&self, level: usize) -> Result<(), Error> {
+        if self.levels.fetch_min(level - 1, Relaxed) < level || !self.in_transaction() {
+            return Ok(());
+        }
+        let sql = match level {
+            1 => "ROLLBACK".to_owned(),
+            _ => format!("ROLLBACK TO {0}; RELEASE {0}", savepoint(level)),
+        };
+        match self.execute(&sql).await {
+            Err(error) if self.in_transaction() => {
+                self.is_broken.store(true, Relaxed);
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn savepoint(level: usize) -> String {
+    format!("_sqlx_savepoint_{}", level - 1)
+}

@@ -1,0 +1,36 @@
+//! Reads the three forms in which SQLite stores times: text, Unix time and Julian days.
+
+use jiff::civil::{DateTime, Time};
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
+use rusqlite::types::Value;
+use sqlx_core::error::BoxDynError;
+
+use crate::RingliteValueRef;
+
+const UNIX_EPOCH_JULIAN_DAY: f64 = 2_440_587.5;
+const SECONDS_PER_DAY: f64 = 86_400.0;
+
+/// A point in time: its Unix time, and its offset from UTC in seconds. Without an offset it is UTC.
+pub(super) fn instant(value: RingliteValueRef<'_>) -> Result<(Timestamp, i32), BoxDynError> {
+    match value.0 {
+        Value::Integer(seconds) => Ok((Timestamp::from_second(*seconds)?, 0)),
+        Value::Real(day) => {
+            let seconds = (day - UNIX_EPOCH_JULIAN_DAY) * SECONDS_PER_DAY;
+            let since_epoch = SignedDuration::try_from_secs_f64(seconds)?;
+            Ok((Timestamp::from_duration(since_epoch)?, 0))
+        }
+        _ => {
+            let pieces = Pieces::parse(value.text()?)?;
+            let local = DateTime::from_parts(pieces.date(), pieces.time().unwrap_or(Time::MIN));
+            let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+            Ok((offset.to_timestamp(local)?, offset.seconds()))
+        }
+    }
+}
+
+/// A time of day, without its offset.
+pub(super) fn time_of_day(value: RingliteValueRef<'_>) -> Result<Time, BoxDynError> {
+    Ok(value.text()?.trim_end_matches('Z').parse()?)
+}

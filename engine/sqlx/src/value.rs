@@ -1,0 +1,151 @@
+//! Values of results, and their types.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use rusqlite::types::Value;
+use sqlx_core::error::BoxDynError;
+use sqlx_core::type_info::TypeInfo;
+
+use crate::Ringlite;
+
+/// A SQL type. A value has one of SQLite's five storage classes; the others describe Rust types and
+/// declared columns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "each is the SQL type of its name")]
+pub enum RingliteTypeInfo {
+    Null,
+    Integer,
+    Real,
+    Text,
+    Blob,
+    Boolean,
+    Date,
+    Time,
+    DateTime,
+}
+
+impl RingliteTypeInfo {
+    pub(crate) fn of(value: &Value) -> Self {
+        match value {
+            Value::Null => Self::Null,
+            Value::Integer(_) => Self::Integer,
+            Value::Real(_) => Self::Real,
+            Value::Text(_) => Self::Text,
+            Value::Blob(_) => Self::Blob,
+        }
+    }
+}
+
+impl TypeInfo for RingliteTypeInfo {
+    fn is_null(&self) -> bool {
+        *self == Self::Null
+    }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::Null => "NULL",
+            Self::Integer => "INTEGER",
+            Self::Real => "REAL",
+            Self::Text => "TEXT",
+            Self::Blob => "BLOB",
+            Self::Boolean => "BOOLEAN",
+            Self::Date => "DATE",
+            Self::Time => "TIME",
+            Self::DateTime => "DATETIME",
+        }
+    }
+}
+
+impl fmt::Display for RingliteTypeInfo {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.pad(self.name())
+    }
+}
+
+/// A value of a result.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RingliteValue(Value);
+
+/// A value within a row.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct RingliteValueRef<'r>(pub(crate) &'r Value);
+
+/// As in the SQLite driver, NULL decodes as zero or as empty, unless the target is an `Option`.
+/// Other storage classes get here only through the unchecked methods.
+impl<'r> RingliteValueRef<'r> {
+    pub(crate) fn integer(self) -> Result<i64, BoxDynError> {
+        match self.0 {
+            Value::Null => Ok(0),
+            Value::Integer(number) => Ok(*number),
+            Value::Real(number) => Ok(*number as i64),
+            Value::Text(_) | Value::Blob(_) => Ok(self.text()?.trim().parse()?),
+        }
+    }
+
+    pub(crate) fn real(self) -> Result<f64, BoxDynError> {
+        match self.0 {
+            Value::Null => Ok(0.0),
+            Value::Integer(number) => Ok(*number as f64),
+            Value::Real(number) => Ok(*number),
+            Value::Text(_) | Value::Blob(_) => Ok(self.text()?.trim().parse()?),
+        }
+    }
+
+    pub(crate) fn bytes(self) -> Result<&'r [u8], BoxDynError> {
+        match self.0 {
+            Value::Null => Ok(&[]),
+            Value::Text(text) => Ok(text.as_bytes()),
+            Value::Blob(bytes) => Ok(bytes),
+            Value::Integer(_) | Value::Real(_) => Err("expected TEXT or BLOB, not a number".into()),
+        }
+    }
+
+    pub(crate) fn text(self) -> Result<&'r str, BoxDynError> {
+        match self.0 {
+            Value::Text(text) => Ok(text),
+            _ => Ok(std::str::from_utf8(self.bytes()?)?),
+        }
+    }
+
+    pub(crate) fn string(self) -> Result<String, BoxDynError> {
+        match self.0 {
+            Value::Integer(number) => Ok(number.to_string()),
+            Value::Real(number) => Ok(format!("{number:?}")),
+            _ => self.text().map(str::to_owned),
+        }
+    }
+}
+
+impl sqlx_core::value::Value for RingliteValue {
+    type Database = Ringlite;
+
+    fn as_ref(&self) -> RingliteValueRef<'_> {
+        RingliteValueRef(&self.0)
+    }
+
+    fn type_info(&self) -> Cow<'_, RingliteTypeInfo> {
+        Cow::Owned(RingliteTypeInfo::of(&self.0))
+    }
+
+    fn is_null(&self) -> bool {
+        self.0 == Value::Null
+    }
+}
+
+impl<'r> sqlx_core::value::ValueRef<'r> for RingliteValueRef<'r> {
+    type Database = Ringlite;
+
+    fn to_owned(&self) -> RingliteValue {
+        RingliteValue(self.0.clone())
+    }
+
+    fn type_info(&self) -> Cow<'_, RingliteTypeInfo> {
+        Cow::Owned(RingliteTypeInfo::of(self.0))
+    }
+
+    fn is_null(&self) -> bool {
+        *self.0 == Value::Null
+    }
+}

@@ -1,0 +1,13 @@
+//! The URLs of the sqlx driver.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use ringlite_sqlx::RingliteConnectOptions;
+
+fuzz_target!(|url: &str| {
+    if let Ok(options) = url.parse::<RingliteConnectOptions>() {
+        // This builds a URL again.
+        assert!(format!("{options:?}").contains("ringlite://"));
+    }
+});

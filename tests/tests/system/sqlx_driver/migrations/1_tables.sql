@@ -1,0 +1,6 @@
+CREATE TABLE applied (step TEXT);
+INSERT INTO applied VALUES ('tables');
+CREATE TABLE parent (id INTEGER PRIMARY KEY);
+CREATE TABLE child (parent REFERENCES parent ON DELETE CASCADE);
+INSERT INTO parent VALUES (1);
+INSERT INTO child VALUES (1);

@@ -1,0 +1,96 @@
+//! Transactions and savepoints, also when their futures are dropped.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_lite::future::poll_once;
+use ringlite_sqlx::{RingliteConnection, RingliteError};
+use sqlx::{Connection as _, Executor as _};
+
+use super::{in_both_modes, numbers, single};
+
+async fn insert(connection: &mut RingliteConnection, number: i64) -> sqlx::Result<()> {
+    let insert = sqlx::query("INSERT OR ROLLBACK INTO t (n) VALUES (?)").bind(number);
+    insert.execute(connection).await.map(drop)
+}
+
+/// Polls a future this often, and then drops it. Returns its result if it has finished.
+async fn abandon_after<T>(polls: usize, future: impl Future<Output = T>) -> Option<T> {
+    let mut future = pin!(future);
+    for _ in 0..polls {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        if let Some(result) = poll_once(&mut future).await {
+            return Some(result);
+        }
+    }
+    None
+}
+
+#[test]
+fn savepoints_nest_and_a_dropped_transaction_releases_the_lock() {
+    in_both_modes(async |url| {
+        let (pool, other) = (single(url).await, single(url).await);
+        let mut outer = pool.begin().await.unwrap();
+        insert(&mut outer, 1).await.unwrap();
+        let mut dropped = outer.begin().await.unwrap();
+        insert(&mut dropped, 2).await.unwrap();
+        drop(dropped);
+        let invalid = outer.begin_with("BEGIN").await.unwrap_err();
+        assert!(matches!(invalid, sqlx::Error::InvalidSavePointStatement));
+        let mut kept = outer.begin().await.unwrap();
+        insert(&mut kept, 3).await.unwrap();
+        kept.commit().await.unwrap();
+        assert!(numbers(&other).await.is_empty());
+        outer.commit().await.unwrap();
+
+        let mut idle = pool.acquire().await.unwrap();
+        insert(&mut idle.begin().await.unwrap(), 4).await.unwrap();
+        other.execute("INSERT INTO t (n) VALUES (5)").await.unwrap();
+        assert_eq!(numbers(&other).await, [1, 3, 5]);
+    });
+}
+
+#[test]
+fn nothing_commits_after_an_error_has_rolled_the_transaction_back() {
+    in_both_modes(async |url| {
+        let pool = single(url).await;
+        let mut outer = pool.begin().await.unwrap();
+        insert(&mut outer, 1).await.unwrap();
+        let mut inner = outer.begin().await.unwrap();
+        insert(&mut inner, 1).await.unwrap_err();
+        insert(&mut inner, 2).await.unwrap_err();
+        drop(inner);
+        let error = insert(&mut outer, 3).await.unwrap_err();
+        assert!(RingliteError::of(&error).unwrap().is_retryable(), "{error}");
+        outer.commit().await.unwrap_err();
+        let mut next = pool.begin().await.unwrap();
+        insert(&mut next, 4).await.unwrap();
+        next.commit().await.unwrap();
+        assert_eq!(numbers(&pool).await, [4]);
+    });
+}
+
+#[test]
+fn a_transaction_that_is_abandoned_at_any_point_is_atomic_and_leaves_none_open() {
+    in_both_modes(async |url| {
+        let (pool, other) = (single(url).await, single(url).await);
+        for polls in 1.. {
+            let transaction = async {
+                let mut outer = pool.begin_with("BEGIN IMMEDIATE").await?;
+                insert(&mut outer, 1).await?;
+                let mut inner = outer.begin().await?;
+                insert(&mut inner, 2).await?;
+                inner.commit().await?;
+                outer.commit().await
+            };
+            let finished = abandon_after(polls, transaction).await;
+            pool.execute("INSERT INTO t (n) VALUES (3)").await.unwrap();
+            let found = numbers(&other).await;
+            other.execute("DELETE FROM t").await.unwrap();
+            match finished {
+                Some(result) => return assert_eq!((result.ok(), found), (Some(()), vec![1, 2, 3])),
+                None => assert!(found == [3] || found == [1, 2, 3], "{polls}: {found:?}"),
+            }
+        }
+    });
+}

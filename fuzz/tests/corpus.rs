@@ -23,6 +23,7 @@ macro_rules! targets {
 
 targets! {
     backup,
+    certificate,
     changes,
     client_request,
     discovery_source,

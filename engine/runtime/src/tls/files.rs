@@ -179,7 +179,7 @@ impl Certificates {
             client: Arc::new(client),
             server: Some(Arc::new(server)),
             verifier,
-            own: chain.iter().filter_map(Subject::of).collect(),
+            own: chain.iter().filter_map(|der| Subject::of(der)).collect(),
             chain,
         })
     }

@@ -2,6 +2,7 @@
 
 mod async_io;
 mod blocking;
+mod certificate;
 mod diagnosis;
 mod error;
 mod files;

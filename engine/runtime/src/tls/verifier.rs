@@ -17,9 +17,8 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
-use x509_cert::der::oid::ObjectIdentifier;
 
-use super::subject::{CLIENT_PURPOSE, Certificate, SERVER_PURPOSE};
+use super::certificate::{CLIENT_PURPOSE, Certificate, SERVER_PURPOSE};
 
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
@@ -64,16 +63,16 @@ impl Verifier {
         &self,
         presented: &CertificateDer<'_>,
         now: UnixTime,
-        purpose: ObjectIdentifier,
+        purpose: &[u8],
     ) -> Option<Result<(), CertificateError>> {
         let trusted = self.trusted.iter().find(|trusted| *trusted == presented)?;
         let certificate = Certificate::parse(trusted)?;
         // A CA with name constraints cannot issue certificates for every address.
-        if !certificate.is_ca() || certificate.may_have_name_constraints() {
+        if !certificate.is_ca() || certificate.has_name_constraints() {
             return None;
         }
-        let [not_before, not_after] = certificate.validity().map(UnixTime::since_unix_epoch);
-        let (time, has_purpose) = (now, certificate.has_purpose(purpose)?);
+        let [not_before, not_after] = certificate.validity.map(UnixTime::since_unix_epoch);
+        let (time, has_purpose) = (now, certificate.has_purpose(purpose));
         Some(if time < not_before {
             Err(CertificateError::NotValidYetContext { time, not_before })
         } else if time > not_after {

@@ -116,6 +116,8 @@ struct Mismatch {
     column: Option<usize>,
     /// The column whose probe was rejected.
     probe: Option<usize>,
+    /// The description of a type that has rejected the kind of a value.
+    expected: String,
     missing_field: Option<&'static str>,
 }
 
@@ -147,6 +149,7 @@ impl serde::de::Error for Mismatch {
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn serde::de::Expected) -> Self {
         Self {
+            expected: expected.to_string(),
             probe: match found {
                 Unexpected::Float(value) => retries::column_of_probe(value),
                 _ => None,
@@ -414,11 +417,13 @@ impl<'de> Cell<'de, '_> {
         matches!(self.form, Form::Plain).then_some(self.value)
     }
 
-    /// The document in a text that is read as `serde_json::Value`, which would accept any text as a
-    /// string. Only its name identifies that type here.
-    fn document<T>(&self, text: &str) -> Option<serde_json::Value> {
+    /// The document in a value that is read as `serde_json::Value`, which would accept any text as
+    /// a string. Only its name identifies that type here.
+    fn document<T>(&self, bytes: &[u8]) -> Option<serde_json::Value> {
         let is_wanted = self.is_typed && type_name::<T>() == type_name::<serde_json::Value>();
-        is_wanted.then(|| serde_json::from_str(text).ok()).flatten()
+        is_wanted
+            .then(|| serde_json::from_slice(bytes).ok())
+            .flatten()
     }
 }
 
@@ -434,11 +439,14 @@ impl<'de> Deserializer<'de> for Cell<'de, '_> {
             (_, Value::Null) => visitor.visit_unit(),
             (_, Value::Integer(value)) => visitor.visit_i64(*value),
             (_, Value::Real(value)) => visitor.visit_f64(*value),
-            (_, Value::Text(text)) => match self.document::<V::Value>(text) {
+            (_, Value::Text(text)) => match self.document::<V::Value>(text.as_bytes()) {
                 Some(document) => document.deserialize_any(visitor).map_err(Mismatch::custom),
                 None => visitor.visit_borrowed_str(text),
             },
-            (_, Value::Blob(blob)) => visitor.visit_borrowed_bytes(blob),
+            (_, Value::Blob(blob)) => match self.document::<V::Value>(blob) {
+                Some(document) => document.deserialize_any(visitor).map_err(Mismatch::custom),
+                None => visitor.visit_borrowed_bytes(blob),
+            },
         }
     }
 

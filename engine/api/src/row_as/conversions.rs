@@ -1,8 +1,8 @@
 //! Other forms of a value, for the types whose serde format differs from what SQLite stores.
 //!
 //! serde does not reveal the target type, and `#[serde(flatten)]` hides even its kind. So a value
-//! that a type rejects is offered again in these forms. Each is rejected by all but the types that
-//! it is meant for.
+//! that a type rejects is offered again in these forms. A form that other types would accept too
+//! is offered only to those that it is meant for.
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::temporal::Pieces;
@@ -13,21 +13,30 @@ use serde_json::{Value as Json, json};
 /// No timestamp is longer.
 const TIMESTAMP_BYTES_MAX: usize = 48;
 
-/// The forms of `value`, in the order in which to try them. `error` is why its type has rejected it.
-pub(super) fn of(value: &Value, error: &str) -> Vec<Json> {
-    match value {
+/// The forms of `value`, in the order in which to try them. `expected` is how the type that has
+/// rejected it describes itself, if it does.
+pub(super) fn of(value: &Value, expected: &str) -> Vec<Json> {
+    let is_time_crate = ["DateTime`", "`Date`", "`Time`"]
+        .iter()
+        .any(|it| expected.ends_with(it));
+    let mut forms = match value {
         // A `String` would accept the text of a timestamp too.
-        Value::Integer(seconds) if error.contains("date") || error.contains("Date") => {
+        Value::Integer(seconds) if is_time_crate || expected.contains("date and time") => {
             let time = jiff::Timestamp::from_second(*seconds).ok();
             time.map_or(Vec::new(), |time| {
                 of_date_time(Offset::UTC.to_datetime(time), Some(Offset::UTC))
             })
         }
-        Value::Integer(number) => vec![json!(*number != 0)],
-        Value::Blob(bytes) => vec![json!(bytes)],
+        Value::Integer(number) => return vec![json!(*number != 0)],
+        Value::Blob(bytes) if expected == "a sequence" || expected.starts_with("an array") => {
+            return vec![json!(bytes)];
+        }
         Value::Text(text) if text.len() <= TIMESTAMP_BYTES_MAX => of_text(text),
         _ => Vec::new(),
-    }
+    };
+    // Any list of numbers would accept those of a time.
+    forms.retain(|form| is_time_crate || !form.is_array());
+    forms
 }
 
 fn of_text(text: &str) -> Vec<Json> {

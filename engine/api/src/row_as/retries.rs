@@ -1,4 +1,4 @@
-//! Deserializes a row again with [other forms](super::conversions) of the values that were rejected.
+//! Deserializes a row again with [other forms](super::conversions) of the rejected values.
 //!
 //! With `#[serde(flatten)]` an error does not show its column, because serde buffers the values
 //! first. All values are then replaced by numbered *probes*, which few types accept. Each rejected
@@ -47,7 +47,7 @@ pub(super) fn deserialize<'a, T: Deserialize<'a>>(
             (forms[column], probed_last) = (Form::Plain, Some(column));
         } else if let Some(column) = error.column.or(probed_last) {
             let rest = rejected[column].get_or_insert_with(|| Rejected {
-                forms: conversions::of(&row.values()[column], &error.what).into_iter(),
+                forms: conversions::of(&row.values()[column], &error.expected).into_iter(),
                 error: error.in_column(row, column),
             });
             forms[column] = Form::Converted(rest.forms.next().ok_or_else(|| rest.error.clone())?);

@@ -347,3 +347,12 @@ fn flattened_structs_get_the_same_conversions() {
     let error = read::<Flattened>(&columns[..3]).unwrap_err();
     assert!(error.contains("there is no column \"count\""), "{error}");
 }
+
+#[test]
+fn no_type_gets_a_form_that_is_meant_for_another() {
+    assert!(read::<String>(&[("updated_date", Value::Integer(5))]).is_err());
+    assert!(read::<Vec<i64>>(&[("day", text("2030-01-02"))]).is_err());
+    assert!(read::<[u8; 4]>(&[("hour", text("12:30"))]).is_err());
+    let document = read(&[("details", Value::Blob(b"[true]".to_vec()))]);
+    assert_eq!(document, Ok(serde_json::json!([true])));
+}

@@ -64,7 +64,9 @@ impl From<ringlite::Error> for Error {
             // `SQLITE_BUSY` would make callers retry it.
             ringlite::Error::Busy { .. } if !error.is_retryable() => ringlite::Error::Sqlite {
                 code: ffi::SQLITE_TOOBIG,
-                message: "the result is larger than 64 MiB: read it in parts, with LIMIT".into(),
+                message: "the result is larger than 64 MiB, or than --memory allows: read it in \
+                          parts, with LIMIT"
+                    .into(),
             },
             error => error,
         };

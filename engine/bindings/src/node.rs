@@ -133,7 +133,7 @@ impl Node {
         self.change_members(|leader| leader.remove_member(id))
     }
 
-    /// Transfers leadership to a voter, or to the most up-to-date one for 0.
+    /// Transfers leadership to a voter, or for 0 to the one that the leader prefers.
     ///
     /// # Errors
     /// Those of [`Client::transfer_leadership`].

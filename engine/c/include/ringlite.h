@@ -238,7 +238,7 @@ int ringlite_node_assign_role(const struct ringlite_node *node, uint64_t id, con
 // Removes a member permanently. Its node stops serving requests.
 int ringlite_node_remove_member(const struct ringlite_node *node, uint64_t id);
 
-// Transfers leadership to the voter `id`, or to the most up-to-date voter for 0.
+// Transfers leadership to the voter `id`, or for 0 to the voter that the leader prefers.
 int ringlite_node_transfer_leadership(const struct ringlite_node *node, uint64_t id);
 
 // Creates a database from the SQLite file at `path`. With `replace`, it replaces an existing one,

@@ -61,7 +61,7 @@ pub extern "C" fn ringlite_node_remove_member(node: Option<&Node>, id: u64) -> c
     call(|| non_null(node, "node")?.node.remove_member(id))
 }
 
-/// Transfers leadership to the voter `id`, or to the most up-to-date voter for 0.
+/// Transfers leadership to the voter `id`, or for 0 to the voter that the leader prefers.
 #[unsafe(no_mangle)]
 pub extern "C" fn ringlite_node_transfer_leadership(node: Option<&Node>, id: u64) -> c_int {
     call(|| non_null(node, "node")?.node.transfer_leadership(id))

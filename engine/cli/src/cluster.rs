@@ -144,7 +144,7 @@ enum ClusterCommand {
     Transfer {
         #[command(flatten)]
         nodes: Nodes,
-        /// The new leader's id or address [default: the most up-to-date voter]
+        /// The new leader's id or address [default: an up-to-date voter with the highest priority]
         #[arg(value_name = "MEMBER")]
         to: Option<String>,
     },

@@ -83,7 +83,7 @@ impl Client {
         self.request_empty(&Request::Remove { id })
     }
 
-    /// Transfers leadership to the voter `to`, or to the most up-to-date voter if `to` is 0.
+    /// Transfers leadership to the voter `to`, or for 0 to the voter that the leader prefers.
     ///
     /// # Errors
     /// Fails if this node is not the leader. Also fails if the target cannot lead or does not take

@@ -22,7 +22,7 @@ use ringlite_replica::{
     request::{Account, Batch, BatchUse, StatementResult},
 };
 use ringlite_runtime::executor;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Reservation, budget_bytes};
 use ringlite_sql::users::Permissions;
 use rusqlite::ffi;
 
@@ -32,9 +32,10 @@ use super::responses::{Response, plain};
 use super::statements::{NO_STATEMENTS, Parsed};
 use super::{Http, merging, queries};
 
-/// Writes in one queue, and the memory of all queues. Further writes wait for space.
+/// Writes in one queue. Further writes wait for space.
 const WRITES_MAX: usize = 1_024;
-const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// All queues together take this part of the memory budget, since their delivery needs memory too.
+const BUDGET_DIVISOR: usize = 12;
 /// The memory of a queued write apart from its body and options.
 const WRITE_BYTES: usize = 512;
 /// Losses that are remembered for the next `wait`. Older ones are only in the log.
@@ -302,8 +303,9 @@ impl Queues {
     fn reserve(&self, database: &str, bytes: usize) -> bool {
         let queued = self.writes.borrow().get(database).map_or(0, VecDeque::len);
         let mut memory = self.memory.borrow_mut();
-        let is_reserved =
-            queued < WRITES_MAX && memory.bytes() <= QUEUED_BYTES_MAX && memory.grow(bytes).is_ok();
+        let is_reserved = queued < WRITES_MAX
+            && memory.bytes() <= budget_bytes() / BUDGET_DIVISOR
+            && memory.grow(bytes).is_ok();
         self.unfinished.update(|at| at + usize::from(is_reserved));
         is_reserved
     }

@@ -75,6 +75,8 @@ pub struct Config {
     /// timed to stay near it. A WAL is also restarted once it has this many bytes of checkpointed
     /// frames.
     pub wal_bytes_max: u64,
+    /// If set, the size of a WAL, which shrinks while all WALs together take more than twice that.
+    pub shared_wal_bytes: Option<u64>,
     /// An entry with this many bytes of frames is checkpointed in the background, concurrently with
     /// other checkpoints.
     pub large_bytes: u64,
@@ -114,6 +116,7 @@ impl Config {
             checkpoint_bytes: WAL_BYTES_DEFAULT / 4,
             checkpoint_ticks_max: 500,
             wal_bytes_max: WAL_BYTES_DEFAULT,
+            shared_wal_bytes: None,
             large_bytes: WAL_BYTES_DEFAULT * 2,
             wal_bytes_hard: WAL_BYTES_DEFAULT * 4,
             log_window_bytes: LOG_WINDOW_BYTES_DEFAULT,

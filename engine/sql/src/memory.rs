@@ -22,7 +22,8 @@ pub fn limit_budget(bytes: usize) {
     BUDGET_BYTES.fetch_min(bytes, Ordering::Relaxed);
 }
 
-fn budget_bytes() -> usize {
+/// The size of the budget.
+pub fn budget_bytes() -> usize {
     BUDGET_BYTES.load(Ordering::Relaxed)
 }
 
@@ -32,9 +33,9 @@ pub fn large_budget_bytes() -> usize {
 }
 
 /// The limit for a result that is gathered before it is encoded. The budget does not count it until
-/// then, so the limit is a fraction of the budget: 64 MiB by default.
+/// then, so the limit is at most a third of the budget.
 pub fn gathered_bytes_max() -> usize {
-    budget_bytes() / 6
+    (budget_bytes() / 3).min(64 << 20)
 }
 
 /// The budget has too little free memory for a reservation.

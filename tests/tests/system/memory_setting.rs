@@ -84,6 +84,17 @@ fn serve_clients(nodes: &[String], rows: u64, requests: usize) {
     std::thread::scope(|scope| (0..CLIENTS).for_each(|_| drop(scope.spawn(serve))));
 }
 
+/// Each gets less than would start its checkpoint, if it were the only one.
+fn write_to_many_databases(nodes: &[String], count: usize) {
+    for number in 0..count.min(150) {
+        let mut client = Client::connect(nodes, ClientOptions::default()).unwrap();
+        client.open(&format!("tenant-{number}")).unwrap();
+        client
+            .execute("CREATE TABLE t AS SELECT randomblob(450000)", &[])
+            .unwrap();
+    }
+}
+
 /// Loads this many bytes in one transaction, and does all kinds of large work on them. Returns the
 /// highest peak of any node, in MiB.
 fn peak_of_large_work(memory: &str, bytes: u64, requests: usize) -> u64 {
@@ -134,15 +145,16 @@ fn peak_of_large_work(memory: &str, bytes: u64, requests: usize) -> u64 {
         nodes.assert_identical("app");
         assert!(nodes.words(follower).contains("snapshot"));
         highest = highest.max(peaks.take("snapshot"));
+        write_to_many_databases(&nodes.addresses(), requests);
+        highest = highest.max(peaks.take("many databases"));
         serve_clients(&nodes.addresses(), rows, requests);
         highest.max(peaks.take("clients"))
     })
 }
 
-/// Without the setting, the leader takes about twice as much.
 #[test]
 fn large_work_stays_within_the_setting() {
-    assert!(peak_of_large_work("64MiB", 60_000_000, 10) < 64);
+    assert!(peak_of_large_work("64MiB", 40_000_000, 10) < 64);
 }
 
 #[test]

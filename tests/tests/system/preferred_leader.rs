@@ -54,7 +54,7 @@ impl Load {
     async fn run(&self, mut client: AsyncClient) {
         while !self.is_over.load(SeqCst) {
             let mut result = Ok(());
-            for sql in ["BEGIN IMMEDIATE", "UPDATE counter SET n = n + 1", "COMMIT"] {
+            for sql in ["BEGIN", "UPDATE counter SET n = n + 1", "COMMIT"] {
                 if result.is_ok() {
                     result = client.execute(sql, ()).await.map(drop);
                 }
@@ -76,14 +76,14 @@ impl Load {
     }
 }
 
+/// Ends the load also if the test fails.
+struct Stops<'a>(&'a Load);
+
 impl Drop for Stops<'_> {
     fn drop(&mut self) {
         self.0.is_over.store(true, SeqCst);
     }
 }
-
-/// Ends the load also if the test fails.
-struct Stops<'a>(&'a Load);
 
 /// Returns how long each return has taken, from the restart of the process.
 fn fail_and_return(rounds: usize) -> Vec<Duration> {

@@ -83,6 +83,7 @@ impl<'a> ShardMemory<'a> {
 
     pub(super) fn size_replica(self, config: &mut Config) {
         config.set_wal_bytes(self.wal_bytes());
+        config.shared_wal_bytes = self.settings.memory_bytes.map(|_| self.wal_bytes());
         self.lower(&mut config.uncommitted_bytes_max, UNCOMMITTED);
         self.lower(&mut config.unapplied_bytes_max, UNAPPLIED);
         self.lower(&mut config.delta_bytes_max, DELTAS);

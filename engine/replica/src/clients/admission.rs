@@ -34,7 +34,7 @@ impl<'a> Admission<'a> {
     }
 
     /// Whether more may commit locally: the uncommitted bytes are within their limit, the disks
-    /// have space, and no leadership transfer is in progress.
+    /// have space, and no leadership transfer stops it.
     pub(super) fn has_capacity(&self, context: &Context) -> bool {
         let bytes_max = context.config.uncommitted_bytes_max;
         // Large transactions do not block others, unless there are several of them.
@@ -42,7 +42,7 @@ impl<'a> Admission<'a> {
             && self.speculation.batch().large_bytes() < 2 * bytes_max
             && !self.speculation.batch().is_full_of_records()
             && self.members.check_writes(context).is_ok();
-        has_capacity && !self.members.transfer.is_transferring_leadership()
+        has_capacity && !self.is_transferring()
     }
 
     /// Whether more may commit in this database: it is within its share of the uncommitted bytes,
@@ -68,8 +68,11 @@ impl<'a> Admission<'a> {
         self.members.check_writes(context)
     }
 
+    /// Whether a leadership transfer stops writers. One that waits for transactions lets those
+    /// finish that have already arrived.
     pub(super) fn is_transferring(&self) -> bool {
-        self.members.transfer.is_transferring_leadership()
+        let transfer = &self.members.transfer;
+        transfer.is_transferring_leadership() && !transfer.awaits_transactions()
     }
 
     pub(super) fn waits_for_transfer(&self, session: SessionId) -> bool {

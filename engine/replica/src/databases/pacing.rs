@@ -16,6 +16,9 @@ const GROWTH_DIVISOR: u64 = 3;
 /// A checkpoint does not pause once its database has had no commit for this many ticks.
 const IDLE_TICKS: u64 = 10;
 
+/// The least size of a WAL that shares its memory with others.
+const SHARED_WAL_BYTES_MIN: u64 = 32 << 10;
+
 /// How fast a running checkpoint should write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointPace {
@@ -87,6 +90,21 @@ impl Databases {
             due_percent: due_percent.min(100),
             pauses: !is_idle && !self.checkpoints.has_backlog,
         }
+    }
+
+    /// On each tick: divides the memory among the WALs that are in use, if it is shared and short.
+    pub(crate) fn share_wal_memory(&self, context: &mut Context) {
+        let Some(shared_bytes) = context.config.shared_wal_bytes else {
+            return;
+        };
+        let sizes = self.catalogue.iter().map(|(_, state)| state.excess_bytes());
+        let in_use = sizes.filter(|bytes| *bytes > 0);
+        let (count, total) = in_use.fold((0, 0), |(count, total), it| (count + 1, total + it));
+        let bytes = match total > 2 * shared_bytes {
+            true => (shared_bytes / count).max(SHARED_WAL_BYTES_MIN),
+            false => shared_bytes,
+        };
+        context.config.set_wal_bytes(bytes.min(shared_bytes));
     }
 
     /// Gives the writers of each database that is behind their allowance for one tick. At that

@@ -101,7 +101,8 @@ impl LeadershipTransfer {
         to: Option<NodeId>,
         purpose: Purpose,
     ) -> Result<(), Error> {
-        if self.current.is_some() {
+        // A transfer for a priority gives way, and the requests that it holds back stay.
+        if self.current.is_some() && !self.awaits_transactions() {
             return Err(Error::busy(BusyReason::LeadershipTransfer));
         }
         if !context.serving {

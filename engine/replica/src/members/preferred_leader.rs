@@ -4,6 +4,8 @@
 //! only moves to a strictly higher priority, which rules out cycles. A leader that transfers for
 //! another reason sends its successor a [`Hold`], so that the transfer is not undone.
 
+use std::cmp::Reverse;
+
 use ringlite_raft::{FormatLevel, Message, NodeId, Term};
 
 use super::Members;
@@ -89,9 +91,14 @@ impl Preference {
         (self.hold).take_if(|it| it.from == peer && it.hold != Hold::Manual);
     }
 
-    fn holds_against(&self, context: &Context, voter: NodeId) -> bool {
+    fn is_manual(&self) -> bool {
+        self.hold.is_some_and(|it| it.hold == Hold::Manual)
+    }
+
+    /// Whether this voter has recently stepped aside as unfit.
+    fn avoids(&self, context: &Context, voter: NodeId) -> bool {
         self.hold.is_some_and(|it| match it.hold {
-            Hold::Manual => true,
+            Hold::Manual => false,
             Hold::NotBack(ticks) => it.from == voter && context.now - it.at_tick < ticks,
         })
     }
@@ -102,10 +109,10 @@ impl Members {
     pub(crate) fn preferred_successor(&mut self, context: &Context) -> Option<NodeId> {
         let own = context.leader_priority_of(context.raft.id());
         let outranks = |id: &NodeId| {
-            context.leader_priority_of(*id) > own && !self.preference.holds_against(context, *id)
+            context.leader_priority_of(*id) > own && !self.preference.avoids(context, *id)
         };
         let voters = context.raft.configuration().voters().filter(outranks);
-        let may_transfer = context.serving && !context.is_flushing;
+        let may_transfer = context.serving && !context.is_flushing && !self.preference.is_manual();
         let best = self.best_of(context, voters).filter(|_| may_transfer);
         let candidate = &mut self.preference.candidate;
         candidate.take_if(|(id, _)| Some(*id) != best);
@@ -120,13 +127,17 @@ impl Members {
     }
 
     /// Of the voters that can take over, the one with the highest priority and then the lowest id.
+    /// One that has stepped aside comes last.
     pub(super) fn best_of(
         &self,
         context: &Context,
         voters: impl Iterator<Item = NodeId>,
     ) -> Option<NodeId> {
         let fit = voters.filter(|id| self.can_take_over(context, *id));
-        fit.min_by_key(|id| (std::cmp::Reverse(context.leader_priority_of(*id)), *id))
+        fit.min_by_key(|&id| {
+            let priority = context.leader_priority_of(id);
+            (self.preference.avoids(context, id), Reverse(priority), id)
+        })
     }
 
     /// Asks the target of a transfer not to give the leadership away for a priority.

@@ -12,6 +12,7 @@
 use ringlite_raft::{FormatLevel, LogIndex, MemberRole, MembershipChange, NodeId};
 
 use super::Members;
+use super::leadership_transfer::Purpose;
 use super::settings::Settings;
 use crate::context::Context;
 use crate::member::Member;
@@ -49,6 +50,8 @@ pub(crate) struct Following {
 struct Attempt {
     /// `None` for any voter.
     to: Option<NodeId>,
+    /// Attempts for a priority do not delay urgent ones.
+    purpose: Purpose,
     /// The earliest tick for the next attempt to the same node.
     again_at: u64,
     /// The ticks between the two attempts.
@@ -184,9 +187,14 @@ impl Members {
     }
 
     /// Records an attempt to transfer leadership. Returns false if it is too early for one.
-    pub(crate) fn begin_attempt(&mut self, context: &Context, to: Option<NodeId>) -> bool {
+    pub(crate) fn begin_attempt(
+        &mut self,
+        context: &Context,
+        to: Option<NodeId>,
+        purpose: Purpose,
+    ) -> bool {
         let timeout = u64::from(context.config.raft.election_timeout_ticks_max);
-        let before = self.following.attempt.take_if(|attempt| attempt.to == to);
+        let before = (self.following.attempt).take_if(|it| (it.to, it.purpose) == (to, purpose));
         let (may_at, pause) = match &before {
             Some(attempt) => (attempt.again_at, attempt.pause * 2),
             None => (0, ATTEMPT_AGAIN_TIMEOUTS * timeout),
@@ -199,6 +207,7 @@ impl Members {
         let pause = pause.min(ATTEMPT_AGAIN_TIMEOUTS_MAX * timeout);
         self.following.attempt = Some(Attempt {
             to,
+            purpose,
             again_at: context.now + pause,
             pause,
         });

@@ -163,7 +163,9 @@ impl Replica {
             && !self.context.is_change_in_flight()
             && self.databases.no_uploads()
             && !self.clients.has_lasting_transaction(&self.context)
-            && self.members.begin_attempt(&self.context, Some(to))
+            && self
+                .members
+                .begin_attempt(&self.context, Some(to), Purpose::Preference)
         {
             self.begin_transfer(None, Some(to), Purpose::Preference);
         }
@@ -171,7 +173,10 @@ impl Replica {
 
     /// Starts an automatic leadership transfer, unless one was attempted recently.
     pub(super) fn move_leadership(&mut self, to: Option<NodeId>) {
-        if self.members.begin_attempt(&self.context, to) {
+        if self
+            .members
+            .begin_attempt(&self.context, to, Purpose::Other)
+        {
             self.transfer_leadership(None, to);
         }
     }

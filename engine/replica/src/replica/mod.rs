@@ -347,6 +347,7 @@ impl Replica {
         self.forward_reads(expired);
         self.databases.catalogue.require_files(&mut self.context);
         self.databases.release_holds(&mut self.context);
+        self.databases.share_wal_memory(&mut self.context);
         self.drive_checkpoints();
         self.databases.renew_throttles(&self.context);
         self.drive_transfer();

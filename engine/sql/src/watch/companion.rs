@@ -115,7 +115,7 @@ impl Companion for Watch {
         let whole = |condition: &str, remedy: &str| {
             Verdict::Whole(Refusal::Because(format!(
                 "the transaction exceeds the size limit for one that {condition}, and was rolled \
-                 back: make it smaller, or {remedy}"
+                 back: make it smaller, or {remedy} (the limit is lower with --memory)"
             )))
         };
         if self.is_committing.load(Ordering::Relaxed) {

@@ -94,7 +94,8 @@ async fn compare(directory: &std::path::Path) -> Result<(), Failure> {
         let ((rate, p99), (sqlite_rate, sqlite_p99)) = runs[REPETITIONS / 2];
         println!(
             "{load:?}, {tasks} task(s): {median:.2} times ({lowest:.2} to {highest:.2}); \
-             {rate:.0}/s with a p99 of {p99:.2} ms, SQLite {sqlite_rate:.0}/s and {sqlite_p99:.2} ms"
+             {rate:.0}/s with a p99 of {p99:.2} ms, \
+             SQLite {sqlite_rate:.0}/s and {sqlite_p99:.2} ms"
         );
     }
     Ok(())

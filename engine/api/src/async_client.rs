@@ -1,15 +1,15 @@
 //! The asynchronous client, for an application that embeds no node.
 
 use std::fmt;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use futures_lite::Stream;
 use ringlite_replica::request::{Executed, Reply, RowLimit, Source, Work};
 use ringlite_replica::{Error, Result};
 use ringlite_runtime::tls::{Tls, TlsFiles, TlsPolicy};
 use ringlite_runtime::transport::Transport;
-use ringlite_session::LinkedClient;
+use ringlite_session::ExclusiveSession;
 use ringlite_syntax::statement_text::is_single_read;
 use serde::de::DeserializeOwned;
 
@@ -37,7 +37,7 @@ const BATCH_BYTES: usize = 256 << 10;
 ///
 /// For concurrent work, give each task a [`new_session`](Self::new_session). Dropping a session
 /// rolls back its transaction.
-pub struct AsyncClient(LinkedClient);
+pub struct AsyncClient(ExclusiveSession);
 
 impl AsyncClient {
     /// Connects through any of `addresses`, and creates the database if it does not exist.
@@ -63,7 +63,7 @@ impl AsyncClient {
     }
 
     async fn dial(addresses: &[String], database: &str, transport: Transport) -> Result<Self> {
-        let client = LinkedClient::connect(addresses.to_vec(), transport, database);
+        let client = ExclusiveSession::connect(addresses.to_vec(), transport, database);
         client.await.map(Self)
     }
 
@@ -85,7 +85,7 @@ impl AsyncClient {
     /// # Errors
     /// Those of [`Database::execute`](crate::Database::execute).
     pub async fn execute_batch(&mut self, sql: &str) -> Result<()> {
-        self.0.run(&Work::execute(sql, Vec::new())).await.map(drop)
+        self.0.run(Work::execute(sql, Vec::new())).await.map(drop)
     }
 
     /// Runs one statement that returns no rows. If the future is dropped, it may still commit.
@@ -94,7 +94,7 @@ impl AsyncClient {
     /// Those of [`Database::execute`](crate::Database::execute).
     pub async fn execute(&mut self, sql: &str, parameters: impl Params) -> Result<Executed> {
         let work = Work::execute(sql, parameters.into_given()?.bind_to(sql)?);
-        self.0.run(&work).await.map(Reply::into_executed)
+        self.0.run(work).await.map(Reply::into_executed)
     }
 
     /// Runs one statement and returns its rows, up to 64 MiB. Dropping the future cancels a
@@ -104,7 +104,7 @@ impl AsyncClient {
     /// Those of [`Database::query`](crate::Database::query).
     pub async fn query(&mut self, sql: &str, parameters: impl Params) -> Result<Rows> {
         let work = Work::query(sql, parameters.into_given()?.bind_to(sql)?);
-        self.0.run(&work).await.map(Rows::of_reply)
+        self.0.run(work).await.map(Rows::of_reply)
     }
 
     /// Like [`AsyncClient::query`], and deserializes each row with [`Row::to`](crate::Row::to).
@@ -150,7 +150,7 @@ impl AsyncClient {
         let client = &self.0;
         let batches = futures_lite::stream::try_unfold(Some(work), move |work| async move {
             let Some(work) = work else { return Ok(None) };
-            let batch = client.run(&work).await?.into_rows();
+            let batch = client.run(work).await?.into_rows();
             let next = (!batch.complete).then_some(Work::Continue);
             Ok(Some((Rows::new(batch), next)))
         });
@@ -172,7 +172,7 @@ impl fmt::Debug for AsyncClient {
 /// The batches of rows of [`AsyncClient::query_stream`].
 #[must_use = "the query runs only when the stream is polled"]
 pub struct RowStream<'a> {
-    client: &'a LinkedClient,
+    client: &'a ExclusiveSession,
     /// `None` after the end.
     batches: Option<Pin<Box<dyn Stream<Item = Result<Rows>> + Send + 'a>>>,
 }
@@ -195,9 +195,7 @@ impl Stream for RowStream<'_> {
 impl Drop for RowStream<'_> {
     fn drop(&mut self) {
         if self.batches.take().is_some() {
-            // The first poll sends the request, and it needs no reply.
-            let end = pin!(self.client.run(&Work::Interrupt));
-            drop(end.poll(&mut Context::from_waker(Waker::noop())));
+            self.client.end_query();
         }
     }
 }

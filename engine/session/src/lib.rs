@@ -12,8 +12,8 @@
 //! | [`ChangeReader`] | a consumer of a database's change stream |
 //! | [`BatchRunner`] | stateless batches of statements, for HTTP |
 //! | [`ClientSession`] | a session over a connection, for the shell and leaders without links |
-//! | [`LinkedClient`] | an asynchronous session for a process without a node |
-//! | [`NetworkSession`] | a blocking one without threads, which survives a fork |
+//! | [`ExclusiveSession`] | a session of one asynchronous caller, with or without a node |
+//! | [`NetworkSession`] | a blocking session without a node or threads, which survives a fork |
 //!
 //! Applications use the `ringlite` crate. This one has no stable API.
 
@@ -29,6 +29,7 @@ mod cancellation;
 mod changes;
 mod client_session;
 mod closures;
+mod exclusive;
 mod failure;
 mod leader_connection;
 mod linked_client;
@@ -62,8 +63,8 @@ pub use changes::{
 };
 pub use client_session::{ClientSession, RequestFailure};
 pub use closures::Connection;
+pub use exclusive::ExclusiveSession;
 pub use failure::{Attempted, Failure};
-pub use linked_client::LinkedClient;
 pub use network_session::{NetworkInterrupter, NetworkSession, Target};
 pub use read_transaction::ReadTransaction;
 pub use reads::RESULT_BYTES_MAX;

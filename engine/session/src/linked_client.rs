@@ -21,7 +21,7 @@ use crate::workers;
 
 /// A session that follows the leader over the network. It runs one request at a time, and dropping
 /// it rolls back its transaction.
-pub struct LinkedClient {
+pub(crate) struct LinkedClient {
     finder: Arc<LeaderFinder>,
     scope: Arc<Scope>,
     remote: Arc<RemoteSession>,
@@ -29,10 +29,7 @@ pub struct LinkedClient {
 
 impl LinkedClient {
     /// Connects to the leader of a database, and creates that if it does not exist.
-    ///
-    /// # Errors
-    /// The login is rejected, the database cannot be opened, or no leader is found in time.
-    pub async fn connect(
+    pub(crate) async fn connect(
         addresses: Vec<String>,
         transport: Transport,
         database: &str,
@@ -69,27 +66,23 @@ impl LinkedClient {
     }
 
     /// A new session on the same link, with this one's PRAGMAs. It takes no round trip.
-    #[must_use]
-    pub fn fork(&self) -> Self {
+    pub(crate) fn fork(&self) -> Self {
         let scope = (self.scope).derive(self.scope.options, self.scope.settings.get());
         Self::new(Arc::clone(&self.finder), scope)
     }
 
     /// The name of its database.
-    pub fn database(&self) -> &str {
+    pub(crate) fn database(&self) -> &str {
         &self.scope.database
     }
 
     /// Whether the last response left a transaction open.
-    pub fn in_transaction(&self) -> bool {
+    pub(crate) fn in_transaction(&self) -> bool {
         self.remote.in_transaction()
     }
 
     /// Runs SQL text on the leader, exactly once. Dropping the future cancels a read.
-    ///
-    /// # Errors
-    /// SQLite's, `NotLeader` if nothing was committed, and `OutcomeUnknown`.
-    pub async fn run(&self, work: &Work) -> Result<Reply> {
+    pub(crate) async fn run(&self, work: &Work) -> Result<Reply> {
         let (sql, settings) = (sql_of(work), self.scope.settings.get());
         let id = match may_commit(sql, false) || may_commit(sql, true) {
             true => WriteId::Automatic,

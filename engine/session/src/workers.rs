@@ -23,7 +23,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs a job on an idle worker, or on a new one. Their number is not bounded, since a job may wait
 /// for a write lock that a later job releases. Callers bound their jobs instead.
-fn spawn(job: Job) -> std::io::Result<()> {
+pub(crate) fn spawn(job: Job) -> std::io::Result<()> {
     static IDLE: LazyLock<(flume::Sender<Job>, flume::Receiver<Job>)> =
         LazyLock::new(|| flume::bounded(0));
     let Err(unsent) = IDLE.0.try_send(job) else {
@@ -52,7 +52,7 @@ pub(crate) async fn run<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'sta
     Ok(result.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
-fn no_thread() -> Error {
+pub(crate) fn no_thread() -> Error {
     let message = "cannot start a thread for this call: raise the process's limit of threads";
     Error::misuse(rusqlite::ffi::SQLITE_NOMEM, message)
 }

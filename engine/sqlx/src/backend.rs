@@ -1,20 +1,19 @@
-//! A session of Ringlite: on a node of this process, or over the network.
+//! A session of Ringlite, with the node that it needs.
 
 use std::sync::Arc;
 
 use ringlite_api::Database;
-use ringlite_replica::request::{Reply, Work};
-use ringlite_session::{LinkedClient, Mode, Session};
+use ringlite_session::ExclusiveSession;
 use sqlx_core::Error;
 
 use crate::error::database_error;
 use crate::nodes::{self, SharedNode};
 use crate::url::Location;
 
-pub(crate) enum Backend {
-    /// With the node, unless the application owns that.
-    Embedded(Session, Option<Arc<SharedNode>>),
-    Remote(LinkedClient),
+pub(crate) struct Backend {
+    pub(crate) session: ExclusiveSession,
+    /// Only if a URL has started it.
+    node: Option<Arc<SharedNode>>,
 }
 
 impl Backend {
@@ -37,40 +36,25 @@ impl Backend {
                 let transport = target
                     .transport()
                     .map_err(|error| Error::Tls(error.into()))?;
-                let client = LinkedClient::connect(target.addresses, transport, &target.database);
-                client.await.map(Self::Remote).map_err(database_error)
+                let session =
+                    ExclusiveSession::connect(target.addresses, transport, &target.database);
+                let session = session.await.map_err(database_error)?;
+                Ok(Self {
+                    session,
+                    node: None,
+                })
             }
         }
     }
 
     pub(crate) fn embedded(database: &Database, node: Option<Arc<SharedNode>>) -> Self {
-        // sqlx begins its transactions with a plain `BEGIN`.
-        let session = database.session().fork_with(|it| it.repeats_reads = true);
-        Self::Embedded(session, node)
+        let session = ExclusiveSession::embedded(database.session());
+        Self { session, node }
     }
 
     /// A new session with this one's PRAGMAs.
     pub(crate) fn fork(&self) -> Self {
-        match self {
-            Self::Embedded(session, node) => {
-                Self::Embedded(session.fork_with(|_| ()), node.clone())
-            }
-            Self::Remote(client) => Self::Remote(client.fork()),
-        }
-    }
-
-    pub(crate) fn in_transaction(&self) -> bool {
-        match self {
-            Self::Embedded(session, _) => session.in_transaction(),
-            Self::Remote(client) => client.in_transaction(),
-        }
-    }
-
-    /// The first poll sends the request.
-    pub(crate) async fn run(&self, work: Work) -> ringlite_replica::Result<Reply> {
-        match self {
-            Self::Embedded(session, _) => session.run(work, Mode::Async).await,
-            Self::Remote(client) => client.run(&work).await,
-        }
+        let (session, node) = (self.session.fork(), self.node.clone());
+        Self { session, node }
     }
 }

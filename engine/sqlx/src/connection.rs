@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Waker};
 
 use futures_core::future::BoxFuture;
+use futures_lite::future::block_on;
 use ringlite_replica::request::{Reply, Work};
 use sqlx_core::Error;
 use sqlx_core::connection::{Connection, LogSettings};
@@ -165,11 +166,20 @@ impl TransactionManager for RingliteTransactionManager {
         if connection.depth == 0 {
             return;
         }
+        let is_first = connection.pending().is_none();
         connection.queue(Operation::Rollback(connection.depth));
         connection.depth -= 1;
-        // Sending it now releases the write lock even if the connection stays idle.
-        let context = &mut Context::from_waker(Waker::noop());
-        (connection.pending()).take_if(|pending| pending.as_mut().poll(context).is_ready());
+        // The write lock is released even if the connection stays idle. One poll sends the
+        // rollback, unless that has to wait for another reply.
+        let (pending, context) = (
+            connection.pending(),
+            &mut Context::from_waker(Waker::noop()),
+        );
+        if is_first {
+            pending.take_if(|rollback| rollback.as_mut().poll(context).is_ready());
+        } else if let Some(operations) = pending.take() {
+            *pending = Some(Box::pin(blocking::unblock(move || block_on(operations))));
+        }
     }
 
     fn get_transaction_depth(connection: &RingliteConnection) -> usize {

@@ -120,7 +120,7 @@ impl<'c> Cursor<'c> {
         };
         let has_written = kind == StepKind::WriteReturning;
         if has_written && self.wanted == Wanted::Everything {
-            self.read_last_insert_rowid().await;
+            self.read_last_insert_rowid().await?;
         }
         self.changes = Some(u64::from(has_written) * batch.rows.len() as u64);
         self.columns = RingliteColumn::all_of(&batch);
@@ -155,14 +155,19 @@ impl<'c> Cursor<'c> {
         }
     }
 
-    /// A reply with rows lacks it. A failure is ignored, because the write may have committed.
-    async fn read_last_insert_rowid(&mut self) {
+    /// A reply with rows lacks it.
+    async fn read_last_insert_rowid(&mut self) -> Result<(), Error> {
+        let has_committed = !self.connection.session.in_transaction();
         let work = Work::query("SELECT last_insert_rowid()", Vec::new());
-        if let Ok(Reply::Rows(batch)) = self.connection.read(work).await
-            && let Some(Value::Integer(rowid)) = batch.rows.first().and_then(|row| row.first())
-        {
+        let rows = match self.connection.read(work).await {
+            // An error would claim that the write has failed.
+            Err(_) if has_committed => Vec::new(),
+            reply => reply?.into_rows().rows,
+        };
+        if let Some(Value::Integer(rowid)) = rows.first().and_then(|row| row.first()) {
             self.connection.last_insert_rowid = *rowid;
         }
+        Ok(())
     }
 }
 

@@ -21,7 +21,7 @@ impl RingliteError {
         &self.error
     }
 
-    /// Whether nothing was committed, and running the whole transaction again may succeed.
+    /// Whether the failed transaction committed nothing, and running it again may succeed.
     pub fn is_retryable(&self) -> bool {
         self.error.is_retryable()
     }

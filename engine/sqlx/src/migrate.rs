@@ -49,12 +49,17 @@ impl Step<'_> {
                     }
                 }
                 Err(MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _))
-                    if waits_after(&error, started).await => {}
+                    if !connection.is_in_transaction() && waits_after(&error, started).await => {}
                 attempted => break attempted?,
             }
         };
         if is_claimed {
             let executed = self.execute(connection).await;
+            let is_left_open =
+                connection.session.in_transaction() && !connection.is_in_transaction();
+            if executed.is_err() && is_left_open {
+                drop(connection.execute("ROLLBACK").await);
+            }
             // A failed step may run again, as with the SQLite driver.
             let is_applied = executed.is_ok() == (self.action == Action::Apply);
             let recorded = self
@@ -180,7 +185,7 @@ impl Migrate for RingliteConnection {
         Box::pin(async move {
             let started = Instant::now();
             while let Err(error) = self.execute(AssertSqlSafe(sql.as_str())).await {
-                if !waits_after(&error, started).await {
+                if self.is_in_transaction() || !waits_after(&error, started).await {
                     return Err(error.into());
                 }
             }

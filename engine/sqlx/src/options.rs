@@ -25,9 +25,10 @@ use crate::url::Location;
 /// |---|---|
 /// | `ringlite://host1,host2:9002/shop` | in a running cluster |
 /// | `ringlite://user:password@host/shop?tls_ca=ca.pem` | the same, with TLS and a login |
-/// | `ringlite:///shop?directory=data&listen=10.0.0.2:9001&join=10.0.0.1:9001` | on a node in this process. Other parameters are its settings |
+/// | `ringlite:///shop?directory=data` | on a node in this process |
 ///
-/// A node that a URL has started runs until its last pool, connection and options are dropped.
+/// The other parameters of an embedded URL are the node's settings, such as `listen` and `join`.
+/// The node runs until its last pool, connection and options are dropped.
 #[derive(Clone)]
 pub struct RingliteConnectOptions {
     source: Source,
@@ -64,7 +65,7 @@ impl RingliteConnectOptions {
         self
     }
 
-    /// Whether foreign keys are enforced. By default they are, unless the cluster's setting differs.
+    /// Whether foreign keys are enforced. The default is the cluster's setting, normally true.
     #[must_use]
     pub fn foreign_keys(self, are_enforced: bool) -> Self {
         self.pragma("foreign_keys", u8::from(are_enforced))
@@ -120,7 +121,7 @@ impl ConnectOptions for RingliteConnectOptions {
         let template = self.template.get_or_try_init(|| self.open_template());
         let backend = template.await?.fork();
         for pragma in &self.pragmas {
-            let set = backend.run(Work::query(pragma, Vec::new()));
+            let set = backend.session.run(Work::query(pragma, Vec::new()));
             set.await.map_err(database_error)?;
         }
         Ok(RingliteConnection::new(backend, self.log_settings.clone()))

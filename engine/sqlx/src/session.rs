@@ -1,9 +1,7 @@
 //! A session with sqlx's nested transactions. Level 1 is the transaction, and the others are
 //! savepoints.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Waker};
 
 use ringlite_replica::request::{Reply, Work};
 use rusqlite::ffi;
@@ -36,7 +34,7 @@ impl Session {
     }
 
     pub(crate) fn in_transaction(&self) -> bool {
-        self.backend.in_transaction()
+        self.backend.session.in_transaction()
     }
 
     /// Whether an error or a leader change has rolled back the transaction that is still in use.
@@ -64,7 +62,12 @@ impl Session {
     /// Runs work, unless it would commit by itself although the caller expects a transaction.
     pub(crate) async fn run(&self, work: Work) -> Result<Reply, Error> {
         self.check()?;
-        let reply = self.backend.run(work).await.map_err(database_error)?;
+        let reply = self
+            .backend
+            .session
+            .run(work)
+            .await
+            .map_err(database_error)?;
         self.expects_transaction
             .store(self.in_transaction(), Relaxed);
         Ok(reply)
@@ -76,8 +79,7 @@ impl Session {
 
     /// Ends a query with unread rows, so that it releases its snapshot. It needs no reply.
     pub(crate) fn end_query(&self) {
-        let end = pin!(self.backend.run(Work::Interrupt));
-        drop(end.poll(&mut Context::from_waker(Waker::noop())));
+        self.backend.session.end_query();
     }
 
     pub(crate) async fn begin(&self, level: usize, statement: Option<SqlStr>) -> Result<(), Error> {

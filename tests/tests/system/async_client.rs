@@ -148,3 +148,59 @@ fn a_user_has_only_its_permissions() {
         connect(files).await.unwrap_err();
     });
 }
+
+#[test]
+fn a_dropped_call_does_not_hide_the_end_of_its_transaction() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let arguments = [
+        "--idle-transaction-timeout",
+        "100ms",
+        "--busy-timeout",
+        "60s",
+    ];
+    let mut nodes = Nodes::start(PROGRAM, directory.path(), &arguments);
+    block_on(async {
+        let mut client = AsyncClient::connect(&nodes.addresses(), "app")
+            .await
+            .unwrap();
+        let mut other = client.new_session();
+        client
+            .execute_batch("CREATE TABLE t (n); BEGIN; INSERT INTO t VALUES (1)")
+            .await
+            .unwrap();
+        other.execute("INSERT INTO t VALUES (2)", ()).await.unwrap();
+        // The leader has rolled the transaction back, and reports that to this call.
+        let is_dropped = poll_once(pin!(client.query("SELECT 1", ())))
+            .await
+            .is_none();
+        if is_dropped {
+            client
+                .execute("INSERT INTO t VALUES (3)", ())
+                .await
+                .unwrap_err();
+        }
+
+        client
+            .execute_batch("BEGIN; INSERT INTO t VALUES (4)")
+            .await
+            .unwrap();
+        let mut batches = client.query_stream(NUMBERS, ()).unwrap();
+        batches.try_next().await.unwrap();
+        nodes.kill(0);
+        nodes.restart(0);
+        assert_eq!(
+            other.query_as::<i64>("SELECT n FROM t", ()).await.unwrap(),
+            [2]
+        );
+        drop(batches);
+        let error = client
+            .execute("INSERT INTO t VALUES (5)", ())
+            .await
+            .unwrap_err();
+        assert!(error.is_retryable(), "{error}");
+        assert_eq!(
+            client.query_as::<i64>("SELECT n FROM t", ()).await.unwrap(),
+            [2]
+        );
+    });
+}

@@ -10,7 +10,7 @@ use futures_lite::StreamExt as _;
 use ringlite_sqlx::{Ringlite, RingliteConnectOptions, RinglitePool, RinglitePoolOptions};
 use ringlite_tests::nodes::Nodes;
 use sqlx::error::ErrorKind;
-use sqlx::migrate::{MigrateDatabase as _, Migrator};
+use sqlx::migrate::{MigrateDatabase as _, MigrateError, Migrator};
 use sqlx::{Column as _, Executor as _, Row as _, SqlSafeStr as _, Statement as _};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
@@ -217,5 +217,21 @@ fn databases_are_created_and_dropped_by_url() {
         assert!(Ringlite::database_exists(url).await.unwrap());
         Ringlite::drop_database(url).await.unwrap();
         assert!(!Ringlite::database_exists(url).await.unwrap());
+    });
+}
+
+#[test]
+fn a_failed_migration_leaves_no_claim_and_no_transaction() {
+    in_both_modes(async |url| {
+        let (pool, other) = (single(url).await, single(url).await);
+        // The second migration wants to create it.
+        pool.execute("CREATE TABLE new_parent (n)").await.unwrap();
+        let error = MIGRATOR.run(&pool).await.unwrap_err();
+        assert!(
+            matches!(error, MigrateError::ExecuteMigration(_, 2)),
+            "{error}"
+        );
+        other.execute("DROP TABLE new_parent").await.unwrap();
+        MIGRATOR.run(&other).await.unwrap();
     });
 }

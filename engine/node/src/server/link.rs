@@ -17,7 +17,7 @@ use ringlite_replica::Error;
 use ringlite_replica::request::Account;
 use ringlite_runtime::executor;
 use ringlite_runtime::tls::Stream;
-use ringlite_sql::memory::Reservation;
+use ringlite_sql::memory::{Exhausted, Reservation};
 use session::SessionQueue;
 
 use super::Gateway;
@@ -105,7 +105,9 @@ pub(super) async fn serve(
             link.close();
         }
         Some(header) if follower.may_send(header.kind) => {
-            dispatch((&follower, stream), &mut sessions, header, call);
+            if dispatch((&follower, stream), &mut sessions, header, call).is_err() {
+                link.close();
+            }
         }
         _ => link.close(),
     };
@@ -120,22 +122,25 @@ fn dispatch(
     sessions: &mut HashMap<u64, SessionQueue>,
     header: Header,
     call: Call,
-) {
+) -> Result<(), Exhausted> {
     let number = header.session;
     match header.kind {
         Kind::Run => {
             let session = sessions.entry(number);
             let session = session.or_insert_with(|| SessionQueue::start(follower));
-            session.run(header.serial, call);
+            session.run(header.serial, call)?;
         }
         Kind::Interrupt => sessions
             .get(&number)
             .into_iter()
             .for_each(SessionQueue::interrupt),
-        Kind::Abandon => (sessions.get(&number).iter()).for_each(|at| at.abandon(header.serial)),
+        Kind::Abandon => {
+            (sessions.get(&number).iter()).try_for_each(|at| at.abandon(header.serial))?;
+        }
         Kind::Close => drop(sessions.remove(&number)),
         Kind::Http => serve_http(follower, stream, call),
     }
+    Ok(())
 }
 
 fn serve_http(follower: &Follower, stream: &Stream, call: Call) {

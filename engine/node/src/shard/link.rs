@@ -19,6 +19,7 @@ use ringlite_raft::NodeId;
 use ringlite_runtime::executor::{self, Receiver, Sender};
 use ringlite_runtime::transport::Transport;
 pub use session::{Forwarded, LinkFailure, LinkSession, RunOptions};
+pub use transport::configure_socket;
 
 use super::leadership::Leadership;
 use super::positions::Positions;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
 use ringlite_client::link::OpenedLink;
-use ringlite_node::shard::link::LinkEnd;
+use ringlite_node::shard::link::{LinkEnd, configure_socket};
 use ringlite_protocol::link::{Link, Side};
 use ringlite_raft::LogIndex;
 use ringlite_replica::writes::WriteIds;
@@ -80,6 +80,7 @@ impl ClientConnection {
         });
         let OpenedLink { stream, unread, .. } = opened;
         let start = || {
+            configure_socket(stream.socket())?;
             stream.socket().set_read_timeout(None)?;
             stream.socket().set_write_timeout(None)?;
             let (ended, has_ended) = flume::bounded::<()>(0);

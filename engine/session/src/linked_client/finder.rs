@@ -1,7 +1,7 @@
 //! Keeps a client's link connected to the leader of its database.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use ringlite_client::link::{LinkDialer, OpenedLink};
@@ -33,8 +33,14 @@ struct Shared {
     cluster: Arc<Cluster>,
     write_ids: WriteIds,
     current: Mutex<Option<Arc<ClientConnection>>>,
-    /// Held during a search. It has the end and the error of the last one that failed.
-    search: Arc<async_lock::Mutex<Option<(Instant, Error)>>>,
+    /// The search in progress. Its channel disconnects when it ends, which wakes all callers.
+    search: Mutex<Option<Search>>,
+}
+
+#[derive(Clone)]
+struct Search {
+    has_ended: flume::Receiver<()>,
+    result: Arc<OnceLock<Result<()>>>,
 }
 
 /// Where to look for the leader.
@@ -60,7 +66,7 @@ impl LeaderFinder {
             // The hasher's keys are random numbers from the operating system.
             write_ids: WriteIds::new(RandomState::new().hash_one(())),
             current: Mutex::default(),
-            search: Arc::default(),
+            search: Mutex::default(),
         });
         let cores = WorkerCores::excluding(None, &[]);
         Self { shared, cores }
@@ -81,26 +87,35 @@ impl LeaderFinder {
         if self.current().is_some() {
             return Ok(());
         }
-        let arrived = Instant::now();
-        let mut failure = self.shared.search.lock_arc().await;
-        match &*failure {
-            _ if self.current().is_some() => return Ok(()),
-            Some((at, error)) if *at > arrived => return Err(error.clone()),
-            _ => {}
-        }
-        let shared = Arc::clone(&self.shared);
-        // It continues if this future is dropped, for the other callers.
-        let search = move || {
-            let connected = shared.connect();
-            *failure = connected.clone().err().map(|error| (Instant::now(), error));
-            connected
+        let search = self.join_search();
+        let _ = search.has_ended.recv_async().await;
+        (search.result.get().cloned()).unwrap_or_else(|| Err(workers::no_thread()))
+    }
+
+    /// The search runs on a thread, so it does not depend on any caller's future.
+    fn join_search(&self) -> Search {
+        let mut running = lock(&self.shared.search);
+        running.take_if(|search| search.has_ended.is_disconnected());
+        let start = || {
+            let (ends, has_ended) = flume::bounded(0);
+            let (shared, result) = (Arc::clone(&self.shared), Arc::<OnceLock<_>>::default());
+            let outcome = Arc::clone(&result);
+            drop(workers::spawn(Box::new(move || {
+                let _ends = ends;
+                outcome.get_or_init(|| shared.connect());
+            })));
+            Search { has_ended, result }
         };
-        workers::run(search).await?
+        running.get_or_insert_with(start).clone()
     }
 }
 
 impl Shared {
     fn connect(&self) -> Result<()> {
+        // Another search may have ended since the caller looked.
+        if (lock(&self.current).as_ref()).is_some_and(|at| at.link().is_open()) {
+            return Ok(());
+        }
         let opened = self.cluster.open_link().map_err(|error| match error {
             ClientError::Failure { .. } if error.is_not_leader() => {
                 Error::NotLeader { leader: None }
@@ -166,7 +181,8 @@ impl Cluster {
 
     fn probe(&self, leader: &str) -> Probe {
         let options = ClientOptions {
-            find_leader_timeout: 2 * PROBE_TIMEOUT,
+            // Each node may be silent, or name a leader that is.
+            find_leader_timeout: PROBE_TIMEOUT * (self.addresses().len() as u32 + 1),
             connect_timeout: PROBE_TIMEOUT,
             request_timeout: PROBE_TIMEOUT,
         };

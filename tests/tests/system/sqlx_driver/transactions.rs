@@ -44,7 +44,9 @@ fn savepoints_nest_and_a_dropped_transaction_releases_the_lock() {
         outer.commit().await.unwrap();
 
         let mut idle = pool.acquire().await.unwrap();
-        insert(&mut idle.begin().await.unwrap(), 4).await.unwrap();
+        let mut outer = idle.begin().await.unwrap();
+        insert(&mut outer.begin().await.unwrap(), 4).await.unwrap();
+        drop(outer);
         other.execute("INSERT INTO t (n) VALUES (5)").await.unwrap();
         assert_eq!(numbers(&other).await, [1, 3, 5]);
     });

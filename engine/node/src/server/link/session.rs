@@ -17,7 +17,7 @@ use ringlite_replica::request::{
 };
 use ringlite_replica::{Error, Input, Result};
 use ringlite_runtime::executor;
-use ringlite_sql::memory::{Exhausted, gathered_bytes_max};
+use ringlite_sql::memory::{Exhausted, Reservation, gathered_bytes_max};
 use ringlite_sql::users::Permissions;
 use ringlite_syntax::statement_text::is_single_read;
 use rusqlite::ffi;
@@ -29,6 +29,9 @@ use crate::shard::pending_requests::Pending;
 
 /// The size of the batches in which the session of a transaction streams a result.
 const BATCH_BYTES: usize = 256 << 10;
+const QUEUED_ITEM_BYTES: usize = 64 << 10;
+/// More than a session has attached databases and PRAGMAs.
+const SETUP_STATEMENTS_MAX: usize = 256;
 /// Marks the serials that a follower has chosen. The shard's own stay below it.
 const FORWARDED: u64 = 1 << 62;
 
@@ -39,7 +42,7 @@ enum Item {
 
 /// The link's handle to a session. Dropping it ends the session.
 pub(super) struct SessionQueue {
-    items: flume::Sender<Item>,
+    items: flume::Sender<(Item, Reservation)>,
     session: Rc<Session>,
 }
 
@@ -91,14 +94,19 @@ impl SessionQueue {
         Self { items, session }
     }
 
-    fn push(&self, item: Item) {
+    /// A client has one request at a time. What it queues behind that counts against the memory
+    /// budget, with the most that a call can buffer.
+    fn push(&self, item: Item) -> std::result::Result<(), Exhausted> {
+        let is_counted = self.session.follower.id.is_none() && self.session.is_busy.get();
+        let reservation = Reservation::new(usize::from(is_counted) * QUEUED_ITEM_BYTES)?;
         // The task ends only after this sender.
-        drop(self.items.send(item));
+        drop(self.items.send((item, reservation)));
+        Ok(())
     }
 
-    pub(super) fn run(&self, serial: u64, call: Call) {
+    pub(super) fn run(&self, serial: u64, call: Call) -> std::result::Result<(), Exhausted> {
         self.session.last_received.set(serial);
-        self.push(Item::Run { serial, call });
+        self.push(Item::Run { serial, call })
     }
 
     /// It applies to the running statement, and to earlier requests that are still queued.
@@ -110,8 +118,8 @@ impl SessionQueue {
         });
     }
 
-    pub(super) fn abandon(&self, serial: u64) {
-        self.push(Item::Abandon(self.session.request_id(serial)));
+    pub(super) fn abandon(&self, serial: u64) -> std::result::Result<(), Exhausted> {
+        self.push(Item::Abandon(self.session.request_id(serial)))
     }
 }
 
@@ -145,9 +153,9 @@ impl Session {
         }
     }
 
-    async fn serve(self: Rc<Self>, queue: flume::Receiver<Item>) {
+    async fn serve(self: Rc<Self>, queue: flume::Receiver<(Item, Reservation)>) {
         let (mut opening, mut last_serial) = (Opening::NotStarted, 0);
-        while let Ok(item) = queue.recv_async().await {
+        while let Ok((item, _)) = queue.recv_async().await {
             match item {
                 Item::Abandon(request) => self.push(Input::Abandoned { request }),
                 Item::Run { serial, call } if (last_serial + 1..FORWARDED).contains(&serial) => {
@@ -228,6 +236,10 @@ impl Session {
             return Err(users
                 .refused(account, permissions, Some(&open.database))
                 .into());
+        }
+        if open.setup.len() > SETUP_STATEMENTS_MAX {
+            let what = "the session has too many setup statements";
+            return Err(Error::misuse(ffi::SQLITE_MISUSE, what));
         }
         let place = gateway.handoff.admission.add_client();
         let place = place.map_err(|why| Error::from_released_text(Some(ffi::SQLITE_BUSY), why))?;

@@ -1,7 +1,7 @@
 //! Moves the bytes of a link to and from its socket, on either end.
 
 use std::io::{Error, ErrorKind, Result};
-use std::os::fd::AsFd as _;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use futures_lite::{AsyncReadExt as _, FutureExt as _};
@@ -18,6 +18,21 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 const SILENCE_TIME_MAX: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Sets the options of a link's socket, on either end.
+///
+/// # Errors
+/// The kernel rejects one.
+pub fn configure_socket(socket: &impl AsFd) -> Result<()> {
+    let socket = SockRef::from(socket);
+    let configure = || {
+        socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+        socket.set_tcp_user_timeout(Some(SILENCE_TIME_MAX))?;
+        let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL);
+        socket.set_tcp_keepalive(&probes.with_interval(PROBE_INTERVAL))
+    };
+    ignore_unless_tcp(configure())
+}
+
 /// Runs until the link has drained or the connection ends. `unread` has already been received.
 /// `accept` gets the calls of the other end.
 pub(crate) async fn exchange(
@@ -26,15 +41,7 @@ pub(crate) async fn exchange(
     unread: &[u8],
     accept: impl FnMut(Call),
 ) -> Result<()> {
-    let socket = stream.as_fd();
-    let socket = SockRef::from(&socket);
-    let configure = || {
-        socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-        socket.set_tcp_user_timeout(Some(SILENCE_TIME_MAX))?;
-        let probes = TcpKeepalive::new().with_time(PROBE_INTERVAL);
-        socket.set_tcp_keepalive(&probes.with_interval(PROBE_INTERVAL))
-    };
-    ignore_unless_tcp(configure())?;
+    configure_socket(stream)?;
     stream.set_write_timeout(None);
     let send = async {
         let mut buffer = Vec::new();

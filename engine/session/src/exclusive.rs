@@ -1,0 +1,130 @@
+//! A session with one asynchronous caller, whose futures may be dropped at any point.
+//!
+//! The leader reports a forced rollback to the next request only. If that request's future is
+//! dropped, the rest of the transaction would autocommit. So the call after a dropped one first
+//! checks that the transaction is still open.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Waker};
+
+use ringlite_replica::request::{Reply, Work};
+use ringlite_replica::{Error, Result};
+use ringlite_runtime::transport::Transport;
+use ringlite_syntax::statement_text::may_change_transaction;
+
+use crate::linked_client::LinkedClient;
+use crate::scope::sql_of;
+use crate::session::Session;
+use crate::workers::Mode;
+
+/// A session that runs one request at a time: on a node of this process, or over the network.
+pub struct ExclusiveSession {
+    inner: Inner,
+    /// Whether a request in a transaction has been sent, and its reply has not been returned.
+    has_unseen_reply: AtomicBool,
+}
+
+enum Inner {
+    Embedded(Box<Session>),
+    Remote(LinkedClient),
+}
+
+impl ExclusiveSession {
+    fn new(inner: Inner) -> Self {
+        let has_unseen_reply = AtomicBool::new(false);
+        Self {
+            inner,
+            has_unseen_reply,
+        }
+    }
+
+    /// A new session with the databases and PRAGMAs of `session`. As over the network, a plain
+    /// `BEGIN` does not fail because of later writers.
+    pub fn embedded(session: &Session) -> Self {
+        let session = session.fork_with(|options| options.repeats_reads = true);
+        Self::new(Inner::Embedded(Box::new(session)))
+    }
+
+    /// Connects to the leader of a database, and creates that if it does not exist.
+    ///
+    /// # Errors
+    /// The login is rejected, the database cannot be opened, or no leader is found in time.
+    pub async fn connect(addresses: Vec<String>, transport: Transport, name: &str) -> Result<Self> {
+        let client = LinkedClient::connect(addresses, transport, name).await?;
+        Ok(Self::new(Inner::Remote(client)))
+    }
+
+    /// A new session with this one's PRAGMAs. It takes no round trip.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        match &self.inner {
+            Inner::Embedded(session) => Self::embedded(session),
+            Inner::Remote(client) => Self::new(Inner::Remote(client.fork())),
+        }
+    }
+
+    /// The name of its database.
+    pub fn database(&self) -> &str {
+        match &self.inner {
+            Inner::Embedded(session) => session.database(),
+            Inner::Remote(client) => client.database(),
+        }
+    }
+
+    /// Whether the last reply that was returned left a transaction open.
+    pub fn in_transaction(&self) -> bool {
+        self.has_unseen_reply.load(Relaxed) || self.is_reported_open()
+    }
+
+    fn is_reported_open(&self) -> bool {
+        match &self.inner {
+            Inner::Embedded(session) => session.in_transaction(),
+            Inner::Remote(client) => client.in_transaction(),
+        }
+    }
+
+    /// Runs SQL text on the leader, exactly once. Dropping the future cancels a read.
+    ///
+    /// # Errors
+    /// SQLite's, `NotLeader` if nothing was committed, and `OutcomeUnknown`.
+    pub async fn run(&self, work: Work) -> Result<Reply> {
+        let rolls_back = || sql_of(&work).eq_ignore_ascii_case("ROLLBACK");
+        if self.has_unseen_reply.load(Relaxed) && !rolls_back() {
+            Box::pin(self.confirm_transaction()).await?;
+        }
+        let continues = self.is_reported_open() && !may_change_transaction(sql_of(&work));
+        self.has_unseen_reply.store(continues, Relaxed);
+        let reply = self.send(work).await;
+        self.has_unseen_reply.store(false, Relaxed);
+        reply
+    }
+
+    /// Ends a query with unread rows, so that it releases its snapshot.
+    pub fn end_query(&self) {
+        self.has_unseen_reply.store(self.in_transaction(), Relaxed);
+        // The first poll sends the request.
+        let end = pin!(self.send(Work::Interrupt));
+        drop(end.poll(&mut Context::from_waker(Waker::noop())));
+    }
+
+    async fn confirm_transaction(&self) -> Result<()> {
+        let probed = self.send(Work::query("SELECT 1", Vec::new())).await;
+        self.has_unseen_reply.store(false, Relaxed);
+        if self.is_reported_open() {
+            return Ok(());
+        }
+        let message = "the transaction was rolled back during a cancelled call: run it again";
+        Err(probed.err().unwrap_or_else(|| Error::Sqlite {
+            code: rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
+            message: message.to_owned(),
+        }))
+    }
+
+    async fn send(&self, work: Work) -> Result<Reply> {
+        match &self.inner {
+            Inner::Embedded(session) => session.run(work, Mode::Async).await,
+            Inner::Remote(client) => client.run(&work).await,
+        }
+    }
+}

@@ -158,7 +158,7 @@ fn large_work_stays_within_the_setting() {
 }
 
 #[test]
-#[ignore = "it takes minutes, and 20 GB of disk space"]
+#[ignore = "it takes minutes, and 30 GB of disk space"]
 fn two_gigabytes_stay_within_the_setting() {
     assert!(peak_of_large_work("96MiB", 2_000_000_000, 500) < 96);
 }

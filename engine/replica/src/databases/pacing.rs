@@ -53,6 +53,8 @@ pub(super) struct Pacing {
     throttled_ticks: u64,
     /// The last database in which applying has reached the limit.
     throttled_apply: Option<DatabaseId>,
+    /// Whether WALs that share their memory have together reached the limit for one.
+    is_shared_memory_full: bool,
 }
 
 impl Pacing {
@@ -93,7 +95,7 @@ impl Databases {
     }
 
     /// On each tick: divides the memory among the WALs that are in use, if it is shared and short.
-    pub(crate) fn share_wal_memory(&self, context: &mut Context) {
+    pub(crate) fn share_wal_memory(&mut self, context: &mut Context) {
         let Some(shared_bytes) = context.config.shared_wal_bytes else {
             return;
         };
@@ -105,6 +107,10 @@ impl Databases {
             false => shared_bytes,
         };
         context.config.set_wal_bytes(bytes.min(shared_bytes));
+        // One write to each of many databases can outpace the checkpoints, which run one at a time.
+        let unblocked = (self.catalogue.iter()).filter(|(_, state)| !state.file.is_held);
+        let freeable_bytes: u64 = unblocked.map(|(_, state)| state.excess_bytes()).sum();
+        self.pacing.is_shared_memory_full = freeable_bytes >= 4 * shared_bytes;
     }
 
     /// Gives the writers of each database that is behind their allowance for one tick. At that
@@ -149,8 +155,9 @@ impl Databases {
     fn is_throttled(&self, context: &Context, id: DatabaseId, state: &DatabaseState) -> bool {
         let is_used_up = |frames_max| state.total_frames() >= frames_max;
         let is_full = state.excess_bytes() >= context.config.wal_bytes_hard;
-        is_behind(context, state)
-            && (is_full || state.file.frames_max.is_some_and(is_used_up))
+        let is_over_limit =
+            is_behind(context, state) && (is_full || state.file.frames_max.is_some_and(is_used_up));
+        (is_over_limit || self.pacing.is_shared_memory_full)
             && self.checkpoints.delays(id)
             && !state.file.is_held
     }

@@ -13,8 +13,9 @@ use super::leadership_transfer::Purpose;
 use crate::Effect;
 use crate::context::Context;
 
-/// A voter must have been fit to lead for this many election timeouts.
+/// A voter must have been fit to lead for this many election timeouts, but at most for 2 s.
 const FIT_TIMEOUTS: u64 = 2;
+const FIT_TICKS_MAX: u64 = 200;
 /// A hold belongs to an election that ends within this many election timeouts of its arrival.
 const HOLD_ELECTION_TIMEOUTS: u64 = 2;
 /// How long a leader that has stepped aside is passed over, unless it restarts. It doubles each
@@ -117,7 +118,8 @@ impl Members {
         let candidate = &mut self.preference.candidate;
         candidate.take_if(|(id, _)| Some(*id) != best);
         let (id, since) = *candidate.get_or_insert((best?, context.now));
-        (context.now - since >= FIT_TIMEOUTS * election_ticks(context)).then_some(id)
+        let fit_ticks = (FIT_TIMEOUTS * election_ticks(context)).min(FIT_TICKS_MAX);
+        (context.now - since >= fit_ticks).then_some(id)
     }
 
     /// The target of a transfer that names none. Without priorities, Raft chooses.

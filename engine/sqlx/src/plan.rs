@@ -32,6 +32,9 @@ pub(crate) enum StepKind {
 /// Parameters are numbered as in the SQLite driver: `?N` and `$N` take the Nth argument in every
 /// statement, and each `?` of the whole query takes the next one.
 pub(crate) fn plan(sql: &str) -> Result<Plan, Error> {
+    if i32::try_from(sql.len()).is_err() {
+        return Err(Error::Protocol("a query must be smaller than 2 GiB".into()));
+    }
     let mut anonymous = 0..;
     let steps = StatementText::all(sql).map(|text| {
         let text = text.map_err(database_error)?;

@@ -9,7 +9,7 @@ use sqlx_core::Error;
 use sqlx_core::sql_str::SqlStr;
 
 use crate::backend::Backend;
-use crate::error::database_error;
+use crate::error::{RingliteError, database_error};
 
 /// Its connection runs one operation at a time. The fields are atomic only to be shared with the
 /// future of an operation that outlives its caller.
@@ -86,7 +86,11 @@ impl Session {
         match (level, statement) {
             (1, statement) => {
                 let sql = statement.as_ref().map_or("BEGIN", SqlStr::as_str);
-                self.execute(sql).await?;
+                match self.execute(sql).await {
+                    // It returns rows, or is empty.
+                    Err(error) if is_misuse(&error) && !self.in_transaction() => {}
+                    result => result?,
+                }
             }
             (_, None) => {
                 self.execute(&format!("SAVEPOINT {}", savepoint(level)))
@@ -130,6 +134,11 @@ impl Session {
             _ => Ok(()),
         }
     }
+}
+
+fn is_misuse(error: &Error) -> bool {
+    let inner = RingliteError::of(error).map(RingliteError::inner);
+    matches!(inner, Some(ringlite_replica::Error::Misuse { .. }))
 }
 
 fn savepoint(level: usize) -> String {

@@ -71,6 +71,7 @@ impl Location {
         }
     }
 
+    #[cfg(feature = "migrate")]
     pub(crate) fn set_database(&mut self, name: &str) {
         let (Self::Embedded { database, .. } | Self::Remote(Target { database, .. })) = self;
         name.clone_into(database);

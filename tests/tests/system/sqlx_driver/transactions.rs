@@ -30,6 +30,8 @@ async fn abandon_after<T>(polls: usize, future: impl Future<Output = T>) -> Opti
 fn savepoints_nest_and_a_dropped_transaction_releases_the_lock() {
     in_both_modes(async |url| {
         let (pool, other) = (single(url).await, single(url).await);
+        let no_begin = pool.begin_with("SELECT 1").await.unwrap_err();
+        assert!(matches!(no_begin, sqlx::Error::BeginFailed), "{no_begin}");
         let mut outer = pool.begin().await.unwrap();
         insert(&mut outer, 1).await.unwrap();
         let mut dropped = outer.begin().await.unwrap();

@@ -200,7 +200,7 @@ impl Connection for RingliteConnection {
         Ok(())
     }
 
-    /// It sends nothing, because a statement finds the leader by itself.
+    /// It sends nothing, because a statement finds the leader automatically.
     async fn ping(&mut self) -> Result<(), Error> {
         drop(self.settle().await);
         self.session.check()

@@ -59,7 +59,7 @@ impl Session {
         }))
     }
 
-    /// Runs work, unless it would commit by itself although the caller expects a transaction.
+    /// Runs work, unless it would autocommit although the caller expects a transaction.
     pub(crate) async fn run(&self, work: Work) -> Result<Reply, Error> {
         self.check()?;
         let reply = self

@@ -71,7 +71,7 @@ impl Cluster {
             let to = self.random.below(self.nodes.len() as u64) as usize;
             let to = self.random.per_mille(300).then(|| self.nodes[to].id);
             let wanted = match (to, self.operators.serial % 4) {
-                // The leader then transfers by itself, now and after later elections.
+                // The leader then transfers automatically, now and after later elections.
                 (Some(id), priority @ 1..=2) => MemberRequest::Prioritize { id, priority },
                 _ => MemberRequest::Transfer { to },
             };

@@ -101,7 +101,7 @@ impl LeadershipTransfer {
         to: Option<NodeId>,
         purpose: Purpose,
     ) -> Result<(), Error> {
-        // A transfer for a priority gives way, and the requests that it holds back stay.
+        // This replaces a transfer for a priority, whose held requests keep waiting.
         if self.current.is_some() && !self.awaits_transactions() {
             return Err(Error::busy(BusyReason::LeadershipTransfer));
         }

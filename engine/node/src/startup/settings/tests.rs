@@ -41,6 +41,7 @@ fn example(setting: &Setting) -> &'static str {
         "BOOL" if setting.name == "console" => "false",
         "BOOL" | "on|off" => "true",
         "N" | "CORE" => "2",
+        "SIZE" if setting.name == "memory" => "96MiB",
         "SIZE" => "3MiB",
         "TIME" => "7ms",
         "LEVEL" => "debug",

@@ -200,7 +200,9 @@ impl Members {
             None => (0, ATTEMPT_AGAIN_TIMEOUTS * timeout),
         };
         let is_urgent = self.capture.lacks_capture(context, context.raft.id());
-        if context.now < may_at || !(self.following.has_settled(context) || is_urgent) {
+        // A preferred voter has already had to stay fit for a while in this term.
+        let has_settled = purpose == Purpose::Preference || self.following.has_settled(context);
+        if context.now < may_at || !(has_settled || is_urgent) {
             self.following.attempt = before;
             return false;
         }

@@ -120,6 +120,7 @@ impl Cluster {
             (MemberRequest::Assign { .. }, Ok(Reply::Done)) => {
                 self.tally.count(Kind::RoleAssigned);
             }
+            (MemberRequest::Prioritize { .. }, Ok(Reply::Done)) => {}
             (MemberRequest::Transfer { .. }, Ok(Reply::Done)) => {
                 self.tally.count(Kind::Transferred);
             }

@@ -60,7 +60,7 @@ spec:
               app: ringlite
       containers:
         - name: ringlite
-          image: ringlite:0.2.0
+          image: ringlite:0.3.0
           env:
             - name: NAME
               valueFrom:

@@ -37,6 +37,7 @@ mod webhook;
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
@@ -53,9 +54,12 @@ const FIRST_STEPS: &str = "Getting started:
 /// The default listen address of a node, and so the default address for clients.
 const LOCAL_ADDRESS: &str = "127.0.0.1:9001";
 
+static VERSION: LazyLock<String> = LazyLock::new(|| ringlite_node::version::build().to_string());
+
 /// SQLite replicated with Raft
 #[derive(Debug, Parser)]
-#[command(name = "ringlite", version, max_term_width = 100, after_help = FIRST_STEPS)]
+#[command(name = "ringlite", version = VERSION.as_str())]
+#[command(max_term_width = 100, after_help = FIRST_STEPS)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -117,7 +117,7 @@ pub(super) async fn status(http: &Http, account: Account, parameters: &Parameter
     let extensions: Vec<_> = extensions.map(|name| name.to_string_lossy()).collect();
     let all = json!({
         "backup": http.node.shards.backup(account),
-        "build": {"version": env!("CARGO_PKG_VERSION")},
+        "build": ringlite_node::version::build(),
         "extensions": {"names": extensions},
         "http": {"tls": http.node.transport.tls().is_some()},
         "node": {"id": status.as_ref().map(|status| status.id.to_string())},

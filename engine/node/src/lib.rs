@@ -11,6 +11,7 @@ pub mod local_cluster;
 pub mod server;
 pub mod shard;
 pub mod startup;
+pub mod version;
 
 #[cfg(feature = "fuzzing")]
 pub use ringlite_peers::{inbox::assert_independent_of_reads, seeds::assert_source_round_trips};

@@ -23,6 +23,9 @@ pub struct NodeStatus {
     /// All shards, if there are several. Otherwise the field is null.
     #[serde(serialize_with = "null_if_empty", deserialize_with = "list_or_null")]
     pub shards: Vec<ShardStatus>,
+    /// The version of the node's software.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub build: Option<Build>,
     /// The cluster-wide settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<StoredSettings>,
@@ -62,6 +65,28 @@ pub struct NodeStatus {
     /// Problems that an operator should correct.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// Identifies a build of Ringlite.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Build {
+    /// The release number.
+    pub version: String,
+    /// The abbreviated commit, with `-modified` if the sources differed from it, or `unknown`.
+    pub commit: String,
+    /// The highest format level that it can read and write.
+    pub format_level_max: u16,
+}
+
+impl std::fmt::Display for Build {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (version, commit, level) = (&self.version, &self.commit, self.format_level_max);
+        write!(
+            formatter,
+            "{version} (commit {commit}, format level {level})"
+        )
+    }
 }
 
 /// The status of one shard on one node. [`ringlite_replica::Status`] has more on most fields.

@@ -48,6 +48,7 @@ impl NodeHandle {
         let status = NodeStatus {
             first,
             shards,
+            build: Some(crate::version::build()),
             long_work: Some(self.shards.query(ShardCommand::LongWork).await.concat()),
             running_statements: self.shards.running_statements().await,
             slow_io: io_uring_problem().map(str::to_owned),

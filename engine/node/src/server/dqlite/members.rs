@@ -283,6 +283,7 @@ impl ClientConnection {
         let mut status = NodeStatus {
             first,
             shards: all,
+            build: Some(crate::version::build()),
             settings: Some(self.shard.with_replica(Replica::settings).into()),
             long_work: Some(long_work),
             running_statements,

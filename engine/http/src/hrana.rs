@@ -38,7 +38,7 @@ use self::streams::{Baton, State};
 use super::queries::{IDEMPOTENCY_KEY, LARGE_BODY_BYTES, id_of_key};
 use super::relay::{CommitsNothing, Forwardable, HasPosition};
 use super::requests::{DEFAULT_DATABASE, RequestContext, route};
-use super::responses::{Response, plain};
+use super::responses::{Response, method_not_allowed, plain};
 use super::{Http, positions};
 
 /// What a path below a database's URL does.
@@ -106,7 +106,8 @@ async fn try_serve(
     match (endpoint, &request.parts.method) {
         (Endpoint::Version, &Method::GET) => return Ok(plain(StatusCode::OK, "")),
         (Endpoint::Pipeline | Endpoint::Cursor, &Method::POST) => {}
-        _ => return Ok(plain(StatusCode::METHOD_NOT_ALLOWED, "")),
+        (Endpoint::Version, _) => return Ok(method_not_allowed("GET")),
+        _ => return Ok(method_not_allowed("POST")),
     }
     let (body, is_cursor) = (request.body.clone(), endpoint == Endpoint::Cursor);
     let is_large = body.len() > LARGE_BODY_BYTES;

@@ -18,6 +18,7 @@
 // | `origins.rs` | accepted host names and origins, CORS |
 // | `request_body.rs` | reading and decompressing a request's body |
 // | `routes.rs` | dispatch by path and method |
+// | `openapi.rs` | the OpenAPI description of the endpoints |
 // | `queries.rs` | the endpoints that run SQL statements |
 // | `changes.rs` | change streams as Server-Sent Events; waiting for a change |
 // | `console.rs` | the web console: its files and its endpoints |
@@ -68,6 +69,7 @@ mod link_service;
 mod membership;
 mod merging;
 mod metrics;
+mod openapi;
 mod operations;
 mod origins;
 mod pacer;

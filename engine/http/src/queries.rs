@@ -19,7 +19,7 @@ use super::relay::Forwardable;
 use super::requests::{
     RequestContext, database_of, error_response, json_response, name_error, route,
 };
-use super::responses::{Response, plain};
+use super::responses::{Response, method_not_allowed, plain};
 use super::results::{self, Form};
 use super::statements::{self, Parsed, Rejection};
 use super::{Http, cluster, queues};
@@ -36,7 +36,7 @@ pub(super) async fn unchanged(context: &RequestContext, request: &Forwardable) -
     let parsed = match (&request.parts.method, context.parameters.get("q")) {
         (&Method::GET, None) => Err(Rejection::Invalid("query not specified")),
         (&Method::GET | &Method::POST, _) => parse(context, BatchUse::Both, request).await,
-        _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
+        _ => return method_not_allowed("GET, POST"),
     };
     let parsed = match parsed {
         Ok(parsed) => parsed,
@@ -68,7 +68,10 @@ pub(super) async fn run(
     let method = &request.parts.method;
     let is_get = method == Method::GET && usage == BatchUse::Query;
     if !is_get && method != Method::POST {
-        return plain(StatusCode::METHOD_NOT_ALLOWED, "");
+        return method_not_allowed(match usage {
+            BatchUse::Query => "GET, POST",
+            _ => "POST",
+        });
     }
     match usage == BatchUse::Execute && context.parameters.has("queue") {
         true => Box::pin(queues::queue(http, context.clone(), request.clone())).await,

@@ -27,6 +27,14 @@ pub(super) fn plain(status: StatusCode, text: impl Into<String>) -> Response {
     build_response(status, "text/plain; charset=utf-8", text)
 }
 
+/// The response to a wrong method, with the methods that the endpoint has.
+pub(super) fn method_not_allowed(allowed: &'static str) -> Response {
+    let mut response = plain(StatusCode::METHOD_NOT_ALLOWED, "");
+    let allowed = HeaderValue::from_static(allowed);
+    response.headers_mut().insert(header::ALLOW, allowed);
+    response
+}
+
 /// A response with the given content type.
 pub(super) fn build_response(
     status: StatusCode,

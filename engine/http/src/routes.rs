@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use super::relay::{Forwardable, NO_LEADER};
 use super::request_body::RequestBody;
 use super::requests::{BACKUP_PATH, RequestContext, database_of, json_response};
-use super::responses::{Response, build_response, plain};
+use super::responses::{Response, build_response, method_not_allowed, plain};
 use super::uploads::{self, Endpoint};
 use super::{
-    Http, backups, changes, cluster, hrana, membership, metrics, operations, positions, queries,
-    readiness,
+    Http, backups, changes, cluster, hrana, membership, metrics, openapi, operations, positions,
+    queries, readiness,
 };
 
 /// The content type of the Prometheus text format.
@@ -125,6 +125,7 @@ async fn serve_other(http: &Rc<Http>, context: &RequestContext, request: &Forwar
         "/boot",
         "/snapshot",
         "/debug/vars",
+        "/openapi.json",
     ];
     let prefixed = prefixes.into_iter().find(|prefix| path.starts_with(prefix));
     let Some(endpoint) = prefixed.or_else(|| exact_paths.into_iter().find(|exact| *exact == path))
@@ -150,6 +151,7 @@ async fn serve_other(http: &Rc<Http>, context: &RequestContext, request: &Forwar
         (&Method::POST, "/snapshot") => return plain(StatusCode::NO_CONTENT, ""),
         (&Method::GET | &Method::HEAD, endpoint) => match endpoint {
             "/livez" => return plain(StatusCode::OK, "ok"),
+            "/openapi.json" => return openapi::describe(),
             "/metrics" => {
                 let text = metrics::read(http, context.account).await.to_text();
                 return build_response(StatusCode::OK, PROMETHEUS_TEXT, text);
@@ -159,14 +161,25 @@ async fn serve_other(http: &Rc<Http>, context: &RequestContext, request: &Forwar
             "/leader" => cluster::leader(http, &context.parameters).await,
             "/nodes" => Some(cluster::nodes(http, &context.parameters).await),
             "/status" => Some(cluster::status(http, context.account, &context.parameters).await),
-            _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
+            _ => return wrong_method(endpoint),
         },
-        _ => return plain(StatusCode::METHOD_NOT_ALLOWED, ""),
+        _ => return wrong_method(endpoint),
     };
     match json {
         Some(json) => json_response(&context.parameters, json.to_string()),
         None => plain(StatusCode::SERVICE_UNAVAILABLE, NO_LEADER),
     }
+}
+
+/// The rejection of a method that an endpoint of [`serve_other`] lacks.
+fn wrong_method(endpoint: &str) -> Response {
+    method_not_allowed(match endpoint {
+        "/db/load" | "/boot" | "/snapshot" => "POST",
+        "/remove" => "DELETE",
+        "/leader" => "GET, HEAD, POST",
+        BACKUP_PATH | "/db/changes" | "/db/watch" => "GET",
+        _ => "GET, HEAD",
+    })
 }
 
 /// `/debug/vars`: all metrics by name, or the one that `key` selects.

@@ -62,6 +62,7 @@ RULES = [
     # The content of a body. For JSON Schema, 1.0 is an integer.
     "array items must be 0 to 255",
     "the body is (empty|neither|not)",
+    "the script ends inside a statement",
     "a value is not a valid (blob|float|integer)",
     "invalid type: floating point",
     "missing field `(step|cond|conds)`",

@@ -1,5 +1,6 @@
 # A cluster of three nodes: kubectl apply --filename kubernetes.yaml
 # Build the image from the Containerfile, push it to your registry, and name it under `image`.
+# This manifest has not been run on Kubernetes.
 #
 # Applications connect to this Service, at ringlite-client:9001. It lists only pods that are ready.
 apiVersion: v1

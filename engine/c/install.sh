@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds libringlite and installs it with its header and a file for pkg-config: install.sh [PREFIX]
-# The prefix is /usr/local unless given. DESTDIR is put before it, as by make, and LIBDIR is the
-# folder for libraries in it, lib unless given. ARCHIVE names a libringlite_c.a that is built.
+# Builds libringlite and installs it with its header and pkg-config file: install.sh [PREFIX]
+# The default prefix is /usr/local. DESTDIR is prepended to it, as in make. LIBDIR is the library
+# directory below it, by default lib. If ARCHIVE names a built libringlite_c.a, nothing is compiled.
 set -euo pipefail
 prefix=$(realpath --canonicalize-missing --no-symlinks "${1:-/usr/local}")
 to=$(realpath --canonicalize-missing "${DESTDIR:-}$prefix")
@@ -20,5 +20,5 @@ source engine/c/libraries.sh
 
 extract_object "$archive" engine/c/include/ringlite.h ringlite "$work/ringlite.o"
 install_libraries "$work/ringlite.o" engine/c/include/ringlite.h ringlite "$version" \
-  'Replicated SQLite within a program'
+  'Embedded replicated SQLite'
 install_licences ringlite-c libringlite

@@ -7,7 +7,7 @@ version=$(sed --quiet 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 put() { install -D --mode="${3:-644}" "$1" "$to/$2"; }
 
 # extract_object ARCHIVE HEADER NAME OBJECT: writes one object in which only the header's functions
-# NAME_* are global. So neither its SQLite nor its Rust runtime conflicts with the program's.
+# NAME_* are global, so that its SQLite and Rust runtime cannot conflict with the application's.
 extract_object() {
   grep --invert-match '^ */\?[/*]' "$2" |
     grep --only-matching --perl-regexp "\\b$3_\\w+(?=\\()" >"$work/functions"
@@ -15,19 +15,19 @@ extract_object() {
   # Sections are taken out of their groups, of which a linker would keep only one of each name.
   ld --relocatable --gc-sections --force-group-allocation --strip-debug "@$work/roots" \
     --script=engine/c/sections.ld "$1" -o "$4"
-  # It still refers to what the dropped code has called, which not every C library has.
+  # The object still lists the symbols that only dropped code used. Some are missing in old glibcs.
   nm --undefined-only --portability "$4" | cut -d' ' -f1 >"$work/wanted"
   objcopy --keep-global-symbols="$work/functions" --strip-unneeded-symbols="$work/wanted" "$4"
 }
 
 # install_libraries OBJECT HEADER NAME INTERFACE_VERSION DESCRIPTION: installs the shared and the
-# static library, the header, and a file for pkg-config.
+# static library, the header, and the pkg-config file.
 install_libraries() {
-  # The 0 counts the changes of the header after which programs have to be built again.
+  # Raise the SONAME's number with each change of the header that breaks the ABI.
   local name=lib$3 soname=lib$3.so.0 needs=(-lpthread -ldl -lm)
   ar rcsD "$work/$name.a" "$1"
   # Some threads outlive the nodes, so the library is never unloaded.
-  "${CC:-cc}" -shared "$1" -o "$work/$name.so" "${needs[@]}" \
+  "${CC:-cc}" -shared "$1" -o "$work/$name.so" "${needs[@]}" -lgcc_s \
     "-Wl,-soname,$soname,--no-undefined,-z,nodelete,-z,relro,-z,now,-z,noexecstack"
   cat >"$work/$3.pc" <<PC
 prefix=$prefix

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes a package for Debian and Ubuntu of what install.sh installs: deb.sh DIRECTORY
+# Makes a package for Debian and Ubuntu from the files that install.sh installs: deb.sh DIRECTORY
 # Prints the path of the package. It leaves the system's libdqlite in use.
 set -euo pipefail
 out=$(realpath "$1")
@@ -14,7 +14,7 @@ version=$(cargo pkgid --manifest-path "$here/Cargo.toml" | sed 's/.*[@#]//')
 library=$root/opt/ringlite-dqlite/lib/libdqlite.so
 # shellcheck source=engine/packages/build-deb.sh
 source "$here/../packages/build-deb.sh"
-build_deb "$root" "$out" ringlite-dqlite "$version" "$(dpkg --print-architecture)" "$library" <<END
+build_deb "$root" "$out" ringlite-dqlite "$version" "$library" <<END
 Description: Ringlite as a replacement for libdqlite and libcowsql
  Programs that embed dqlite or cowsql use these libraries only after
  /opt/ringlite-dqlite/lib has been added to their search path.

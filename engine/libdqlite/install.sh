@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Builds libdqlite and libcowsql, and installs them with their headers and files for pkg-config:
+# Builds libdqlite and libcowsql, and installs them with their headers and pkg-config files:
 #   install.sh [PREFIX]
 # The default prefix, /opt/ringlite-dqlite, is in no search path, so nothing replaces the system's
-# library. DESTDIR is put before it, as by make. ARCHIVE names a built libringlite_libdqlite.a.
+# library. DESTDIR is prepended to it, as in make. If ARCHIVE names a built
+# libringlite_libdqlite.a, nothing is compiled.
 set -euo pipefail
 prefix=$(realpath --canonicalize-missing --no-symlinks "${1:-/opt/ringlite-dqlite}")
 to=$(realpath --canonicalize-missing "${DESTDIR:-}$prefix")
@@ -28,6 +29,7 @@ install_libraries "$work/dqlite.o" "$header" dqlite "$interface" "Ringlite in pl
 sed 's/^dqlite\(.*\)/& cowsql\1/' "$work/functions" >"$work/renamed"
 objcopy --redefine-syms="$work/renamed" "$work/dqlite.o" "$work/cowsql.o"
 sed 's/dqlite/cowsql/g; s/DQLITE/COWSQL/g' "$header" >"$work/cowsql.h"
-install_libraries "$work/cowsql.o" "$work/cowsql.h" cowsql "$interface" "Ringlite in place of cowsql"
+install_libraries "$work/cowsql.o" "$work/cowsql.h" cowsql "$interface" \
+  "Ringlite in place of cowsql"
 
 install_licences ringlite-libdqlite ringlite-dqlite

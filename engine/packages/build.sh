@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Builds the program for every Linux with glibc 2.28 or newer: build.sh [x86_64|aarch64]
-# Prints where it is. Needs cargo-zigbuild, whose C compiler and linker know each glibc:
+# Builds the binary for every Linux with glibc 2.28 or newer: build.sh [x86_64|aarch64|ppc64le]
+# Prints its path. It needs cargo-zigbuild, and for another processor that processor's Rust target:
 #   pip install cargo-zigbuild
-#   rustup target add aarch64-unknown-linux-gnu
+#   rustup target add aarch64-unknown-linux-gnu      # or powerpc64le-unknown-linux-gnu
 set -euo pipefail
-target=${1:-$(uname --machine)}-unknown-linux-gnu
+machine=${1:-$(uname --machine)}
 cd "$(dirname "$0")/../.."
-cargo zigbuild --release --locked --package ringlite --target "$target.2.28" >&2
-echo "$(realpath "${CARGO_TARGET_DIR:-target}")/$target/release/ringlite"
+# shellcheck source=engine/packages/toolchain.sh
+source engine/packages/toolchain.sh
+built=$(build_packages "${machine/ppc/powerpc}-unknown-linux-gnu" ringlite)
+echo "$built/ringlite"

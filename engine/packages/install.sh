@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs a built program with its manual, completions and service: install.sh PROGRAM [PREFIX]
-# The prefix is /usr/local unless given. DESTDIR is put before it, as by make. If the program is for
-# another kind of processor, NATIVE names one for this machine, which writes the manual.
+# Installs a built binary with its man pages, completions and service: install.sh BINARY [PREFIX]
+# The default prefix is /usr/local. DESTDIR is prepended to it, as in make. For a cross-compiled
+# binary, NATIVE names one that runs on this machine, which generates the man pages.
 set -euo pipefail
 program=$(realpath "$1")
 native=$(realpath "${NATIVE:-$program}")
@@ -11,7 +11,9 @@ cd "$(dirname "$0")/files"
 put() { install -D --mode="${3:-644}" "$1" "$to/$2"; }
 
 put "$program" bin/ringlite 755
-[[ -n ${NATIVE:-} ]] || strip --strip-debug "$to/bin/ringlite"
+strip=$(../elf.sh strip "$program")
+# A cross-compiled binary keeps its debug information unless binutils for it are installed.
+if command -v "$strip" >/dev/null; then "$strip" --strip-debug "$to/bin/ringlite"; fi
 put ringlite.service lib/systemd/system/ringlite.service
 sed --in-place "s#/usr/bin/#$prefix/bin/#" "$to/lib/systemd/system/ringlite.service"
 put ringlite.sysusers lib/sysusers.d/ringlite.conf

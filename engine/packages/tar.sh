@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Packs a built program for any Linux, to unpack in /usr/local: tar.sh PROGRAM DIRECTORY
-# Prints the name of the archive that it has written into the directory. install.sh tells what
-# NATIVE is.
+# Makes an archive to unpack in /usr/local from a built binary: tar.sh BINARY DIRECTORY
+# Prints the path of the archive. For a cross-compiled binary, set NATIVE as install.sh describes.
 set -euo pipefail
 program=$(realpath "$1")
 out=$(realpath "$2")
+export NATIVE=${NATIVE:+$(realpath "$NATIVE")}
 cd "$(dirname "$0")"
 umask 022
 
@@ -12,12 +12,8 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 DESTDIR=$root ./install.sh "$program"
 version=$("${NATIVE:-$program}" --version | cut -d' ' -f2)
-case $(readelf --file-header "$program") in
-  *AArch64*) machine=aarch64 target=aarch64-unknown-linux-gnu ;;
-  *) machine=$(uname --machine) target= ;;
-esac
+target=$(./elf.sh target "$program")
 ./notices.sh ringlite "$target" >"$root/usr/local/share/doc/ringlite/THIRD-PARTY-NOTICES"
-name=ringlite-$version-linux-$machine
-mv "$root/usr/local" "$root/$name"
-tar --create --gzip --owner=0 --group=0 --file="$out/$name.tar.gz" --directory="$root" "$name"
-echo "$out/$name.tar.gz"
+# shellcheck source=engine/packages/pack-tar.sh
+source ./pack-tar.sh
+pack_tar "$root/usr/local" "$out" ringlite "$version" "$program"

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Builds the wheel for Python 3.10 and newer: wheel.sh DIRECTORY
-# Prints the name of the wheel that it has written into the directory. PYTHON names an interpreter
-# that has pip, python3 unless given. RINGLITE_MODULE names a libringlite_python.so that is built
-# already.
+# Prints the path of the wheel. PYTHON names an interpreter that has pip, by default python3. If
+# RINGLITE_MODULE names a built libringlite_python.so, nothing is compiled.
 set -euo pipefail
 out=$(realpath "$1")
 export RINGLITE_MODULE=${RINGLITE_MODULE:+$(realpath "$RINGLITE_MODULE")}

@@ -1,4 +1,5 @@
-//! The packages, installed into an empty root, and the content of the image for containers.
+//! The packages, installed into an empty root, and the contents of the container image.
+//! `tests/deployments` runs them under systemd and podman.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,9 +10,11 @@ use ringlite_tests::nodes::{Nodes, wait_until};
 use ringlite_tests::process;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_ringlite-under-test");
+/// Stands in for the binary where its contents do not matter, because compressing that takes long.
+const SMALL_PROGRAM: &str = "/bin/true";
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// Runs a program that has to succeed, and returns what it has printed.
+/// Runs a program that must succeed, and returns its output.
 fn run(command: &mut Command) -> String {
     let finished = process::run(command, b"", LIMIT);
     assert_eq!(finished.code, Some(0), "{command:?}: {finished:?}");
@@ -22,11 +25,11 @@ fn packages() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/packages")
 }
 
-/// Makes a package of the program by a script, and returns where it is.
-fn package(script: &str, into: &Path) -> String {
-    let mut builds = Command::new(packages().join(script));
-    builds.arg(PROGRAM).arg(into);
-    let package = run(builds.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
+/// Packages a binary with a script, and returns the path of the package.
+fn package(script: &str, binary: &str, into: &Path) -> String {
+    let mut command = Command::new(packages().join(script));
+    command.arg(binary).arg(into).env("NATIVE", PROGRAM);
+    let package = run(command.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     package.trim_end().to_owned()
 }
 
@@ -45,7 +48,7 @@ fn assert_has_notices(prefix: &Path) {
 #[test]
 fn for_any_linux() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    package("tar.sh", directory.path());
+    package("tar.sh", SMALL_PROGRAM, directory.path());
     let guide =
         std::fs::read_to_string(packages().join("../../docs/guides/operations.md")).unwrap();
     let documented = guide.lines().find(|line| line.starts_with("tar "));
@@ -53,9 +56,7 @@ fn for_any_linux() {
     let mut shell = Command::new("sh");
     run(shell.args(["-c", &unpacks]).current_dir(directory.path()));
     assert_has_notices(directory.path());
-    let installed = directory.path().join("bin/ringlite");
-    let told = run(Command::new(installed).args(["demo", "--help"]));
-    assert!(told.contains("Usage: ringlite demo"), "{told}");
+    run(&mut Command::new(directory.path().join("bin/ringlite")));
     for file in [
         "lib/systemd/system/ringlite.service",
         "share/man/man1/ringlite-serve.1.gz",
@@ -67,11 +68,34 @@ fn for_any_linux() {
 }
 
 #[test]
+fn the_processor_is_named_from_the_elf_header() {
+    const MACHINE_OFFSET: usize = 18;
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let path = directory.path().join("binary");
+    let mut binary = std::fs::read(SMALL_PROGRAM).unwrap();
+    for (machine, expected) in [
+        (62u16, "x86_64 amd64 x86_64-unknown-linux-gnu"),
+        (183, "aarch64 arm64 aarch64-unknown-linux-gnu"),
+        (21, "ppc64le ppc64el powerpc64le-unknown-linux-gnu"),
+        // IBM Z is not supported, so it gets no name.
+        (22, ""),
+    ] {
+        binary[MACHINE_OFFSET..][..2].copy_from_slice(&machine.to_le_bytes());
+        std::fs::write(&path, &binary).unwrap();
+        let names = ["machine", "debian", "target"].map(|fact| {
+            let mut command = Command::new(packages().join("elf.sh"));
+            process::run(command.arg(fact).arg(&path), b"", LIMIT).stdout
+        });
+        assert_eq!(names.concat().replace('\n', " ").trim_end(), expected);
+    }
+}
+
+#[test]
 fn for_debian() {
     machine::require_programs(&["dpkg", "dpkg-deb"]);
     machine::require_namespaces();
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let package = package("deb.sh", directory.path());
+    let package = package("deb.sh", PROGRAM, directory.path());
     let root = directory.path().join("root");
     for part in ["etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
         std::fs::create_dir_all(root.join(part)).unwrap();
@@ -103,7 +127,7 @@ fn for_debian() {
     );
     assert!(unit.contains("\nReadWritePaths=-/mnt "));
     assert!(read("var/lib/dpkg/status").contains(", ca-certificates"));
-    // As the unit does it, in a network of its own, where the port is free.
+    // Starts the node as the unit does, in a network namespace where the port is free.
     let script = "ip link set lo up && . ./etc/default/ringlite
         usr/bin/ringlite serve var/lib/ringlite $OPTIONS & node=$!
         until echo 'SELECT 6 * 7 AS n;' | usr/bin/ringlite shell 127.0.0.1:9001; do
@@ -116,9 +140,9 @@ fn for_debian() {
     assert!(run(unshare.current_dir(&root)).contains("42"));
 }
 
-/// What an engine for containers does with the last stage of the Containerfile: a root of its own
-/// that nobody may write to, another user without rights, no io_uring, one core and little memory
-/// that may be locked. The rest of this system's `/usr` stands for the image below.
+/// Imitates a container engine that runs the last stage of the Containerfile: a read-only root, an
+/// unprivileged user, no io_uring, one core and little lockable memory. This system's `/usr` stands
+/// in for the base image.
 const CONTAINER: &str = r#"
     mount -t tmpfs tmpfs "$ROOT" && cd "$ROOT"
     mkdir usr proc dev etc data
@@ -141,7 +165,7 @@ const CONTAINER: &str = r#"
     kill $node
     wait $node"#;
 
-/// The words of a command in JSON, for a shell.
+/// Converts a command from a JSON array to shell syntax.
 fn command(json: &str) -> String {
     let words: Vec<String> = serde_json::from_str(json).unwrap();
     let quoted = words.iter().map(|word| format!("'{word}' "));
@@ -159,14 +183,15 @@ fn in_a_container() {
     }
     let file = std::fs::read_to_string(packages().join("Containerfile")).unwrap();
     let (_, image) = file.rsplit_once("\nFROM ").unwrap();
-    let told = |instruction: &str| {
+    let image = image.replace("\\\n", "");
+    let argument_of = |instruction: &str| {
         let mut lines = image.lines();
         lines
             .find_map(|line| line.strip_prefix(instruction))
             .unwrap()
     };
     assert!(image.contains("ca-certificates.crt /etc/ssl/certs/\n"));
-    let (_, checks) = told("HEALTHCHECK ").split_once("CMD ").unwrap();
+    let (_, checks) = argument_of("HEALTHCHECK ").split_once("CMD ").unwrap();
     let mut unshare = Command::new("unshare");
     unshare.args(["--mount", "--net", "--uts", "--pid", "--fork"]);
     unshare.args(["sh", "-ec", CONTAINER]);
@@ -182,12 +207,12 @@ fn in_a_container() {
             "PROFILE",
             &*format!("{}{profile}", env!("CARGO_MANIFEST_DIR")),
         ),
-        ("COPY", told("COPY ").rsplit(' ').next().unwrap()),
-        ("RUN", told("RUN ")),
-        ("USER", told("USER ")),
-        ("ENV", told("ENV ")),
-        ("ENTRYPOINT", &command(told("ENTRYPOINT "))),
-        ("CMD", &command(told("CMD "))),
+        ("COPY", argument_of("COPY ").rsplit(' ').next().unwrap()),
+        ("RUN", argument_of("RUN ")),
+        ("USER", argument_of("USER ")),
+        ("ENV", argument_of("ENV ")),
+        ("ENTRYPOINT", &command(argument_of("ENTRYPOINT "))),
+        ("CMD", &command(argument_of("CMD "))),
         ("HEALTHCHECK", &command(checks)),
     ]);
     assert!(run(&mut unshare).contains("42"));

@@ -1,0 +1,80 @@
+# The extended tests, which docs/internals/testing.md describes.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  extended:
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: slow tests
+            run: tests/run --extended --require-all
+          # Each run uses new seeds, here and in the soak test.
+          - name: simulator
+            run: |
+              first=$((100000 + GITHUB_RUN_NUMBER * 2000))
+              cargo run --release -p ringlite-tests --bin sim -- --seeds "$first..$((first + 2000))"
+          - name: soak
+            run: |
+              source tests/prerequisites.sh
+              install_packages
+              install_conda_packages /usr/local
+              first=$((GITHUB_RUN_NUMBER * 1000))
+              cargo run -p ringlite-tests --bin soak -- \
+                --seeds "$first..$((first + 1000))" --time 2h --jobs 2
+          - name: rolling upgrades
+            run: |
+              source tests/prerequisites.sh
+              install_packages
+              for release in ee7340a 1d1f9ef 19d996e; do
+                git worktree add "/tmp/$release" "$release"
+                (cd "/tmp/$release" && cargo build -p ringlite)
+                cargo run -p ringlite-tests --bin upgrade -- \
+                  --released "/tmp/$release/target/debug/ringlite"
+                git worktree remove --force "/tmp/$release"
+              done
+          - name: architectures
+            run: tests/architectures/run
+          - name: manual
+            run: docs/site/build
+          - name: builds outside the checkout
+            run: tests/outside-checkout
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/debian
+        with:
+          run: ${{ matrix.run }}
+
+  # These tests start containers, so they run on the runner itself.
+  deployments:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/release
+      - name: Build the package of the previous release
+        run: |
+          git worktree add ../released 19d996e
+          cd ../released
+          cargo build -p ringlite
+          engine/packages/deb.sh target/debug/ringlite .
+      - run: sudo apt-get install --yes crun podman sqlite3 systemd-container
+      - name: Run the Debian package under systemd
+        run: sudo tests/deployments/systemd ../released/ringlite_*.deb target/dist/ringlite_*.deb
+      - name: Build the image and run a cluster
+        run: sudo env "PATH=$PATH" "HOME=$HOME" tests/deployments/containers

@@ -91,6 +91,12 @@ pub(super) fn new(worker_cores: &WorkerCores) -> io::Result<Box<dyn Ring>> {
     })
 }
 
+/// The events as epoll and io_uring take them. rustix stores them in a `u16`, but in an `i16` on
+/// targets where it calls the C library, such as POWER.
+fn event_mask(events: PollFlags) -> u32 {
+    events.bits() as u32
+}
+
 /// The readiness of a watched descriptor.
 #[derive(Default)]
 pub(super) struct Watched {

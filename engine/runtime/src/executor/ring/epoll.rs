@@ -19,7 +19,7 @@ use rustix::event::{EventfdFlags, PollFlags, Timespec, eventfd};
 use rustix::io::Errno;
 use rustix::net::SendFlags;
 
-use super::{Ring, Transfer, Watched};
+use super::{Ring, Transfer, Watched, event_mask};
 use crate::machine::cores::WorkerCores;
 
 /// The most events that one system call returns.
@@ -296,7 +296,7 @@ impl Ring for Epoll {
             true => EventFlags::ET,
             false => EventFlags::ONESHOT,
         };
-        let events = EventFlags::from_bits_retain(events.bits().into()) | how;
+        let events = EventFlags::from_bits_retain(event_mask(events)) | how;
         let watch = Watch::Readiness {
             watched: Rc::clone(watched),
             is_repeated,

@@ -15,7 +15,7 @@ use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags};
 use slab::Slab;
 
-use super::{Ring, Transfer, Watched};
+use super::{Ring, Transfer, Watched, event_mask};
 use crate::machine::requirements;
 
 /// The size of the submission queue. More operations need another system call.
@@ -215,7 +215,7 @@ impl Ring for Uring {
         is_repeated: bool,
     ) {
         let descriptor = types::Fd(file.as_raw_fd());
-        let poll = opcode::PollAdd::new(descriptor, events.bits().into()).multi(is_repeated);
+        let poll = opcode::PollAdd::new(descriptor, event_mask(events)).multi(is_repeated);
         let mut operations = self.operations.borrow_mut();
         let slot = operations.vacant_entry();
         let number = slot.key();

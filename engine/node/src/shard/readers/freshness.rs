@@ -4,7 +4,8 @@
 //! member that catches up gets both. A message counts from the moment it arrived, but only once the
 //! node has applied everything that it then knew to be committed.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 use ringlite_replica::{Error, Result};
@@ -20,7 +21,8 @@ pub(super) struct Freshness {
     base: Instant,
     /// When the last message of a leader arrived.
     received_at: AtomicU64,
-    /// When the last message that counts arrived.
+    /// When the last message that counts arrived. A reader that sees this time must also see the
+    /// data that was applied before it was stored.
     current_at: AtomicU64,
     /// The highest commit index that a leader has reported.
     commit: AtomicU64,
@@ -64,7 +66,7 @@ impl Freshness {
     pub(super) fn applied(&self, applied: u64) {
         let at = self.pending_at.load(Relaxed);
         if at != NEVER && self.pending_index.load(Relaxed) <= applied {
-            self.current_at.store(at, Relaxed);
+            self.current_at.store(at, Release);
             self.pending_at.store(NEVER, Relaxed);
         }
     }
@@ -82,7 +84,7 @@ impl Freshness {
 
     /// Fails with [`Error::TooStale`] if the data can be older than `limit`.
     pub(super) fn check(&self, limit: Duration) -> Result<()> {
-        let age_ms = match self.current_at.load(Relaxed) {
+        let age_ms = match self.current_at.load(Acquire) {
             NEVER => u64::MAX,
             at => match self.base.elapsed().saturating_sub(Duration::from_nanos(at)) {
                 age if age <= limit => return Ok(()),

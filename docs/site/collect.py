@@ -33,7 +33,7 @@ REFERENCES = """# API references
 - C: [`ringlite.h`](engine/c/include/ringlite.h)
 - HTTP: [the OpenAPI description](openapi.json)
 
-The Rust and Python references have their own search.
+The search does not cover them. The Rust reference has its own, and the Python one is a single page.
 """
 
 

@@ -1,18 +1,17 @@
 //! A session with one asynchronous caller, whose futures may be dropped at any point.
 //!
-//! The leader reports a forced rollback to the next request only. If that request's future is
-//! dropped, the rest of the transaction would autocommit. So the call after a dropped one first
-//! checks that the transaction is still open.
+//! The call after a dropped one first checks that the transaction is still open, for the reason
+//! that [`crate::dropped_calls`] gives. Until then, the session reports it as open.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Waker};
 
+use ringlite_replica::Result;
 use ringlite_replica::request::{Reply, Work};
-use ringlite_replica::{Error, Result};
 use ringlite_runtime::transport::Transport;
-use ringlite_syntax::statement_text::may_change_transaction;
 
+use crate::dropped_calls::{may_end_transaction, probe, rolled_back};
 use crate::linked_client::LinkedClient;
 use crate::scope::sql_of;
 use crate::session::Session;
@@ -93,7 +92,7 @@ impl ExclusiveSession {
         if self.has_unseen_reply.load(Relaxed) && !rolls_back() {
             Box::pin(self.confirm_transaction()).await?;
         }
-        let continues = self.is_reported_open() && !may_change_transaction(sql_of(&work));
+        let continues = self.is_reported_open() && !may_end_transaction(sql_of(&work));
         self.has_unseen_reply.store(continues, Relaxed);
         let reply = self.send(work).await;
         self.has_unseen_reply.store(false, Relaxed);
@@ -109,16 +108,12 @@ impl ExclusiveSession {
     }
 
     async fn confirm_transaction(&self) -> Result<()> {
-        let probed = self.send(Work::query("SELECT 1", Vec::new())).await;
+        let probed = self.send(probe()).await;
         self.has_unseen_reply.store(false, Relaxed);
         if self.is_reported_open() {
             return Ok(());
         }
-        let message = "the transaction was rolled back during a cancelled call: run it again";
-        Err(probed.err().unwrap_or_else(|| Error::Sqlite {
-            code: rusqlite::ffi::SQLITE_ABORT_ROLLBACK,
-            message: message.to_owned(),
-        }))
+        Err(rolled_back(probed))
     }
 
     async fn send(&self, work: Work) -> Result<Reply> {

@@ -29,6 +29,7 @@ mod cancellation;
 mod changes;
 mod client_session;
 mod closures;
+mod dropped_calls;
 mod exclusive;
 mod failure;
 mod leader_connection;

@@ -19,6 +19,7 @@ use ringlite_syntax::statement_text::{
 use rusqlite::ffi;
 
 use crate::changes::WatchedDatabase;
+use crate::dropped_calls::{DroppedCalls, probe, rolled_back};
 use crate::failure::{Attempted, Failure, explain_lost_query};
 use crate::local_session::{LocalSession, PendingReply, sql_request};
 use crate::order::{CallOrder, Destination, Place};
@@ -44,6 +45,7 @@ pub struct Session {
     /// Counts the local sessions that were found to have ended.
     opens: AtomicU64,
     order: CallOrder,
+    dropped_calls: DroppedCalls,
     /// Counts the requests that commit a transaction which an earlier request has begun.
     commits: AtomicU64,
     /// Counts the transactions that have ended with their leader.
@@ -106,6 +108,7 @@ impl Session {
             opening: RwLock::default(),
             opens: AtomicU64::new(0),
             order: CallOrder::default(),
+            dropped_calls: DroppedCalls::default(),
             commits: AtomicU64::new(0),
             lost_transactions: AtomicU64::new(0),
             forwarded_writers: Semaphore::new(FORWARDED_WRITERS_MAX),
@@ -234,13 +237,42 @@ impl Session {
 
     /// Makes attempts along `route` until the request has a result.
     pub(crate) async fn follow(&self, work: &Work, route: &mut Route, mode: Mode) -> Result<Reply> {
+        let is_shared = !self.scope.options.is_transaction;
+        let needs_check = self.dropped_calls.take(sql_of(work));
+        let call = (is_shared && (needs_check || self.in_transaction()))
+            .then(|| self.dropped_calls.begin_call(sql_of(work), needs_check));
         // A blocking caller has one call at a time, but must not run in a transaction that may
         // still be abandoned.
-        if mode == Mode::Blocking && !self.order.has_begin() {
-            return self.make_attempts(work, route, mode, None).await;
+        let reply = if mode == Mode::Blocking && !needs_check && !self.order.has_begin() {
+            self.make_attempts(work, route, mode, None).await
+        } else {
+            self.run_in_order(work, route, mode, needs_check).await
+        };
+        if let Some(call) = call {
+            call.finish();
         }
+        reply
+    }
+
+    async fn run_in_order(
+        &self,
+        work: &Work,
+        route: &mut Route,
+        mode: Mode,
+        needs_check: bool,
+    ) -> Result<Reply> {
+        // Like a BEGIN, the check holds back the later calls, and cancels them if it fails.
+        let check = needs_check.then(|| self.order.append(true));
         let begins = !self.scope.options.is_transaction && may_leave_transaction_open(sql_of(work));
         let place = self.order.append(begins);
+        if let Some(check) = check {
+            let (probe, mut route) = (probe(), Route::new(LEADER_TIMEOUT, WriteId::None));
+            let probed = Box::pin(self.make_attempts(&probe, &mut route, mode, Some(&check))).await;
+            if !self.in_transaction() {
+                return Err(rolled_back(probed));
+            }
+            check.finish();
+        }
         let reply = self.make_attempts(work, route, mode, Some(&place)).await;
         if reply.is_ok() {
             place.finish();
@@ -308,7 +340,8 @@ impl Session {
         // Afterwards, because the end of its predecessor both releases and cancels it.
         if place.is_cancelled() {
             let what = "the statement was not run, because an earlier BEGIN or SAVEPOINT on this \
-                        handle has failed, or its future was dropped";
+                        handle has failed, or its future was dropped, or its transaction was \
+                        rolled back";
             return Err(Failure::Final(Error::misuse(ffi::SQLITE_ABORT, what)));
         }
         if !may_send {

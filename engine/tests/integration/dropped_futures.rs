@@ -236,3 +236,38 @@ fn a_blocking_write_is_not_rolled_back_with_a_dropped_begin() {
         assert_eq!(count(&database), acknowledged);
     }
 }
+
+#[test]
+fn a_rollback_that_only_a_dropped_call_has_seen_is_reported_to_the_next_call() {
+    let fixture = Fixture::start();
+    for database in fixture.handles() {
+        let setup = "DROP TABLE IF EXISTS t; CREATE TABLE t (x UNIQUE); INSERT INTO t VALUES (1)";
+        database.execute(setup, ()).unwrap();
+        for (conflict, is_rolled_back) in [("ROLLBACK", true), ("ABORT", false)] {
+            database.execute("BEGIN IMMEDIATE", ()).unwrap();
+            let failing = format!("INSERT OR {conflict} INTO t VALUES (1)");
+            // If the first poll returns the error, the caller has seen it.
+            let is_unseen = block_on(poll_once(database.execute_async(&failing, ()))).is_none();
+            if is_unseen {
+                let next = database.execute("INSERT INTO t VALUES (2)", ());
+                assert_eq!(next.is_err(), is_rolled_back, "{next:?}");
+            }
+            drop(database.execute("ROLLBACK", ()));
+            assert_eq!(count(&database), 1);
+        }
+    }
+}
+
+#[test]
+fn a_commit_behind_a_dropped_call_is_not_reported_as_a_rollback() {
+    let fixture = Fixture::start();
+    for database in fixture.handles() {
+        let setup = "DROP TABLE IF EXISTS t; CREATE TABLE t (x); BEGIN IMMEDIATE";
+        database.execute(setup, ()).unwrap();
+        let mut insert = Box::pin(database.execute_async("INSERT INTO t VALUES (1)", ()));
+        block_on(poll_once(&mut insert));
+        database.execute("COMMIT", ()).unwrap();
+        drop(insert);
+        assert_eq!(count(&database), 1);
+    }
+}

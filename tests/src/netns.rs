@@ -176,6 +176,23 @@ impl Network {
         bytes.expect("the interface has a counter")
     }
 
+    /// Whether a TCP socket of `host` is retransmitting data. The kernel does so after the socket
+    /// was closed, and may wait for many seconds after the network has recovered.
+    ///
+    /// # Panics
+    /// If the table of sockets cannot be read.
+    pub fn is_retransmitting(&self, host: usize) -> bool {
+        let read = || std::fs::read_to_string("/proc/thread-self/net/tcp");
+        let table = self.on(host, read).expect("the sockets can be read");
+        table.lines().skip(1).any(|row| {
+            // The columns are those of proc_net_tcp(5). A FIN counts as one queued byte.
+            let columns: Vec<&str> = row.split_whitespace().collect();
+            let number = |column: &str| u64::from_str_radix(&column[..8], 16).expect("hexadecimal");
+            let (queued_bytes, retransmissions) = (number(columns[4]), number(columns[6]));
+            queued_bytes > 1 && retransmissions > 0
+        })
+    }
+
     fn set_port(&self, host: usize, state: &str) {
         ip(&["-n", &self.switch(), "link", "set", &port(host), state])
             .expect("the switch takes orders");

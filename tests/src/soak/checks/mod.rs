@@ -6,11 +6,15 @@ mod health;
 mod linearizability;
 pub(super) mod recovery;
 
-use std::thread::Scope;
+use std::thread::{self, Scope};
+use std::time::Duration;
 
 use super::ledger::{self, DATABASES};
 use super::tables::Tables;
-use super::world::World;
+use super::world::{CLIENT_HOST, World};
+
+/// A request that has been delivered to a healthy cluster commits within this time.
+const STABLE_TIME: Duration = Duration::from_secs(1);
 
 /// The final state of a database.
 struct Outcome {
@@ -34,6 +38,7 @@ pub(super) fn under_load(world: &World<'_>) {
 
 pub(super) fn at_rest(world: &World<'_>) {
     world.journal.note("the load has ended");
+    await_late_requests(world);
     let outcomes = DATABASES.map(|it| world.expect("final state", || outcome(world, it)));
     let outcomes = Vec::from_iter(outcomes.into_iter().flatten());
     for outcome in &outcomes {
@@ -48,10 +53,22 @@ pub(super) fn at_rest(world: &World<'_>) {
     world.journal.note("the checks have ended");
 }
 
+/// A request that has timed out during a network fault may still be delivered, and then commits.
+fn await_late_requests(world: &World<'_>) {
+    world.expect("late requests", || {
+        let mut hosts = CLIENT_HOST..=world.machines.len();
+        match hosts.find(|host| world.network.is_retransmitting(*host)) {
+            Some(host) => Err(format!("host {host} is still retransmitting")),
+            None => Ok(()),
+        }
+    });
+}
+
 /// Reads the state until it is stable, since a write with an unknown outcome may commit late.
 fn outcome(world: &World<'_>, database: &'static str) -> Result<Outcome, String> {
     let read = || Tables::of_cluster(&mut world.access.open("root", database)?);
     let tables = read().map_err(|error| error.to_string())?;
+    thread::sleep(STABLE_TIME);
     tables.compare(&read().map_err(|error| error.to_string())?)?;
     Ok(Outcome {
         database,

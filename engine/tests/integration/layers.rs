@@ -42,7 +42,7 @@ const CRATES: &[&str] = &[
 const CRATE_LINES_MAX: usize = 20_000;
 
 /// The top-level modules of `engine/node/src`, lowest first. Each may import those before it.
-const LAYERS: &[&str] = &["shard", "server", "startup", "local_cluster"];
+const LAYERS: &[&str] = &["version", "shard", "server", "startup", "local_cluster"];
 
 /// The path of a module or item, such as `["sql", "session"]`.
 type Module = Vec<String>;

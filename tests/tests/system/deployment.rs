@@ -33,6 +33,25 @@ fn wait_for_words(nodes: &Nodes, number: usize, wanted: &str) {
     });
 }
 
+#[test]
+fn the_status_and_the_version_option_identify_the_build() {
+    let directory = directory();
+    let nodes = Nodes::start(PROGRAM, directory.path(), &[]);
+    let build = nodes.leader().node_status().unwrap().build.unwrap();
+    assert_eq!(build.version, env!("CARGO_PKG_VERSION"));
+    let (commit, level) = (&build.commit, ringlite_raft::FormatLevel::NEWEST.0);
+    let printed = std::process::Command::new(PROGRAM)
+        .arg("--version")
+        .output();
+    assert_eq!(
+        String::from_utf8(printed.unwrap().stdout).unwrap(),
+        format!(
+            "ringlite {} (commit {commit}, format level {level})\n",
+            build.version
+        )
+    );
+}
+
 /// Three nodes with one row after a power loss, of which the first two have lost their disks.
 fn with_two_disks_unmounted(directory: &TempDir) -> Nodes {
     let mut nodes = Nodes::start(PROGRAM, directory.path(), &[]);

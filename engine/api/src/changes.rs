@@ -59,8 +59,8 @@ impl Database {
     ///
     /// # Errors
     /// Capture is off, or this node cannot catch up with a leader within 10 s. For a cursor that is
-    /// too old, or from before a restore or a disk rollback, the error's kind is
-    /// `ErrorKind::CursorExpired`.
+    /// too old, from before a restore, or lost because a disk was reset to an older state, the
+    /// error's kind is `ErrorKind::CursorExpired`.
     pub fn changes(&self, start: ChangeStart) -> Result<Changes> {
         let reader = ChangeReader::open(self.session.watch(), start)?;
         Ok(Changes {
@@ -130,7 +130,8 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// The position after the last batch that was returned, or the start. `None` within a copy.
+    /// The position after the last batch that was returned, or the start. After
+    /// `ChangeStart::Copy`, it is `None` until the last batch of the copy.
     pub fn cursor(&self) -> Option<ChangeCursor> {
         self.cursor
     }

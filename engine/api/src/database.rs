@@ -82,8 +82,8 @@ impl Database {
     /// # }
     /// ```
     ///
-    /// Its reads are linearizable at every level. Its calls fail if one of `others` does not exist,
-    /// or is in another shard.
+    /// Its reads are linearizable, even if they request a weaker level. Its calls fail if one of
+    /// `others` does not exist, or is in another shard.
     #[must_use]
     pub fn with_attached(&self, others: &[&str]) -> Self {
         Self::new(self.session.fork(others))
@@ -104,7 +104,7 @@ impl Database {
     /// database. Pass it to a read on any node with [`ReadLevel::After`].
     ///
     /// # Errors
-    /// Fails if the leader runs Ringlite 0.2.
+    /// Fails during a rolling upgrade, while the leader runs a release that has no positions.
     pub fn position(&self) -> Result<Position> {
         self.session.position()
     }
@@ -120,8 +120,8 @@ impl Database {
     ///
     /// It takes the [parameters](crate::Params) that transactions take; for rusqlite's macros, call
     /// [`Params::into_given`](crate::Params::into_given) first. With `()`, an array or a list of
-    /// values, they are spread over all statements, a missing one is NULL, and surplus ones are
-    /// ignored.
+    /// values, each statement takes as many of the remaining values as it has parameters. A missing
+    /// value is NULL, and surplus ones are ignored.
     ///
     /// # Errors
     /// - SQLite's errors.

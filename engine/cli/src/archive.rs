@@ -30,8 +30,8 @@ pub(crate) struct ArchiveArgs {
 enum Command {
     /// List the restorable moments of each database
     ///
-    /// In the fine range every backed-up state can be restored. Before it, times are rounded down
-    /// to the coarse interval.
+    /// Within --backup-fine-retention, every backed-up state can be restored. Of older states, one
+    /// is kept for each --backup-coarse-interval, and a time is rounded down to such a state.
     List {
         #[command(flatten)]
         source: Source,
@@ -47,7 +47,8 @@ enum Command {
         database: Option<String>,
         /// Make the nodes start a new timeline, with a full copy, for each corrupt database
         ///
-        /// This writes to the backup, so use the nodes' key file, and for a directory their user.
+        /// This writes to the backup, so use the nodes' key file. For a backup in a directory, run
+        /// the command as the nodes' system user.
         #[arg(long)]
         repair: bool,
     },
@@ -56,7 +57,8 @@ enum Command {
     ///
     /// This undoes the takeover by a restored cluster, or accepts a new, empty directory. The
     /// cluster's error shows the complete command. The history stays, and any other cluster stops
-    /// writing there. Use the nodes' key file, and for a directory their user.
+    /// writing there. Use the nodes' key file. For a backup in a directory, run the command as the
+    /// nodes' system user.
     Assign {
         #[command(flatten)]
         source: Source,

@@ -11,7 +11,7 @@ from ._errors import CursorExpiredError, Error
 
 @dataclass(frozen=True)
 class Change:
-    """A changed row, or a schema change with the statement that repeats it in sql."""
+    """A changed row, or a schema change. For the latter, sql has the statement to run on a copy."""
 
     op: Literal["insert", "update", "delete", "schema"]
     table: str
@@ -51,7 +51,7 @@ class Changes:
 
     @property
     def cursor(self) -> str | None:
-        """The position after the last batch that was returned. None within a copy."""
+        """The position after the last returned batch. None until a "copy" start is complete."""
         return self._native.cursor()
 
     def poll(self, timeout: float) -> ChangeBatch | None:

@@ -210,7 +210,10 @@ class Connection:
 
     @property
     def isolation_level(self) -> str | None:
-        """None with autocommit, and setting None commits. All other levels act as IMMEDIATE."""
+        """None in autocommit mode. Setting it to None commits an open transaction.
+
+        Every other level acts as IMMEDIATE.
+        """
         return None if self._autocommit else self._isolation_level or ""
 
     @isolation_level.setter

@@ -443,16 +443,16 @@ impl NodeBuilder {
     }
 
     /// Sizes the WAL, the caches, the request budget and SQLite's heap to fit into this much
-    /// memory, of at least 48 MiB for each shard. The last two limits apply to the whole process,
-    /// including its other uses of SQLite.
+    /// memory, of at least 48 MiB for each shard. The limits for requests and SQLite's heap apply
+    /// to the whole process, including its other uses of SQLite.
     #[must_use]
     pub fn memory_bytes(mut self, bytes: u64) -> Self {
         self.0.shard.memory_bytes = Some(bytes);
         self
     }
 
-    /// Sets how much of the Raft log compaction retains for lagging members. The default is 256
-    /// MiB. A member that is further behind receives a snapshot.
+    /// Sets how many bytes of the Raft log are kept for lagging members. The default is 256 MiB.
+    /// A member that is further behind receives a snapshot.
     #[must_use]
     pub fn log_window_bytes(mut self, bytes: u64) -> Self {
         self.0.shard.log_window_bytes = bytes;
@@ -496,8 +496,8 @@ impl NodeBuilder {
 
     /// Adds an SQL function or a collation to every session.
     ///
-    /// Nodes may differ, so that one can be added node by node. `ringlite cluster status` warns
-    /// until all have it.
+    /// Nodes may have different functions, so a rolling restart can add one.
+    /// `ringlite cluster status` warns until all nodes have it.
     #[must_use]
     pub fn function(mut self, function: Function) -> Self {
         self.0.functions.push(function);

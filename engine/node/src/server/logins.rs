@@ -22,7 +22,7 @@ use ringlite_sql::users::{PasswordError, Passwords, Refused, Users};
 
 /// A failed login takes at least this long, whether or not the user exists.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);
-/// How often a login that waits for its check hello the throttle again.
+/// How often a login that waits for its check queries the throttle again.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a login waits behind guesses from its address.
 const WAIT_MAX: Duration = Duration::from_secs(60);

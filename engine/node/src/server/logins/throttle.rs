@@ -34,7 +34,7 @@ pub(super) struct Credentials {
 pub(super) enum Admission {
     /// Yes. Call [`Throttle::leave`] afterwards.
     Check,
-    /// Not yet. ShardRequest again, or call [`Throttle::leave`].
+    /// Not yet. Try again, or call [`Throttle::leave`].
     Wait,
     /// Too many guesses are waiting.
     Reject,

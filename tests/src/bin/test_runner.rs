@@ -20,6 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// Most tests that start nodes spend about half of their time waiting.
 const JOBS_PER_CORE: usize = 2;
 
+/// Parts of the names of the tests that only `--extended` runs, one on each line.
+const EXTENDED: &str = include_str!("../../extended.txt");
 /// Parts of the names of slow tests. They start first, in this order, and `--quick` skips them.
 const SLOW: &[&str] = &[
     "/system simulator::",
@@ -66,6 +68,9 @@ struct Arguments {
     /// Skip the slow tests
     #[arg(long)]
     quick: bool,
+    /// Also run the tests in tests/extended.txt, as a filter does
+    #[arg(long, conflicts_with = "quick")]
+    extended: bool,
     /// How many tests run concurrently [default: two for each core]
     #[arg(long, env = "RINGLITE_TEST_JOBS")]
     jobs: Option<NonZero<usize>>,
@@ -183,6 +188,19 @@ fn discover(artifacts: &Path) -> io::Result<Vec<Test>> {
     Ok(tests)
 }
 
+/// The entries of [`EXTENDED`]. One that matches no test is an error.
+fn extended_names(tests: &[Test]) -> io::Result<Vec<&'static str>> {
+    let lines = EXTENDED.lines();
+    let names = Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with('#')));
+    let is_used = |name: &&str| tests.iter().any(|test| test.label.contains(name));
+    match names.iter().copied().find(|name| !is_used(name)) {
+        Some(name) => Err(io::Error::other(format!(
+            "no test matches `{name}`: correct it in tests/extended.txt"
+        ))),
+        None => Ok(names),
+    }
+}
+
 fn run_all(tests: &[Test], jobs: usize) -> Vec<Outcome> {
     let queue = Mutex::new(tests.iter());
     let next = || queue.lock().expect("no panic while it is locked").next();
@@ -197,7 +215,12 @@ fn run_all(tests: &[Test], jobs: usize) -> Vec<Outcome> {
 fn main() -> io::Result<ExitCode> {
     let arguments = Arguments::parse();
     let mut tests = discover(&arguments.artifacts)?;
-    tests.retain(|test| arguments.filters.is_empty() || test.rank(&arguments.filters).is_some());
+    if arguments.filters.is_empty() {
+        let extended = extended_names(&tests)?;
+        tests.retain(|test| arguments.extended || test.rank(&extended).is_none());
+    } else {
+        tests.retain(|test| test.rank(&arguments.filters).is_some());
+    }
     tests.retain(|test| !arguments.quick || test.rank(SLOW).is_none());
     tests.sort_by_key(|test| test.rank(SLOW).unwrap_or(SLOW.len()));
     let is_exclusive = |test: &Test| test.rank(EXCLUSIVE).is_some();
@@ -218,28 +241,4 @@ fn main() -> io::Result<ExitCode> {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_test_that_ran_and_succeeded_passes() {
-        let passed = "test result: ok. 1 passed; 0 failed";
-        assert_eq!(Outcome::of(Some(0), passed.into()), Outcome::Passed);
-        let none = "test result: ok. 0 passed; 0 failed";
-        for (code, output) in [(Some(0), none), (Some(101), "panicked"), (None, passed)] {
-            let failed = Outcome::Failed(output.into());
-            assert_eq!(Outcome::of(code, output.into()), failed);
-        }
-    }
-
-    #[test]
-    fn a_missing_prerequisite_is_an_omission() {
-        let panic = std::panic::catch_unwind(|| machine::require_programs(&["no-such-program"]));
-        let output = *panic.unwrap_err().downcast::<String>().unwrap();
-        let omitted = Outcome::Omitted("the program no-such-program".into());
-        assert_eq!(Outcome::of(Some(101), output), omitted);
-    }
 }

@@ -1,7 +1,5 @@
 #!/usr/bin/env bash
-# Builds `ringlite` with what a cluster at work has counted (profile-guided optimisation). One
-# client's commits take 8 % less time with it, and its reads 18 %: medians of three nodes beside three
-# of the ordinary build, in turns.
+# Builds `ringlite` with profile-guided optimisation, from the profile of a cluster under load.
 #
 #   bench/optimised-build.sh
 #

@@ -18,7 +18,7 @@ pub(crate) struct About {
     pub(crate) command: String,
     /// When it began.
     pub(crate) date: String,
-    /// The commit of the working directory, if it is a checkout.
+    /// The commit from which the benchmark, and the Ringlite in it, was built.
     pub(crate) commit: Option<String>,
     /// The machine: what is stated, and how it is.
     pub(crate) machine: Vec<(String, String)>,
@@ -70,13 +70,10 @@ impl About {
     /// Describes the command and the machine.
     pub(crate) fn without_systems(directory: &Path, length: Duration, repetitions: usize) -> Self {
         Self {
-            command: std::env::args().collect::<Vec<String>>().join(" "),
+            command: command_line(),
             date: first_line(Path::new("date"), &["-u", "+%Y-%m-%d %H:%M:%S UTC"])
                 .unwrap_or_default(),
-            commit: first_line(
-                Path::new("git"),
-                &["describe", "--always", "--dirty", "--abbrev=12"],
-            ),
+            commit: Some(ringlite_node::version::build().commit),
             machine: machine::described(directory),
             seconds: length.as_secs_f64(),
             repetitions,
@@ -108,47 +105,14 @@ impl About {
     }
 }
 
+/// The command, without the directory of the binary.
+fn command_line() -> String {
+    let arguments = std::env::args().skip(1);
+    arguments.fold("ringlite-bench".to_owned(), |line, word| line + " " + &word)
+}
+
 /// A time in minutes and seconds.
 pub(crate) fn minutes(time: Duration) -> String {
     let seconds = time.as_secs();
     format!("{}:{:02} min", seconds / 60, seconds % 60)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::options::Selection;
-
-    #[test]
-    fn a_peer_that_is_not_installed_is_missing_and_no_error() {
-        let mut plan = Plan::new(&Selection {
-            full: true,
-            ..Selection::default()
-        });
-        let mut about = About::default();
-        plan.retain(|kind| {
-            let presence = if kind.is_peer() {
-                Presence::Missing("it is not installed".to_owned())
-            } else {
-                kind.presence(None)
-            };
-            about.take_system(kind, presence)
-        });
-        assert!(plan.parts.iter().all(|part| !part.kind.is_peer()));
-        let missing: Vec<&str> = about
-            .missing
-            .iter()
-            .map(|missing| missing.system.as_str())
-            .collect();
-        assert_eq!(missing, ["dqlite", "rqlite", "etcd", "hiqlite"]);
-        let systems: Vec<&str> = about
-            .systems
-            .iter()
-            .map(|system| system.system.as_str())
-            .collect();
-        assert_eq!(
-            systems,
-            ["sqlite-full", "sqlite-normal", "ringlite", "ringlite-lease"]
-        );
-    }
 }

@@ -14,8 +14,10 @@ use crate::pace::Pace;
 pub(crate) enum Ask {
     /// Does this node lead, with all others as voters?
     Leads,
-    /// Make the tables.
-    Prepare,
+    /// Create and fill the tables of these workloads.
+    Prepare { workloads: Vec<String> },
+    /// Insert a row, and retry until that succeeds.
+    Insert,
     /// Load the cluster from this process.
     Load {
         workload: String,

@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 
 use crate::about::About;
 use crate::beside_sqlite;
-use crate::goals::{Mark, Verdict};
 use crate::links::{self, Comparison};
 use crate::measure::{Figure, Measure};
 use crate::pictures::{self, Bar, Shown};
 use crate::plot::{self, Axis, Line};
 use crate::report::Failed;
 use crate::summary::{Spread, Summary, said};
+use crate::targets::Verdict;
 
 const STYLE: &str = include_str!("html.css");
 
@@ -163,8 +163,8 @@ fn put_about(page: &mut String, about: &About, failed: &[Failed]) {
         (
             "measures".to_owned(),
             format!(
-                "{:.2} s each after a warm-up, {} repetitions, the systems in turn",
-                about.seconds, about.repetitions
+                "{} repetitions, in which the systems alternate",
+                about.repetitions
             ),
         ),
     ];
@@ -199,13 +199,9 @@ fn put_verdicts(page: &mut String, verdicts: &[Verdict]) {
     if verdicts.is_empty() {
         return;
     }
-    page.push_str("<h2>Aims</h2>\n<ul class=\"verdicts\">\n");
+    page.push_str("<h2>Targets</h2>\n<ul class=\"verdicts\">\n");
     for verdict in verdicts {
-        let class = match verdict.mark() {
-            Mark::Aim => "aim",
-            Mark::Least => "least",
-            Mark::Missed => "missed",
-        };
+        let class = verdict.result().replace(' ', "-");
         let words = escaped(&verdict.to_string());
         put(page, format_args!("<li class=\"{class}\">{words}</li>\n"));
     }
@@ -317,8 +313,9 @@ fn put_measures(page: &mut String, about: &About, summaries: &[Summary]) {
          brackets; latencies in &micro;s, those at a quantile only if one request of each \
          repetition was beyond it; the limit is the raw write, or a round trip for reads; disk \
          bytes of the node that wrote most.</p>\n<div class=\"table\"><table>\n\
-         <tr><th>measure</th><th>rate/s</th><th>p50</th><th>p90</th><th>p99</th><th>p99.9</th>\
-         <th>max</th><th>p50 / limit</th><th>disk bytes each</th><th>errors</th></tr>\n",
+         <tr><th>measure</th><th>seconds</th><th>rate/s</th><th>p50</th><th>p90</th><th>p99</th>\
+         <th>p99.9</th><th>max</th><th>p50 / limit</th><th>disk bytes each</th><th>errors</th>\
+         </tr>\n",
     );
     for summary in summaries
         .iter()
@@ -335,8 +332,9 @@ fn put_measures(page: &mut String, about: &About, summaries: &[Summary]) {
             page,
             format_args!(
                 "<tr><th>{}{caveats}</th><td>{}</td><td>{}</td><td>{}</td><td>{}</td><td>{}</td>\
-                 <td>{}</td><td>{}</td><td>{disk}</td><td>{}</td></tr>\n",
+                 <td>{}</td><td>{}</td><td>{}</td><td>{disk}</td><td>{}</td></tr>\n",
                 escaped(&summary.subject.name()),
+                of(|measure| measure.seconds),
                 of(|measure| measure.rate),
                 of(|measure| measure.p50_us),
                 of(|measure| measure.p90_us),

@@ -7,11 +7,12 @@
 
 mod about;
 mod beside_sqlite;
+mod chart;
 mod compare;
 mod directory;
 mod drive;
 mod error;
-mod goals;
+mod full;
 mod html;
 mod limits;
 mod links;
@@ -26,6 +27,7 @@ mod pictures;
 mod plan;
 mod plot;
 mod process;
+mod publish;
 mod report;
 mod requests;
 mod run;
@@ -72,6 +74,7 @@ fn main() -> ExitCode {
             compare::compare(compare).map_err(|error| error.to_string())
         }
         Some(Subcommands::Page(page)) => write_page(page),
+        Some(Subcommands::Publish) => publish::write(Path::new(".")).map(|()| true),
         Some(Subcommands::Links(options)) => links::run(options).map_err(|error| error.to_string()),
         Some(Subcommands::Tails(options)) => tails::run(options).map_err(|error| error.to_string()),
         None => measure(&arguments).map_err(|error| error.to_string()),
@@ -95,7 +98,7 @@ fn write_page(arguments: &Page) -> Result<bool, String> {
     } = StoredRun::read(&arguments.run).map_err(|error| error.to_string())?;
     let summaries = Summary::of_all(&measures);
     let verdicts = match arguments.aims {
-        true => goals::judge(&summaries),
+        true => targets::judge(&summaries),
         false => Vec::new(),
     };
     let page = html::page(&about, &summaries, &verdicts, &failed);
@@ -154,9 +157,8 @@ fn measure(arguments: &Arguments) -> Result<bool, MeasureError> {
 
 fn announcement(plan: &Plan) -> String {
     format!(
-        "{} measures of {:.1} s, which takes about {}",
+        "{} measurements, which take about {}",
         plan.measures(),
-        plan.length.as_secs_f64(),
         about::minutes(plan.time())
     )
 }

@@ -85,6 +85,8 @@ impl Subject {
             "ringlite-shared" => ("Ringlite", ", one handle"),
             "ringlite-follower" => ("Ringlite", ", one handle at a follower"),
             "ringlite-tls" => ("Ringlite", ", TLS"),
+            "ringlite-backup" => ("Ringlite", ", continuous backup"),
+            "ringlite-capture" => ("Ringlite", ", change capture"),
             "ringlite-http" => ("Ringlite", ""),
             other => (other, ""),
         };

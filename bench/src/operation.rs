@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use crate::workload::{
-    BULK_ROWS, DEVICES, DISTRICTS, EVENT_KINDS, KEYS, PRODUCTS, VALUE_BYTES, Workload,
+    BULK_ROWS, DEVICES, DISTRICTS, EVENT_KINDS, FILLED_ROWS, KEYS, PRODUCTS, VALUE_BYTES, Workload,
 };
 
 /// The database that everything happens in.
@@ -65,7 +65,7 @@ const ORDER_STOCK: &str = "UPDATE stock SET sold = sold + ?2, orders = orders + 
 /// Keys that are written by one operation before anything is measured.
 const SEED_STEP: i64 = 1_000;
 
-/// The schema of [`Workload::Append`], [`Workload::Indexed`] and [`Workload::Update`].
+/// The schema of [`Workload::application`].
 const APPLICATION_SCHEMA: [&str; 5] = [
     "CREATE TABLE reading (id INTEGER PRIMARY KEY, body TEXT)",
     "CREATE TABLE event (id TEXT PRIMARY KEY, device INTEGER, kind TEXT, at INTEGER, value REAL, \
@@ -77,6 +77,7 @@ const APPLICATION_SCHEMA: [&str; 5] = [
 pub(crate) const APPEND_READING: &str = "INSERT INTO reading (body) VALUES (?)";
 pub(crate) const INSERT_EVENT: &str = "INSERT INTO event VALUES (?, ?, ?, ?, ?, ?)";
 pub(crate) const UPDATE_ACCOUNT: &str = "UPDATE account SET balance = balance + 1 WHERE id = ?";
+pub(crate) const UPDATE_ACCOUNTS: &str = "UPDATE account SET balance = balance + 1 WHERE id <= ?";
 
 /// The multipliers scatter consecutive rows over the key ranges of all three indexes.
 static FILL_EVENTS: LazyLock<String> = LazyLock::new(|| {
@@ -162,12 +163,15 @@ impl Statement {
 }
 
 impl Operation {
-    /// What makes an empty system ready for all workloads.
-    pub(crate) fn preparation() -> Vec<Self> {
+    /// Creates and fills the tables of `workloads`.
+    pub(crate) fn preparation(workloads: &[Workload]) -> Vec<Self> {
         let mut operations: Vec<Self> = TABLES.map(Self::Define).into();
         let firsts = (0..KEYS).step_by(usize::try_from(SEED_STEP).unwrap_or(1));
         operations.extend(firsts.map(|first| Self::SeedKeys(first, first + SEED_STEP)));
         operations.push(Self::SeedOrders);
+        if workloads.contains(&Workload::Indexed) {
+            operations.extend(Self::application_preparation(workloads, FILLED_ROWS));
+        }
         operations
     }
 
@@ -176,11 +180,12 @@ impl Operation {
     pub(crate) fn application_preparation(workloads: &[Workload], rows: i64) -> Vec<Self> {
         let mut operations: Vec<Self> = APPLICATION_SCHEMA.map(Self::Define).into();
         let step = (rows / 10).clamp(FILL_STEP_MIN, FILL_STEP_MAX);
-        for (workload, sql) in [
-            (Workload::Indexed, FILL_EVENTS.as_str()),
-            (Workload::Update { rows }, FILL_ACCOUNTS),
+        let updates = [Workload::Update { rows }, Workload::UpdateMany];
+        for (users, sql) in [
+            (&[Workload::Indexed][..], FILL_EVENTS.as_str()),
+            (&updates, FILL_ACCOUNTS),
         ] {
-            if workloads.contains(&workload) {
+            if users.iter().any(|workload| workloads.contains(workload)) {
                 operations.extend((1..=rows).step_by(usize::try_from(step).unwrap_or(1)).map(
                     |first| {
                         let last = rows.min(first + step - 1);
@@ -287,10 +292,10 @@ pub(crate) fn as_script(statements: Vec<Statement>) -> (String, Vec<Parameter>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Operations;
+    use crate::workload::{Operations, UPDATED_ROWS};
 
     #[test]
-    fn each_application_operation_changes_one_row_of_a_filled_table() {
+    fn each_application_operation_changes_its_rows_of_a_filled_table() {
         let rows = FILL_STEP_MIN + 1;
         let workloads = Workload::application(rows);
         let database = rusqlite::Connection::open_in_memory().unwrap();
@@ -306,11 +311,19 @@ mod tests {
         // The second round would violate the primary key if it repeated the first.
         for workload in workloads.repeat(2) {
             let mut operations = Operations::of_connection(workload, 0);
-            assert_eq!(execute(operations.next_operation()), 1);
+            let changed = if workload == Workload::UpdateMany {
+                UPDATED_ROWS
+            } else {
+                1
+            };
+            assert_eq!(execute(operations.next_operation()) as i64, changed);
         }
         let sql = "SELECT (SELECT count(*) FROM event), (SELECT sum(balance) FROM account)";
         let sums = database.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
-        assert_eq!(sums.unwrap(), (rows + 2, rows * 1000 + 2));
+        assert_eq!(
+            sums.unwrap(),
+            (rows + 2, rows * 1000 + 2 + 2 * UPDATED_ROWS)
+        );
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub(crate) enum Subcommands {
     Compare(Compare),
     /// Write the page of a run from its JSON
     Page(Page),
+    /// Regenerate the figures and charts of the manual from the stored run, in a checkout's root
+    Publish,
     /// Benchmark a schema with indexes over links of limited speed (needs root and iproute2)
     Links(Box<LinkOptions>),
     /// Benchmark tail latency during reports, backups, failures and other disturbances
@@ -95,7 +97,7 @@ pub(crate) struct Output {
 /// What is measured.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Selection {
-    /// Measure all workloads and the peers too, five times, in under 40 minutes
+    /// Measure what the manual publishes, with all other systems, in about 30 minutes
     #[arg(long)]
     pub(crate) full: bool,
     /// Measure what a program gets from a node of its own, beside SQLite and hiqlite in turns with
@@ -110,11 +112,12 @@ pub(crate) struct Selection {
     ])]
     pub(crate) targets: bool,
     /// These systems: sqlite-full, sqlite-normal, ringlite, ringlite-lease, ringlite-tls,
-    /// ringlite-http, ringlite-shared, ringlite-follower, dqlite, rqlite, etcd, hiqlite
+    /// ringlite-http, ringlite-shared, ringlite-follower, ringlite-backup, ringlite-capture,
+    /// dqlite, rqlite, etcd, hiqlite
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_system)]
     pub(crate) systems: Option<Vec<String>>,
-    /// These workloads: insert-100, upsert-1k, read, read-leader, read-local, read-follower,
-    /// mix-95-5, mix-50-50, ten-rows, ten-reads-writes, new-order, bulk-250
+    /// These workloads: indexed, insert-100, upsert-1k, read, read-leader, read-local,
+    /// read-follower, mix-95-5, mix-50-50, ten-rows, ten-reads-writes, new-order, bulk-250
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_workload)]
     pub(crate) workloads: Option<Vec<Workload>>,
     /// These numbers of connections
@@ -131,11 +134,11 @@ pub(crate) struct Selection {
           value_parser = clap::value_parser!(u64).range(1..=60_000_000))]
     pub(crate) paces: Option<Vec<u64>>,
     /// How often each is measured, the systems in turn [default: 1; 3 with
-    /// --embedded, 5 with --full or --targets]
+    /// --embedded or --full, 5 with --targets]
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) repetitions: Option<usize>,
     /// How long each is measured, after a warm-up [default: 2.5; 1 with --embedded,
-    /// what fits with --full]
+    /// up to 10 with --full]
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub(crate) seconds: Option<f64>,
     /// Only the measures whose name contains this, such as `3/tcp`
@@ -149,6 +152,7 @@ impl Selection {
         match &self.systems {
             Some(systems) => systems.iter().any(|system| system == kind.system()),
             None if self.targets => true,
+            None if self.full && !self.has_loads() => true,
             None => !kind.is_variant() && (self.full || !kind.is_peer()),
         }
     }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 /// The warm-up before each measure, as a part of its length.
 const WARM_UP_PART: u32 = 4;
+const WARM_UP_MAX: Duration = Duration::from_secs(1);
 /// How long after the end an open loop may still work off what was due before it.
 const BACKLOG_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -53,11 +54,16 @@ impl Window {
 
     /// The length of a window that takes `total` together with its warm-up.
     pub(crate) fn length_within(total: Duration) -> Duration {
-        total * WARM_UP_PART / (WARM_UP_PART + 1)
+        total - WARM_UP_MAX.min(total / (WARM_UP_PART + 1))
+    }
+
+    /// The length of the warm-up before a window of `length`.
+    pub(crate) fn warm_up(length: Duration) -> Duration {
+        WARM_UP_MAX.min(length / WARM_UP_PART)
     }
 
     fn from(begins: Instant, pace: Pace, length: Duration) -> Self {
-        Self::between(begins, begins + length / WARM_UP_PART, pace, length)
+        Self::between(begins, begins + Self::warm_up(length), pace, length)
     }
 
     /// Warms up from `begins` until `opens`, and then stays open for `length`.

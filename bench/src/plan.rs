@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use crate::beside_sqlite;
+use crate::full;
 use crate::limits::Limit;
 use crate::load::Load;
 use crate::measure::Subject;
 use crate::options::Selection;
-use crate::pace::Pace;
+use crate::pace::{Pace, Window};
 use crate::systems::Kind;
 use crate::targets;
 use crate::workload::Workload;
@@ -17,15 +18,9 @@ pub(crate) const PACED: Pace = Pace::Closed(Duration::from_millis(5));
 
 const SECONDS_DEFAULT: f64 = 2.5;
 const SECONDS_EMBEDDED: f64 = 1.0;
-const REPETITIONS_FULL: usize = 5;
-const REPETITIONS_EMBEDDED: usize = 3;
-/// What a full run may take, with some reserve below its limit of 40 minutes.
-const FULL_TIME: Duration = Duration::from_secs(34 * 60);
-/// A measure whose length is chosen by itself has at least this: a shorter one tells nothing.
-const LENGTH_MIN: Duration = Duration::from_millis(500);
-/// So long one writer is measured in a full run at the least: one request in a thousand is the
-/// p99.9, and at a pace of its own there are few.
-const ONE_WRITER_LENGTH_MIN: Duration = Duration::from_secs(3);
+const REPETITIONS_TARGETS: usize = 5;
+/// Of the full and the embedded profile.
+const REPETITIONS_LONG: usize = 3;
 /// In so many turns the measure of one connection is taken at the most, unless it is one of those
 /// beside SQLite.
 const TURNS_MAX: u32 = 8;
@@ -38,14 +33,8 @@ const PEER_TURN_MIN: Duration = Duration::from_millis(500);
 const REFERENCE_LENGTH_MAX: Duration = Duration::from_secs(1);
 /// What starting, preparing and stopping a system takes.
 const START_TIME: Duration = Duration::from_secs(6);
-/// The warm-up and what it takes to connect, as a part of a measure's length.
-const OVERHEAD_PART: f64 = 0.4;
 /// The idle nodes are watched for so long: their CPU time is counted in hundredths of a second.
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(3);
-/// Connections of the open loop.
-const OPEN_CONNECTIONS: usize = 64;
-/// Requests a second of the open loop.
-const RATES: [u64; 6] = [500, 1_000, 2_000, 4_000, 8_000, 16_000];
 
 /// A system and how it is loaded.
 #[derive(Clone, Debug)]
@@ -120,6 +109,8 @@ pub(crate) struct Plan {
     pub(crate) repetitions: usize,
     /// How long a measure takes, without its warm-up; see [`Plan::length_of`].
     pub(crate) length: Duration,
+    /// Whether `length` applies to all loads.
+    has_one_length: bool,
     profile: Profile,
 }
 
@@ -128,7 +119,7 @@ pub(crate) struct Plan {
 enum Profile {
     /// A few, or those that were chosen.
     Short,
-    /// All.
+    /// Those of [`full`].
     Full,
     /// Those of [`beside_sqlite`].
     Embedded,
@@ -149,8 +140,8 @@ impl Profile {
     fn repetitions(self) -> usize {
         match self {
             Self::Short => 1,
-            Self::Full | Self::Targets => REPETITIONS_FULL,
-            Self::Embedded => REPETITIONS_EMBEDDED,
+            Self::Targets => REPETITIONS_TARGETS,
+            Self::Full | Self::Embedded => REPETITIONS_LONG,
         }
     }
 
@@ -175,18 +166,14 @@ impl Plan {
             Profile::Short | Profile::Full => limits(selection, &parts),
         };
         let seconds = selection.seconds.unwrap_or(profile.seconds());
-        let mut plan = Self {
+        Self {
             limits,
             parts,
             repetitions: selection.repetitions.unwrap_or(profile.repetitions()),
             length: Duration::from_secs_f64(seconds),
+            has_one_length: !selection.full || selection.seconds.is_some(),
             profile,
-        };
-        if selection.full && selection.seconds.is_none() {
-            let fits = plan.length_that_fits().max(LENGTH_MIN);
-            plan.length = plan.length.min(fits);
         }
-        plan
     }
 
     /// Leaves out the systems that `is_there` does not know, and SQLite where it would run alone
@@ -208,8 +195,12 @@ impl Plan {
 
     /// The systems that run at the same time. SQLite with FULL and a single embedded node are
     /// compared with each other, and so are three nodes and their variants; each other system
-    /// runs alone. For the targets, all systems alternate.
+    /// runs alone. For the targets, all systems alternate. In a full run each system runs alone,
+    /// so that no other system's checkpoints or heartbeats fall into its windows.
     pub(crate) fn groups(&self) -> Vec<Vec<&Part>> {
+        if self.profile == Profile::Full {
+            return self.parts.iter().map(|part| vec![part]).collect();
+        }
         if self.profile == Profile::Targets {
             return vec![self.parts.iter().collect()];
         }
@@ -239,11 +230,9 @@ impl Plan {
 
     /// How long the measure of a load takes.
     pub(crate) fn length_of(&self, load: &Load) -> Duration {
-        let is_full = self.profile == Profile::Full;
-        let is_long = is_full && load.connections == 1 && load.workload == Workload::Insert;
-        match is_long {
-            true => self.length.max(ONE_WRITER_LENGTH_MIN),
-            false => self.length,
+        match self.has_one_length {
+            true => self.length,
+            false => full::length_of(load.workload).unwrap_or(self.length),
         }
     }
 
@@ -261,6 +250,8 @@ impl Plan {
         };
         let length = self.length_of(load);
         match self.profile {
+            // A checkpoint could run unobserved in a pause.
+            Profile::Full => 1,
             Profile::Embedded => turns_in(length),
             Profile::Targets if load.connections > 1 => turns_in(length),
             _ if load.connections == 1 && is_compared => {
@@ -272,15 +263,12 @@ impl Plan {
 
     /// How long that of a reference takes.
     pub(crate) fn reference_length(&self) -> Duration {
-        match self.profile {
-            Profile::Full => REFERENCE_LENGTH_MAX,
-            _ => self.length.min(REFERENCE_LENGTH_MAX),
-        }
+        self.length.min(REFERENCE_LENGTH_MAX)
     }
 
     /// What the measures of some systems are compared with, besides SQLite.
     pub(crate) fn references(&self, group: &[&Part]) -> Vec<(Limit, Pace)> {
-        if self.profile == Profile::Embedded {
+        if matches!(self.profile, Profile::Embedded | Profile::Full) {
             return Vec::new();
         }
         let loads = loads_of(group);
@@ -302,9 +290,12 @@ impl Plan {
 
     /// How long the run takes, about.
     pub(crate) fn time(&self) -> Duration {
+        let with_warm_up = |length: Duration| length + Window::warm_up(length);
         let part = |part: &Part| {
-            let loads: Duration = part.loads.iter().map(|load| self.length_of(load)).sum();
-            START_TIME + IDLE_TIME * u32::from(part.idle) + loads.mul_f64(1.0 + OVERHEAD_PART)
+            let loads = part.loads.iter().map(|load| self.length_of(load));
+            START_TIME
+                + IDLE_TIME * u32::from(part.idle)
+                + loads.map(with_warm_up).sum::<Duration>()
         };
         let parts: Duration = self.parts.iter().map(part).sum();
         let groups = self.groups();
@@ -312,23 +303,10 @@ impl Plan {
             .iter()
             .map(|group| self.references(group).len())
             .sum();
-        let references = self.reference_length() * u32::try_from(references).unwrap_or(u32::MAX);
-        let limits = self.length * u32::try_from(self.limits.len()).unwrap_or(u32::MAX);
-        let limits = limits + references;
-        let repetitions = u32::try_from(self.repetitions).unwrap_or(u32::MAX);
-        (parts + limits.mul_f64(1.0 + OVERHEAD_PART)) * repetitions
-    }
-
-    /// The longest length of a measure, to a hundredth of a second, with which the run ends in
-    /// time.
-    fn length_that_fits(&self) -> Duration {
-        let with = |hundredths: u32| Self {
-            length: Duration::from_millis(10) * hundredths,
-            ..self.clone()
-        };
-        let fits = |hundredths: &u32| with(*hundredths).time() <= FULL_TIME;
-        let longest = (1..=300).take_while(fits).last();
-        with(longest.unwrap_or(0)).length
+        let times = |length, count: usize| with_warm_up(length).mul_f64(count as f64);
+        let limits = times(self.length, self.limits.len());
+        let references = times(self.reference_length(), references);
+        (parts + limits + references).mul_f64(self.repetitions as f64)
     }
 }
 
@@ -383,7 +361,7 @@ fn is_watched(kind: Kind, selection: &Selection) -> bool {
     };
     let chosen = match selection.targets {
         true => kind == Kind::Served { nodes: 3 },
-        false => selection.full || kind.nodes() == 3,
+        false => kind.nodes() == 3 && !(selection.full && kind.is_variant()),
     };
     apart && chosen && !selection.has_loads()
 }
@@ -404,7 +382,7 @@ fn limits(selection: &Selection, parts: &[Part]) -> Vec<(Limit, Pace)> {
     let needed = [Limit::RAW_WRITE, Limit::RoundTrip, Limit::Replication];
     let back_to_back = Limit::ALL
         .into_iter()
-        .filter(|limit| selection.full || needed.contains(limit) || !selection.has_loads())
+        .filter(|limit| needed.contains(limit) || !(selection.full || selection.has_loads()))
         .filter(|limit| limit.is_possible())
         .map(|limit| (limit, Pace::BackToBack));
     let paced = paces.iter().flat_map(|pace| {
@@ -419,10 +397,9 @@ fn loads(kind: Kind, selection: &Selection) -> Vec<Load> {
     let mut loads = if selection.has_loads() {
         chosen_loads(selection)
     } else if selection.full {
-        full_loads()
+        expand(full::loads(kind))
     } else if selection.targets {
-        let loads = targets::loads(kind).iter();
-        (loads.flat_map(|(workload, connections)| back_to_back(*workload, connections))).collect()
+        expand(targets::loads(kind))
     } else {
         short_loads(kind)
     };
@@ -473,28 +450,9 @@ fn short_loads(kind: Kind) -> Vec<Load> {
     loads
 }
 
-fn full_loads() -> Vec<Load> {
-    let mut loads: Vec<Load> = Vec::new();
-    for (workload, connections) in [
-        (Workload::Insert, [1, 4, 16, 64, 256].as_slice()),
-        (Workload::Upsert, &[1, 64]),
-        (Workload::Read, &[1, 16, 64]),
-        (Workload::ReadFollower, &[64]),
-        (Workload::MostlyRead, &[16]),
-        (Workload::HalfRead, &[16]),
-        (Workload::FewRows, &[1, 16]),
-        (Workload::NewOrder, &[1, 16]),
-        (Workload::Bulk, &[1]),
-    ] {
-        loads.extend(back_to_back(workload, connections));
-    }
-    loads.push(paced());
-    loads.extend(RATES.map(|rate| Load {
-        workload: Workload::Insert,
-        connections: OPEN_CONNECTIONS,
-        pace: Pace::open_at(rate),
-    }));
-    loads
+fn expand(loads: &[(Workload, &[usize])]) -> Vec<Load> {
+    let loads = loads.iter();
+    (loads.flat_map(|(workload, connections)| back_to_back(*workload, connections))).collect()
 }
 
 /// One writer at the pace of an appliance.
@@ -533,50 +491,6 @@ mod tests {
             let mut names = names(&Plan::new(&selection(full)));
             names.sort_unstable();
             assert!(names.is_sorted_by(|left, right| left < right), "{names:?}");
-        }
-    }
-
-    #[test]
-    fn the_profiles_end_in_time() {
-        let short = Plan::new(&selection(false));
-        assert!(
-            short.time() < Duration::from_secs(180),
-            "{:?}",
-            short.time()
-        );
-        let full = Plan::new(&selection(true));
-        assert!(
-            full.time() <= FULL_TIME + Duration::from_secs(1),
-            "{:?}",
-            full.time()
-        );
-        assert!(full.length >= LENGTH_MIN, "{:?}", full.length);
-        assert_eq!(full.repetitions, 5);
-    }
-
-    #[test]
-    fn with_many_repetitions_a_full_run_takes_longer_rather_than_measuring_nothing() {
-        let plan = Plan::new(&Selection {
-            repetitions: Some(25),
-            ..selection(true)
-        });
-        assert_eq!(plan.length, LENGTH_MIN);
-        assert!(plan.time() > FULL_TIME, "{:?}", plan.time());
-    }
-
-    #[test]
-    fn a_short_run_has_no_peers_and_a_full_one_all_workloads() {
-        let short = Plan::new(&selection(false));
-        assert!(short.parts.iter().all(|part| !part.kind.is_peer()));
-        let full = Plan::new(&selection(true));
-        let wanted = Kind::ALL.iter().filter(|kind| !kind.is_variant());
-        assert_eq!(full.parts.len(), wanted.count());
-        for part in full.parts {
-            for workload in Workload::ALL {
-                let has = part.loads.iter().any(|load| load.workload == workload);
-                let can = part.kind.can(workload) && !workload.is_for_programs();
-                assert_eq!(has, can, "{part:?} {workload:?}");
-            }
         }
     }
 

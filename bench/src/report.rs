@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::about::About;
 use crate::beside_sqlite;
-use crate::goals;
 use crate::html;
 use crate::links;
 use crate::measure::{Figure, Measure};
 use crate::options::Output;
 use crate::outcome::Outcome;
 use crate::summary::{Summary, said};
+use crate::targets;
 
 /// A system that could not be measured, or a measure that could not be taken.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -127,7 +127,7 @@ impl Report {
             }
         }
         let verdicts = match self.has_aims {
-            true => goals::judge(&summaries),
+            true => targets::judge(&summaries),
             false => Vec::new(),
         };
         for verdict in &verdicts {

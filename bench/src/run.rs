@@ -240,7 +240,8 @@ impl<'run> Run<'run> {
         }
         if !part.loads.is_empty() || part.fails_over {
             self.progress.set_message(format!("{name}: making tables"));
-            system.prepare()?;
+            let workloads: Vec<_> = part.loads.iter().map(|load| load.workload).collect();
+            system.prepare(&workloads)?;
         }
         Ok(Running {
             part,

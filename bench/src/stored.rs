@@ -28,21 +28,25 @@ pub(crate) enum StoredError {
 }
 
 /// What the objects of a run say, of which a file has one per line.
-#[derive(Debug, Default)]
-pub(crate) struct StoredRun {
+#[derive(Debug)]
+pub(crate) struct StoredRun<M = Measure> {
     pub(crate) about: About,
-    pub(crate) measures: Vec<Measure>,
+    pub(crate) measures: Vec<M>,
     pub(crate) failed: Vec<Failed>,
 }
 
-impl StoredRun {
+impl<M: DeserializeOwned> StoredRun<M> {
     /// Reads a file.
     pub(crate) fn read(path: &Path) -> Result<Self, StoredError> {
         let text = std::fs::read_to_string(path).map_err(|source| StoredError::Read {
             path: path.to_owned(),
             source,
         })?;
-        let mut run = Self::default();
+        let mut run = Self {
+            about: About::default(),
+            measures: Vec::new(),
+            failed: Vec::new(),
+        };
         for (line, json) in (1..).zip(text.lines()) {
             run.take(json).map_err(|source| StoredError::Line {
                 path: path.to_owned(),
@@ -78,7 +82,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run");
         std::fs::write(&path, "{}\nnonsense\n").unwrap();
-        let error = StoredRun::read(&path).unwrap_err().to_string();
+        let error = <StoredRun>::read(&path).unwrap_err().to_string();
         assert!(error.contains("line 2"), "{error}");
     }
 }

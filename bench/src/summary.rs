@@ -1,5 +1,7 @@
 //! What the repetitions of one measure say together: their median, and how far they are apart.
 
+use std::collections::BTreeMap;
+
 use crate::measure::{Figure, Measure, Subject, round};
 use crate::outcome::UNSENT;
 
@@ -41,6 +43,22 @@ impl Spread {
     }
 }
 
+/// A figure by the number of its repetition.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Series(pub(crate) BTreeMap<usize, f64>);
+
+impl Series {
+    pub(crate) fn spread(&self) -> Option<Spread> {
+        Spread::of(self.0.values().copied())
+    }
+
+    /// Divides each figure by that of the same repetition in `other`.
+    pub(crate) fn ratio_to(&self, other: &Self) -> Option<Spread> {
+        let figures = self.0.iter();
+        Spread::of(figures.filter_map(|(number, own)| Some(own / other.0.get(number)?)))
+    }
+}
+
 /// A figure with as many digits as tell something.
 pub(crate) fn said(figure: f64) -> String {
     match figure.abs() {
@@ -77,6 +95,17 @@ impl Summary {
         summaries
     }
 
+    /// Finds a measurement by its [`Subject::name`].
+    pub(crate) fn named<'all>(summaries: &'all [Self], name: &str) -> Option<&'all Self> {
+        summaries.iter().find(|it| it.subject.name() == name)
+    }
+
+    /// A figure in each repetition.
+    pub(crate) fn series(&self, figure: Figure) -> Series {
+        let measures = self.measures.iter();
+        Series(measures.map(|it| (it.repetition, figure(it))).collect())
+    }
+
     /// A figure over the repetitions.
     pub(crate) fn spread(&self, figure: impl Fn(&Measure) -> f64) -> Option<Spread> {
         Spread::of(self.measures.iter().map(figure))
@@ -94,7 +123,7 @@ impl Summary {
 
     /// Whether each repetition has so many requests that one of them is beyond `quantile`: the
     /// latency there would else be nothing but the longest one.
-    fn tells(&self, quantile: f64) -> bool {
+    pub(crate) fn tells(&self, quantile: f64) -> bool {
         let enough = |measure: &Measure| measure.commits as f64 * (1.0 - quantile) > 1.0 - 1e-6;
         self.measures.iter().all(enough)
     }
@@ -177,6 +206,14 @@ mod tests {
         assert_eq!(spread.percent(), 100.0);
         assert_eq!(Spread::of([1.0, 3.0]).unwrap().median, 2.0);
         assert_eq!(Spread::of([]), None);
+    }
+
+    #[test]
+    fn a_ratio_divides_figures_of_the_same_repetition() {
+        let own = Series([(1, 100.0), (2, 200.0), (3, 900.0), (4, 5.0)].into());
+        let other = Series([(1, 100.0), (2, 400.0), (3, 300.0)].into());
+        let ratio = own.ratio_to(&other).unwrap();
+        assert_eq!((ratio.min, ratio.median, ratio.max), (0.5, 1.0, 3.0));
     }
 
     /// Two repetitions with so many answers each, and failures of a kind in the first one.

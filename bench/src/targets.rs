@@ -1,15 +1,18 @@
 //! The performance targets that are ratios of two measurements, and the loads that they need.
 
+use std::fmt;
+
 use crate::measure::Figure;
+use crate::summary::{Spread, Summary, said};
 use crate::systems::Kind;
 use crate::workload::Workload::{self, Insert, NewOrder, Read, ReadFollower};
 
 /// A figure of one measurement, divided by a figure of another.
 pub(crate) struct Target {
     pub(crate) name: &'static str,
-    pub(crate) own: &'static str,
-    pub(crate) other: &'static str,
-    pub(crate) figures: [Figure; 2],
+    own: &'static str,
+    other: &'static str,
+    figures: [Figure; 2],
     pub(crate) required: f64,
     pub(crate) goal: f64,
 }
@@ -19,7 +22,7 @@ const RATE: Figure = |measure| measure.rate;
 const REPLICATION: Figure = |measure| measure.replication_p50_us;
 const LEADER_CPU: Figure = |measure| measure.leader_cpu_us.unwrap_or(f64::NAN);
 
-pub(crate) const TARGETS: &[Target] = &[
+const TARGETS: &[Target] = &[
     Target {
         name: "one TCP client's insert, p50, against replication alone",
         own: "ringlite/3/tcp/insert-100/1",
@@ -102,6 +105,70 @@ pub(crate) const TARGETS: &[Target] = &[
     },
 ];
 
+/// A target, and its ratio in a run.
+pub(crate) struct Verdict {
+    pub(crate) target: &'static Target,
+    pub(crate) ratio: Spread,
+}
+
+impl Verdict {
+    /// Whether a larger ratio is better.
+    fn is_lower_bound(&self) -> bool {
+        self.target.goal > self.target.required
+    }
+
+    /// The sign that precedes the target's bounds.
+    pub(crate) fn relation(&self) -> char {
+        if self.is_lower_bound() {
+            '\u{2265}'
+        } else {
+            '\u{2264}'
+        }
+    }
+
+    /// Whether the median is within the goal, or at least within the required bound.
+    pub(crate) fn result(&self) -> &'static str {
+        let is_within = |bound| match self.is_lower_bound() {
+            true => self.ratio.median >= bound,
+            false => self.ratio.median <= bound,
+        };
+        match (is_within(self.target.goal), is_within(self.target.required)) {
+            (true, _) => "goal met",
+            (_, true) => "met",
+            _ => "missed",
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Target {
+            name,
+            required,
+            goal,
+            ..
+        } = self.target;
+        let [median, min, max] = [self.ratio.median, self.ratio.min, self.ratio.max].map(said);
+        let (result, relation) = (self.result(), self.relation());
+        write!(
+            formatter,
+            "{result}: {name}: {median}, from {min} to {max} \
+             (required {relation}{required}, goal {relation}{goal})"
+        )
+    }
+}
+
+/// The verdicts on the targets for which a run has the figures.
+pub(crate) fn judge(summaries: &[Summary]) -> Vec<Verdict> {
+    let series = |name, figure| Some(Summary::named(summaries, name)?.series(figure));
+    let verdicts = TARGETS.iter().filter_map(|target| {
+        let own = series(target.own, target.figures[0])?;
+        let ratio = own.ratio_to(&series(target.other, target.figures[1])?)?;
+        Some(Verdict { target, ratio })
+    });
+    verdicts.collect()
+}
+
 /// The workloads of a system, with their numbers of connections.
 pub(crate) fn loads(kind: Kind) -> &'static [(Workload, &'static [usize])] {
     match kind {
@@ -123,16 +190,20 @@ mod tests {
     use crate::plan::Plan;
 
     #[test]
-    fn the_profile_measures_all_that_the_targets_name() {
-        let plan = Plan::new(&Selection {
-            targets: true,
-            ..Selection::default()
-        });
-        let parts = plan.parts.iter();
-        let names = parts.flat_map(|part| part.loads.iter().map(|load| part.subject(load).name()));
-        let names: Vec<_> = names.collect();
-        for name in TARGETS.iter().flat_map(|target| [target.own, target.other]) {
-            assert!(names.iter().any(|known| known == name), "{name}");
+    fn both_profiles_measure_all_that_the_targets_name() {
+        for full in [false, true] {
+            let plan = Plan::new(&Selection {
+                full,
+                targets: !full,
+                ..Selection::default()
+            });
+            let parts = plan.parts.iter();
+            let names =
+                parts.flat_map(|part| part.loads.iter().map(|load| part.subject(load).name()));
+            let names: Vec<_> = names.collect();
+            for name in TARGETS.iter().flat_map(|target| [target.own, target.other]) {
+                assert!(names.iter().any(|known| known == name), "{name}");
+            }
         }
     }
 }

@@ -7,7 +7,8 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::time::UNIX_EPOCH;
 
 use crate::operation::{
-    APPEND_READING, INSERT_EVENT, Operation, Order, OrderLine, Parameter, Statement, UPDATE_ACCOUNT,
+    APPEND_READING, INSERT_EVENT, Operation, Order, OrderLine, Parameter, Statement,
+    UPDATE_ACCOUNT, UPDATE_ACCOUNTS,
 };
 
 /// Bytes of a row that is inserted.
@@ -23,6 +24,11 @@ pub(crate) const PRODUCTS: i64 = 1_000;
 /// Distinct values in the first column of each secondary index of [`Workload::Indexed`].
 pub(crate) const DEVICES: i64 = 5_000;
 pub(crate) const EVENT_KINDS: i64 = 40;
+
+/// The rows of each filled table of [`Workload::application`], unless an option sets them.
+pub(crate) const FILLED_ROWS: i64 = 200_000;
+/// The rows that [`Workload::UpdateMany`] changes.
+pub(crate) const UPDATED_ROWS: i64 = 10_000;
 
 /// Rows of the transaction of several rows.
 const FEW_ROWS: usize = 10;
@@ -73,11 +79,14 @@ pub(crate) enum Workload {
     Indexed,
     /// Increments an integer in a random one of `rows` rows.
     Update { rows: i64 },
+    /// Increments an integer in the first [`UPDATED_ROWS`] rows of that table, with one statement.
+    UpdateMany,
 }
 
 impl Workload {
-    /// The workloads that run on the tables of [`Operation::preparation`].
-    pub(crate) const ALL: [Self; 12] = [
+    /// The workloads that [`Operation::preparation`] can prepare.
+    pub(crate) const ALL: [Self; 13] = [
+        Self::Indexed,
         Self::Insert,
         Self::Upsert,
         Self::Read,
@@ -93,8 +102,13 @@ impl Workload {
     ];
 
     /// The workloads that run on the tables of [`Operation::application_preparation`].
-    pub(crate) fn application(rows: i64) -> [Self; 3] {
-        [Self::Indexed, Self::Update { rows }, Self::Append]
+    pub(crate) fn application(rows: i64) -> [Self; 4] {
+        [
+            Self::Indexed,
+            Self::Update { rows },
+            Self::UpdateMany,
+            Self::Append,
+        ]
     }
 
     /// What it is called in options and results.
@@ -115,6 +129,7 @@ impl Workload {
             Self::Append => "append",
             Self::Indexed => "indexed",
             Self::Update { .. } => "update",
+            Self::UpdateMany => "update-many",
         }
     }
 
@@ -136,6 +151,7 @@ impl Workload {
             Self::Append => "Append, no index",
             Self::Indexed => "Insert, text key and two indexes",
             Self::Update { .. } => "Update of one integer",
+            Self::UpdateMany => "Update of 10,000 rows",
         }
     }
 
@@ -217,6 +233,9 @@ impl Operations {
             Workload::Update { rows } => {
                 let account = Parameter::Integer(1 + self.below(rows));
                 return execute(UPDATE_ACCOUNT, vec![account]);
+            }
+            Workload::UpdateMany => {
+                return execute(UPDATE_ACCOUNTS, vec![Parameter::Integer(UPDATED_ROWS)]);
             }
             Workload::Upsert => 0,
             Workload::Read

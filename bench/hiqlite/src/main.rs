@@ -34,7 +34,7 @@ use operation::{Operation, Parameter, Statement};
 use outcome::{FAILURE_PAUSE, Failure, Outcome};
 use pace::{Pace, Window};
 use requests::Requests;
-use workload::Workload;
+use workload::{ROW_BYTES, Workload};
 
 /// The allocator that hiqlite's own server may be built with is another one; all systems in
 /// processes of this bench get the same.
@@ -43,6 +43,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The version that Cargo.toml pins.
 const HIQLITE_VERSION: &str = "0.15.3";
+/// These equal the timeouts with which the failover of other systems is measured.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
 
@@ -114,8 +117,13 @@ async fn answer(client: &Client, ask: Ask) -> Result<Told, Failed> {
             let nodes = metrics.membership_config.nodes().count();
             Told::Leads(client.is_leader_db().await && voters == nodes && nodes > 1)
         }
-        Ask::Prepare => {
-            for operation in Operation::preparation() {
+        Ask::Insert => {
+            tokio::time::timeout(FAILOVER_TIMEOUT, insert_with_retries(client)).await?;
+            Told::Done
+        }
+        Ask::Prepare { workloads } => {
+            let workloads = workloads.iter().filter_map(|name| Workload::named(name));
+            for operation in Operation::preparation(&workloads.collect::<Vec<_>>()) {
                 let done = perform(client, operation).await;
                 done.map_err(|failure| failure.words)?;
             }
@@ -131,6 +139,16 @@ async fn answer(client: &Client, ask: Ask) -> Result<Told, Failed> {
             Told::Loaded(load(client, workload, connections, pace.into(), length).await)
         }
     })
+}
+
+async fn insert_with_retries(client: &Client) {
+    loop {
+        let insert = perform(client, Operation::Insert(vec![0; ROW_BYTES]));
+        if let Ok(Ok(())) = tokio::time::timeout(ATTEMPT_TIMEOUT, insert).await {
+            return;
+        }
+        Timer::after(FAILURE_PAUSE).await;
+    }
 }
 
 async fn load(

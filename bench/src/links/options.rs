@@ -10,7 +10,7 @@ use crate::measure::Subject;
 use crate::options::{parse_connections, parse_count, parse_seconds};
 use crate::pace::Pace;
 use crate::servers::ServerOptions;
-use crate::workload::Workload;
+use crate::workload::{FILLED_ROWS, Workload};
 
 const LINKS_MBIT: [u32; 4] = [0, 1000, 100, 10];
 const MANY_CLIENTS: usize = 32;
@@ -40,7 +40,7 @@ pub(crate) struct LinkOptions {
     #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
     only: Option<Vec<String>>,
     /// Rows that the indexed and the updated table start with
-    #[arg(long, value_name = "N", default_value_t = 200_000,
+    #[arg(long, value_name = "N", default_value_t = FILLED_ROWS,
           value_parser = clap::value_parser!(i64).range(1..=1_000_000_000))]
     pub(super) rows: i64,
     /// Repetitions of each case
@@ -182,10 +182,10 @@ mod tests {
 
     #[test]
     fn options_select_cases() {
-        assert_eq!(names("").len(), 17);
-        assert_eq!(names("--disk-repetitions 0").len(), 16);
+        assert_eq!(names("").len(), 19);
+        assert_eq!(names("--disk-repetitions 0").len(), 18);
         assert_eq!(
-            names("--only update,disk"),
+            names("--only update/,disk"),
             [
                 "update/1@unlimited",
                 "update/1@100Mbit",

@@ -16,6 +16,9 @@ pub(super) const SETTINGS: &str = "dqlite-demo with its defaults: the log is wri
      O_DIRECT and O_DSYNC before a commit is acknowledged, the databases are in memory; statements \
      over its own wire protocol; reads by the leader without asking the others";
 
+/// In dqlite 1.11, filling the indexed table fails with an IO error unless it fits into the cache.
+const LARGE_CACHE: &str = "PRAGMA cache_size = -1000000";
+
 const NODES: usize = 3;
 const START_PATIENCE: Duration = Duration::from_secs(60);
 const START_PAUSE: Duration = Duration::from_millis(100);
@@ -40,7 +43,8 @@ pub(super) fn start(program: &Path, directory: &Path) -> Result<Remote<Connectio
         let data = directory.join(format!("node-{id}"));
         std::fs::create_dir(data).map_err(MeasureError::Directory)?;
     }
-    let remote = Remote::start(program, directory, arguments, &clients)?;
+    let mut remote = Remote::start(program, directory, arguments, &clients)?;
+    remote.fill_setting = Some(LARGE_CACHE);
     wait_for_voters(&clients[0])?;
     Ok(remote)
 }
@@ -74,6 +78,6 @@ fn wait_for_voters(address: &str) -> Result<(), MeasureError> {
 
 /// The versions that Debian's package manager knows: the program does not tell its own.
 pub(super) fn version() -> Option<String> {
-    let query = ["-W", "-f=${Package} ${Version} ", "libdqlite0", "go-dqlite"];
+    let query = ["-W", "-f=${Package} ${Version} ", "libdqlite0"];
     process::first_line(Path::new("dpkg-query"), &query)
 }

@@ -135,9 +135,9 @@ impl Embedded {
 }
 
 impl System for Embedded {
-    fn prepare(&mut self) -> Result<(), MeasureError> {
+    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
         let mut thread = self.thread(Workload::Insert)?;
-        for operation in Operation::preparation() {
+        for operation in Operation::preparation(workloads) {
             thread.call(operation).map_err(MeasureError::Prepare)?;
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::outcome::Outcome;
 use crate::process::Process;
 use crate::systems::System;
 use crate::systems::remote::free_addresses;
+use crate::workload::Workload;
 
 pub(super) const PROGRAM: &str = "ringlite-bench-hiqlite";
 pub(super) const SETTINGS: &str = "wal_sync Immediate: the log is synced before a commit is \
@@ -79,8 +80,10 @@ fn leader_of(nodes: &mut [Driver]) -> Result<Option<usize>, MeasureError> {
 }
 
 impl System for Hiqlite {
-    fn prepare(&mut self) -> Result<(), MeasureError> {
-        self.nodes[self.leader].ask(&Ask::Prepare).map(drop)
+    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+        let workloads = workloads.iter().map(|it| it.name().to_owned()).collect();
+        self.nodes[self.leader].ask(&Ask::Prepare { workloads })?;
+        Ok(())
     }
 
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {
@@ -94,6 +97,15 @@ impl System for Hiqlite {
             Told::Loaded(outcome) => Ok(outcome.into()),
             other => Err(MeasureError::Driver(format!("{other:?}"))),
         }
+    }
+
+    fn fail_over(&mut self) -> Result<Option<Duration>, MeasureError> {
+        let follower = (self.leader + 1) % NODES;
+        self.nodes[follower].ask(&Ask::Insert)?;
+        self.nodes[self.leader].process.kill();
+        let killed = Instant::now();
+        self.nodes[follower].ask(&Ask::Insert)?;
+        Ok(Some(killed.elapsed()))
     }
 
     fn processes(&self) -> Vec<u32> {

@@ -39,8 +39,8 @@ pub(crate) use sqlite::build_file;
 
 /// A system that runs.
 pub(crate) trait System {
-    /// Makes the tables and rows of all workloads.
-    fn prepare(&mut self) -> Result<(), MeasureError>;
+    /// Creates and fills the tables of `workloads`.
+    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError>;
 
     /// Loads it for `length`, after a warm-up.
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError>;
@@ -88,6 +88,10 @@ pub(crate) enum Kind {
     Secured,
     /// Three nodes of Ringlite, whose clients speak HTTP as those of rqlite do.
     OverHttp,
+    /// Three nodes of Ringlite with the continuous backup, into a directory on their disk.
+    BackedUp,
+    /// Three nodes of Ringlite that capture the changes of all tables.
+    Captured,
     /// Three nodes of dqlite.
     Dqlite,
     /// Three nodes of rqlite.
@@ -112,7 +116,7 @@ pub(crate) enum Presence {
 
 impl Kind {
     /// All of them.
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::SqliteFull,
         Self::SqliteNormal,
         Self::Embedded { nodes: 1 },
@@ -125,6 +129,8 @@ impl Kind {
         Self::Leased,
         Self::Secured,
         Self::OverHttp,
+        Self::BackedUp,
+        Self::Captured,
         Self::Dqlite,
         Self::Rqlite,
         Self::Etcd,
@@ -142,6 +148,8 @@ impl Kind {
             Self::SharedHandle { leads: false } => "ringlite-follower",
             Self::Secured => "ringlite-tls",
             Self::OverHttp => "ringlite-http",
+            Self::BackedUp => "ringlite-backup",
+            Self::Captured => "ringlite-capture",
             Self::Dqlite => "dqlite",
             Self::Rqlite => "rqlite",
             Self::Etcd => "etcd",
@@ -154,15 +162,7 @@ impl Kind {
         match self {
             Self::SqliteFull | Self::SqliteNormal => 1,
             Self::Embedded { nodes } | Self::Served { nodes } => nodes,
-            Self::EmbeddedLeased
-            | Self::SharedHandle { .. }
-            | Self::Leased
-            | Self::Secured
-            | Self::OverHttp
-            | Self::Dqlite
-            | Self::Rqlite
-            | Self::Etcd
-            | Self::Hiqlite => 3,
+            _ => 3,
         }
     }
 
@@ -175,7 +175,12 @@ impl Kind {
             | Self::EmbeddedLeased
             | Self::SharedHandle { .. }
             | Self::Hiqlite => "embedded",
-            Self::Served { .. } | Self::Leased | Self::Secured | Self::Dqlite => "tcp",
+            Self::Served { .. }
+            | Self::Leased
+            | Self::Secured
+            | Self::BackedUp
+            | Self::Captured
+            | Self::Dqlite => "tcp",
             Self::OverHttp | Self::Rqlite => "http",
             Self::Etcd => "grpc",
         }
@@ -194,7 +199,11 @@ impl Kind {
     pub(crate) fn is_variant(self) -> bool {
         matches!(
             self,
-            Self::Secured | Self::OverHttp | Self::SharedHandle { .. }
+            Self::Secured
+                | Self::OverHttp
+                | Self::SharedHandle { .. }
+                | Self::BackedUp
+                | Self::Captured
         )
     }
 
@@ -206,7 +215,7 @@ impl Kind {
             Self::SharedHandle { .. } => !embedded::blocks(workload),
             Self::EmbeddedLeased => workload.only_reads(),
             _ if workload.is_for_programs() => false,
-            Self::Etcd => workload != Workload::NewOrder,
+            Self::Etcd => ![Workload::NewOrder, Workload::Indexed].contains(&workload),
             Self::Leased => workload == Workload::Read,
             _ => true,
         }
@@ -234,6 +243,8 @@ impl Kind {
             | Self::OverHttp => served::SETTINGS,
             Self::EmbeddedLeased | Self::Leased => served::SETTINGS_LEASED,
             Self::Secured => secured::SETTINGS,
+            Self::BackedUp => served::SETTINGS_BACKED_UP,
+            Self::Captured => served::CAPTURE,
             Self::Dqlite => dqlite::SETTINGS,
             Self::Rqlite => rqlite::SETTINGS,
             Self::Etcd => etcd::SETTINGS,
@@ -241,13 +252,10 @@ impl Kind {
         };
         let Some(program) = self.program() else {
             let version = match self {
-                Self::SqliteFull | Self::SqliteNormal => rusqlite::version(),
-                _ => env!("CARGO_PKG_VERSION"),
+                Self::SqliteFull | Self::SqliteNormal => rusqlite::version().to_owned(),
+                _ => ringlite_node::version::build().to_string(),
             };
-            return Presence::Here {
-                version: version.to_owned(),
-                settings,
-            };
+            return Presence::Here { version, settings };
         };
         let Some(path) = process::find(program, peers) else {
             return Presence::Missing(format!("{program} is not installed"));
@@ -291,6 +299,8 @@ impl Kind {
             )?),
             Self::Secured => Box::new(secured::start(directory)?),
             Self::OverHttp => Box::new(served::start::<rqlite::Rqlite>(directory, 3, &[])?),
+            Self::BackedUp => Box::new(served::start_backed_up(directory)?),
+            Self::Captured => Box::new(served::start_captured(directory)?),
             Self::Dqlite => Box::new(dqlite::start(&program(), directory)?),
             Self::Rqlite => Box::new(rqlite::start(&program(), directory)?),
             Self::Etcd => Box::new(etcd::start(&program(), directory)?),

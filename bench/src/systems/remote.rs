@@ -13,6 +13,7 @@ use crate::operation::Operation;
 use crate::outcome::Outcome;
 use crate::process::Process;
 use crate::systems::System;
+use crate::workload::Workload;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -35,6 +36,8 @@ pub(crate) struct Remote<C> {
     addresses: Vec<SocketAddr>,
     /// The number of the latest marker.
     marker: i64,
+    /// A PRAGMA for the connection that fills the tables.
+    pub(super) fill_setting: Option<&'static str>,
     client: PhantomData<C>,
 }
 
@@ -64,6 +67,7 @@ impl<C: Client> Remote<C> {
             nodes,
             addresses,
             marker: 0,
+            fill_setting: None,
             client: PhantomData,
         };
         remote.leader()?;
@@ -145,8 +149,9 @@ impl<C: Replicated> Remote<C> {
 }
 
 impl<C: Client> System for Remote<C> {
-    fn prepare(&mut self) -> Result<(), MeasureError> {
-        self.execute(Operation::preparation())
+    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+        let setting = self.fill_setting.map(Operation::Define).into_iter();
+        self.execute(setting.chain(Operation::preparation(workloads)).collect())
     }
 
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {

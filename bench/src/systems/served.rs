@@ -7,9 +7,12 @@ use ringlite::{ClientOptions, StageTimes};
 
 use crate::error::MeasureError;
 use crate::load::{Client, Load};
+use crate::operation::Operation;
 use crate::outcome::Outcome;
 use crate::systems::System;
+use crate::systems::dqlite_wire::Connection;
 use crate::systems::remote::{Remote, free_addresses};
+use crate::workload::Workload;
 
 /// The first argument that makes this program a node. The others are those of `ringlite serve`.
 pub(crate) const SERVE: &str = "serve";
@@ -17,6 +20,8 @@ pub(super) const SETTINGS: &str = "the defaults";
 pub(super) const LEASE: &str = "--lease";
 pub(super) const SETTINGS_LEASED: &str =
     "--lease: its leader answers reads without asking the others";
+pub(super) const SETTINGS_BACKED_UP: &str = "--backup-to a directory on the nodes' disk";
+pub(super) const CAPTURE: &str = "PRAGMA capture_changes = '*'";
 
 /// The nodes, which end when it is dropped, and how clients speak to them.
 pub(super) struct Served<C>(Remote<C>);
@@ -39,9 +44,22 @@ pub(super) fn start<C: Client>(
     Remote::start(&program, directory, arguments, &addresses).map(Served)
 }
 
+/// Starts three nodes with the continuous backup.
+pub(super) fn start_backed_up(directory: &Path) -> Result<Served<Connection>, MeasureError> {
+    let backup = directory.join("backup");
+    start(directory, 3, &["--backup-to", &backup.to_string_lossy()])
+}
+
+/// Starts three nodes that capture the changes of all tables, also of those created later.
+pub(super) fn start_captured(directory: &Path) -> Result<Served<Connection>, MeasureError> {
+    let mut served = start(directory, 3, &[])?;
+    served.0.execute(vec![Operation::Define(CAPTURE)])?;
+    Ok(served)
+}
+
 impl<C: Client> System for Served<C> {
-    fn prepare(&mut self) -> Result<(), MeasureError> {
-        self.0.prepare()
+    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
+        self.0.prepare(workloads)
     }
 
     fn load(&mut self, load: Load, length: Duration) -> Result<Outcome, MeasureError> {

@@ -14,6 +14,7 @@ use crate::operation::{self, Operation, Parameter, Statement};
 use crate::outcome::{Failure, Outcome};
 use crate::systems::System;
 use crate::threads::{self, Call};
+use crate::workload::Workload;
 
 pub(super) const SETTINGS_FULL: &str = "journal_mode=WAL, synchronous=FULL, otherwise the \
      defaults; each connection has a thread of its own, and writers wait for each other at a mutex";
@@ -56,9 +57,9 @@ impl Sqlite {
 }
 
 impl System for Sqlite {
-    fn prepare(&mut self) -> Result<(), MeasureError> {
+    fn prepare(&mut self, workloads: &[Workload]) -> Result<(), MeasureError> {
         let mut session = self.session()?;
-        for operation in Operation::preparation() {
+        for operation in Operation::preparation(workloads) {
             session.perform(operation)?;
         }
         self.sessions.push(session);
@@ -157,7 +158,7 @@ impl From<Parameter> for Value {
 mod tests {
     use super::*;
     use crate::pace::Pace;
-    use crate::workload::{KEYS, Operations, PRODUCTS, Workload};
+    use crate::workload::{KEYS, Operations, PRODUCTS};
 
     /// A number that a query gives.
     fn number(session: &Session, sql: &str) -> i64 {
@@ -169,7 +170,7 @@ mod tests {
     fn operations_do_what_they_say() {
         let directory = tempfile::tempdir().unwrap();
         let mut sqlite = Sqlite::new(directory.path(), "OFF");
-        sqlite.prepare().unwrap();
+        sqlite.prepare(&Workload::ALL).unwrap();
         let mut session = sqlite.session().unwrap();
         assert_eq!(number(&session, "SELECT count(*) FROM pair"), KEYS);
         assert_eq!(number(&session, "SELECT count(*) FROM stock"), PRODUCTS);
@@ -199,7 +200,7 @@ mod tests {
     fn writers_side_by_side_all_succeed() {
         let directory = tempfile::tempdir().unwrap();
         let mut sqlite = Sqlite::new(directory.path(), "OFF");
-        sqlite.prepare().unwrap();
+        sqlite.prepare(&[Workload::NewOrder]).unwrap();
         let load = Load {
             workload: Workload::NewOrder,
             connections: 4,

@@ -17,11 +17,11 @@ use std::num::NonZero;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use self::cluster::Cluster;
 use self::results::{DURABLE_WRITE, REPLICATION, Results};
-use self::samples::{Figures, Samples};
+use self::samples::Samples;
 use self::situation::Situation;
 use self::throttle::Throttle;
 use crate::about::{About, Missing};
@@ -35,6 +35,7 @@ use crate::servers::RINGLITE;
 use crate::summary::said;
 
 pub(crate) use options::TailOptions;
+pub(crate) use samples::Figures;
 
 /// The floors, and their longest runs. Of replication alone, only the median is needed.
 const FLOORS: [(&str, Limit, Duration); 2] = [
@@ -109,15 +110,15 @@ fn possible_situations(
 }
 
 /// One line of the JSON output.
-#[derive(Serialize)]
-struct Record<'a> {
-    system: &'a str,
-    situation: &'a str,
-    repetition: usize,
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) system: String,
+    pub(crate) situation: String,
+    pub(crate) repetition: usize,
     steal_percent: f64,
-    discarded: bool,
+    pub(crate) discarded: bool,
     #[serde(flatten)]
-    figures: &'a Figures,
+    pub(crate) figures: Figures,
 }
 
 struct Run<'a> {
@@ -242,12 +243,12 @@ impl<'a> Run<'a> {
             self.succeeded &= system != RINGLITE;
         }
         let record = Record {
-            system,
-            situation: &name,
+            system: system.to_owned(),
+            situation: name,
             repetition,
             steal_percent,
             discarded,
-            figures: &figures,
+            figures,
         };
         self.results
             .add(system, situation, (!discarded).then_some(samples));

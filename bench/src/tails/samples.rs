@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::attribution::Attribution;
 use crate::error::LoadError;
@@ -37,29 +37,29 @@ pub(super) struct Samples {
 }
 
 /// The figures of [`Samples`]. A figure is `None` if it does not apply or has too few samples.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Figures {
-    pub(super) seconds: f64,
-    pub(super) commits: u64,
-    pub(super) errors: u64,
-    pub(super) retries: u64,
-    pub(super) elections: u64,
-    pub(super) rate: f64,
-    pub(super) p50_ms: Option<f64>,
-    pub(super) p99_ms: Option<f64>,
-    pub(super) p999_ms: Option<f64>,
-    pub(super) max_ms: Option<f64>,
-    pub(super) pause_ms: Option<f64>,
-    pub(super) late_p50_ms: Option<f64>,
-    pub(super) late_p99_ms: Option<f64>,
-    pub(super) late_max_ms: Option<f64>,
-    pub(super) first_third_p99_ms: Option<f64>,
-    pub(super) last_third_p99_ms: Option<f64>,
-    pub(super) cpu_us_per_commit: Option<f64>,
-    pub(super) resident_start_mib: Option<f64>,
-    pub(super) resident_end_mib: Option<f64>,
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Figures {
+    pub(crate) seconds: f64,
+    pub(crate) commits: u64,
+    pub(crate) errors: u64,
+    pub(crate) retries: u64,
+    pub(crate) elections: u64,
+    pub(crate) rate: f64,
+    pub(crate) p50_ms: Option<f64>,
+    pub(crate) p99_ms: Option<f64>,
+    pub(crate) p999_ms: Option<f64>,
+    pub(crate) max_ms: Option<f64>,
+    pub(crate) pause_ms: Option<f64>,
+    pub(crate) late_p50_ms: Option<f64>,
+    pub(crate) late_p99_ms: Option<f64>,
+    pub(crate) late_max_ms: Option<f64>,
+    pub(crate) first_third_p99_ms: Option<f64>,
+    pub(crate) last_third_p99_ms: Option<f64>,
+    pub(crate) cpu_us_per_commit: Option<f64>,
+    pub(crate) resident_start_mib: Option<f64>,
+    pub(crate) resident_end_mib: Option<f64>,
     /// The mean time of the slowest 1 % of the commits at the leader, by cause.
-    pub(super) slow_commit_ms: BTreeMap<String, f64>,
+    pub(crate) slow_commit_ms: BTreeMap<String, f64>,
 }
 
 impl Samples {

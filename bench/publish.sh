@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Repeats the stored run, and regenerates the manual's figures and charts from it.
+#
+# It takes about 50 minutes after the build. It needs an idle machine, root, a checkout without
+# uncommitted changes, and all the systems that bench/README.md lists under "Installing other
+# systems".
+set -euo pipefail
+cd "$(dirname "$0")/.."
+cargo build --release --locked --package ringlite-bench
+bench=${CARGO_TARGET_DIR:-target}/release/ringlite-bench
+run=docs/benchmarks
+
+"$bench" --full --json $run/run.json
+# No run is discarded, so that the published tails include the machine's own stalls.
+"$bench" tails --only steady,backup,deletes,leader-frozen --seconds 20 --repetitions 3 \
+  --steal-max 100 --json $run/tails.json
+"$bench" links --only indexed/32,indexed/1@100Mbit,update-many/1@100Mbit --seconds 4 \
+  --repetitions 3 --json $run/links.json
+"$bench" publish

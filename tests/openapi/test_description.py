@@ -150,11 +150,12 @@ import ssl
 from ringlite_http_api_client import AuthenticatedClient
 from ringlite_http_api_client.api.cluster import get_status, list_nodes
 from ringlite_http_api_client.api.sql import query
+from ringlite_http_api_client.models import ListNodesVer
 client = AuthenticatedClient(
     {cluster.urls[0]!r}, {":".join(ADMIN)!r}, httpx_args={{"trust_env": False}},
     verify_ssl=ssl.create_default_context(cafile="ca.pem"))
 assert get_status.sync(client=client).store.ready
-assert len(list_nodes.sync(client=client, ver="2").nodes) == 3
+assert len(list_nodes.sync(client=client, ver=ListNodesVer("2")).nodes) == 3
 assert query.sync(client=client, body=[["SELECT ?", 2**63 - 1]]).results[0].values == [[2**63 - 1]]
 """
     environment = {"PYTHONPATH": str(tmp_path)}

@@ -29,7 +29,7 @@ install_packages() {
 }
 
 # A program that Debian lacks, and the conda-forge package that provides it.
-CONDA_PREREQUISITES=(minio:minio-server litestream:litestream)
+CONDA_PREREQUISITES=(minio:minio-server litestream:litestream actionlint:actionlint)
 
 # install_conda_packages DIRECTORY: installs each missing program into DIRECTORY/bin. It does
 # nothing without micromamba, and a failure is no error.

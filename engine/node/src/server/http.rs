@@ -130,18 +130,10 @@ impl Gateway {
     }
 }
 
-/// Whether the first bytes of a connection are an HTTP method.
+/// Whether the first bytes of a connection are an HTTP method, even one that no endpoint has.
 pub(super) fn begins(word: [u8; 8]) -> bool {
-    let methods: [&[u8]; 7] = [
-        b"GET ",
-        b"POST ",
-        b"PUT ",
-        b"HEAD ",
-        b"DELETE ",
-        b"OPTIONS ",
-        b"PATCH ",
-    ];
-    methods.iter().any(|method| word.starts_with(method))
+    let letters = word.iter().take_while(|it| it.is_ascii_uppercase()).count();
+    letters >= "GET".len() && word.get(letters) == Some(&b' ')
 }
 
 /// Sends a response to a client whose request is not read, and closes the connection.

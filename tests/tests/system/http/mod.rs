@@ -144,7 +144,7 @@ const PATHS: [(&str, &[&str]); 15] = [
 fn each_path_takes_its_methods_and_parameters() {
     let (_directory, _nodes, address) = one_node();
     for (path, methods) in PATHS {
-        for method in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
+        for method in ["GET", "POST", "PUT", "DELETE", "PATCH", "TRACE", "QUERY"] {
             let answer = ask(&address, method, path, "");
             let is_taken = answer.status != 405;
             assert_eq!(

@@ -8,6 +8,8 @@ glibc_min=2.28
 # directory that contains the results. It must be called in the root of the repository.
 build_packages() {
   local target=$1 packages=("${@:2}")
+  # On POWER, corosensei declares a nightly feature, although its inline assembly is stable.
+  [[ $target != powerpc* ]] || local -x RUSTC_BOOTSTRAP=corosensei
   cargo zigbuild --release --locked --target "$target.$glibc_min" \
     "${packages[@]/#/--package=}" >&2 || return
   echo "$(realpath "${CARGO_TARGET_DIR:-target}")/$target/release"

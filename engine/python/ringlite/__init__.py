@@ -3,7 +3,8 @@
 connect() opens a database of an embedded node, or of a running cluster at a ringlite:// URL. Node
 and Cluster give more control over embedded nodes.
 
-Example:
+Example::
+
     connection = ringlite.connect("data")
     with connection:
         connection.execute("CREATE TABLE IF NOT EXISTS pets (name TEXT)")

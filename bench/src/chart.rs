@@ -10,7 +10,7 @@ const TEXT_COLOUR: &str = "#737d89";
 const COLOURS: [&str; 3] = ["#258cf5", "#98a1ad", "#e08e0b"];
 const BOLD: &str = " font-weight=\"bold\"";
 
-const PANEL_WIDTH: usize = 310;
+const PANEL_WIDTH: usize = 325;
 /// Leaves space for the value after the longest bar.
 const BAR_WIDTH_MAX: f64 = 240.0;
 const BAR_PITCH: usize = 18;
@@ -74,7 +74,10 @@ impl Chart {
 
     /// The opening tag, the title and the legend.
     fn heading(&self, height: usize) -> String {
-        let (width, title) = (self.panel_x(self.panels.len()), escaped(&self.title));
+        // The title is bold, and larger than other text.
+        let title_width = text_width(&self.title) * 5 / 4;
+        let width = self.panel_x(self.panels.len()).max(title_width);
+        let title = escaped(&self.title);
         let mut svg = format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
              viewBox=\"0 0 {width} {height}\" role=\"img\" font-family=\"sans-serif\" \

@@ -151,8 +151,8 @@ pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
             .map(|it| it.text())
     };
     Ok(format!(
-        "{}\nOver TCP, one client commits such an insert in **{}** (p99: {}), and 64 clients reach\n\
-         **{}**. Writes resume **{}** after the leader's process is killed.\n",
+        "{}\nOver TCP, one client commits such an insert in **{}** (p99: {}), and 64 clients \
+         reach\n**{}**. Writes resume **{}** after the leader's process is killed.\n",
         table(&header, &rows),
         text("indexed/1", P50)?,
         text("indexed/1", P99)?,
@@ -162,13 +162,9 @@ pub(super) fn headlines(run: &PublishedRun) -> Result<String, String> {
 }
 
 fn advantage(own: &Figure, other: &Figure) -> Result<String, String> {
-    let advantage = own.advantage_over(other)?.median;
-    let remark = if advantage < LOSS_BELOW {
-        " (worse)"
-    } else {
-        ""
-    };
-    Ok(format!("{}\u{d7}{remark}", number(advantage)))
+    let advantage = own.advantage_over(other)?;
+    let (median, range) = (number(advantage.median), range(advantage));
+    Ok(format!("**{median}\u{d7}** ({range})"))
 }
 
 /// The throughput and the tail latency of indexed inserts, as an SVG.

@@ -52,9 +52,12 @@ impl Figure {
         }
     }
 
-    /// This figure divided by the other one of the same repetition.
+    /// The ratio of the medians, which a reader can check against the tables, and the range of the
+    /// ratios within each repetition.
     pub(super) fn ratio_to(&self, other: &Self) -> Result<Spread, String> {
-        let ratio = self.series.ratio_to(&other.series);
+        let median = self.median() / other.median();
+        let ratios = self.series.ratio_to(&other.series);
+        let ratio = ratios.map(|ratios| Spread { median, ..ratios });
         ratio.ok_or_else(|| "two measurements have no repetition in common".to_owned())
     }
 

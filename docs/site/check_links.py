@@ -51,7 +51,7 @@ def problems(site: Path, pages: dict[Path, Page]) -> Iterator[str]:
                 Path(os.path.normpath(path.parent / unquote(parts.path))) if parts.path else path
             )
             anchor = unquote(parts.fragment)
-            if "rust/src" in target.as_posix():
+            if "rust/src" in target.as_posix() and anchor[:1].isdigit():
                 # rustdoc's script resolves a range of lines.
                 anchor = anchor.partition("-")[0]
             if not (target.is_relative_to(site) and target.is_file()):

@@ -25,8 +25,8 @@ pub struct LoneNode {
 }
 
 impl LoneNode {
-    /// Runs `command`, which ends with `serve`, on `data` with segments of 4 MiB, pinned to the
-    /// `core`th of the cores that there are, over and over.
+    /// Runs `command`, which ends with `serve` and its options, on `data`. The node is pinned to
+    /// the allowed core with the index `core`, modulo their number.
     ///
     /// # Panics
     /// If it cannot be run.
@@ -35,12 +35,13 @@ impl LoneNode {
         let words = words.expect("a file can be made");
         let stderr = words.as_file().try_clone().expect("a file can be shared");
         let address = free_addresses(1).expect("there are ports").remove(0);
+        // So small that checkpoints and WAL restarts happen all the time.
+        let small_wal = (!command.contains(&"--wal-size")).then_some("--wal-size=64KiB");
         let child = Command::new(command[0])
             .args(&command[1..])
             .arg(data)
             .args(["--listen", &address])
-            // So little that backfills and restarts of the WAL go on all the time.
-            .args(["--wal-size", "64KiB"])
+            .args(small_wal)
             .arg("--stop-with-parent")
             .args(["--cores", &allowed_core(core).to_string()])
             .stdin(Stdio::null())

@@ -335,11 +335,12 @@ fn of_a_full_disk() {
 
 /// Runs a node on a small disk, with a client of a database that has a row of 100 kB in its table
 /// `t`.
-fn on_a_small_disk(act: impl FnOnce(&mut LoneNode, &mut Client, &Path)) {
+fn on_a_small_disk(options: &[&str], act: impl FnOnce(&mut LoneNode, &mut Client, &Path)) {
     let disk = Disk::new(DISK_BYTES);
     disk.format();
     let mounted = disk.mount().expect("a healthy disk is mounted");
-    let mut node = LoneNode::spawn(&[PROGRAM, "serve"], &mounted.path().join("data"), 0);
+    let command = [&[PROGRAM, "serve"], options].concat();
+    let mut node = LoneNode::spawn(&command, &mounted.path().join("data"), 0);
     let mut client = node.wait_until_it_serves().expect("the node serves");
     client.create_database("other", 4096).unwrap();
     client.open("app").unwrap();
@@ -375,7 +376,7 @@ fn write_log(client: &mut Client, node: &LoneNode, bytes: u64) {
 /// up, for instance, which also begins only where it has room.
 #[test]
 fn of_a_disk_that_is_full_for_a_while() {
-    on_a_small_disk(|node, client, path| {
+    on_a_small_disk(&[], |node, client, path| {
         let mut restore = RawConnection::client(client.address());
         let refused = restore.ask(&Request::BeginRestore {
             database: "large".into(),
@@ -419,7 +420,8 @@ fn of_a_disk_that_is_full_for_a_while() {
 /// What the file of a database has no room for stays in the WAL and the log.
 #[test]
 fn of_a_disk_that_has_no_room_for_a_database() {
-    on_a_small_disk(|node, client, path| {
+    // A reader is aborted once it holds four times the WAL's size, which this one must not be.
+    on_a_small_disk(&["--wal-size", "4MiB"], |node, client, path| {
         write_log(client, node, 4 * SEGMENT_BYTES);
         // The reader blocks the checkpoint until the disk is full.
         let mut reader = node.client().unwrap();
@@ -453,7 +455,7 @@ fn of_a_disk_that_has_no_room_for_a_database() {
 /// A client filled the leader's disk with what it kept there, and then the next leader's.
 #[test]
 fn of_a_disk_that_temporary_tables_would_fill() {
-    on_a_small_disk(|node, client, _| {
+    on_a_small_disk(&[], |node, client, _| {
         client.execute("CREATE TEMP TABLE large (a)", &[]).unwrap();
         let insert = "INSERT INTO large VALUES (randomblob(1000000))";
         let refused = loop {

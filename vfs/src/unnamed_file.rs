@@ -29,15 +29,17 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// Free space is checked again after a file has grown by this much.
 const GROWTH_BYTES: u64 = 1 << 20;
 
-const CLOSED_INLINE_BYTES_MAX: u64 = 16 << 20;
+/// A file of up to this length stays in the page cache, and is freed in one step. A longer one is
+/// written back as it grows, because a `sync` by any process would otherwise write it in one burst.
+const SMALL_BYTES_MAX: u64 = 16 << 20;
+const WRITE_BACK_BYTES: u64 = 128 << 10;
 
 /// How much of a large file is freed per step, and the pause between two steps.
 pub(crate) const FREED_BYTES: u64 = 2 << 20;
 const FREED_EVERY: Duration = Duration::from_millis(5);
 
-/// A file of this length is not short-lived, and is written back in blocks of `WRITE_BACK_BYTES`.
-const LONG_LIVED_BYTES: u64 = 64 << 20;
-const WRITE_BACK_BYTES: u64 = 128 << 10;
+/// The `modest_bytes` of a [`ScratchFile`].
+const SCRATCH_MODEST_BYTES: u64 = 64 << 20;
 
 /// The user of a file, which determines its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,7 +118,7 @@ impl UnnamedFile {
                 .store(end + GROWTH_BYTES, Ordering::Relaxed);
         }
         self.file.write_all_at(from, offset)?;
-        if end >= LONG_LIVED_BYTES && offset / WRITE_BACK_BYTES < end / WRITE_BACK_BYTES {
+        if end > SMALL_BYTES_MAX && offset / WRITE_BACK_BYTES < end / WRITE_BACK_BYTES {
             // Twice as fast as the file grows, until it has caught up.
             self.write_back_block(end);
             self.write_back_block(end);
@@ -169,7 +171,7 @@ impl UnnamedFile {
 impl Drop for UnnamedFile {
     /// Closing a large file takes about a second per GiB, so a separate thread does it.
     fn drop(&mut self) {
-        if *self.granted_bytes.get_mut() > CLOSED_INLINE_BYTES_MAX
+        if *self.granted_bytes.get_mut() > SMALL_BYTES_MAX
             && let Ok(file) = self.file.try_clone()
         {
             let permit = self.permit.take();
@@ -188,7 +190,7 @@ pub struct ScratchFile(UnnamedFile);
 impl ScratchFile {
     /// Creates an empty one in `directory`.
     pub fn create(directory: &Path) -> io::Result<Self> {
-        let modest_bytes = LONG_LIVED_BYTES;
+        let modest_bytes = SCRATCH_MODEST_BYTES;
         UnnamedFile::create(directory, Owner::Statement { modest_bytes }).map(Self)
     }
 
@@ -274,6 +276,19 @@ mod tests {
         assert!(!has_free_space(gibibyte, 1000 * gibibyte));
         assert!(has_free_space(11 * mebibyte, 100 * mebibyte));
         assert!(!has_free_space(10 * mebibyte, 100 * mebibyte));
+    }
+
+    #[test]
+    fn a_growing_file_has_little_data_that_awaits_write_back() {
+        let file = UnnamedFile::create(&std::env::temp_dir(), Owner::Node).unwrap();
+        let block = vec![1; 64 << 10];
+        let pending = (0..40 << 20).step_by(block.len()).map(|offset| {
+            file.write(offset, &block).unwrap();
+            offset - file.written_back_bytes.load(Ordering::Relaxed).min(offset)
+        });
+        let pending: Vec<u64> = pending.collect();
+        assert_eq!(pending.iter().max(), Some(&(16 << 20)));
+        assert!(pending.last() <= Some(&WRITE_BACK_BYTES));
     }
 
     /// Otherwise the log would have no descriptor for its next segment.

@@ -225,10 +225,18 @@ impl Cluster {
         if self.leader().is_none_or(|leader| self.voters(leader) < 2) {
             return;
         }
-        self.lead("a leader that stays");
-        // Who has followed another one hears of this one.
-        for _ in 0..u64::from(self.settings.election_ticks_max) * TICK {
-            self.step();
+        // All members must learn of the leader. A transfer may start an election meanwhile.
+        for attempt in 1.. {
+            assert!(attempt <= 10, "leadership keeps moving");
+            let leader = Some(self.lead("a leader that stays"));
+            let steps = u64::from(self.settings.election_ticks_max) * TICK;
+            let has_stayed = (0..steps).all(|_| {
+                self.step();
+                self.leader() == leader
+            });
+            if has_stayed {
+                break;
+            }
         }
         self.is_steady = true;
         self.begin_operations();

@@ -2,7 +2,8 @@
 
 usage: suites.py FOLDER [pytest's options]
 
-The suites come with the clients' source packages. FOLDER keeps these between runs.
+The suites come with the clients' source packages. FOLDER keeps these between runs. The slow
+ones run only if the variable CLIENTS_LONG is set.
 """
 
 import os
@@ -45,6 +46,7 @@ SUITES = {
         "test_deferred_mode_restores_legacy_snapshot_race"
     ],
 }
+SLOW_SUITES = {"dqlite_dbapi", "sqlalchemy_dqlite"}
 
 
 def fetch(package: str, folder: Path) -> Path:
@@ -87,6 +89,8 @@ def main() -> int:
             "PYTHONPATH": str(HERE),
         }
         for package, left_out in SUITES.items():
+            if package in SLOW_SUITES and not os.environ.get("CLIENTS_LONG"):
+                continue
             place = fetch(package, folder)
             adapt(place / "tests" / "integration", addresses)
             print(f"== {package}", flush=True)

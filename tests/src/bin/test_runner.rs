@@ -55,8 +55,8 @@ const SLOW: &[&str] = &[
     "engine/integration forwarding::",
     "engine/integration read_levels::",
 ];
-/// Tests that observe the whole machine, and run while no other test does.
-const EXCLUSIVE: &[&str] = &["/awake "];
+/// Tests that observe the whole machine or need its full speed, and run while no other test does.
+const EXCLUSIVE: &[&str] = &["/awake ", "/system http::hrana::abandoned_streams"];
 
 /// Run the tests that Cargo has built
 #[derive(Parser)]

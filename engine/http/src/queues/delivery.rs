@@ -23,11 +23,12 @@ use super::Queued;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Longer error messages are truncated.
 const MESSAGE_BYTES_MAX: usize = 400;
+const UNKNOWN_CAUSE: &str = "the leader failed or a statement timed out";
 
 /// Why a valid queued write may be missing from the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// The leader failed after it had received the write.
+    /// The leader failed during the write, or the write timed out after a part had committed.
     Unknown,
     /// The write was denied or could not be completed.
     Failed(StatusCode, Rc<str>),
@@ -39,8 +40,10 @@ impl Loss {
         match self {
             Self::Unknown => plain(
                 StatusCode::CONFLICT,
-                "the outcome is unknown: the leader failed while it ran this write, and earlier \
-                 queued writes may be missing too. Check the data before sending them again",
+                format!(
+                    "the outcome is unknown: {UNKNOWN_CAUSE}. Earlier queued writes may be missing \
+                     too. Check the data before sending them again"
+                ),
             ),
             Self::Failed(status, message) => plain(*status, &**message),
         }
@@ -49,8 +52,8 @@ impl Loss {
     /// The response to a later `wait`. Clients do not retry its status automatically.
     pub(super) fn of_earlier_write(&self) -> Response {
         let reason = match self {
-            Self::Unknown => "the outcome is unknown, because the leader failed while it ran them",
-            Self::Failed(_, message) => message,
+            Self::Unknown => &format!("the outcome is unknown, because {UNKNOWN_CAUSE}"),
+            Self::Failed(_, message) => &**message,
         };
         let message = format!(
             "earlier queued writes may be missing: {reason}. The statements of this request were \
@@ -78,8 +81,8 @@ pub(super) async fn deliver(
 ) -> Vec<Option<Loss>> {
     let unknown = |count: usize| {
         warn!(
-            "the outcome of {count} queued writes to {database:?} is unknown, because the leader \
-             failed while it ran them. They will not be retried"
+            "the outcome of {count} queued writes to {database:?} is unknown, because \
+             {UNKNOWN_CAUSE}. They will not be retried"
         );
     };
     if group[0].can_merge {

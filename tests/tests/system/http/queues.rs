@@ -17,6 +17,8 @@ use super::{
 
 const QUEUED: usize = 20;
 const COUNTS: &str = "SELECT count(*), count(DISTINCT a) FROM t";
+const ENDLESS: &str = "INSERT INTO t WITH RECURSIVE n(i) AS \
+                       (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n";
 
 fn create_table(address: &str) {
     results(address, "/db/execute", &json!(["CREATE TABLE t (a)"]));
@@ -156,10 +158,8 @@ fn without_write_ids_wait_reports_once_that_the_leader_died_with_an_earlier_writ
     nodes.wait_for_roles([3, 0, 0]);
     let (leader, follower) = leader_and_follower(&nodes);
     create_table(&follower);
-    // The first statement shows that the leader has the request, and the second never ends.
-    let endless = "INSERT INTO t WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) \
-                   SELECT count(*) FROM n";
-    let write = json!(["CREATE TABLE started (a)", endless]);
+    // The first statement shows that the leader has the request.
+    let write = json!(["CREATE TABLE started (a)", ENDLESS]);
     results(&follower, "/db/execute?queue", &write);
     queue_inserts(&follower);
     wait_until_started(&follower);
@@ -174,6 +174,17 @@ fn without_write_ids_wait_reports_once_that_the_leader_died_with_an_earlier_writ
     assert_eq!(failed.status, 409, "{failed:?}");
     assert!(failed.text().contains("outcome is unknown"), "{failed:?}");
     assert_eq!(flush(&follower).status, 200);
+}
+
+#[test]
+fn a_queued_write_that_times_out_after_its_first_commit_names_the_timeout() {
+    let (_directory, _nodes, address) = one_node();
+    let write = json!(["CREATE TABLE t (a)", ENDLESS]).to_string();
+    let path = "/db/execute?queue&wait&db_timeout=2s";
+    let failed = ask(&address, "POST", path, &write);
+    assert_eq!(failed.status, 409, "{failed:?}");
+    assert!(failed.text().contains("statement timed out"), "{failed:?}");
+    assert_eq!(values(&address, COUNTS), json!([[0, 0]]));
 }
 
 #[test]

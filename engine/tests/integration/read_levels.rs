@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::embedded_cluster::Cluster;
+use crate::embedded_cluster::{Cluster, HEARTBEAT};
 use futures_lite::future::{block_on, poll_once};
 use ringlite::{Database, Error, Node, ReadLevel, params};
 
@@ -223,7 +223,11 @@ fn a_read_that_ends_after_leadership_was_lost_is_not_told() {
     /// Seconds of reading: longer than a leader takes to see that it is alone.
     const LONG: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
                         LIMIT 25000000) SELECT count(*) FROM n";
-    let mut cluster = Cluster::start_with(Duration::from_millis(500));
+    let mut cluster = Cluster::start_each(|_, builder| {
+        builder
+            .timeouts(HEARTBEAT, Duration::from_millis(500))
+            .statement_timeout(Duration::ZERO)
+    });
     let place = cluster.leader_place();
     let leader = cluster.nodes[place].take().unwrap();
     let database = leader.database("app").unwrap();

@@ -241,7 +241,8 @@ fn look(client: &mut Client, in_transactions: bool) -> Result<(), ClientError> {
 #[test]
 fn a_long_transaction_over_two_databases_leaves_the_core_and_commits_as_a_whole() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let mut cluster = start(directory.path(), &["--transaction-size", "1MB"]);
+    let limits = ["--transaction-size", "1MB", "--statement-timeout", "0"];
+    let mut cluster = start(directory.path(), &limits);
     let addresses = cluster.addresses();
     let mut quick = scene::open(&mut cluster, "quick");
     quick.execute("CREATE TABLE t (a)", &[]).unwrap();

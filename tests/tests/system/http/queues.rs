@@ -192,8 +192,9 @@ fn queued_writes_in_flight_survive_a_killed_leader() {
     let (_directory, mut nodes) = three_nodes();
     let (leader, follower) = leader_and_follower(&nodes);
     create_table(&follower);
+    // This must outlast the kill, yet end within the statement timeout on a busy machine.
     let slow = "INSERT INTO started WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n \
-                WHERE i < 5000000) SELECT count(*) FROM n";
+                WHERE i < 500000) SELECT count(*) FROM n";
     let write = json!(["CREATE TABLE started (a)", slow]);
     results(&follower, "/db/execute?queue", &write);
     queue_inserts(&follower);
@@ -203,7 +204,7 @@ fn queued_writes_in_flight_survive_a_killed_leader() {
     assert_eq!(values(&follower, COUNTS), json!([[QUEUED, QUEUED]]));
     assert_eq!(
         values(&follower, "SELECT a FROM started"),
-        json!([[5_000_000]])
+        json!([[500_000]])
     );
 }
 

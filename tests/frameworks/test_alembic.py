@@ -71,6 +71,7 @@ def test_a_failed_migration_leaves_nothing(engine: sa.Engine, config: Config) ->
     assert scalar(engine, "SELECT version_num FROM alembic_version") == 1
 
 
+@pytest.mark.slow
 def test_migrations_under_concurrent_writes(engine: sa.Engine) -> None:
     config = Config(CONFIG)
     command.upgrade(config, "1")
@@ -98,6 +99,7 @@ def test_concurrent_upgrades(engine: sa.Engine) -> None:
     assert scalar(engine, "SELECT count(*) FROM accounts") == 2
 
 
+@pytest.mark.slow
 def test_transfers_with_the_leader_killed(cluster: Cluster, engine: sa.Engine) -> None:
     command.upgrade(Config(CONFIG), "head")
     done = threading.Event()

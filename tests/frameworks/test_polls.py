@@ -17,6 +17,8 @@ import pytest
 import ringlite
 from nodes import EXAMPLES, TIMEOUT_SECONDS, Cluster, free_address, spawn, until
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = EXAMPLES / "django"
 
 # The workers inherit an open connection, as they do from an application that queries on import.
@@ -76,9 +78,7 @@ def gunicorn(directory: Path, preload: bool) -> Iterator[str]:
         server.wait()
 
 
-@pytest.mark.parametrize(
-    "preload", [True, pytest.param(False, marks=pytest.mark.slow)], ids=["preload", "plain"]
-)
+@pytest.mark.parametrize("preload", [True, False], ids=["preload", "plain"])
 def test_the_site(cluster: Cluster, database: str, tmp_path: Path, preload: bool) -> None:
     manage("migrate")
     manage("createsuperuser", "--no-input", "--username=admin", "--email=admin@example.com")
@@ -136,7 +136,7 @@ def vote_during_a_failover(cluster: Cluster, address: str) -> int:
     return len(keys)
 
 
-@pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("processes", [1, 2])
 def test_the_test_runner(cluster: Cluster, database: str, processes: int) -> None:
     # A database that an interrupted run left is replaced.
     url = f"ringlite://{cluster.hosts}/test_{database}"
@@ -147,6 +147,5 @@ def test_the_test_runner(cluster: Cluster, database: str, processes: int) -> Non
     assert database not in subprocess.check_output(status, text=True)
 
 
-@pytest.mark.slow
 def test_the_migrations_match_the_models() -> None:
     manage("makemigrations", "--check", "--dry-run")

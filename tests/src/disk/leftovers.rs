@@ -54,7 +54,6 @@ fn take_away(directory: &Path) {
         let _ = Command::new("losetup").arg("--detach").arg(device).status();
     }
     let _ = rustix::mount::unmount(&file, UnmountFlags::DETACH);
-    let _ = rustix::mount::unmount(directory, UnmountFlags::DETACH);
     let _ = fs::remove_dir_all(directory);
 }
 

@@ -17,7 +17,7 @@ mod recording;
 
 use std::ffi::CStr;
 use std::fs;
-use std::io;
+use std::io::{self, ErrorKind::ResourceBusy};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,7 +26,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use fuser::{BackgroundSession, Config, MountOption};
-use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
+use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::machine;
 
@@ -75,8 +75,7 @@ impl Disk {
         leftovers::remove();
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let directory = leftovers::directory(number);
-        fs::create_dir_all(directory.join("mounted")).expect("a directory can be made");
-        share(&directory);
+        fs::create_dir_all(&directory).expect("a directory can be made");
         let file = directory.join("image");
         fs::write(&file, "").expect("a file can be made");
         let device = Device::new(Image::zeros(bytes));
@@ -121,6 +120,7 @@ impl Disk {
     /// If the kernel refuses.
     pub fn mount(&self) -> io::Result<Mounted<'_>> {
         let path = self.directory.join("mounted");
+        fs::create_dir_all(&path)?;
         let deadline = Instant::now() + UNMOUNT_TIMEOUT;
         loop {
             let mounted = rustix::mount::mount(
@@ -150,13 +150,12 @@ impl Drop for Disk {
                 .arg("--detach")
                 .arg(&self.loop_device));
         }
+        let file = self.directory.join("image");
         if let Some(session) = self.session.take()
-            && let Err(error) = session.umount_and_join()
+            && let Err(error) = unmount_everywhere(&file).and_then(|()| session.join())
         {
-            eprintln!("a disk cannot be taken away: {error}");
-        }
-        if let Err(error) = rustix::mount::unmount(&self.directory, UnmountFlags::DETACH) {
-            eprintln!("{} cannot be unmounted: {error}", self.directory.display());
+            eprintln!("{} cannot be unmounted: {error}", file.display());
+            let _ = rustix::mount::unmount(&file, UnmountFlags::DETACH);
         }
         let _ = fs::remove_dir_all(&self.directory);
     }
@@ -179,8 +178,8 @@ impl Drop for Mounted<'_> {
     fn drop(&mut self) {
         let deadline = Instant::now() + UNMOUNT_TIMEOUT;
         let unmounted = loop {
-            match rustix::mount::unmount(&self.path, UnmountFlags::empty()) {
-                Err(rustix::io::Errno::BUSY) if Instant::now() < deadline => {
+            match unmount_everywhere(&self.path) {
+                Err(error) if error.kind() == ResourceBusy && Instant::now() < deadline => {
                     thread::sleep(Duration::from_millis(1));
                 }
                 other => break other,
@@ -208,12 +207,14 @@ impl Drop for Mounted<'_> {
     }
 }
 
-/// Makes what is mounted below a directory go away everywhere when it is unmounted here: a process
-/// that makes itself a view of the mounts, as `ip netns exec` does, would keep a copy otherwise.
-fn share(directory: &Path) {
-    rustix::mount::mount_bind(directory, directory).expect("a directory can be mounted");
-    rustix::mount::mount_change(directory, MountPropagationFlags::SHARED)
-        .expect("a mount can be shared");
+/// Unmounts `path`, and removes it. Each mount namespace that other tests have created meanwhile
+/// has a copy of the mount, and the kernel unmounts those when the mount point is removed.
+fn unmount_everywhere(path: &Path) -> io::Result<()> {
+    rustix::mount::unmount(path, UnmountFlags::empty())?;
+    match path.is_dir() {
+        true => fs::remove_dir(path),
+        false => fs::remove_file(path),
+    }
 }
 
 /// Whether a file system holds a block device.

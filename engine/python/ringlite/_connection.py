@@ -330,7 +330,7 @@ class Connection:
     def backup(self, path: str | os.PathLike[str]) -> None:
         """Writes all committed data to a SQLite file, which is created atomically."""
         with self._turn():
-            self._idle_session().backup(path)
+            self._idle_session().backup(os.fspath(path))
 
     def blobopen(
         self, table: str, column: str, row: int, /, *, readonly: bool = False, name: str = "main"

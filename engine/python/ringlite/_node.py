@@ -1,6 +1,7 @@
 """A node in this process."""
 
 import json
+import os
 from collections.abc import Callable, Iterable
 from typing import Any, Literal, overload
 
@@ -126,7 +127,7 @@ class Node(_process.NodeOwner):
 
     def restore(self, database: str, path: Path, replace: bool = False) -> None:
         """Creates a database from a SQLite file. With replace, it overwrites an existing one."""
-        self._native.restore(database, path, replace)
+        self._native.restore(database, os.fspath(path), replace)
 
     def stop(self) -> None:
         """Shuts the node down and waits. Raises the error that stopped it earlier, if any."""

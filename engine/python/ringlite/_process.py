@@ -45,6 +45,11 @@ def start(
     return node
 
 
+def is_main_thread() -> bool:
+    """Tells the native module whether this thread runs the signal handlers."""
+    return threading.get_ident() == threading.main_thread().ident
+
+
 def is_forked() -> bool:
     """Whether this is the child of a process that had started a node."""
     try:

@@ -7,6 +7,8 @@ use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use ringlite_bindings::{Error, Result, Waiting};
 
+use crate::callback::call;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Converts an error to the exception that `ringlite._errors` selects.
@@ -14,7 +16,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: impl Into<Error>) -> PyErr {
     let error = error.into();
     let arguments = (format!("{:?}", error.kind), error.code, error.message);
     let errors = py.import("ringlite._errors");
-    let exception = errors.and_then(|errors| errors.call_method1("exception_for", arguments));
+    let exception = errors.and_then(|errors| call(&errors.getattr("exception_for")?, arguments));
     exception.map_or_else(|failure| failure, PyErr::from_value)
 }
 
@@ -37,9 +39,8 @@ fn is_main_thread(py: Python<'_>) -> PyResult<bool> {
     if let Some(known) = IS_MAIN_THREAD.get() {
         return Ok(known);
     }
-    let threading = py.import("threading")?;
-    let main = threading.call_method0("main_thread")?.getattr("ident")?;
-    let is_main = main.eq(threading.call_method0("get_ident")?)?;
+    let process = py.import("ringlite._process")?;
+    let is_main = call(&process.getattr("is_main_thread")?, ())?.is_truthy()?;
     IS_MAIN_THREAD.set(Some(is_main));
     Ok(is_main)
 }

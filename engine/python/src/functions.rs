@@ -5,6 +5,7 @@ use pyo3::types::PyTuple;
 use ringlite::rusqlite::types::ValueRef;
 use ringlite::{Aggregate, Function, FunctionResult};
 
+use crate::callback::{call, describe};
 use crate::values::{to_object, to_result};
 
 /// A name, a number of arguments, whether it is deterministic, and a callable.
@@ -15,12 +16,12 @@ pub(crate) type Aggregation = (String, i32, Py<PyAny>);
 pub(crate) type Collation = (String, Py<PyAny>);
 
 /// Calls Python for the function `name`, unless the interpreter has ended.
-fn call<T>(name: &str, body: impl FnOnce(Python<'_>) -> PyResult<T>) -> FunctionResult<T> {
+fn attached<T>(name: &str, body: impl FnOnce(Python<'_>) -> PyResult<T>) -> FunctionResult<T> {
     let result = Python::try_attach(|py| {
         body(py).map_err(|error| {
-            let message = format!("the function {name} raised {error}");
+            let raised = describe(py, &error).unwrap_or_else(|_| "an exception".to_owned());
             crate::calls::keep_if_signal(py, error);
-            message
+            format!("the function {name} raised {raised}")
         })
     });
     Ok(result.ok_or("the Python interpreter has exited")??)
@@ -33,8 +34,8 @@ fn to_tuple<'py>(py: Python<'py>, arguments: &[ValueRef<'_>]) -> PyResult<Bound<
 
 pub(crate) fn scalar((name, arguments, is_deterministic, callable): Scalar) -> Function {
     let function = Function::scalar(&name.clone(), arguments, move |arguments| {
-        call(&name, |py| {
-            to_result(&callable.bind(py).call1(to_tuple(py, arguments)?)?)
+        attached(&name, |py| {
+            to_result(&call(callable.bind(py), to_tuple(py, arguments)?)?)
         })
     });
     match is_deterministic {
@@ -51,32 +52,31 @@ struct Group {
 impl Aggregate for Group {
     fn step(&mut self, arguments: &[ValueRef<'_>]) -> FunctionResult<()> {
         let state = self.state.as_ref().map_err(String::clone)?;
-        call(&self.name, |py| {
-            state
-                .call_method1(py, "step", to_tuple(py, arguments)?)
-                .map(drop)
+        attached(&self.name, |py| {
+            call(&state.bind(py).getattr("step")?, to_tuple(py, arguments)?).map(drop)
         })
     }
 
     fn finish(self: Box<Self>) -> FunctionResult {
         let state = self.state?;
-        call(&self.name, |py| {
-            to_result(&state.into_bound(py).call_method0("finalize")?)
+        attached(&self.name, |py| {
+            to_result(&call(&state.into_bound(py).getattr("finalize")?, ())?)
         })
     }
 }
 
 pub(crate) fn aggregate((name, arguments, class): Aggregation) -> Function {
     Function::aggregate(&name.clone(), arguments, move || Group {
-        state: call(&name, |py| class.call0(py)).map_err(|error| error.to_string()),
+        state: attached(&name, |py| call(class.bind(py), ()).map(Bound::unbind))
+            .map_err(|error| error.to_string()),
         name: name.clone(),
     })
 }
 
 pub(crate) fn collation((name, compare): Collation) -> Function {
     Function::fallible_collation(&name.clone(), move |left, right| {
-        call(&name, |py| {
-            compare.bind(py).call1((left, right))?.compare(0)
+        attached(&name, |py| {
+            call(compare.bind(py), (left, right))?.compare(0)
         })
     })
 }

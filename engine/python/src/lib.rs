@@ -3,8 +3,10 @@
 
 // `cargo test --lib` builds an executable, which cannot be linked without an interpreter.
 #![cfg(not(test))]
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
+#[allow(unsafe_code)]
+mod callback;
 mod calls;
 mod changes;
 mod functions;

@@ -13,6 +13,8 @@ use pyo3::types::{
 use ringlite::Value;
 use ringlite::rusqlite::types::ValueRef;
 
+use crate::callback;
+
 /// The values for a statement's parameters, which have these names. `ringlite._types` takes all but
 /// a tuple or list of SQLite's own types.
 pub(crate) fn to_values(
@@ -29,7 +31,7 @@ pub(crate) fn to_values(
     }
     static VALUES_FOR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let values_for = VALUES_FOR.import(given.py(), "ringlite._types", "values_for")?;
-    let converted = values_for.call1((names, given))?;
+    let converted = callback::call(values_for, (names, given))?;
     let values = all_values(converted.cast::<PyList>()?.iter(), |_| true)?;
     values.ok_or_else(|| PyTypeError::new_err("a parameter has an unsupported type"))
 }
@@ -39,7 +41,8 @@ pub(crate) fn to_values(
 pub(crate) struct Chunks<'a, 'py> {
     names: &'a [Option<String>],
     items: Bound<'py, PyIterator>,
-    rows_max: usize,
+    /// Whether the items are in a list or tuple, whose iterator runs no Python code.
+    is_fixed: bool,
     /// Raised after the items before it have run.
     error: Option<PyErr>,
 }
@@ -53,8 +56,8 @@ impl<'a, 'py> Chunks<'a, 'py> {
             items.is_exact_instance_of::<PyList>() || items.is_exact_instance_of::<PyTuple>();
         Ok(Self {
             names,
-            items: items.try_iter()?,
-            rows_max: if is_fixed { Self::ROWS_MAX } else { 1 },
+            items: callback::iter(items)?,
+            is_fixed,
             error: None,
         })
     }
@@ -64,9 +67,14 @@ impl Iterator for Chunks<'_, '_> {
     type Item = PyResult<Vec<Vec<Value>>>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut chunk, mut bytes) = (Vec::with_capacity(self.rows_max), 0);
-        while self.error.is_none() && chunk.len() < self.rows_max && bytes < Self::BYTES_MAX {
-            let Some(item) = self.items.next() else { break };
+        let rows_max = if self.is_fixed { Self::ROWS_MAX } else { 1 };
+        let (mut chunk, mut bytes) = (Vec::with_capacity(rows_max), 0);
+        while self.error.is_none() && chunk.len() < rows_max && bytes < Self::BYTES_MAX {
+            let item = match self.is_fixed {
+                true => self.items.next(),
+                false => callback::next(&self.items),
+            };
+            let Some(item) = item else { break };
             match item.and_then(|item| to_values(self.names, &item)) {
                 Ok(values) => {
                     bytes += values.iter().map(payload_bytes).sum::<usize>();

@@ -143,3 +143,46 @@ def test_the_interpreter_ends_and_stops_its_nodes_first(tmp_path: Path) -> None:
         print(sqlite3.connect("data/shard-0/databases/main").execute("SELECT * FROM t").fetchall())
     """
     assert output_of(reader, tmp_path) == "[(1,)]\n"
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "db.executemany('INSERT INTO t VALUES (?)', (spin() for _ in 'a'))",
+        "db.executemany('INSERT INTO t VALUES (?)', Spinning())",
+        "db.execute('SELECT ?', [Spinning()])",
+        "db.backup(Spinning())",
+        "sys.setprofile(spin_in_exception_for) or db.execute('SELECT * FROM missing')",
+    ],
+    ids=["next", "iter", "adapter", "path", "error"],
+)
+def test_a_daemon_thread_may_be_in_python_code_below_a_call_at_exit(
+    tmp_path: Path, call: str
+) -> None:
+    program = f"""
+        import sys, threading, time, ringlite
+        db = ringlite.connect("data", check_same_thread=False)
+        db.execute("CREATE TABLE t (id)")
+        started = threading.Event()
+
+        def spin(*_):
+            started.set()
+            while True:
+                pass
+
+        def spin_in_exception_for(frame, *_):
+            if frame.f_code.co_name == "exception_for":
+                spin()
+
+        class Spinning:
+            __iter__ = __conform__ = __fspath__ = spin
+
+        class SlowExit:
+            def __del__(self, sleep=time.sleep):
+                sleep(0.2)
+
+        sys.modules["slow_exit"] = SlowExit()
+        threading.Thread(target=lambda: {call}, daemon=True).start()
+        started.wait()
+    """
+    assert output_of(program, tmp_path) == ""

@@ -206,6 +206,9 @@ impl Cluster {
 
     /// Once all is well there is soon a leader, and a fresh write on every node.
     fn check_liveness(&mut self) {
+        // If the quorum needs a voter that is far behind, nothing commits until it has caught up.
+        let index = self.commit_index();
+        self.catch_up(index, |cluster| cluster.has_quorum_at(index));
         let deadline = self.now + self.patience();
         let token = self.oracle.token();
         let row = UNCONTESTED + token;
@@ -213,19 +216,38 @@ impl Cluster {
         let work = ringlite_replica::request::Work::Execute(text(sql));
         self.ask_until_answered("db0", &Request::Sql(work));
         self.oracle.acknowledge(token);
+        assert!(self.now <= deadline, "it took too long to heal");
+        self.catch_up(self.commit_index(), |_| false);
+    }
+
+    /// The highest commit index of any running node.
+    fn commit_index(&self) -> LogIndex {
         let committed = |node: &Node| {
             let process = node.process.as_ref();
             process.map_or(LogIndex::ZERO, |process| process.replica().status().commit)
         };
-        let index = self.nodes.iter().map(committed).max().unwrap_or_default();
-        assert!(self.now <= deadline, "it took too long to heal");
-        self.catch_up(index);
+        self.nodes.iter().map(committed).max().unwrap_or_default()
     }
 
-    /// Every node applies everything up to `index`. How long that takes depends on how much a node
-    /// lacks, and on how little it is sent at a time; but each of them must go on and on: it
-    /// applies entries, or gets more of a snapshot than it had before.
-    fn catch_up(&mut self, index: LogIndex) {
+    /// Whether most voters of the leader's configuration run, and have their log up to `index`.
+    fn has_quorum_at(&self, index: LogIndex) -> bool {
+        let leader = self.leader().map(|leader| &self.nodes[leader]);
+        let Some(configuration) = leader.and_then(|leader| leader.told.configuration()) else {
+            return false;
+        };
+        let voters: Vec<_> = configuration.voters().collect();
+        let is_up_to_date = |node: &&Node| {
+            let process = node.process.as_ref();
+            voters.contains(&node.id)
+                && process.is_some_and(|process| process.replica().status().last >= index)
+        };
+        2 * self.nodes.iter().filter(is_up_to_date).count() > voters.len()
+    }
+
+    /// Steps until every node has applied `index`, or until `is_enough`. The time depends on how
+    /// much a node lacks and on the size of its window, so each node must only make progress: it
+    /// applies entries, or receives more of a snapshot.
+    fn catch_up(&mut self, index: LogIndex, is_enough: impl Fn(&Cluster) -> bool) {
         let applied = |cluster: &Cluster, at: usize| {
             let process = cluster.nodes[at].process.as_ref();
             process.map_or(LogIndex::ZERO, |process| process.replica().status().applied)
@@ -235,7 +257,7 @@ impl Cluster {
         loop {
             let mut lagging = self.sound();
             lagging.retain(|at| applied(self, *at) < index);
-            if lagging.is_empty() {
+            if lagging.is_empty() || is_enough(self) {
                 return;
             }
             for at in lagging {
@@ -247,7 +269,7 @@ impl Cluster {
                 }
                 assert!(
                     now < *since + self.patience(),
-                    "a fresh write on every node: not in time; {}",
+                    "a node does not catch up; {}",
                     self.describe()
                 );
             }

@@ -126,15 +126,17 @@ fn saturate(mbit: u32) {
     let mut reader = cluster.open("read");
     (1..=3).for_each(|host| cluster.network.limit_uplink(host, mbit));
     cluster.warm_up();
+    // Twice the usual size, so that one slow read leaves time for the others.
+    let size = 2 * kilobytes(mbit);
     thread::scope(|scope| {
         let before = cluster.network.received_bytes(2);
-        let writer = scope.spawn(|| cluster.commit::<0>(kilobytes(mbit), RANDOM_KILOBYTE));
+        let writer = scope.spawn(|| cluster.commit::<0>(size, RANDOM_KILOBYTE));
         // Each read needs a round of heartbeats, which has to overtake the transaction.
         let mut reads = 0;
         while !writer.is_finished() {
             assert_eq!(scene::integer(&mut reader, "SELECT 1"), 1);
             let received = (cluster.network.received_bytes(2) - before) / 1_000;
-            reads += u32::from((kilobytes(mbit) / 4..kilobytes(mbit)).contains(&received));
+            reads += u32::from((size / 4..size).contains(&received));
         }
         assert!(reads >= 3, "{reads} reads during the transaction");
     });

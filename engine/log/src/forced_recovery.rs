@@ -163,10 +163,10 @@ impl ForcedRecovery {
         (node, others.into_iter().collect())
     }
 
-    /// Whether a membership change was lost with the end of the log, so that there may be more
-    /// members.
+    /// Whether a membership change may have been lost with the end of the log, so that there may be
+    /// more members.
     pub fn lacks_members(&self) -> bool {
-        self.recovered.log().lacks_members()
+        self.recovered.may_lack_members()
     }
 
     /// The corruption in the log, if any.
@@ -232,10 +232,10 @@ impl ForcedRecovery {
     /// Whether the node would start and become leader without recovery.
     pub fn is_unnecessary(&self) -> bool {
         let (_, others) = self.members();
-        let is_sound = self.is_intact() && self.recovered.reject_corruption().is_ok();
+        let has_whole_log = self.owed().is_none() && self.recovered.reject_corruption().is_ok();
         let identity = &self.identity;
         let may_start = identity.gave_way.is_none() && identity.pending_recovery.is_none();
-        others.is_empty() && is_sound && may_start
+        others.is_empty() && self.is_intact() && has_whole_log && may_start
     }
 
     /// Recovers all shards, and then records in the identity that the node is a new cluster. `done`

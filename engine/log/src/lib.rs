@@ -260,7 +260,7 @@ pub enum StorageError {
         /// The data directory.
         data: PathBuf,
     },
-    /// Earlier log corruption was never repaired, and there is no other member to repair it from.
+    /// No longer returned: a node whose log is not repaired yet starts and waits for a leader.
     #[error(
         "the log in {} was corrupt and ends at {last}, but this node may have acknowledged entries \
          up to {debt}, and no other node has them: restore a backup, or continue without them by \

@@ -185,15 +185,14 @@ impl Recovered {
                 data: data.to_owned(),
             });
         }
-        match self.hard_state.debt {
-            Some(debt) if self.end() < debt => Err(StorageError::DebtAlone {
-                path: self.directory.log(),
-                last: self.log.last,
-                debt,
-                data: data.to_owned(),
-            }),
-            _ => Ok(()),
-        }
+        Ok(())
+    }
+
+    /// Whether the log may have lost a membership change, so that the cluster may have other voters
+    /// than the recovered configuration. Once a repair has begun, the lost entries are no longer
+    /// visible, and the debt is the only evidence of them.
+    pub(super) fn may_lack_members(&self) -> bool {
+        self.log.lacks_members() || Some(self.end()) < self.hard_state.debt
     }
 
     /// Durably records as debt the entries that the node may have acknowledged and lost. This must

@@ -100,7 +100,7 @@ impl ShardDirectory {
             0 => alone,
             _ => configuration.voters().all(|voter| voter == node),
         };
-        if is_alone && !recovered.log().lacks_members() {
+        if is_alone && !recovered.may_lack_members() {
             recovered.reject_corruption()?;
         } else {
             recovered.record_debt()?;

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use ringlite_raft::EntryId;
+use ringlite_raft::{Configuration, EntryId, Member, MemberRole};
 
 use super::*;
+use crate::forced_recovery::ForcedRecovery;
 use crate::hard_state;
 
 /// A directory with 20 records of one block each in the segments 1 and 2, compacted up to `base`.
@@ -94,8 +95,6 @@ fn a_member_starts_before_the_corruption_and_is_repaired() {
         (entries_of(&found).len(), found.restored_log().unwrap().debt),
         (19, Some(OLD_END))
     );
-    let message = open(data.path(), true).err().expect("alone").to_string();
-    assert!(message.contains("ringlite recover"), "{message}");
     let root = data.path().to_owned();
     with_executor(async move || {
         let (mut run, _directory) = Run::begin_as(&root, SEGMENT_BYTES, false).await;
@@ -104,6 +103,52 @@ fn a_member_starts_before_the_corruption_and_is_repaired() {
         assert_eq!(debt_on_disk(&root), None);
     });
     assert_eq!(entries_of(&open(data.path(), true).unwrap()).len(), 20);
+}
+
+/// An entry that makes the nodes 1 to `count` the voters.
+fn voters(index: u64, count: u64) -> Entry {
+    let members = (1..=count).map(|id| Member {
+        id: NodeId(id),
+        role: MemberRole::Voter,
+        context: Bytes::new(),
+    });
+    Entry {
+        kind: EntryKind::Configuration,
+        payload: Configuration::new(members.collect()).unwrap().encode(),
+        ..entry(index, 1, 0)
+    }
+}
+
+/// The first node of a cluster loses the entry that added another voter, and restarts before the
+/// leader has sent that entry again. Its log then lists no other voter.
+#[test]
+fn a_partly_repaired_node_does_not_take_itself_for_the_only_voter() {
+    let data = new_directory();
+    let start_and_append = |entries: Vec<Entry>| {
+        let root = data.path().to_owned();
+        with_executor(async move || {
+            let (mut run, _directory) = Run::begin(&root).await;
+            for entry in entries {
+                run.append(None, vec![entry]);
+                run.wait_durable().await;
+            }
+        });
+    };
+    let recovery = || ForcedRecovery::plan(data.path()).unwrap().remove(0);
+    let mut log: Vec<_> = (1..=5).map(|index| entry(index, 1, 100)).collect();
+    (log[0], log[3]) = (voters(1, 1), voters(4, 2));
+    start_and_append(log.clone());
+    flip(data.path(), 1, 4096 + 150);
+
+    start_and_append(log[1..3].to_vec());
+    assert_eq!(debt_on_disk(data.path()), Some(log[4].id()));
+    assert!(recovery().lacks_members());
+    assert!(!recovery().is_unnecessary(), "it cannot lead");
+
+    start_and_append(log[3..].to_vec());
+    assert_eq!(debt_on_disk(data.path()), None);
+    assert!(!recovery().lacks_members());
+    assert_eq!(entries_of(&open(data.path(), true).unwrap()), log);
 }
 
 #[test]

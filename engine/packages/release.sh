@@ -13,7 +13,7 @@ source $scripts/toolchain.sh
 # shellcheck source=engine/packages/pack-tar.sh
 source $scripts/pack-tar.sh
 
-for tool in cargo-zigbuild cargo-deny dpkg-deb git jq readelf "${PYTHON:-python3}"; do
+for tool in cc cargo-zigbuild cargo-deny dpkg-deb git jq readelf "${PYTHON:-python3}"; do
   command -v "$tool" >/dev/null || fail "$tool is missing: see docs/internals/releasing.md"
 done
 changes=$(git status --porcelain)
@@ -37,7 +37,7 @@ mkdir -p "$out"
 export CC=$work/cc
 write_linker "$target" "$CC"
 
-# link_library CRATE CRATE_TYPE FILE
+# link_library CRATE CRATE_TYPE FILE [RUSTC_OPTION...]
 # Cargo omits link-time optimisation for a library that also has the crate type "lib", as these do.
 # `cargo rustc --crate-type` would include it, but takes one package at a time, each with its own
 # features, and so would compile the engine again. This links the compiled crates directly, with
@@ -46,15 +46,19 @@ link_library() {
   rustc - --edition 2024 --crate-name "$1_release" --crate-type "$2" --target "$target" -o "$3" \
     -C "opt-level=${CARGO_PROFILE_RELEASE_OPT_LEVEL:-3}" -C codegen-units=1 -C "linker=$CC" \
     -C "lto=${CARGO_PROFILE_RELEASE_LTO:-thin}" --extern "$1=$built/lib$1.rlib" \
-    -L "dependency=$built/deps" -L "dependency=$built/../../release/deps" <<<"extern crate $1;"
+    -L "dependency=$built/deps" -L "dependency=$built/../../release/deps" "${@:4}" \
+    <<<"extern crate $1;"
 }
 
 pack_archive() { $scripts/tar.sh "$built/ringlite" "$out"; }
 
 pack_deb() { $scripts/deb.sh "$built/ringlite" "$out"; }
 
+# CPython ends daemon threads with `pthread_exit`, which unwinds through the module with libgcc_s.
+# Zig would link LLVM's unwinder into the module, and that crashes on the state of another unwinder.
 pack_python() {
-  link_library ringlite_python cdylib "$work/module.so"
+  link_library ringlite_python cdylib "$work/module.so" \
+    -C "link-arg=$(cc -print-file-name=libgcc_s.so.1)"
   RINGLITE_MODULE=$work/module.so engine/python/wheel.sh "$out"
 }
 

@@ -76,9 +76,10 @@ func TestWhatWasAcknowledgedSurvivesTheLeaderAndNothingIsThereTwice(t *testing.T
 	group.Wait()
 	t.Log("errors:", told)
 	for text := range told {
-		// The leader that a connection was made to may change before the database is opened there.
-		// Then nothing was done.
-		if strings.Contains(text, "failed to open database: not leader") {
+		// The leader may step down or exit before a new connection has opened the database. The
+		// statement has not been sent then. The driver starts a network error with "call".
+		if strings.Contains(text, "failed to open database: not leader") ||
+			strings.Contains(text, "failed to open database: call open") {
 			continue
 		}
 		if !strings.HasPrefix(text, "10500 ") && !strings.HasSuffix(text, "EOF") {

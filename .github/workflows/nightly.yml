@@ -67,6 +67,14 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/release
+      - name: Cross-compile the packages for ARM and POWER
+        run: |
+          rustup target add aarch64-unknown-linux-gnu powerpc64le-unknown-linux-gnu
+          native=$(engine/packages/build.sh)
+          for machine in aarch64 ppc64le; do
+            program=$(engine/packages/build.sh "$machine")
+            NATIVE=$native engine/packages/deb.sh "$program" target
+          done
       - name: Build the package of the previous release
         run: |
           git worktree add ../released 19d996e
